@@ -10,6 +10,7 @@ import torch
 from numpy.typing import NDArray
 
 from goco_mpi.errors import InputError, check_range
+from goco_mpi.torch.shard_order import ShardOrder
 
 
 class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may have no types here
@@ -49,10 +50,8 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         """
         if self._size < n_ranks:
             raise InputError(f"dataset must have at least one sample for each of {n_ranks} ranks. Got {self._size}.")
-        self._shards = {(rank + offset) % n_ranks: offset for offset in range(min(self._replicas, n_ranks))}
-        self._ends = [self._size * shard // n_ranks for shard in range(n_ranks + 1)]
+        self._shards = [(rank + holder) % n_ranks for holder in range(min(self._replicas, n_ranks))]
         self._pending = np.zeros(n_ranks)
-        self._orders: dict[int, tuple[int, list[int]]] = {}
         self._continue_from_saved()
 
     def _continue_from_saved(self) -> None:
@@ -60,7 +59,10 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         n_ranks, saved = len(self._pending), self._saved
         self.seen = saved.copy() if len(saved) == n_ranks else np.full(n_ranks, saved.sum() / n_ranks)
         self._n_epochs = int(saved.sum()) // self._size
-        self._n_drawn = {shard: int(self.seen[shard]) // len(self._shards) for shard in self._shards}
+        self._orders: dict[int, ShardOrder] = {}
+        for holder, shard in enumerate(self._shards):
+            samples = range(self._size * shard // n_ranks, self._size * (shard + 1) // n_ranks)
+            self._orders[shard] = ShardOrder(samples, holder, len(self._shards), self._seed, int(self.seen[shard]))
 
     def end(self) -> None:
         """Yield no more samples, as the other ranks have finished."""
@@ -84,20 +86,14 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         self._has_begun = True
         self._n_epochs = max(self._n_epochs, int(self.seen.sum()) // self._size) + 1
         while self.seen.sum() < self._n_epochs * self._size and not self._is_over:
-            shard = min(self._shards, key=lambda one: (self.seen[one] + self._pending[one], self._n_drawn[one]))
-            place = self._n_drawn[shard] * len(self._shards) + self._shards[shard]
-            self._n_drawn[shard] += 1
+            shard = min(self._shards, key=lambda one: (self._n_seen(one), self._orders[one].n_drawn))
+            sample = self._orders[shard].draw(self._n_seen(shard))
             self._pending[shard] += 1
-            yield self._sample(shard, place)
+            yield sample
 
-    def _sample(self, shard: int, place: int) -> int:
-        """Return the sample at a place of the endless order of a shard, whose holders take places in turn."""
-        first, size = self._ends[shard], self._ends[shard + 1] - self._ends[shard]
-        time, place = divmod(place, size)
-        if self._orders.get(shard, (-1,))[0] != time:
-            order = np.random.default_rng((self._seed, shard, time)).permutation(size)
-            self._orders[shard] = time, order.tolist()
-        return first + self._orders[shard][1][place]
+    def _n_seen(self, shard: int) -> int:
+        """Return how many samples of a shard have been drawn, as far as this rank knows."""
+        return int(self.seen[shard] + self._pending[shard])
 
     def take_pending(self) -> NDArray[np.float64]:
         """Return the samples of each shard that this rank has drawn since the last call."""

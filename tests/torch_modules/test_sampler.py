@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from pathlib import Path
 
 import numpy as np
@@ -35,8 +36,8 @@ def draw(samplers: list[Sampler], speeds: list[int], batch: int, n_epochs: int) 
     return n_seen
 
 
-def samplers_of(n_ranks: int, size: int = 800) -> list[Sampler]:
-    samplers = [Sampler(range(size)) for _ in range(n_ranks)]
+def samplers_of(n_ranks: int, size: int = 800, replicas: int = 2) -> list[Sampler]:
+    samplers = [Sampler(range(size), replicas) for _ in range(n_ranks)]
     for rank, one in enumerate(samplers):
         one.attach(rank, n_ranks)
     return samplers
@@ -67,8 +68,23 @@ def test_checkpoint_of_another_program_can_be_continued() -> None:
     assert next(sampler.epochs(5)) == 3
 
 
-def test_equally_fast_ranks_see_each_sample_once_in_an_epoch() -> None:
-    assert set(draw(samplers_of(4), [1] * 4, 5, 1)) == {1.0}
+@pytest.mark.parametrize("replicas", [1, 2, 3, 4])
+def test_equally_fast_ranks_see_each_sample_once_in_an_epoch(replicas: int) -> None:
+    samplers = samplers_of(4, 960, replicas)
+    for _ in range(2):
+        assert set(draw(samplers, [1] * 4, 5, 1)) == {1.0}
+
+
+def test_an_epoch_with_a_slow_rank_misses_few_samples() -> None:
+    n_seen = draw(samplers_of(8, size=8000), [1, 1, 1, 10, 1, 1, 1, 1], 5, 1)
+    assert (n_seen == 0).sum() <= 2 * 8 * 5  # the samples of two steps
+
+
+def test_a_checkpoint_within_an_epoch_continues_with_the_other_samples() -> None:
+    (before,), (after,) = samplers_of(1, size=10), samplers_of(1, size=10)
+    first = list(itertools.islice(before, 4))
+    after.load_state_dict({"seen": before.take_pending()})
+    assert sorted(first + list(itertools.islice(after, 6))) == list(range(10))
 
 
 @pytest.mark.parametrize("n_ranks", [2, 4, 5])
