@@ -14,6 +14,8 @@ from numpy.typing import NDArray
 from goco_mpi.errors import InputError
 from goco_mpi.torch.common_settings import CommonSettings
 from goco_mpi.torch.gradient_copies import GradientCopies
+from goco_mpi.torch.logged_means import N_NUMBERS, LoggedMeans
+from goco_mpi.torch.running_statistics import RunningStatistics
 from goco_mpi.torch.sampler import Sampler
 from goco_mpi.torch.training_state import TrainingState
 
@@ -82,12 +84,13 @@ class DataParallel:
         self._final: NDArray[Any] | None = None
         self._means = PartialMeans(self._session, self._state, halves, out, force)
         self._settings = CommonSettings(optimizer)
-        n_settings, n_counts = len(self._settings), self.size * len(self._samplers)
-        self._copies = GradientCopies(trained, n_more=n_counts + n_settings)
+        self._statistics, self._logged = RunningStatistics(module), LoggedMeans()
+        ends = np.cumsum([N_NUMBERS, self.size * len(self._samplers), len(self._settings)])
+        self._copies = GradientCopies(trained, n_more=int(ends[-1]))
         self._gradient = self._copies.vector.numpy()
-        end = len(self._gradient) - n_settings
-        self._common = self._gradient[end:]  # behind the gradients, as the next one
-        self._counts = self._gradient[end - n_counts : end].reshape(-1, self.size)
+        # These numbers follow the gradients, and are averaged with them.
+        self._values, counts, self._common = np.split(self._gradient[-ends[-1] :], ends[:-1])
+        self._counts = counts.reshape(-1, self.size)
         self._averages, self._pass, self._is_over = True, -1, False
         end_with_process(self._session, self.finish)
         for parameter in trained:
@@ -117,19 +120,27 @@ class DataParallel:
         finally:
             self._averages = True
 
+    def mean(self, value: float | torch.Tensor) -> torch.Tensor:
+        """Average a number, such as the loss, over the ranks of the next step without waiting.
+
+        Call it before ``backward()``. All ranks must pass their values in the same order.
+
+        Returns
+        -------
+        Tensor
+            A single number. It is NaN until the next ``backward()`` outside of `no_sync` writes the mean into it.
+        """
+        return self._logged.add(value)
+
     def finish(self) -> None:
-        """Wait for all ranks. Their parameters are then equal, and the buffers, as of BatchNorm, are the mean."""
+        """Wait for all ranks, and give them the same parameters and buffers, such as the statistics of BatchNorm."""
         if self._is_over:
             return
         self._is_over = True
         self._means.finish()
         if self._final is not None:
             self._state[0 : len(self._final)] = self._final
-        with torch.no_grad():
-            for buffer in self._module.buffers():
-                if buffer.is_floating_point():
-                    mean = self._means.final_mean(buffer.detach().cpu().double().numpy())
-                    buffer.copy_(torch.from_numpy(mean))
+        self._statistics.average(self.step, self._means.final_mean)
         self._session.close()
 
     def _gradient_is_finished(self, parameter: torch.Tensor) -> None:
@@ -149,15 +160,19 @@ class DataParallel:
         while not self._copies.is_complete:  # a GPU still computes or copies
             self._means.begin(self._gradient, self._copies.n_ready())
         self._common[:] = self._settings.numbers()
+        self._logged.write(self._values)
         for sampler, count in zip(self._samplers, self._counts, strict=True):
             count[:] = sampler.take_pending()
         if self._final is None and self._means.average(self._gradient):
             self._copies.write_back()
             self._settings.set_common(self._common)
+            self._logged.read(self._values)
+            self._statistics.count(self.step)
             for sampler, count in zip(self._samplers, self._counts, strict=True):
                 sampler.seen += np.round(count.astype(np.float64) * self._means.n_gradients)
             return
         self._copies.forget()
+        self._logged.read(np.zeros(N_NUMBERS))
         if self._final is None:
             self._final = self._state[0 : len(self._state)]  # `finish` returns to it, whatever the loop still does
         for parameter in self._module.parameters():

@@ -11,6 +11,7 @@ import pytest
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
+from goco_mpi.errors import InputError  # noqa: E402
 from goco_mpi.mpi.session import Session  # noqa: E402
 from goco_mpi.protocol import step_times  # noqa: E402
 from goco_mpi.torch import DataParallel, Sampler  # noqa: E402
@@ -298,3 +299,36 @@ def test_schedules_by_epoch_keep_all_ranks_equal(session: Session) -> None:
         for step, state in one.items():
             assert found.setdefault(step, state) == state, f"ranks differ after step {step}"
     assert len(found) > 40
+
+
+@pytest.mark.mpi(min_size=3)
+def test_a_rank_that_missed_the_last_steps_does_not_change_the_final_statistics(session: Session) -> None:
+    module = torch.nn.BatchNorm1d(1, momentum=1.0)
+    module.register_buffer("mask", torch.tensor(-np.inf))
+    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), comm=session.comm)
+    while parallel.step < (3 if session.rank == 2 else 40):
+        module(torch.full((2, 1), 1.0 if parallel.step < 3 else 5.0)).sum().backward()
+    if session.rank == 0:
+        session.comm.send(None, 2)
+    elif session.rank == 2:
+        session.comm.recv(source=0)
+    parallel.finish()
+    assert (module.running_mean.item(), module.mask.item()) == (5.0, -np.inf)
+
+
+@pytest.mark.usefixtures("no_rank_is_late")
+@pytest.mark.mpi(min_size=1)
+def test_numbers_are_averaged_with_the_next_gradient(session: Session) -> None:
+    module = network(0)
+    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), bfloat16=True, comm=session.comm)
+    for step in range(2):
+        of_all = parallel.mean(torch.tensor(session.rank + step + 0.001, requires_grad=True))
+        of_one = parallel.mean(7.0) if session.rank == 0 else 7.0
+        assert of_all.isnan()
+        module(torch.ones(1, 6)).sum().backward()
+        assert (float(of_all), float(of_one)) == pytest.approx(((session.size - 1) / 2 + step + 0.001, 7.0))
+    with pytest.raises(InputError, match="single number"):
+        parallel.mean(torch.ones(2))
+    with pytest.raises(InputError, match="at most 64 values"):
+        [parallel.mean(1.0) for _ in range(65)]
+    parallel.finish()
