@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import json
 import os
 import shlex
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import numpy as np
@@ -31,7 +32,7 @@ def main(description: str, train: Train, runs_per_start: int, default_runs: int)
     parser.add_argument("--runs", type=int, default=default_runs)
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--mpiexec", type=shlex.split, default=["mpiexec"])
-    parser.add_argument("--kills", action="store_true", help="kill a rank in the last run of each start (ULFM)")
+    parser.add_argument("--kills", action="store_true", help="make one run per start, and kill a rank in it (ULFM)")
     parser.add_argument("--batch", type=int, help="train on the ranks of this job; used by the program itself")
     options = parser.parse_args()
     if options.batch:
@@ -46,10 +47,19 @@ def main(description: str, train: Train, runs_per_start: int, default_runs: int)
         print(f"{done} of {options.runs} runs: {n_ranks} ranks, {time.monotonic() - began:.1f} s", flush=True)
 
 
-def end_after_kill(is_killed: bool) -> None:
-    """End this rank after a run in which a rank was killed, which the communicator still has."""
-    print(TOO_EARLY if is_killed else ENDED, flush=True)
+def end_after_kill(is_killed: bool, checksums: dict[int, int]) -> None:
+    """Print this rank's checksum of each round, and exit. Collective calls fail after a rank has been killed."""
+    os.write(1, f"{TOO_EARLY if is_killed else ENDED} {json.dumps(checksums)}\n".encode())
     os._exit(0)
+
+
+def check_same_bits(checksums_of_ranks: Iterable[dict[int, int]]) -> None:
+    """Check that all ranks that have a checksum of a round have the same one."""
+    found: dict[int, int] = {}
+    for checksums in checksums_of_ranks:
+        for round_, checksum in checksums.items():
+            assert found.setdefault(round_, checksum) == checksum, f"ranks differ in round {round_}"
+    assert found, "no rank has finished a round"
 
 
 def _start(seed: int, n_runs: int, mpiexec: list[str], kills: bool) -> int:
@@ -74,6 +84,8 @@ def _start(seed: int, n_runs: int, mpiexec: list[str], kills: bool) -> int:
         printed, _ = process.communicate()
     if kills and printed.count(ENDED) != n_ranks - 1:
         sys.exit(f"seed {seed}: {printed.count(ENDED)} of {n_ranks - 1} ranks ended well after a failure")
+    if kills:
+        check_same_bits(json.loads(line.partition(ENDED)[2]) for line in printed.splitlines() if ENDED in line)
     if TOO_EARLY in (printed or ""):
         print("no rank was killed, as the run ended before", flush=True)
     if process.returncode and not kills:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import signal
 import time
+import zlib
 
 import freezing_starts
 import numpy as np
@@ -46,7 +47,7 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
                 if last:
                     means.finish()
                     check(state, n_computed, session.rank)
-                    freezing_starts.end_after_kill(session.rank == killed)
+                    freezing_starts.end_after_kill(session.rank == killed, {n_steps: zlib.crc32(state.tobytes())})
             check(state, n_computed, session.rank)
             assert len(set(session.comm.allgather(state.tobytes()))) == 1, "ranks have different states"
 

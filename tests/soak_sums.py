@@ -2,7 +2,7 @@
 
 Each start of mpiexec has 2 to 16 ranks, which train some tens of times. Each training has other slow ranks, and from
 outside a random rank is frozen now and then. After each training the ranks compare their parameters in all rounds, bit
-by bit. With an MPI that continues when ranks fail (Open MPI 5), one rank is killed in the last training of each start.
+by bit. With --kills (Open MPI 5), each start has one training, in which a rank is killed.
 """
 
 from __future__ import annotations
@@ -51,12 +51,8 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
             result = goco_mpi.train(experiment(rng, session.size), callback=after_round)
             assert result.success, result.message
             if last:
-                freezing_starts.end_after_kill(session.rank == killed)
-            found: dict[int, int] = {}
-            for one in session.comm.allgather(checksums):
-                for round_, checksum in one.items():
-                    assert found.setdefault(round_, checksum) == checksum, f"ranks differ in round {round_}"
-            assert found
+                freezing_starts.end_after_kill(session.rank == killed, checksums)
+            freezing_starts.check_same_bits(session.comm.allgather(checksums))
 
 
 if __name__ == "__main__":
