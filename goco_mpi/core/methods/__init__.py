@@ -4,6 +4,7 @@ A round is: compute a gradient; `Method.send` turns state and gradient into a me
 `Method.receive` updates the state. `goco_mpi.mpi` exchanges messages by MPI and `goco_mpi.simulate` in one process.
 """
 
+import functools
 import importlib
 import pkgutil
 from typing import Any
@@ -15,15 +16,16 @@ SHARED = ("adaptive_weights", "base", "lbfgs_solver", "master", "options")
 """The files of this folder that are no methods."""
 
 
-def method_kinds() -> list[str]:
-    """Return the names of all methods in the package.
+@functools.cache
+def method_kinds() -> tuple[str, ...]:
+    """Return the names of all methods in the package. The folder is listed only once.
 
     Examples
     --------
     >>> "push_pull" in method_kinds(), "master" in method_kinds()
     (True, False)
     """
-    return [module.name for module in pkgutil.iter_modules(__path__) if module.name not in SHARED]
+    return tuple(module.name for module in pkgutil.iter_modules(__path__) if module.name not in SHARED)
 
 
 def method_class(kind: str) -> type[Method[Any]]:
