@@ -64,6 +64,9 @@ def plot_curves(axes: Axes, runs: Sequence[tuple[str, Sequence[History]]], cost:
                 points, values.min(axis=0), values.max(axis=0), color=style["color"], alpha=0.18, linewidth=0
             )
     axes.set_yscale("log")
+    lowest, highest = axes.get_ylim()
+    if highest > 100.0 * lowest:  # minor ticks then have no labels, and take most of the time to draw
+        axes.minorticks_off()
     axes.set_xlim(left=0.0)
     axes.locator_params(axis="x", nbins=5)
     axes.set_xlabel(title)

@@ -28,7 +28,7 @@ from goco_mpi.protocol.rounds import RankRounds, Worker
 from goco_mpi.protocol.standby_sum import LATENCY_S, StandbySum
 from goco_mpi.record.events import Events
 from goco_mpi.record.recorders import EventRecorder
-from goco_mpi.simulate.timed.event_queue import Kind, Queue
+from goco_mpi.simulate.timed.event_queue import Kind, Queue, rare_garbage_collection
 from goco_mpi.simulate.timed.shared_states import SharedStates
 from goco_mpi.simulate.timed.timed_exchange import TimedAllreduceExchange, TimedGossipExchange, TimedStandbyExchange
 from goco_mpi.simulate.timed.timed_rank import SimulatedGradientWork, TimedRank
@@ -254,6 +254,7 @@ class Network:
             if self._n_passed[row] == (len(self._ranks) + 1) // 2:
                 self._due.append(row * self._every)
 
+    @rare_garbage_collection()
     def run(self, observe: Observe = lambda *_: True, every: int | None = None) -> TimedRun:
         """Simulate all rounds.
 
