@@ -20,6 +20,7 @@ BENCHMARKS = (
     "load",
     "simulation",
     "startup",
+    "sums",
     "rank_groups",
     "programs",
     "training",

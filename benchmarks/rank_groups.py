@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import replace
@@ -40,6 +41,8 @@ def measure(setup: Setup) -> Iterator[Row]:
         later_ms, n_messages = simulated(1024, slow)
         yield figure(f"1,024 simulated ranks, slow: {name}: round beyond the gradient", later_ms, "ms", at_most)
         yield figure(f"1,024 simulated ranks, slow: {name}: messages of a rank in a round", [n_messages], at_most=70.0)
+    case = "1,024 simulated ranks, gradients of 9.5 to 10.5 ms: round beyond the slowest gradient"
+    yield figure(case, simulated_uneven(1024), "ms", 0.3)
 
 
 def disturb(session: Session) -> tuple[float, float]:
@@ -98,7 +101,16 @@ def simulated(n_ranks: int, slow: list[int]) -> tuple[list[float], float]:
     return [1e3 * (seconds - GRADIENT_S) for seconds in rounds_s.tolist()], (after - before) / len(rounds_s)
 
 
-def _simulate(n_ranks: int, slow: list[int], n_rounds: int) -> tuple[list[float], float]:
+def simulated_uneven(n_ranks: int) -> list[float]:
+    """Return the milliseconds of later rounds beyond the slowest gradient, if the ranks' speeds differ by 5 %."""
+    gradients_s = GRADIENT_S * np.random.default_rng(0).uniform(0.95, 1.05, (1, n_ranks))
+    with tempfile.NamedTemporaryFile(suffix=".txt") as trace:
+        np.savetxt(trace.name, gradients_s)
+        times_s, _ = _simulate(n_ranks, [], ROUNDS, trace=trace.name)
+    return list(1e3 * (np.diff(times_s)[FIRST_ROUNDS:] - gradients_s.max()))
+
+
+def _simulate(n_ranks: int, slow: list[int], n_rounds: int, **costs: str) -> tuple[list[float], float]:
     """Return the time at the end of each round, and the mean number of messages that a rank has sent in all."""
     experiment: dict[str, Any] = {
         "rounds": n_rounds,
@@ -111,7 +123,7 @@ def _simulate(n_ranks: int, slow: list[int], n_rounds: int) -> tuple[list[float]
         },
         "model": {"kind": "logistic", "l2": 1e-7},
         "method": {"kind": "lbfgs", "tolerance": 1e-14},
-        "simulate": {"gradient_s": GRADIENT_S, "latency_s": 2e-5, "overhead_s": 3e-6, "bytes_per_s": 1.25e9},
+        "simulate": {"gradient_s": GRADIENT_S, "latency_s": 2e-5, "overhead_s": 3e-6, "bytes_per_s": 1.25e9, **costs},
         "record": {"every": 1},
     }
     if slow:

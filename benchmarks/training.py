@@ -86,6 +86,8 @@ def measure(setup: Setup) -> Iterator[Row]:
     problems = {"least squares": LEAST_SQUARES}
     if setup.a9a is not None:
         problems["a9a"] = {**A9A, "data": {**A9A["data"], "source": str(setup.a9a)}}
+    else:
+        print("a9a is left out. To include it, pass its file with --a9a PATH.\n")
     for name, tables in problems.items():
         gaps = Gaps(load_problem(goco_mpi.parse_config(tables)))
         for method in METHODS:
