@@ -10,6 +10,7 @@ ranks have to themselves, such as no neighbour or one, goes with a value and har
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 import subprocess
@@ -26,6 +27,8 @@ from hypothesis import settings
 # How long an example takes says how busy the machine is.
 settings.register_profile("goco_mpi", deadline=None)
 settings.load_profile("goco_mpi")
+
+gc.set_threshold(50_000)  # the search for garbage otherwise takes a third of the time of imports
 
 collect_ignore_glob = ["*conftest.py"]  # which have no examples to run, and the same name in every directory
 
@@ -117,6 +120,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     kept = set(chosen)
     config.hook.pytest_deselected(items=[item for item in items if item not in kept])
     items[:] = chosen
+
+
+def pytest_collection_finish() -> None:
+    """Keep the modules and the collected tests out of later searches for garbage."""
+    gc.freeze()
 
 
 def _combinations(items: list[pytest.Item], which: str) -> list[pytest.Item]:

@@ -20,10 +20,12 @@ model = LogisticRegression().fit(X, y)
 print(f"score {model.score(X_test, y_test):.4f}", flush=True)
 """
 LIMIT_S = 60
+QUICK_IMPORTS = "import atexit, gc; gc.disable(); atexit.register(gc.freeze)\n"
+"""Without searches for garbage, a script that imports scikit-learn takes a third less time."""
 
 
 def run(directory: Path, command: list[str], script: str) -> subprocess.CompletedProcess[str]:
-    (directory / "train.py").write_text(script)
+    (directory / "train.py").write_text(QUICK_IMPORTS + script)
     environment = {**os.environ, "OMP_NUM_THREADS": "1"}
     return subprocess.run(
         [*command, sys.executable, "train.py"],
@@ -36,20 +38,25 @@ def run(directory: Path, command: list[str], script: str) -> subprocess.Complete
     )
 
 
-@pytest.mark.parametrize("n_ranks", [None, 3])
-def test_a_script_needs_only_another_import(tmp_path: Path, mpiexec: list[str], n_ranks: int | None) -> None:
+@pytest.fixture
+def score_of_scikit_learn(capsys: pytest.CaptureFixture[str]) -> str:
+    """The line that the script prints with the import of scikit-learn."""
     original = SCRIPT.replace("from goco_mpi import", "from sklearn.linear_model import")
-    original = original.replace("LogisticRegression()", "LogisticRegression(solver='newton-cholesky')")
-    (expected,) = run(tmp_path, [], original).stdout.splitlines()
-    found = run(tmp_path, [] if n_ranks is None else [*mpiexec, "-n", str(n_ranks)], SCRIPT)
-    assert found.returncode == 0, found.stderr
-    assert found.stdout.count(expected) == (n_ranks or 1)
+    exec(original.replace("LogisticRegression()", "LogisticRegression(solver='newton-cholesky')"), {})
+    (line,) = capsys.readouterr().out.splitlines()
+    return line
 
 
-def test_a_script_without_a_launcher_needs_no_mpi(tmp_path: Path) -> None:
-    blocked = "import sys\nsys.modules['mpi4py'] = None\n" + SCRIPT
-    found = run(tmp_path, [], blocked)
+def test_a_script_needs_only_another_import(tmp_path: Path, mpiexec: list[str], score_of_scikit_learn: str) -> None:
+    found = run(tmp_path, [*mpiexec, "-n", "3"], SCRIPT)
     assert found.returncode == 0, found.stderr
+    assert found.stdout.count(score_of_scikit_learn) == 3
+
+
+def test_a_script_without_a_launcher_needs_no_mpi(tmp_path: Path, score_of_scikit_learn: str) -> None:
+    found = run(tmp_path, [], SCRIPT + "import sys\nassert 'mpi4py' not in sys.modules\n")
+    assert found.returncode == 0, found.stderr
+    assert found.stdout.count(score_of_scikit_learn) == 1
 
 
 def test_a_split_without_random_state_is_refused(tmp_path: Path, mpiexec: list[str]) -> None:

@@ -302,7 +302,7 @@ def test_schedules_by_epoch_keep_all_ranks_equal(session: Session) -> None:
 
 
 @pytest.mark.mpi(min_size=3)
-def test_a_rank_that_missed_the_last_steps_does_not_change_the_final_statistics(session: Session) -> None:
+def test_final_statistics_leave_out_a_rank_that_was_away(session: Session) -> None:
     module = torch.nn.BatchNorm1d(1, momentum=1.0)
     module.register_buffer("mask", torch.tensor(-np.inf))
     parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), comm=session.comm)
