@@ -24,7 +24,8 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
     ----------
     dataset : sized
     replicas : int
-        Number of ranks that draw from each shard, and need its samples.
+        Number of ranks that draw from each shard, and need its samples. With two, an epoch has nearly every sample
+        once, even if a rank is slow.
     seed : int
 
     Attributes
@@ -57,7 +58,8 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
     def _continue_from_saved(self) -> None:
         """Continue a run, which may have had another number of ranks."""
         n_ranks, saved = len(self._pending), self._saved
-        self.seen = saved.copy() if len(saved) == n_ranks else np.full(n_ranks, saved.sum() / n_ranks)
+        shares = (saved.sum() + np.arange(n_ranks)) // n_ranks  # whole numbers, whose sum has no rounding error
+        self.seen = saved.copy() if len(saved) == n_ranks else shares
         self._n_epochs = int(saved.sum()) // self._size
         self._orders: dict[int, ShardOrder] = {}
         for holder, shard in enumerate(self._shards):
@@ -75,6 +77,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         it, and a run that continues from a checkpoint begins with the right epoch.
         """
         while not self._is_over and (epoch := int(self.seen.sum()) // self._size) < n_epochs:
+            self._n_epochs = epoch  # the program may have begun an epoch only to look at a batch
             yield epoch
 
     def __len__(self) -> int:

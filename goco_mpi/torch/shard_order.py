@@ -19,7 +19,7 @@ class ShardOrder:
         Number of this rank among the holders, and how many there are.
     seed : int
     n_seen : int
-        Number of samples that all holders drew before a checkpoint.
+        Number of samples that all holders drew before a checkpoint. Each is assumed to have drawn an equal part.
 
     Attributes
     ----------

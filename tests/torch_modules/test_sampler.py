@@ -102,3 +102,22 @@ def test_any_number_of_ranks_continues_from_a_checkpoint(n_ranks: int, tmp_path:
     drawn = len(list(zip(after[0], range(10_000), strict=False)))
     assert drawn == 10_000  # as nothing counts, the third epoch does not end
     draw(after, [1] * n_ranks, 5, 1)
+
+
+@pytest.mark.parametrize("n_ranks", [6, 7])
+@pytest.mark.parametrize("n_finished", [1, 3])
+def test_other_numbers_of_ranks_do_not_repeat_an_epoch(n_ranks: int, n_finished: int) -> None:
+    sampler = Sampler(range(2000))
+    sampler.load_state_dict({"seen": [n_finished * 2000]})
+    sampler.attach(0, n_ranks)
+    assert next(sampler.epochs(5)) == n_finished
+
+
+def test_looking_at_a_batch_does_not_skip_an_epoch() -> None:
+    sampler, epochs = Sampler(range(10)), []
+    next(iter(sampler))
+    for epoch in sampler.epochs(3):
+        epochs.append(epoch)
+        for _ in sampler:
+            sampler.seen += sampler.take_pending()
+    assert epochs == [0, 1, 2]
