@@ -123,9 +123,9 @@ def train(
 
         def prepare() -> tuple[RunConfig, ResumePoint | None]:
             given = _resolve(config, overrides, verbose)
-            resolved = with_ranks(
-                given, session.size, ranks_per_node, _max_copies(given, session.size, memory, verbose)
-            )
+            resumed = directory.path if directory is not None and resume else None
+            max_copies = _max_copies(given, session.size, memory, resumed, verbose)
+            resolved = with_ranks(given, session.size, ranks_per_node, max_copies)
             _check_out_given(resolved, out, resume)
             return resolved, None if directory is None else directory.prepare(resolved, session.size, verbose)
 
@@ -284,13 +284,19 @@ def _resolve(
     return parse_config(dict(config))
 
 
-def _max_copies(config: RunConfig, n_ranks: int, memory: int, verbose: bool) -> float:
-    """Return how many copies of the data fit into memory. Print why each shard is not on two ranks, if so."""
+def _max_copies(config: RunConfig, n_ranks: int, memory: int, resumed: Path | None, verbose: bool) -> float:
+    """Return how many copies of the data fit into memory. Print why each shard is not on two ranks, if so.
+
+    A resumed run keeps its number of copies, even if this job has another amount of memory.
+    """
     from goco_mpi.config.default_copies import chooses_copies, default_copies
+    from goco_mpi.mpi.checkpoint.resume import recorded_copies
     from goco_mpi.mpi.loading import copies_in_memory
 
     if not chooses_copies(config, n_ranks):
         return math.inf
+    if resumed is not None and (recorded := recorded_copies(resumed)):
+        return recorded
     max_copies = copies_in_memory(config, memory)
     copies, reason = default_copies(n_ranks, max_copies)
     if copies != 2 and verbose:

@@ -26,7 +26,7 @@ def copies_in_memory(config: RunConfig, memory: int) -> float:
     """Return how many copies of the data fit into the memory of all ranks together, without reading the data."""
     try:
         size = shared_bytes(config.data, config.seed)
-    except InputError:  # the run raises it again when it loads the data; a finished run does not need them
+    except InputError:  # the run raises it again when it loads the data, after the other checks
         return math.inf
     return math.inf if not size else MEMORY_FOR_DATA * memory / size
 

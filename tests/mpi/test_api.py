@@ -92,6 +92,22 @@ def test_copies_are_left_out_where_memory_is_small(
 
 
 @pytest.mark.mpi(min_size=2)
+@pytest.mark.parametrize("memories", [(2_400_000, 10**10), (10**10, 2_400_000)])
+def test_a_job_with_other_memory_can_resume_a_run(
+    memories: tuple[int, int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    out, results = MPI.COMM_WORLD.bcast(tmp_path / "run"), []
+    tables = {"data": {"source": "synthetic_regression"}, "model": {"kind": "least_squares"}}
+    for rounds, memory in zip((2, 100), memories, strict=True):
+        monkeypatch.setattr(Session, "rank_memory", lambda session, memory=memory: memory // session.size)
+        results.append(train({**tables, "rounds": rounds, "checkpoint": {"every": 1}}, out=out, resume=True))
+    first, second = results
+    assert second.success
+    assert second.nit > first.nit
+    assert [row["rows"] for row in second.ranks] == [row["rows"] for row in first.ranks]
+
+
+@pytest.mark.mpi(min_size=2)
 def test_some_of_the_ranks_can_train_alone() -> None:
     world = MPI.COMM_WORLD
     half = world.Split(world.rank % 2)

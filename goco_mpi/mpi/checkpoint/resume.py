@@ -50,6 +50,17 @@ class ResumePoint:
         return files
 
 
+def recorded_copies(out: Path) -> int | None:
+    """Return on how many ranks the earlier run in this directory had each shard; None if there is no such run."""
+    from goco_mpi.record.run_directory import read_run
+
+    documents = [found.document for found in checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out))]
+    if not documents and (out / "run.json").exists():
+        documents = [read_run(out).run]
+    copies = (document.get("config", {}).get("placement", {}).get("replication") for document in documents)
+    return next(filter(None, copies), None)
+
+
 def is_finished(out: Path, config: RunConfig, n_ranks: int) -> bool:
     """Return whether the run directory has the final result of this experiment.
 
