@@ -4,61 +4,58 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import numpy as np
 from matplotlib import pyplot as plt
 from matplotlib.axes import Axes
 from matplotlib.patches import Circle, FancyArrowPatch, FancyBboxPatch
 
-N_GROUPS = GROUP_SIZE = 4
-GREEN, BLUE, GREY, INK = "#1b9e77", "#2b6cb0", "#bbbbbb", "#222222"
+VALUES = np.array([[1, 2, 3, 4], [5, 5, 2, 8], [9, 6, 7, 8], [3, 1, 0, 1]])
+"""The number of each rank, with a row for each group."""
+GREEN, BLUE, ORANGE, GREY, INK = "#1b9e77", "#2b6cb0", "#d55e00", "#999999", "#222222"
 
 
 def draw() -> None:
     """Write the picture beside this file."""
-    figure, panels = plt.subplots(1, 3, figsize=(10.5, 3.6), facecolor="white")
-    titles = (
-        "1. The ranks of each group send\neach other their sums.",
-        "2. Each rank sends the sum of its\ngroup to one rank of each other group.",
-        "If a rank is late, others of its group\ncompute its part and send for it.",
+    figure, panels = plt.subplots(2, 2, figsize=(9.0, 8.4), facecolor="white", layout="constrained")
+    rows, columns, result, late = panels.flat
+    figure.suptitle(
+        "16 ranks (circles) add up their numbers. Each sends 6 messages instead of 15.\n"
+        "The arrows show the messages of one rank.",
+        color=INK,
     )
-    for axes, title in zip(panels, titles, strict=True):
-        axes.set(xlim=(-1.3, 3.6), ylim=(3.6, -0.6), aspect="equal")
-        axes.set_title(title, fontsize=10, color=INK, loc="left")
-        axes.axis("off")
-    for group in range(N_GROUPS):
-        _band(panels[0], (-0.4, group - 0.4), (3.8, 0.8), GREEN)
-        panels[0].text(-0.55, group, f"group {group + 1}", ha="right", va="center", fontsize=8, color=INK)
-        for member in range(GROUP_SIZE - 1):
-            _arrow(panels[0], (member, group), (member + 1, group), GREEN, "<|-|>")
-    for member in range(GROUP_SIZE):
-        _band(panels[1], (member - 0.4, -0.4), (0.8, 3.8), BLUE)
-        for group in range(N_GROUPS - 1):
-            _arrow(panels[1], (member, group), (member, group + 1), BLUE, "<|-|>")
-    _band(panels[2], (-0.4, 0.6), (3.8, 0.8), GREEN)
-    for group in (0, 2, 3):
-        for member in (1, 2):
-            _arrow(panels[2], (2, 1), (member, group), BLUE, "-|>")
-    for axes in panels:
-        for group in range(N_GROUPS):
-            for member in range(GROUP_SIZE):
-                late = axes is panels[2] and (group, member) == (1, 1)
-                axes.add_patch(Circle((member, group), 0.2, color=GREY if late else INK, zorder=3))
-                if late:
-                    axes.text(member, group, "late", ha="center", va="center", fontsize=6, color=INK, zorder=4)
-    figure.text(0.5, 0.02, "16 ranks: each sends 6 messages instead of 15", ha="center", fontsize=10, color=INK)
-    figure.tight_layout(rect=(0.0, 0.03, 1.0, 1.0))
-    figure.savefig(Path(__file__).with_suffix(".png"), dpi=130)
+    sums = np.broadcast_to(VALUES.sum(axis=1, keepdims=True), VALUES.shape)
+    _ranks(rows, VALUES, "1. Each rank sends its number\nto the other ranks of its row.")
+    _ranks(columns, sums, "2. Each rank now has the sum of its row,\nand sends it to the other ranks of its column.")
+    _ranks(result, np.full(VALUES.shape, VALUES.sum()), "3. Each rank adds the four sums.\nAll have the same total.")
+    labels = sums.astype(object)
+    labels[0, 0] = "late"
+    title = "If a rank is late, its row computes its number from copies of\nits data. "
+    _ranks(late, labels, title + "The next rank sends on its behalf (orange).")
+    for other in (1, 2, 3):
+        _arrow(rows, (0, 0), (other, 0), GREEN, -0.42)
+        _arrow(columns, (0, 0), (0, other), BLUE, -0.42)
+        _arrow(late, (1, 0), (1, other), BLUE, -0.42)
+        _arrow(late, (1, 0), (0, other), ORANGE, 0.0)
+    figure.savefig(Path(__file__).with_suffix(".png"), dpi=100)
 
 
-def _band(axes: Axes, corner: tuple[float, float], size: tuple[float, float], color: str) -> None:
-    axes.add_patch(
-        FancyBboxPatch(corner, *size, boxstyle="round,pad=0,rounding_size=0.3", color=color, alpha=0.15, lw=0)
-    )
+def _ranks(axes: Axes, labels: np.ndarray, title: str) -> None:
+    """Draw the groups as rows of circles."""
+    axes.set(xlim=(-1.3, 3.6), ylim=(3.6, -0.8), aspect="equal")
+    axes.set_title(title, fontsize=10, color=INK, loc="left")
+    axes.axis("off")
+    for group, row in enumerate(labels):
+        style = "round,pad=0,rounding_size=0.3"
+        axes.add_patch(FancyBboxPatch((-0.4, group - 0.35), 3.8, 0.7, boxstyle=style, color=GREEN, alpha=0.15, lw=0))
+        axes.text(-0.55, group, f"group {group + 1}", ha="right", va="center", fontsize=9, color=INK)
+        for member, label in enumerate(row):
+            axes.add_patch(Circle((member, group), 0.22, color=GREY if label == "late" else INK, zorder=3))
+            axes.text(member, group, str(label), ha="center", va="center", fontsize=9, color="white", zorder=4)
 
 
-def _arrow(axes: Axes, begin: tuple[float, float], end: tuple[float, float], color: str, style: str) -> None:
-    axes.add_patch(
-        FancyArrowPatch(begin, end, arrowstyle=style, mutation_scale=9, shrinkA=9, shrinkB=9, color=color, lw=1.3)
-    )
+def _arrow(axes: Axes, begin: tuple[int, int], end: tuple[int, int], color: str, bend: float) -> None:
+    shape = {"arrowstyle": "-|>", "connectionstyle": f"arc3,rad={bend}", "shrinkA": 13, "shrinkB": 13}
+    axes.add_patch(FancyArrowPatch(begin, end, mutation_scale=12, color=color, lw=1.4, **shape))
 
 
 if __name__ == "__main__":
