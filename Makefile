@@ -57,7 +57,10 @@ WORKERS ?= $(shell $(PYTHON) -c 'import os; print(os.cpu_count() * 3 // 2)')
 COMBINATIONS ?= few
 PYTEST_MPI = env $(PYTEST) --only-mpi -q --goco-combinations=$(COMBINATIONS) $(HALF:%=--goco-half=%)
 
-test: test-serial test-3  ## the tests: serial ones, then those on 3 ranks (at most 5 minutes on 2 cores)
+# The tests on 3 ranks wait for much of their time, so they run beside the others. Their output comes last.
+test: $(READY)  ## the tests: serial ones, and those on 3 ranks (at most 5 minutes on 2 cores)
+	@$(MAKE) test-3 > $(VENV)/test-3.log 2>&1 & $(MAKE) test-serial; serial=$$?; \
+	  wait $$!; ranks=$$?; cat $(VENV)/test-3.log; test $$serial$$ranks = 00
 
 test-all:  ## every combination: serial tests, then those on 1, 2, 3 and 8 ranks
 	$(MAKE) COMBINATIONS=all test-serial test-1 test-2 test-3 test-8

@@ -134,7 +134,7 @@ def _combinations(items: list[pytest.Item], which: str) -> list[pytest.Item]:
     seen: dict[str, set[object]] = {}
     few = set()
     for item in items:
-        if item.get_closest_marker("exhaustive") or (item.get_closest_marker("tools") and which == "few"):
+        if item.get_closest_marker("exhaustive") or (item.get_closest_marker("long") and which == "few"):
             continue
         values = seen.setdefault(item.nodeid.partition("[")[0], set())
         own = set(item.callspec.indices.items()) if hasattr(item, "callspec") else {item.nodeid}

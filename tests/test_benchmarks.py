@@ -32,7 +32,7 @@ from goco_mpi.record.events import NONE, Events
 from goco_mpi.simulate.matrix import stacked_method
 from goco_mpi.simulate.matrix_rounds import simulate
 
-pytestmark = pytest.mark.tools
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture

@@ -50,6 +50,7 @@ def test_an_own_objective_finds_the_truth_beneath_gross_errors(mpiexec: list[str
     assert [float(x) for x in found[1].split()] == pytest.approx([1.0, -2.0, 3.0], abs=0.05)
 
 
+@pytest.mark.long
 def test_kmeans_with_a_sleeping_rank_agrees_with_scikit_learn(mpiexec: list[str]) -> None:
     printed = run(mpiexec, 4, "kmeans.py")
     assert "same centres on all ranks: True" in printed

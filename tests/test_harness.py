@@ -12,7 +12,7 @@ from types import ModuleType, SimpleNamespace
 
 import pytest
 
-pytestmark = pytest.mark.tools
+pytestmark = pytest.mark.long
 CONFTEST = Path(__file__).with_name("conftest.py")
 TIMEOUT_S = 60
 """What a hanging job is ended by; a failing one takes seconds."""

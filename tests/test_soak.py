@@ -16,7 +16,7 @@ import soak
 from goco_mpi.core.methods import method_kinds
 
 pytestmark = [
-    pytest.mark.tools,
+    pytest.mark.long,
     pytest.mark.skipif(not Path("/proc/self/environ").exists(), reason="finds processes in /proc"),
 ]
 

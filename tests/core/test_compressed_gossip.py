@@ -170,6 +170,7 @@ def test_sparse_messages_suffice_for_small_steps(kind, factor, n_workers, seed):
     ],
     ids=str,
 )
+@pytest.mark.long
 def test_compressed_gossip_has_the_fixed_point_of_lazy_mixing(method, seed):
     # The compression error is proportional to the changes, and vanishes at the fixed point.
     config = experiment(8, seed, rounds=4000, method={**method, "learning_rate_scale": 0.9})
@@ -248,6 +249,7 @@ RING_OF_3 = [(0, 1, 2), (1, 0, 2), (2, 0, 1)]
 @pytest.mark.slow
 @pytest.mark.parametrize("name", COMPRESSIONS)
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.long
 def test_asynchronous_messages_of_any_age_reach_consensus(name, seed):
     # The next worker and the age of the received messages are random.
     rng = np.random.default_rng(seed)

@@ -122,6 +122,7 @@ def run(method):
 @pytest.mark.slow
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["goco", "push_pull", "exact_diffusion", "allreduce"])
+@pytest.mark.long
 def test_batches_with_decreasing_steps_reach_the_optimum(kind):
     method = {"kind": kind} if kind == "allreduce" else {"kind": kind, "late_gradients": "wait"}
     sampled, x = run({**method, "batch_size": 5})

@@ -206,6 +206,7 @@ def test_two_groups_that_lost_each_other_meet_again() -> None:
 @pytest.mark.parametrize("part", PARTS)
 @settings(max_examples=30, deadline=None)
 @given(n_ranks=st.integers(2, 7), seed=st.integers(0, 10**6))
+@pytest.mark.long
 def test_all_ranks_end_if_messages_are_late(part: int, n_ranks: int, seed: int) -> None:
     check_late_messages(n_ranks, np.random.default_rng([part, seed]))
 

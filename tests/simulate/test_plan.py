@@ -107,6 +107,7 @@ def test_slow_messages_and_different_shards_favour_replication(communication_bou
     assert "not compute-bound" in said
 
 
+@pytest.mark.long
 def test_slow_gradients_and_similar_shards_favour_no_replication(compute_bound):
     plan = compute_bound
     assert plan.verdict == "uncoded"
@@ -135,6 +136,7 @@ def test_a_rank_that_never_finishes_needs_replication(with_an_unfinished_rank):
 
 
 @pytest.mark.parametrize("name", ["compute_bound", pytest.param("communication_bound", marks=pytest.mark.exhaustive)])
+@pytest.mark.long
 def test_the_best_candidate_is_among_the_fastest(request, name):
     plan = request.getfixturevalue(name)
     reached = [c.seconds for c in plan.candidates if c.seconds is not None and c is not plan.lbfgs]
@@ -162,6 +164,7 @@ def test_an_experiment_without_gossip_gets_the_fastest_of_all_methods() -> None:
     assert not any("default method" in sentence for sentence in sentences(plan))
 
 
+@pytest.mark.long
 def test_a_plan_for_gossip_gives_the_time_of_lbfgs(compute_bound: Plan) -> None:
     assert compute_bound.lbfgs.seconds is not None
     assert compute_bound.allreduce.seconds is not None

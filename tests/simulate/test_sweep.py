@@ -373,6 +373,7 @@ def test_a_killed_process_is_reported_and_finished_members_stay(tmp_path: Path) 
     assert [row["status"] for row in table(out)] == ["done"] * 2 + ["missing"] * 2
 
 
+@pytest.mark.long
 def test_members_on_mpi_agree_with_the_simulation(tmp_path: Path, mpiexec: list[str]) -> None:
     content = SMALL.replace("ranks = 4", 'mode = "mpi"\nranks = 2') + "method.late_gradients = ['wait']\n"
     content += '[[variant]]\nname = "diverges"\nmethod.learning_rate_scale = 30.0\nrounds = 3000\n'
