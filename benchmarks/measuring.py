@@ -113,11 +113,12 @@ def figure(
 
 
 def light_experiment(rounds: int, **stragglers: Any) -> RunConfig:
-    """Return an experiment whose gradients mostly sleep, so that ranks can share cores."""
+    """Return an experiment with gossip whose gradients mostly sleep, so that ranks can share cores."""
     return parse_config(
         {
             "rounds": rounds,
             "data": {"partition": "by_label", "standardize": True},
+            "method": {"kind": "goco"},
             "placement": {"replication": 3},
             "inject": {"kind": "slow", "work_s": 0.01, **stragglers},
             "record": {"every": rounds},
