@@ -7,6 +7,8 @@ The file character_gpt_one_process.py does the same in one process.
 """
 
 import argparse
+import itertools
+import math
 import time
 from pathlib import Path
 
@@ -61,7 +63,8 @@ scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.02, total_iters=
 parallel = goco.DataParallel(model, optimizer, scheduler, loader.sampler)
 
 begin = time.perf_counter()
-for _, (batch,) in zip(range(n_steps), loader, strict=False):
+batches = (batch for _ in range(math.ceil(options.epochs)) for (batch,) in loader)
+for batch in itertools.islice(batches, n_steps):
     optimizer.zero_grad()
     loss(model, batch).backward()
     nn.utils.clip_grad_norm_(model.parameters(), 1.0)

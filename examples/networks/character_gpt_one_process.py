@@ -4,6 +4,8 @@ The file character_gpt.py does the same with many ranks. Compare the two to see 
 """
 
 import argparse
+import itertools
+import math
 import time
 from pathlib import Path
 
@@ -55,7 +57,8 @@ n_steps = int(options.epochs * len(loader))
 scheduler = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.02, total_iters=n_steps)
 
 begin = time.perf_counter()
-for _, (batch,) in zip(range(n_steps), loader, strict=False):
+batches = (batch for _ in range(math.ceil(options.epochs)) for (batch,) in loader)
+for batch in itertools.islice(batches, n_steps):
     optimizer.zero_grad()
     loss(model, batch).backward()
     nn.utils.clip_grad_norm_(model.parameters(), 1.0)

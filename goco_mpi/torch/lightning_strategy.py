@@ -49,7 +49,10 @@ class LightningStrategy(SingleDeviceStrategy):  # type: ignore[misc]  # lightnin
         sampler = getattr(self.lightning_module.trainer.train_dataloader, "sampler", None)
         schedules = [config.scheduler for config in self.lr_scheduler_configs]
         scaler = getattr(self.precision_plugin, "scaler", None)
-        followers = [*schedules, *([sampler] if isinstance(sampler, Sampler) else []), *([scaler] if scaler else [])]
+        followers = [*schedules, *([scaler] if scaler else [])]
+        if isinstance(sampler, Sampler):
+            sampler.ends_epochs = False  # Lightning does not validate after an epoch that ends early
+            followers.append(sampler)
         if len(self.optimizers) != 1:
             raise InputError(f"LightningStrategy needs a module with one optimizer. Got {len(self.optimizers)}.")
         self._parallel = DataParallel(self.lightning_module, self.optimizers[0], *followers, **self._options)

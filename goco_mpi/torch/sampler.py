@@ -10,6 +10,7 @@ import torch
 from numpy.typing import NDArray
 
 from goco_mpi.errors import InputError, check_range
+from goco_mpi.mpi import launcher
 from goco_mpi.torch.shard_order import ShardOrder
 
 
@@ -32,6 +33,8 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
     ----------
     seen : ndarray of shape (n_ranks,)
         Number of samples of each shard that have counted so far.
+    ends_epochs : bool
+        If False, the sampler continues until the loop ends the epoch, as Lightning does after ``len(loader)`` batches.
     """
 
     def __init__(self, dataset: Sized, replicas: int = 2, seed: int = 0) -> None:
@@ -39,7 +42,9 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         self._size, self._replicas, self._seed = len(dataset), replicas, seed
         self._saved = np.zeros(1)
         self._has_begun = self._is_over = False
+        self.ends_epochs = True
         self.attach(0, 1)
+        self._n_ranks = launcher.inspect().n_ranks or 1  # a schedule may need the length before `DataParallel` exists
 
     def attach(self, rank: int, n_ranks: int) -> None:
         """Set the rank, and the number of ranks. `DataParallel` does that.
@@ -51,6 +56,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         """
         if self._size < n_ranks:
             raise InputError(f"dataset must have at least one sample for each of {n_ranks} ranks. Got {self._size}.")
+        self._n_ranks = n_ranks
         self._shards = [(rank + holder) % n_ranks for holder in range(min(self._replicas, n_ranks))]
         self._pending = np.zeros(n_ranks)
         self._continue_from_saved()
@@ -82,13 +88,13 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
     def __len__(self) -> int:
         """Return the number of samples that a rank draws in an epoch if all are equally fast."""
-        return -(-self._size // len(self.seen))
+        return -(-self._size // self._n_ranks)
 
     def __iter__(self) -> Iterator[int]:
         """Yield sample numbers until the epoch ends."""
         self._has_begun = True
         self._n_epochs = max(self._n_epochs, int(self.seen.sum()) // self._size) + 1
-        while self.seen.sum() < self._n_epochs * self._size and not self._is_over:
+        while not self._is_over and (self.seen.sum() < self._n_epochs * self._size or not self.ends_epochs):
             shard = min(self._shards, key=lambda one: (self._n_seen(one), self._orders[one].n_drawn))
             sample = self._orders[shard].draw(self._n_seen(shard))
             self._pending[shard] += 1

@@ -29,8 +29,8 @@ def test_a_script_for_one_process_needs_four_more_lines(name: str) -> None:
 
 
 @pytest.fixture
-def arguments(tmp_path: Path) -> dict[str, list[str]]:
-    """Small data, and the options with which the examples read them."""
+def arguments(tmp_path: Path, n_ranks: int) -> dict[str, list[str]]:
+    """Small data, and the options with which the examples read them. All numbers of ranks make as many steps."""
     rng = np.random.default_rng(0)
     for part, size in (("train", 640), ("t10k", 100)):
         labels = rng.integers(10, size=size)
@@ -40,8 +40,8 @@ def arguments(tmp_path: Path) -> dict[str, list[str]]:
             (tmp_path / f"{part}-{kind}-ubyte.gz").write_bytes(gzip.compress(header + values.tobytes()))
     (tmp_path / "text.txt").write_text("a rank that is late costs the others nothing.\n" * 1500)
     return {
-        "fashion_mnist": ["--data", str(tmp_path), "--epochs", "8"],
-        "character_gpt": [str(tmp_path / "text.txt"), "--epochs", "1"],
+        "fashion_mnist": ["--data", str(tmp_path), "--epochs", str(8 * n_ranks)],
+        "character_gpt": [str(tmp_path / "text.txt"), "--epochs", str(n_ranks)],
     }
 
 
@@ -55,4 +55,4 @@ def test_an_example_learns(name: str, n_ranks: int, arguments: dict[str, list[st
     assert (done.returncode, done.stderr) == (0, "")
     result = re.match(r"test accuracy ([0-9.]+) %|([0-9.]+) nats", done.stdout)
     assert result, done.stdout
-    assert float(result[1]) > 40.0 if result[1] else float(result[2]) < 1.5
+    assert float(result[1]) > 40.0 if result[1] else float(result[2]) < 1.5, done.stdout

@@ -31,6 +31,10 @@ class Classifier(lightning.LightningModule):
         time.sleep(0.4 if self.global_rank == 2 else 0.04)
         return torch.nn.functional.cross_entropy(self.layer(batch[0]), batch[1])
 
+    def validation_step(self, batch, number):
+        if self.global_rank == 0 and not self.trainer.sanity_checking:
+            sys.stdout.write("VALIDATED\\n")
+
     def configure_optimizers(self):
         optimizer = torch.optim.AdamW(self.parameters(), 0.05)
         return [optimizer], [torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.8)]
@@ -38,7 +42,7 @@ class Classifier(lightning.LightningModule):
 images = torch.randn(1000, 20, generator=torch.Generator().manual_seed(0))
 dataset, module = TensorDataset(images, images[:, :3].argmax(dim=1)), Classifier()
 trainer = lightning.Trainer(strategy=LightningStrategy(), max_epochs=4, enable_progress_bar=False, logger=False)
-trainer.fit(module, DataLoader(dataset, 25, sampler=goco.Sampler(dataset)))
+trainer.fit(module, DataLoader(dataset, 25, sampler=goco.Sampler(dataset)), DataLoader(dataset, 1000))
 accuracy = (module.layer(images).argmax(dim=1) == dataset.tensors[1]).double().mean().item()
 state = sum(parameter.detach().double().sum().item() for parameter in module.parameters())
 sys.stdout.write(f"RANK {module.global_rank} {module.n_batches} {accuracy} {state}\\n")
@@ -54,6 +58,7 @@ def test_a_trainer_does_not_wait_for_a_slow_rank(tmp_path: Path, mpiexec: list[s
     found = sorted(line.split()[1:] for line in ended.stdout.splitlines() if line.startswith("RANK"))
     n_batches = [int(row[1]) for row in found]
     assert len(found) == 4
+    assert ended.stdout.count("VALIDATED") >= n_batches[0] // 10 > 1  # an epoch has 10 batches
     assert n_batches[2] < 0.5 * n_batches[0]
     assert len({tuple(row[2:]) for row in found}) == 1, "the ranks have different parameters"
     assert float(found[0][2]) > 0.9

@@ -121,3 +121,11 @@ def test_looking_at_a_batch_does_not_skip_an_epoch() -> None:
         for _ in sampler:
             sampler.seen += sampler.take_pending()
     assert epochs == [0, 1, 2]
+
+
+def test_the_length_is_right_before_data_parallel_exists(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PMI_SIZE", "4")
+    sampler = Sampler(range(100))
+    assert len(sampler) == 25
+    sampler.attach(0, 2)  # a communicator with some of the ranks
+    assert len(sampler) == 50
