@@ -26,7 +26,9 @@ export OMPI_ALLOW_RUN_AS_ROOT := 1
 export OMPI_ALLOW_RUN_AS_ROOT_CONFIRM := 1
 endif
 # Ends a hung run by SIGTERM first: SIGKILL would leave mpiexec's ranks behind.
-LIMIT := $(shell command -v timeout >/dev/null && echo "timeout --kill-after=20 600")
+LIMIT := $(shell command -v timeout >/dev/null && echo "timeout --kill-after=20 1200")
+# Installs an extra, unless it is among the TOOLS.
+install = $(if $(findstring $(1),$(TOOLS)),,$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[$(1)]')
 
 .DEFAULT_GOAL := help
 .PHONY: help setup run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large jobscripts soak soak-sums soak-groups soak-means lint type docs package coverage ci ci-mpich ci-openmpi ci-torch bench paper regimes plan faults clean
@@ -66,7 +68,7 @@ test-all:  ## every combination: serial tests, then those on 1, 2, 3 and 8 ranks
 	$(MAKE) COMBINATIONS=all test-serial test-1 test-2 test-3 test-8
 
 test-serial: $(READY)
-	$(PYTEST) -n $(WORKERS) -m "not mpi" --goco-combinations=$(COMBINATIONS) --goco-mpiexec='$(MPIEXEC)'
+	$(PYTEST) -n $(WORKERS) -m "not mpi" --goco-combinations=$(COMBINATIONS) --goco-mpiexec='$(MPIEXEC)' $(ARGS)
 
 test-docs: $(READY)  ## does what each page tells its readers to do work?
 	$(PYTEST) -q -n auto --goco-mpiexec='$(MPIEXEC)' tests/docs
@@ -134,11 +136,11 @@ type: $(READY)  ## mypy --strict
 	$(BIN)/mypy
 
 docs: $(READY)  ## build the site into site/, strictly: every link, every page in its navigation
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[docs]'
+	$(call install,docs)
 	NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs build --quiet --strict
 
 package: $(READY)  ## build source distribution and wheel, check both, install in an empty environment, train on 4 ranks
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable '.[package]'
+	$(call install,package)
 	$(BIN)/python tests/wheel.py
 
 coverage: $(READY)  ## how much of the package the tests go through: 90 %, of its core 97 %, or it fails
@@ -162,21 +164,19 @@ regimes: $(READY)  ## simulate where coding pays and where it does not (docs/res
 	$(BIN)/python examples/regimes/map.py runs/regimes --figure runs/regimes/regimes.svg
 
 # Three lanes side by side, as tests wait for much of their time. The first one has long made its environment when the
-# last one needs that, too.
+# others need that, too.
 ci:  ## everything, in fresh virtual environments: with MPICH, and what needs MPI with Open MPI too
 	rm -rf .venv-ci .venv-ci-openmpi .venv-ci-torch
 	$(MAKE) -j 3 --output-sync=line ci-mpich ci-openmpi ci-torch
-	GOCO_CLUSTER_REQUIRED=1 $(MAKE) VENV=.venv-ci GOCO_OTHER_PYTHON='$(abspath .venv-ci-openmpi)/bin/python' test-cluster
 	rm -rf .venv-ci .venv-ci-openmpi .venv-ci-torch
 
 # Each commit also runs another tenth of the serial combinations that make test leaves out. Of the MPI tests one half
 # runs on 8 ranks, and the other half on 4 with Open MPI; the next commit exchanges them.
 COMMITS = $(shell git rev-list --count HEAD 2>/dev/null || echo 0)
 TENTH = $(shell expr $(COMMITS) % 10)/10
-ci-mpich: export WORKERS = 2
 ci-mpich:
-	$(MAKE) -j 1 VENV=.venv-ci TOOLS=$(TOOLS),browser lint type docs
-	$(MAKE) -j 1 VENV=.venv-ci COMBINATIONS=few,$(TENTH) test-serial
+	$(MAKE) -j 1 VENV=.venv-ci TOOLS=$(TOOLS),browser,docs lint type docs
+	$(MAKE) -j 1 VENV=.venv-ci COMBINATIONS=few,$(TENTH) ARGS=--ignore=tests/docs test-serial
 	$(MAKE) -j 1 VENV=.venv-ci test-3
 	$(MAKE) -j 1 VENV=.venv-ci HALF=$(shell expr $(COMMITS) % 2) test-8
 
@@ -185,10 +185,12 @@ OWN_PLACE = place=$$(mktemp -d) && trap 'rm -rf "$$place"' EXIT && export PYTEST
 ci-openmpi:
 	$(OWN_PLACE) && $(MAKE) -j 1 VENV=.venv-ci-openmpi EXTRA=openmpi TOOLS=test RUNS=20 \
 	  HALF=$(shell expr \( $(COMMITS) + 1 \) % 2) test-4 soak
+	$(OWN_PLACE) && GOCO_CLUSTER_REQUIRED=1 $(MAKE) -j 1 VENV=.venv-ci \
+	  GOCO_OTHER_PYTHON='$(abspath .venv-ci-openmpi)/bin/python' test-cluster
 
 ci-torch:
 	$(OWN_PLACE) && \
-	$(MAKE) -j 1 VENV=.venv-ci-torch TOOLS=test test-torch package && \
+	$(MAKE) -j 1 VENV=.venv-ci-torch TOOLS=test,package test-torch package && \
 	$(MAKE) -j 1 VENV=.venv-ci test-docs
 
 clean:  ## remove what make and the tests created

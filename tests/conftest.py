@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import gc
 import os
+import runpy
 import shutil
 import subprocess
 import sys
@@ -28,7 +29,9 @@ from hypothesis import settings
 settings.register_profile("goco_mpi", deadline=None)
 settings.load_profile("goco_mpi")
 
-gc.set_threshold(50_000)  # the search for garbage otherwise takes a third of the time of imports
+QUICK_START = Path(__file__).with_name("quick_start")
+runpy.run_path(str(QUICK_START / "sitecustomize.py"))
+os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(QUICK_START)]))
 
 collect_ignore_glob = ["*conftest.py"]  # which have no examples to run, and the same name in every directory
 

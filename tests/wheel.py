@@ -93,7 +93,7 @@ def check(source: Path, wheel: Path) -> None:
 
 def bare(commands: Path) -> dict[str, str]:
     """Return the environment variables of a user who has neither a compiler nor an MPI."""
-    unwanted = ("CC", "CXX", "LD_LIBRARY_PATH", "PYTHONPATH")
+    unwanted = ("CC", "CXX", "LD_LIBRARY_PATH", "PYTHONPATH", "PYTHONDONTWRITEBYTECODE")
     env = {name: value for name, value in os.environ.items() if name not in unwanted} | {"PATH": str(commands)}
     if found := [name for name in ("cc", "gcc", "clang", "mpicc", "mpiexec") if shutil.which(name, path=env["PATH"])]:
         sys.exit(f"wheel: {found} would be found.")
@@ -104,7 +104,7 @@ def use(wheel: Path, place: Path) -> None:
     """Install the wheel in an empty environment, and do with it what users do."""
     run(sys.executable, "-m", "venv", place / "venv", cwd=place)
     commands = place / "venv" / "bin"
-    pip = [commands / "python", "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
+    pip = [commands / "python", "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
     env = bare(commands)
     run(*pip, wheel, cwd=place, env=env)
     (place / "one_process.py").write_text(ONE_PROCESS)

@@ -260,11 +260,15 @@ class Slurm:
 
 
 def _free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [each.getsockname()[1] for each in sockets]
+    """Return unused ports below those that Linux hands out, so that no other test gets them in the meantime."""
+    ports = []
+    for port in range(20_000 + os.getpid() % 10_000, 32_768):
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.bind(("", port))
+            ports.append(port)
+        if len(ports) == count:
+            break
+    return ports
 
 
 def _end(process: subprocess.Popen[bytes], seconds: float = 10.0) -> None:

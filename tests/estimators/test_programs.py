@@ -20,12 +20,10 @@ model = LogisticRegression().fit(X, y)
 print(f"score {model.score(X_test, y_test):.4f}", flush=True)
 """
 LIMIT_S = 60
-QUICK_IMPORTS = "import atexit, gc; gc.disable(); atexit.register(gc.freeze)\n"
-"""Without searches for garbage, a script that imports scikit-learn takes a third less time."""
 
 
 def run(directory: Path, command: list[str], script: str) -> subprocess.CompletedProcess[str]:
-    (directory / "train.py").write_text(QUICK_IMPORTS + script)
+    (directory / "train.py").write_text(script)
     environment = {**os.environ, "OMP_NUM_THREADS": "1"}
     return subprocess.run(
         [*command, sys.executable, "train.py"],
