@@ -70,6 +70,11 @@ class PartialMeans:
         return self._protocol.members
 
     @property
+    def leader(self) -> int:
+        """The lowest rank of the last step whose gradient was not slow."""
+        return self._protocol.leader
+
+    @property
     def n_gradients(self) -> int:
         """Number of gradients in the last mean."""
         return self._protocol.n_counted

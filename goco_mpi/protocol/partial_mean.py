@@ -67,6 +67,8 @@ class PartialMean:
         Of the state: ranks with the same version have the same state. The step is the number of changes so far.
     members : tuple of int
         Those of the last step.
+    leader : int
+        The lowest of these ranks whose gradient was not slow.
     n_counted : int
         Gradients of the last step.
     outboxes : dict of int to deque of Message
@@ -95,7 +97,7 @@ class PartialMean:
         self._wait = Wait()
         self.version = self.step = 0
         self.members: tuple[int, ...] = ()
-        self.n_counted = 0
+        self.leader = self.n_counted = 0
         self.finished = False
         self._final: Vector = np.empty(0)
         self.outboxes: dict[int, deque[Message]] = {other: deque() for other in range(n_ranks) if other != rank}
@@ -222,6 +224,7 @@ class PartialMean:
             self.n_counted = len(counted)
         self._counted = tuple(order.version if rank in counted else last for rank, last in enumerate(order.counted))
         self.version, self.step, self.members = order.version, order.step + (not order.finishing), order.members
+        self.leader = min(order.regulars or order.members)
         self.finished = order.finishing
         if self.finished:  # the caller may change its state before a late rank asks for it
             self._final = self._state[0 : len(self._state)].copy()

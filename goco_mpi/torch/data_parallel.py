@@ -72,7 +72,7 @@ class DataParallel:
         self._session = Session(comm)
         torch.set_num_threads(min(torch.get_num_threads(), THREADS))  # PyTorch may have been imported first
         self.rank, self.size = self._session.rank, self._session.size
-        self._module = module
+        self._module, self._is_root = module, self._session.root
         trained = [parameter for parameter in module.parameters() if parameter.requires_grad]
         if not trained:
             raise self._session.agreed(InputError("module must have at least one trainable parameter. Got none."))
@@ -111,6 +111,18 @@ class DataParallel:
         """Whether another rank has called `finish`. Steps then have no effect."""
         return self._means.finished
 
+    @property
+    def is_leader(self) -> bool:
+        """Whether this rank is the one that should log, test or save now.
+
+        The leader is the lowest rank that was on time in the last step, as a slow rank 0 misses most steps and ends of
+        epochs. A step has no leader if that rank stops in the middle of it. After `finish`, the leader is the lowest
+        rank of the job.
+        """
+        if self._is_over:
+            return self._is_root
+        return self._means.leader == self.rank and not self.finished
+
     @contextlib.contextmanager
     def no_sync(self) -> Iterator[None]:
         """Add up gradients over several ``backward()`` without averaging them."""
@@ -123,7 +135,7 @@ class DataParallel:
     def mean(self, value: float | torch.Tensor) -> torch.Tensor:
         """Average a number, such as the loss, over the ranks of the next step without waiting.
 
-        Call it before ``backward()``. All ranks must pass their values in the same order.
+        Call it in every step, before ``backward()``. All ranks must pass their values in the same order.
 
         Returns
         -------
@@ -141,6 +153,7 @@ class DataParallel:
         if self._final is not None:
             self._state[0 : len(self._final)] = self._final
         self._statistics.average(self.step, self._means.final_mean)
+        self._is_root = self._session.root  # rank 0 may have failed
         self._session.close()
 
     def _gradient_is_finished(self, parameter: torch.Tensor) -> None:

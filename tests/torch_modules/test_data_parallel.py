@@ -332,3 +332,23 @@ def test_numbers_are_averaged_with_the_next_gradient(session: Session) -> None:
     with pytest.raises(InputError, match="at most 64 values"):
         [parallel.mean(1.0) for _ in range(65)]
     parallel.finish()
+
+
+@pytest.mark.mpi(min_size=3)
+def test_each_epoch_has_one_leader_while_rank_0_is_away(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(step_times, "FLOOR_S", 1.0)  # no other rank is late on a busy machine
+    dataset, module, led = samples(), network(0), []
+    sampler = Sampler(dataset)
+    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), sampler, comm=session.comm)
+    for epoch in sampler.epochs(3):
+        for number, (images, _) in enumerate(torch.utils.data.DataLoader(dataset, 8, sampler=sampler)):
+            module(images).sum().backward()
+            if session.rank == 0 and (epoch, number) == (0, 0):
+                session.comm.recv(source=1)
+        if parallel.is_leader:
+            led.append(epoch)
+    if session.rank == 1:
+        session.comm.send(None, 0)
+    parallel.finish()
+    assert sorted(session.comm.allreduce(led if session.rank else [])) == [0, 1, 2]
+    assert parallel.is_leader == (session.rank == 0)
