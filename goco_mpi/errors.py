@@ -44,8 +44,8 @@ def divergence_advice(step_size: float | None) -> str:
     if step_size is None:
         return "The loss is not convex enough for this method. Raise model.l2, or use method.kind = 'push_pull'."
     return (
-        f"The learning rate {step_size:g} is too large. Set method.learning_rate = {step_size / 10.0:.2g}, or leave "
-        "out [method]: the default method needs none."
+        f"The learning rate {step_size:g} is too large. Set method.learning_rate = {step_size / 10.0:g} or less, or "
+        "leave it out for an automatic one. The default method, lbfgs, needs none."
     )
 
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import gc
 import os
-import runpy
 import shutil
 import subprocess
 import sys
@@ -30,8 +29,8 @@ settings.register_profile("goco_mpi", deadline=None)
 settings.load_profile("goco_mpi")
 
 QUICK_START = Path(__file__).with_name("quick_start")
-runpy.run_path(str(QUICK_START / "sitecustomize.py"))
 os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(QUICK_START)]))
+gc.set_threshold(50_000)  # as in the programs that the tests start
 
 collect_ignore_glob = ["*conftest.py"]  # which have no examples to run, and the same name in every directory
 

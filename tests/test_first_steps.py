@@ -58,7 +58,7 @@ def test_check_says_how_many_ranks_can_fail(
         printed = capsys.readouterr().out
         assert f"each on {copies} ranks, as {late}" in printed
         assert f"any {copies - 1} rank" in printed
-        assert printed.count(f"if 1 % of the ranks fail, the chance of losing data is {chance}") == 1
+        assert printed.count(f"if each fails with 1 % probability, the run loses a shard with {chance}") == 1
 
 
 def test_check_names_injected_slowness_and_idle_ranks(
@@ -93,3 +93,10 @@ def test_schema_accepts_an_experiment_and_refuses_a_wrong_one() -> None:
         checked.validate({**good, "method": method})
     for bad in ({"round": 5}, {"method": {"kind": "lbfgs", "max_age": 3}}, {"data": {"test_fraction": 2}}):
         assert not checked.is_valid(bad)
+
+
+def test_init_warns_of_columns_that_identify_rows(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "data.csv").write_text("id,paid,customer_id,PassengerId,y\n1,2,3,4,0\n2,5,4,5,1\n")
+    assert main(["init", str(tmp_path / "data.csv")]) == 0
+    warned = [line.split("'")[1] for line in capsys.readouterr().err.splitlines()]
+    assert warned == ["id", "customer_id", "PassengerId"]

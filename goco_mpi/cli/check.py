@@ -62,4 +62,5 @@ def _failures(placement: Placement) -> str:
     n_safe = tolerated_failures(placement)
     safe = f"any {n_safe} rank{'s' * (n_safe > 1)} can fail" if n_safe else "no rank can fail without a loss of data"
     chance = loss_probability(placement, FAILURE_RATE)
-    return f"{safe}; if {100 * FAILURE_RATE:g} % of the ranks fail, the chance of losing data is {100 * chance:.2g} %"
+    risk = f"if each fails with {100 * FAILURE_RATE:g} % probability, the run loses a shard with {100 * chance:.2g} %"
+    return f"{safe}; {risk}"

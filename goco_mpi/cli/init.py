@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import sys
 
 MODELS = {
     "least_squares": "linear regression",
@@ -18,6 +19,11 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.data.first_look import look_at
 
     found = look_at(options.data, options.target)
+    for name in found.identifiers:
+        print(
+            f"goco: column {name!r} is used as a feature. If it only identifies the rows, remove it from the file.",
+            file=sys.stderr,
+        )
     shown = ", ".join(found.classes[:SHOWN_LABELS]) + (", ..." if len(found.classes) > SHOWN_LABELS else "")
     print(f"# {found.n_samples} samples, {found.n_features} features" + (f", labels {shown}" if shown else ""))
     print("# Check it:  goco check EXPERIMENT.toml --ranks 8")

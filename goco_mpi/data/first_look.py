@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
 import numpy as np
@@ -13,6 +14,8 @@ from goco_mpi.data.readers.arrow_tables import column_names
 
 TARGETS = ("target", "label", "class", "y", "outcome")
 """Names of columns that are taken for the target, in this order; otherwise the last column."""
+IDENTIFIER = re.compile(r"(?i:(.*[_ ])?id|index|unnamed: 0|)|.*[a-z]I[dD]")
+"""Names of columns that probably number the rows, such as ``id``, ``customer_id`` or ``PassengerId``."""
 MAX_CLASSES = 100
 """Whole numbers with more different values are taken for quantities."""
 SAMPLED_ROWS = 10_000
@@ -37,6 +40,8 @@ class FirstLook:
         Whether the source itself has test rows, as a shard store.
     scales_differ : bool
         Whether the features have very different sizes.
+    identifiers : tuple of str
+        Features whose names suggest that they only number the rows.
     """
 
     target: str | None
@@ -46,6 +51,7 @@ class FirstLook:
     n_features: int
     has_test: bool
     scales_differ: bool
+    identifiers: tuple[str, ...]
 
 
 def look_at(source: str, target: str | None) -> FirstLook:
@@ -86,4 +92,5 @@ def look_at(source: str, target: str | None) -> FirstLook:
             samples.n_features,
             samples.split is not None,
             bool(sizes.size and sizes.max() > SCALE_RATIO * sizes.min()),
+            tuple(filter(IDENTIFIER.fullmatch, samples.feature_names or ())),
         )

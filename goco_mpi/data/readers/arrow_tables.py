@@ -266,10 +266,11 @@ def choose_columns(
     others = [name for name in names if not _holds_numbers(schema.field(name).type)]
     if others:
         columns = f"column {others[0]!r}" if len(others) == 1 else f"columns {', '.join(map(repr, others[:5]))}"
+        advice = "" if target is None else f" To predict it instead of {target!r}, set --target or data.target."
         raise InputError(
             f"{subject}: {columns} must hold real numbers. Got {_example(read(others[0]))}. Remove it, or encode it "
             "as numbers, with a column of 0 and 1 for each value (pandas.get_dummies). If it names groups of samples, "
-            "use data.partition = 'column:NAME'."
+            f"use data.partition = 'column:NAME'.{advice}"
         )
     has_words = target is not None and _holds_words(schema.field(target).type)
     if target is not None and not has_words and not _holds_numbers(schema.field(target).type):
