@@ -60,7 +60,7 @@ def run(options: argparse.Namespace) -> int:
 def _failures(placement: Placement) -> str:
     """Return how many ranks may fail, and how likely a loss of data is if more do."""
     n_safe = tolerated_failures(placement)
-    safe = f"any {n_safe} rank{'s' * (n_safe > 1)} can fail" if n_safe else "no rank can fail without a loss of data"
+    safe = f"copies cover any {n_safe} rank{'s' * (n_safe > 1)}" if n_safe else "some shards have no copy"
     chance = loss_probability(placement, FAILURE_RATE)
     risk = f"if each fails with {100 * FAILURE_RATE:g} % probability, the run loses a shard with {100 * chance:.2g} %"
     return f"{safe}; {risk}"

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.config.reading import flat
+from goco_mpi.core.piece_holders import default_copies
 from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import ASKED_TO_STOP, RunRecord, read_run
 from goco_mpi.report.curves import cost_to, measure
@@ -22,7 +23,7 @@ PROBLEM = ("data.", "model.")
 """Beginnings of the keys that must be the same in all runs."""
 BY_METHOD_OR_SIZE = ("data.partition", "data.shards", N_SAMPLES)
 """Keys of the problem that may differ: their defaults depend on the method, or they grow with the number of ranks."""
-NO_EFFECT = ("seed", "record.", "checkpoint.", "stop.", "simulate.", "inject.", "method.kind")
+NO_EFFECT = ("seed", "record.", "checkpoint.", "stop.", "simulate.", "inject.", "method.kind", "placement.ranks_per_node")
 """Beginnings of the keys that do not separate lines. ``inject`` and ``method.kind`` are in the label of a line."""
 
 
@@ -150,20 +151,26 @@ def _is_weak(runs: Sequence[RunRecord]) -> bool:
 def _method_labels(runs: Sequence[RunRecord]) -> list[str]:
     """Return the method of each run, with the keys by which runs of the same method differ."""
     kinds = [str(run.run["config"]["method"]["kind"]) for run in runs]
-    settings = [
-        {
-            key: json.dumps(value)
-            for key, value in flat(run.run["config"]).items()
-            if key == "data.partition" or not key.startswith((*NO_EFFECT, *PROBLEM))
-        }
-        for run in runs
-    ]
+    settings = [_settings(run) for run in runs]
     labels = []
     for kind, own in zip(kinds, settings, strict=True):
         others = [other for other_kind, other in zip(kinds, settings, strict=True) if other_kind == kind]
         varying = [key for key in own if any(other.get(key) != own[key] for other in others)]
         labels.append(", ".join([kind, *(f"{key}={own[key]}" for key in varying)]))
     return labels
+
+
+def _settings(run: RunRecord) -> dict[str, str]:
+    """Return the keys that separate lines, with their values as text."""
+    config = flat(run.run["config"])
+    settings = {
+        key: json.dumps(value)
+        for key, value in config.items()
+        if key == "data.partition" or not key.startswith((*NO_EFFECT, *PROBLEM))
+    }
+    if config["method.kind"] == "lbfgs" and config.get("placement.replication") == default_copies(_n_ranks(run)):
+        settings["placement.replication"] = "default"  # it grows with the number of ranks
+    return settings
 
 
 def _slowness(inject: Mapping[str, Any]) -> str:

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from goco_mpi.cli.main import main
+from goco_mpi.config.compatibility import with_ranks
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
 from goco_mpi.errors import InputError
@@ -29,7 +30,8 @@ def write(
     optimum = changes.pop("optimum", True)
     result = {"wall_s": time_s, "stopped_by": changes.pop("stopped_by", "rounds")}
     environment |= changes.pop("environment", {})
-    config = to_dict(parse_config({**tables, "model": {"kind": "least_squares"}, **changes}))
+    given = parse_config({**tables, "model": {"kind": "least_squares"}, **changes})
+    config = to_dict(with_ranks(given, n_ranks, ranks_per_node=n_ranks))  # as a run on one machine records it
     path.mkdir(parents=True)
     run = {"schema_version": SCHEMA_VERSION, "config": config, "environment": environment, "result": result}
     (path / "run.json").write_text(json.dumps(run))
