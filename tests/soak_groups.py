@@ -16,10 +16,12 @@ sys.path.insert(0, str(Path(__file__).parent / "protocol"))
 from sum_script import check_totals, random_script
 
 from goco_mpi.protocol import round_parts
+from goco_mpi.simulate.timed.event_queue import rare_garbage_collection
 
 N_ROUNDS = 4
 
 
+@rare_garbage_collection()
 def run(seed: int) -> tuple[int, bool]:
     """Return the number of ranks of a run, and whether data were lost."""
     round_parts.LONG_BYTES = 200  # so that half of the vectors are divided into parts
