@@ -23,7 +23,16 @@ PROBLEM = ("data.", "model.")
 """Beginnings of the keys that must be the same in all runs."""
 BY_METHOD_OR_SIZE = ("data.partition", "data.shards", N_SAMPLES)
 """Keys of the problem that may differ: their defaults depend on the method, or they grow with the number of ranks."""
-NO_EFFECT = ("seed", "record.", "checkpoint.", "stop.", "simulate.", "inject.", "method.kind", "placement.ranks_per_node")
+NO_EFFECT = (
+    "seed",
+    "record.",
+    "checkpoint.",
+    "stop.",
+    "simulate.",
+    "inject.",
+    "method.kind",
+    "placement.ranks_per_node",
+)
 """Beginnings of the keys that do not separate lines. ``inject`` and ``method.kind`` are in the label of a line."""
 
 
