@@ -10,8 +10,10 @@ import contextlib
 import json
 import shutil
 import statistics
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -54,7 +56,7 @@ def measure(setup: Setup) -> Iterator[Row]:
     yield figure("nobody slow: time of a step, goco / DDP", ratios, at_most=1.05)
     for name, runs in zip(("goco", "DDP"), zip(*pairs, strict=True), strict=True):
         yield figure(f"nobody slow: processor time of a step, {name}", [1e3 * run["processor_s"] for run in runs], "ms")
-    rivals = ["goco", "ddp without a node"] + (["torchft"] if find_spec("torchft") else [])
+    rivals = ["goco", "ddp without a node"] + (["torchft"] if _has_torchft() else [])
     rates = {}
     for who, seconds in (("nobody", 15.0), ("one", 20.0), ("moving", 80.0), ("frozen", 50.0)):
         for method in rivals:
@@ -72,10 +74,20 @@ def measure(setup: Setup) -> Iterator[Row]:
                 yield figure(f"one rank frozen for 30 s: steps lost, {method}", [lost], at_most=1.0)
     moving = rates["goco", "moving"] / rates["ddp without a node", "moving"]
     yield figure("another rank slow every 20 s: steps, goco / DDP without a node", [moving], at_least=2.0)
-    if "torchft" in rivals:
-        for who in ("nobody", "one", "moving"):
+    for who in ("nobody", "one", "moving"):
+        if ("torchft", who) in rates:
             ratio = rates["goco", who] / rates["torchft", who]
             yield figure(f"{who} slow: steps, goco / torchft", [ratio], at_least=1.0)
+
+
+def _has_torchft() -> bool:
+    """Return whether torchft can be imported, and say why if not."""
+    try:
+        import_module("torchft")
+    except ImportError as error:
+        print(f"torchft is left out: {error}. Run pip install torchft==0.2.0 'opentelemetry-sdk<1.40'", file=sys.stderr)
+        return False
+    return True
 
 
 def _torchft(setup: Setup, who: str, seconds: float) -> Run | None:
