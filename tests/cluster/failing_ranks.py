@@ -1,12 +1,14 @@
 """Run goco with ranks that fail or freeze: failing_ranks.py '{"3": ["round", 120]}' run EXPERIMENT.toml ...
 
 Each of these ranks kills itself by SIGKILL. With ["round", t] it does so before it begins round t or a later one.
+With ["job's round", t] it does so when any rank is that far: a short run may end before a late rank reaches round t.
 With ["send", t] it does so when it has all neighbours' vectors of round t, before it sends its own, for methods whose
 ranks all wait for each other. With ["freeze", t] it freezes for 5 s instead. Otherwise it fails at one of MOMENTS.
 """
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import json
 import os
@@ -53,7 +55,8 @@ def _before(path: str, name: str, action: Callable[..., None]) -> None:
     setattr(owner, name, call)
 
 
-def _once(action: Callable[[], None], first_round: int) -> Callable[..., None]:
+def _in_round(first_round: int, action: Callable[[], None]) -> None:
+    """Call ``action`` once, before this rank begins a round or a later one."""
     done: list[bool] = []
 
     def check(conditions: object, rank: Any) -> None:
@@ -61,7 +64,21 @@ def _once(action: Callable[[], None], first_round: int) -> Callable[..., None]:
             done.append(True)
             action()
 
-    return check
+    _before("goco_mpi.mpi.stop.stop_conditions.StopConditions", "after_round", check)
+
+
+def _fail_in_round_of_job(failing: int, first_round: int) -> None:
+    """Let the first rank that reaches a round tell another one to fail. Collective."""
+    from mpi4py import MPI
+
+    signal.signal(signal.SIGALRM, lambda *arguments: _fail())
+    pid = MPI.COMM_WORLD.bcast(os.getpid(), failing)
+
+    def tell() -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGALRM)
+
+    _in_round(first_round, tell)
 
 
 def _fail_before_sending(first_round: int) -> None:
@@ -82,11 +99,7 @@ def _fail_before_sending(first_round: int) -> None:
 def schedule(moment: str, round_: int | None = None) -> None:
     """Let this process fail or freeze at a moment."""
     if moment in ("round", "freeze"):
-        _before(
-            "goco_mpi.mpi.stop.stop_conditions.StopConditions",
-            "after_round",
-            _once(_fail if moment == "round" else _freeze, round_ or 0),
-        )
+        _in_round(round_ or 0, _fail if moment == "round" else _freeze)
     elif moment == "send":
         _fail_before_sending(round_ or 0)
     else:
@@ -97,7 +110,9 @@ if __name__ == "__main__":
     from goco_mpi.cli.main import main
     from goco_mpi.mpi.session import LAUNCH  # first, as it sets the number of BLAS threads before numpy is imported
 
-    failures = json.loads(sys.argv[1])
-    if str(LAUNCH.rank) in failures:
-        schedule(*failures[str(LAUNCH.rank)])
+    for failing, (moment, *details) in json.loads(sys.argv[1]).items():
+        if moment == "job's round":
+            _fail_in_round_of_job(int(failing), *details)
+        elif int(failing) == LAUNCH.rank:
+            schedule(moment, *details)
     sys.exit(main(sys.argv[2:]))

@@ -169,7 +169,7 @@ def test_exact_diffusion_reaches_the_optimum_after_a_failure(goco: Goco) -> None
 
 @pytest.mark.parametrize("failed", [0, 5])
 def test_lbfgs_converges_without_a_failed_rank(goco: Goco, failed: int) -> None:
-    ended = goco(8, {failed: ["round", 5]}, "method.kind=lbfgs", "data.shards=56")
+    ended = goco(8, {failed: ["job's round", 5]}, "method.kind=lbfgs", "data.shards=56")
     assert_optimal(ended)
     assert ended.result["stopped_by"] == "tolerance"
     assert ended.failed == [failed]
@@ -177,7 +177,11 @@ def test_lbfgs_converges_without_a_failed_rank(goco: Goco, failed: int) -> None:
 
 def test_lbfgs_ends_when_all_copies_of_a_shard_are_lost(goco: Goco) -> None:
     ended = goco(
-        8, {2: ["round", 5], 6: ["round", 5]}, "method.kind=lbfgs", "data.shards=56", "placement.replication=2"
+        8,
+        {2: ["job's round", 5], 6: ["job's round", 5]},
+        "method.kind=lbfgs",
+        "data.shards=56",
+        "placement.replication=2",
     )
     assert ended.code == 1
     assert "the last copies of shard" in ended.err
