@@ -85,8 +85,10 @@ def test_a_reduced_measurement_gives_a_plausible_figure(
 def test_the_other_checkout_runs_its_own_code(setup: Setup, tmp_path: Path) -> None:
     (tmp_path / "goco_mpi").mkdir()
     (tmp_path / "goco_mpi" / "__init__.py").write_text(
+        "from mpi4py import MPI\n"
         "class Result:\n"
-        "    wall_s, nit, stacked_params = 5.0, 2, ()\n"
+        "    wall_s, nit = 5.0, 2\n"
+        "    stacked_params = () if MPI.COMM_WORLD.rank == 0 else None\n"
         "def minimize(*arguments, **options):\n"
         "    return Result\n"
     )
