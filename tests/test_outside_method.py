@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -126,3 +128,11 @@ def test_a_method_is_simulated_in_time_and_planned(
     assert main(["simulate", "e.toml", "--ranks", "4", "--time", "--quiet"]) == 0
     assert main(["plan", "e.toml", "--ranks", "4"]) == 0
     assert "settings:" in capsys.readouterr().out
+
+
+def test_open_files_of_a_method_are_written_at_exit(tmp_path: Path) -> None:
+    (tmp_path / "logged.py").write_text(f"{MODULE}\nlog = open('log.txt', 'w')\nlog.write('imported')\n")
+    (tmp_path / "e.toml").write_text('rounds = 2\n[data]\nsource = "digits"\n[method]\nkind = "logged:Halved"\n')
+    command = [Path(sys.executable).with_name("goco"), "run", "e.toml"]
+    subprocess.run(command, cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(tmp_path)}, check=True, timeout=120)
+    assert (tmp_path / "log.txt").read_text() == "imported"

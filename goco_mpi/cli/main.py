@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import atexit
 import functools
-import gc
 import importlib
 import os
 import sys
@@ -23,8 +21,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options.parser = whole
     options.words = words[1:]
     options.ends_process = arguments is None  # this process exits after the command
-    if options.ends_process:
-        atexit.register(gc.freeze)  # Python would otherwise search all loaded modules for garbage before it exits
     try:
         module = importlib.import_module(f"goco_mpi.cli.{options.command.replace('-', '_')}")
         code: int = module.run(options)
