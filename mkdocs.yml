@@ -62,6 +62,7 @@ nav:
       - Data larger than one node's memory: large-data.md
       - PyTorch loops: torch.md
       - Continue a PyTorch training: torch-checkpoints.md
+      - Lightning: torch-lightning.md
       - An objective of your own: own-objective.md
       - Sums without waiting: standby-sum.md
       - Gradients without waiting: partial-mean.md

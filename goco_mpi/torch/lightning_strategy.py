@@ -63,6 +63,7 @@ class LightningStrategy(SingleDeviceStrategy):  # type: ignore[misc]  # lightnin
         assert self._parallel is not None
         if self._parallel.finished:
             self.lightning_module.trainer.should_stop = True
+            return result  # momentum would change the final parameters before Lightning saves them
         return super().optimizer_step(optimizer, lambda: result, model, **options)
 
     def on_train_end(self) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytest.importorskip("torch", reason="torch is not installed")
+torch = pytest.importorskip("torch", reason="torch is not installed")
 
 SCRIPT = """
 import sys, time
@@ -28,7 +28,7 @@ class Classifier(lightning.LightningModule):
 
     def training_step(self, batch, number):
         self.n_batches += 1
-        time.sleep(0.4 if self.global_rank == 2 else 0.04)
+        time.sleep(0.4 if self.global_rank == int(sys.argv[1]) else 0.04)
         return torch.nn.functional.cross_entropy(self.layer(batch[0]), batch[1])
 
     def validation_step(self, batch, number):
@@ -49,17 +49,30 @@ sys.stdout.write(f"RANK {module.global_rank} {module.n_batches} {accuracy} {stat
 """
 
 
-def test_a_trainer_does_not_wait_for_a_slow_rank(tmp_path: Path, mpiexec: list[str]) -> None:
-    command = [*mpiexec, "-n", "4", sys.executable, "-c", SCRIPT]
-    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
+def train(directory: Path, mpiexec: list[str], slow: int) -> tuple[list[list[str]], int]:
+    """Return what each of three ranks prints at the end, and how often rank 0 has validated."""
+    command = [*mpiexec, "-n", "3", sys.executable, "-c", SCRIPT, str(slow)]
+    ended = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=240)
     if "no lightning" in ended.stderr:
         pytest.skip("lightning is not installed")
     assert ended.returncode == 0, ended.stderr
     found = sorted(line.split()[1:] for line in ended.stdout.splitlines() if line.startswith("RANK"))
-    n_batches = [int(row[1]) for row in found]
-    assert len(found) == 4
-    assert ended.stdout.count("VALIDATED") >= n_batches[0] // 10 > 1  # an epoch has 10 batches
-    assert n_batches[2] < 0.5 * n_batches[0]
+    assert len(found) == 3
     assert len({tuple(row[2:]) for row in found}) == 1, "the ranks have different parameters"
+    return found, ended.stdout.count("VALIDATED")
+
+
+def test_a_trainer_does_not_wait_for_a_slow_rank(tmp_path: Path, mpiexec: list[str]) -> None:
+    found, n_validated = train(tmp_path, mpiexec, slow=2)
+    n_batches = [int(row[1]) for row in found]
+    assert n_validated >= n_batches[0] // 14 > 1  # an epoch has 14 batches
+    assert n_batches[2] < 0.5 * n_batches[0]
     assert float(found[0][2]) > 0.9
     assert len(list(tmp_path.glob("checkpoints/*.ckpt"))) == 1  # of rank 0
+
+
+def test_a_slow_rank_0_saves_the_final_parameters(tmp_path: Path, mpiexec: list[str]) -> None:
+    found, _ = train(tmp_path, mpiexec, slow=0)
+    (checkpoint,) = tmp_path.glob("checkpoints/*.ckpt")
+    saved = torch.load(checkpoint)["state_dict"].values()
+    assert sum(tensor.double().sum().item() for tensor in saved) == float(found[0][3])
