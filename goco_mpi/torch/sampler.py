@@ -41,7 +41,8 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         check_range("replicas", replicas, 1, 2**31)
         self._size, self._replicas, self._seed = len(dataset), replicas, seed
         self._saved = np.zeros(1)
-        self._has_begun = self._is_over = False
+        self._n_seen_at_begin: int | None = None  # of the last iteration
+        self._is_over = False
         self.ends_epochs = True
         self.attach(0, 1)
         self._n_ranks = launcher.inspect().n_ranks or 1  # a schedule may need the length before `DataParallel` exists
@@ -83,8 +84,16 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         it, and a run that continues from a checkpoint begins with the right epoch.
         """
         while not self._is_over and (epoch := int(self.seen.sum()) // self._size) < n_epochs:
-            self._n_epochs = epoch  # the program may have begun an epoch only to look at a batch
+            self._n_epochs = epoch  # the program may have left the last epoch early
             yield epoch
+
+    @property
+    def epoch(self) -> int:
+        """Number of the epoch that this rank has drawn from last, counted from 0. Use it in logs and names of files.
+
+        It is larger than the variable of the loop if this rank was late, and has joined the others in a later epoch.
+        """
+        return max(self._n_epochs - 1, 0)
 
     def __len__(self) -> int:
         """Return the number of samples that a rank draws in an epoch if all are equally fast."""
@@ -92,13 +101,20 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
     def __iter__(self) -> Iterator[int]:
         """Yield sample numbers until the epoch ends."""
-        self._has_begun = True
-        self._n_epochs = max(self._n_epochs, int(self.seen.sum()) // self._size) + 1
+        n_seen = int(self.seen.sum())
+        if n_seen != self._n_seen_at_begin:  # otherwise the program has only looked at a batch
+            self._n_epochs += 1
+        self._n_epochs, self._n_seen_at_begin = max(self._n_epochs, n_seen // self._size + 1), n_seen
         while not self._is_over and (self.seen.sum() < self._n_epochs * self._size or not self.ends_epochs):
-            shard = min(self._shards, key=lambda one: (self._n_seen(one), self._orders[one].n_drawn))
+            shard = min(self._shards, key=self._progress)
             sample = self._orders[shard].draw(self._n_seen(shard))
             self._pending[shard] += 1
             yield sample
+
+    def _progress(self, shard: int) -> tuple[float, int]:
+        """Return the passes of all ranks over a shard, and how many samples this rank has drawn in the last one."""
+        order = self._orders[shard]
+        return self._n_seen(shard) / len(order), order.n_drawn
 
     def _n_seen(self, shard: int) -> int:
         """Return how many samples of a shard have been drawn, as far as this rank knows."""
@@ -116,7 +132,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Continue from a checkpoint, which may be of another number of ranks; during a run, take over ``seen``."""
         self._saved = np.array(state["seen"], dtype=np.float64)
-        if self._has_begun:
+        if self._n_seen_at_begin is not None:
             # The others may have ended this epoch already. Then this rank goes on with theirs, without an end.
             self.seen = self._saved
             self._n_epochs = max(self._n_epochs, int(self.seen.sum()) // self._size + 1)

@@ -36,6 +36,10 @@ class ShardOrder:
         self.n_drawn = n_in_pass // n_holders
         self._order: np.ndarray | None = None
 
+    def __len__(self) -> int:
+        """Return the number of samples of the shard."""
+        return len(self._samples)
+
     def draw(self, n_seen: int) -> int:
         """Return the next sample number, after all holders together have drawn ``n_seen`` samples."""
         size = len(self._samples)

@@ -129,3 +129,29 @@ def test_the_length_is_right_before_data_parallel_exists(monkeypatch: pytest.Mon
     assert len(sampler) == 25
     sampler.attach(0, 2)  # a communicator with some of the ranks
     assert len(sampler) == 50
+
+
+def test_looking_at_a_batch_does_not_lengthen_an_epoch() -> None:
+    sampler = Sampler(range(10))
+    next(iter(sampler))
+    for epoch in range(3):
+        for _ in sampler:
+            sampler.seen += sampler.take_pending()
+        assert (sampler.epoch, sampler.seen.sum()) == (epoch, 10 * (epoch + 1))
+
+
+def test_a_late_rank_knows_which_epoch_it_has_ended() -> None:
+    sampler, ended = Sampler(range(10)), []
+    for _ in sampler.epochs(4):
+        for _ in sampler:
+            if sampler.seen.sum() == 10:
+                sampler.load_state_dict({"seen": [25]})  # the state of the other ranks
+            sampler.seen += sampler.take_pending()
+        ended.append(sampler.epoch)
+    assert ended == [0, 2, 3]
+
+
+def test_samples_of_unequal_shards_are_seen_equally_often() -> None:
+    n_seen = draw(samplers_of(4, size=202), [1] * 4, 1, 200)
+    shards = [part.mean() for part in np.split(n_seen, [50, 101, 151])]
+    assert max(shards) - min(shards) < 1
