@@ -161,6 +161,7 @@ def _method_labels(runs: Sequence[RunRecord]) -> list[str]:
     """Return the method of each run, with the keys by which runs of the same method differ."""
     kinds = [str(run.run["config"]["method"]["kind"]) for run in runs]
     settings = [_settings(run) for run in runs]
+    _mark_default_copies([(run, own) for run, own, kind in zip(runs, settings, kinds, strict=True) if kind == "lbfgs"])
     labels = []
     for kind, own in zip(kinds, settings, strict=True):
         others = [other for other_kind, other in zip(kinds, settings, strict=True) if other_kind == kind]
@@ -171,15 +172,20 @@ def _method_labels(runs: Sequence[RunRecord]) -> list[str]:
 
 def _settings(run: RunRecord) -> dict[str, str]:
     """Return the keys that separate lines, with their values as text."""
-    config = flat(run.run["config"])
-    settings = {
+    return {
         key: json.dumps(value)
-        for key, value in config.items()
+        for key, value in flat(run.run["config"]).items()
         if key == "data.partition" or not key.startswith((*NO_EFFECT, *PROBLEM))
     }
-    if config["method.kind"] == "lbfgs" and config.get("placement.replication") == default_copies(_n_ranks(run)):
-        settings["placement.replication"] = "default"  # it grows with the number of ranks
-    return settings
+
+
+def _mark_default_copies(runs: Sequence[tuple[RunRecord, dict[str, str]]]) -> None:
+    """Keep runs on one line if their number of copies differs only because the default grows with the ranks."""
+    key = "placement.replication"
+    if len({settings.get(key) for _, settings in runs}) > 1:
+        for run, settings in runs:
+            if settings.get(key) == str(default_copies(_n_ranks(run))):
+                settings[key] = "default"
 
 
 def _slowness(inject: Mapping[str, Any]) -> str:

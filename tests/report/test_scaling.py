@@ -173,3 +173,9 @@ def test_scaling_refuses_options_without_effect(capsys: pytest.CaptureFixture[st
 def test_directory_without_runs_is_refused(tmp_path: Path) -> None:
     with pytest.raises(InputError, match="needs finished runs, and there are none in"):
         read_study([tmp_path], 0.01)
+
+
+def test_a_fixed_number_of_copies_is_one_line(tmp_path: Path) -> None:
+    for n_ranks in (32, 64, 128, 256):
+        write(tmp_path / str(n_ranks), n_ranks, 1.0, method={"kind": "lbfgs"}, placement={"replication": 2})
+    assert values(read_study([tmp_path], 0.01), "n_ranks") == {"lbfgs": [32, 64, 128, 256]}
