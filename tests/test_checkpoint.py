@@ -141,7 +141,10 @@ def test_damaged_file_is_detected(tmp_path: Path, how: str) -> None:
         checkpoint_files.read_rank(found.path, 1)
 
 
-@pytest.mark.parametrize("text", ['{"schema_version"', "[]", "null", '{"schema_version": 2}'])
+NO_CONFIG = '{"n_ranks": 3, "rounds": [1, 1, 1], "metadata": {}, "config": null}'
+
+
+@pytest.mark.parametrize("text", ['{"schema_version"', "[]", "null", '{"schema_version": 2}', NO_CONFIG])
 def test_damaged_metadata_is_not_another_experiment(tmp_path: Path, text: str) -> None:
     write_set(files(tmp_path, N_RANKS), 1, N_RANKS, N_PARAMS)
     (tmp_path / "checkpoint-00000001" / "complete.json").write_text(text)

@@ -233,6 +233,8 @@ def complete_checkpoints(directory: Path) -> list[CompleteCheckpoint]:
                 f"{str(path)!r} has schema version {version}, but this version of goco reads {SCHEMA_VERSION}. Resume "
                 "with the version of goco that wrote it, or start a new run from its parameters with --warm-start."
             )
+        if not isinstance(document.get("config"), dict):
+            document = {}  # it counts as damaged
         found.append(CompleteCheckpoint(path, _number(path), document))
     return found
 
