@@ -54,6 +54,10 @@ def test_speed_and_time_left_are_medians() -> None:
     assert line(view).startswith("round 100 of 500, 10 rounds/s, about 40 s left")
 
 
+def test_time_left_is_an_upper_bound_for_lbfgs() -> None:
+    assert "at most 40 s left" in line(evaluate(job(*all_running(), method="lbfgs"), None, NOW))
+
+
 def test_rates_are_computed_since_previous_status() -> None:
     before = job(*all_running())
     now = job(*all_running(noted_s=12.0, up_s=12.1, round=108, gradients=104, wait_s=3.0))

@@ -266,7 +266,8 @@ def _speed(view: JobView) -> list[str]:
         return ["the rounds have ended"]
     if math.isnan(view.rounds_per_s):
         return [f"first {view.unit} not finished"]
-    left = [] if math.isnan(view.left_s) else [f"about {duration(view.left_s)} left"]
+    estimate = "at most" if view.job.get("method") == "lbfgs" else "about"  # it ends when it has converged
+    left = [] if math.isnan(view.left_s) else [f"{estimate} {duration(view.left_s)} left"]
     if view.n_rounds is not None and view.round >= view.n_rounds:
         left = ["all rounds done"]
     return [f"{view.rounds_per_s:.3g} {view.unit}s/s", *left]
