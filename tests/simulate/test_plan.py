@@ -14,6 +14,7 @@ from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.run_directory import read_run, write_run
+from goco_mpi.simulate.planning import candidates
 from goco_mpi.simulate.planning.advice import Candidate, Choice, Plan, describe, sentences, to_json
 from goco_mpi.simulate.planning.candidates import EQUAL_TIME_RATIO, Planner
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
@@ -335,3 +336,12 @@ def test_an_invalid_candidate_has_the_error_as_reason():
     )
     reasons = {found.choice.kind: found.reason for found in Planner(config, 2).plan().candidates}
     assert "would never be used" in reasons["dgd"]
+
+
+def test_slow_comparisons_are_stopped_on_many_ranks(monkeypatch):
+    monkeypatch.setattr(candidates, "MAX_WORKERS_ALL_STEPS", N - 1)
+    data = {"source": "breast_cancer", "standardize": True}
+    config = parse_config({"rounds": 2000, "data": data, "model": {"kind": "logistic"}})
+    plan = Planner(config, N, gap=1e-4).plan()
+    assert plan.verdict == "lbfgs"
+    assert plan.uncoded.reason == "stopped after 50 times the best time"

@@ -35,6 +35,8 @@ EQUAL_TIME_RATIO = 1.1
 """Candidates are equally fast if the ratio of their times is smaller. The simplest of them is chosen."""
 MAX_TIME_RATIO = 2.0
 """A candidate is stopped after this many times the best time so far."""
+MAX_COMPARISON_RATIO = 50.0
+"""The same for the candidates with which the result is compared, on more than ``MAX_WORKERS_ALL_STEPS`` workers."""
 MAX_WORKERS_ALL_STEPS = 64
 """With more workers only the first of ``SCALES`` is tried, as each simulation takes minutes."""
 MAX_HISTORY_ROWS = 1000
@@ -89,9 +91,10 @@ class Planner:
 
     def plan(self) -> Plan:
         """Simulate the candidates: methods and replications first, then variations of the best one."""
-        allreduce = self._try(Choice("allreduce", 1, self._graph), limited=False)
-        lbfgs = self._try(Choice("lbfgs", 2, self._graph), limited=False)
-        self._try(Choice("goco", 1, self._graph), limited=False)
+        ratio = math.inf if self._n_workers <= MAX_WORKERS_ALL_STEPS else MAX_COMPARISON_RATIO
+        allreduce = self._try(Choice("allreduce", 1, self._graph), ratio)
+        lbfgs = self._try(Choice("lbfgs", 2, self._graph), ratio)
+        self._try(Choice("goco", 1, self._graph), ratio)
         for choice in self._first_choices():
             self._try(choice)
         never_finish = self._never_finish()
@@ -100,7 +103,7 @@ class Planner:
             self._try(choice)
         fastest = self._fastest(n_missing)
         if fastest is not None and fastest.choice.gossips:  # for comparison, the same without replication
-            self._try(dataclasses.replace(fastest.choice, replication=1), limited=False)
+            self._try(dataclasses.replace(fastest.choice, replication=1), ratio)
         best = self._simplest_of_the_fastest(n_missing)
         uncoded = min((c for c in self._tried.values() if not c.choice.coded and c.choice.gossips), key=_seconds)
         layout = lay_out(self._with((best or uncoded).choice.settings()), self._n_workers)
@@ -156,23 +159,23 @@ class Planner:
         if base.replication > 1:
             yield varied(replication=base.replication - 1)
 
-    def _try(self, choice: Choice, limited: bool = True) -> Candidate:
+    def _try(self, choice: Choice, max_ratio: float = MAX_TIME_RATIO) -> Candidate:
         """Simulate a candidate until it reaches the target, with its best learning rate.
 
-        If ``limited``, it is stopped after ``MAX_TIME_RATIO`` times the best time so far.
+        It is stopped after ``max_ratio`` times the best time so far.
         """
         if choice not in self._tried:
             self._progress(describe(choice))
             has_rate = choice.kind != "lbfgs"
             scales = SCALES if has_rate and self._n_workers <= MAX_WORKERS_ALL_STEPS else SCALES[:1]
-            found = [self._simulate(choice, scale, limited) for scale in scales]
+            found = [self._simulate(choice, scale, max_ratio) for scale in scales]
             reached = [candidate for candidate in found if candidate.seconds is not None]
             self._tried[choice] = min(reached, key=_seconds) if reached else found[0]
         return self._tried[choice]
 
-    def _simulate(self, choice: Choice, scale: float, limited: bool) -> Candidate:
+    def _simulate(self, choice: Choice, scale: float, max_ratio: float) -> Candidate:
         best = min(map(_seconds, self._eligible()), default=math.inf)
-        limit = best * MAX_TIME_RATIO if limited and math.isfinite(best) else None
+        limit = best * max_ratio if math.isfinite(best * max_ratio) else None
         rounds = self._config.rounds * MAX_ROUNDS_RATIO
         options = {} if choice.kind == "lbfgs" else self._options(scale)
         settings = {
@@ -190,7 +193,7 @@ class Planner:
         if last["loss"] <= self._target:
             return Candidate(choice, options, float(last["wall_s"]), int(last["round"]))
         if found.stopped_by == "time_limit_s":
-            return Candidate(choice, options, reason=f"stopped after {MAX_TIME_RATIO:g} times the best time")
+            return Candidate(choice, options, reason=f"stopped after {max_ratio:g} times the best time")
         return Candidate(choice, options, reason=f"not within {rounds} rounds")
 
     def _options(self, scale: float) -> dict[str, Any]:
