@@ -114,6 +114,10 @@ class PieceHolders:
         """Return the pieces that the ranks of a group own."""
         return [piece for rank in self.groups.members(group) for piece in self.own(rank)]
 
+    def first_piece(self, group: int) -> int:
+        """Return the first of the pieces of a group."""
+        return self._first(self.owners[group][0])
+
     def holders(self, piece: int) -> list[int]:
         """Return the ranks that have the data of a piece: its owner, and those that compute it if the owner is late."""
         return self._holders[piece]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import astuple, dataclass
+from dataclasses import dataclass
 from typing import NamedTuple
 
 
@@ -84,4 +84,4 @@ class ExchangeCounts:
 
     def __add__(self, other: ExchangeCounts) -> ExchangeCounts:
         """Return the sums of both counters."""
-        return ExchangeCounts(*(one + another for one, another in zip(astuple(self), astuple(other), strict=True)))
+        return ExchangeCounts(**{name: count + getattr(other, name) for name, count in vars(self).items()})

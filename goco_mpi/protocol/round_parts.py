@@ -14,6 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.piece_holders import PieceHolders, added
+from goco_mpi.core.rank_groups import RankGroups
 
 Array = NDArray[Any]
 
@@ -54,6 +55,12 @@ class Found(NamedTuple):
     kind: Kind
     number: int
     value: Array
+
+
+def n_parts_of(value: Array, groups: RankGroups) -> int:
+    """Return into how many parts the ranks divide an array."""
+    divides = groups.n_groups > 1 and value.nbytes > LONG_BYTES and len(value) >= groups.n_teams
+    return groups.n_teams if divides else 1
 
 
 def cut(value: Array, part: int, n_parts: int) -> Array:
@@ -115,7 +122,8 @@ class RoundParts:
         if self.part not in self._totals:
             if self.missing:
                 return 0
-            if self.n_parts == 0 or self.missing_groups() not in ([], [self._group]):
+            n_missing = len(self._holders.owners) - len(self._group_sums)
+            if self.n_parts == 0 or n_missing > 1 or self.missing_groups() not in ([], [self._group]):
                 return 1
         return 2 if self.missing_parts() else 3
 
@@ -144,8 +152,7 @@ class RoundParts:
 
     def add_computed(self, piece: int, value: Array) -> None:
         """Take in a piece that this rank has computed."""
-        divides = self._groups.n_groups > 1 and value.nbytes > LONG_BYTES and len(value) >= self._groups.n_teams
-        self.n_parts = self._groups.n_teams if divides else 1
+        self.n_parts = n_parts_of(value, self._groups)
         self._computed[piece] = value
         self.add(Kind.PIECE, piece, cut(value, self.part, self.n_parts), self.n_parts)
 

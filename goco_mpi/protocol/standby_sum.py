@@ -367,7 +367,7 @@ class StandbySum:
             wanted = [(piece, [*self._holders.holders(piece)[::-1], *groups.team(self._group, part, n_parts)])]
         elif now.stage == 1:
             missing = now.missing_groups()
-            wanted = [(self._holders.pieces(group)[0], [*groups.team(group, part, n_parts)]) for group in missing]
+            wanted = [(self._holders.first_piece(group), [*groups.team(group, part, n_parts)]) for group in missing]
         else:
             wanted = [(ANY_PIECE, [*groups.team(self._group, part, n_parts)]) for part in now.missing_parts()]
         for piece, ranks in wanted:

@@ -11,8 +11,8 @@ from numpy.typing import NDArray
 from goco_mpi.core.methods import Method, State, WorkerContext
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.errors import RunError, divergence
-from goco_mpi.protocol.array_messages import Message, encode
-from goco_mpi.protocol.round_parts import Kind
+from goco_mpi.protocol.array_messages import Message, n_bytes
+from goco_mpi.protocol.round_parts import Kind, cut, n_parts_of
 from goco_mpi.protocol.rounds import DIVERGED_SQUARED_NORM
 from goco_mpi.record.events import Events
 from goco_mpi.simulate.matrix_rounds import Count, Observe
@@ -51,14 +51,13 @@ def simulate_sums(
     """
     n_workers = len(contexts)
     state = method.start(start, contexts[0])
-    n_links = n_workers * (n_workers - 1)
     for t in range(n_rounds):
         if not observe(t, np.tile(state.params, (n_workers, 1))):
             break
         if method.work(state, contexts[0]) == 1.0:
             count(contexts[0].n_shards)
         total = advance(method, state, contexts)
-        send(n_links * encode(Message(Kind.SUM, t, 0, total)).nbytes)
+        send(_bytes_of_round(contexts[0], total))
         if not np.vdot(state.params, state.params) < DIVERGED_SQUARED_NORM:
             raise divergence(t, None)
         if method.end_reason(state) is not None:
@@ -67,6 +66,17 @@ def simulate_sums(
     else:
         observe(n_rounds, np.tile(state.params, (n_workers, 1)))
     return np.tile(state.params, (n_workers, 1)), method.end_reason(state)
+
+
+def _bytes_of_round(context: WorkerContext, total: Array) -> int:
+    """Return the bytes that all workers send for a sum if none is late."""
+    assert context.holders is not None  # every context of a layout has them
+    groups = context.holders.groups
+    n_parts = n_parts_of(total, groups)
+    sizes = [len(groups.members(group)) for group in range(groups.n_groups)]
+    # A worker receives the sums of the others of its group, those of the other groups, and the other parts.
+    n_messages = sum(size * ((size - 1) + (groups.n_groups - 1) + (n_parts - 1)) for size in sizes)
+    return n_messages * n_bytes(Message(Kind.SUM, 0, 0, cut(total, 0, n_parts)))
 
 
 def replay_sums(

@@ -146,3 +146,11 @@ def test_the_command_writes_a_record_that_can_be_reported(tmp_path, capsys):
 def test_a_run_that_diverges_is_an_error():
     with pytest.raises(RunError, match="diverged"):
         run(rounds=2000, method={"learning_rate": 100.0})
+
+
+@pytest.mark.parametrize("n_features", [4, 100], ids=["whole vectors", "parts"])
+def test_both_simulations_count_the_same_bytes_for_groups(n_features):
+    data = {"source": "synthetic", "shards": 48, "synthetic": {"n_samples": 4800, "n_features": n_features}}
+    config = parse_config({"rounds": 2, "data": data, "model": SMALL["model"], "simulate": {"gradient_s": 10.0}})
+    sent = simulate_in_time(config, 48).outcome.history[-1]["bytes_sent"]
+    assert simulate_experiment(config, 48).history[-1]["bytes_sent"] == pytest.approx(sent, rel=0.05)
