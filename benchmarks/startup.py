@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
 BARE = "import numpy; from mpi4py import MPI"
-EXPERIMENT = 'rounds = 2\n[data]\nsource = "synthetic_classification"\n'
+EXPERIMENT = '[data]\nsource = "synthetic_classification"\n'
 """Each rank makes its own samples, as it would read them from a large file."""
 MAX_RATIO = 2.0
 
@@ -40,6 +40,8 @@ def measure(setup: Setup) -> Iterator[Row]:
         goco, other = zip(*((run[index], without[index]) for run, without in pairs), strict=True)
         case = f"{name} per rank: goco run {min(goco):.3g} / bare {min(other):.3g}"
         yield figure(case, [one / two for one, two in zip(goco, other, strict=True)], at_most=limit)
+    n_files = needs_of_run(setup, "--set", "rounds=2")[0]  # a run that has not converged ends with a checkpoint
+    yield figure(f"files per rank, with a checkpoint at the end: {n_files:.3g}", [n_files / pairs[0][1][0]])
 
 
 def start(session: Session) -> None:
@@ -48,12 +50,12 @@ def start(session: Session) -> None:
     session.check_identical("the layout", layout.fingerprint())
 
 
-def needs_of_run(setup: Setup) -> tuple[float, float, float]:
-    """Return the `needs` of a whole ``goco run`` with two rounds."""
+def needs_of_run(setup: Setup, *options: str) -> tuple[float, float, float]:
+    """Return the `needs` of a whole ``goco run``."""
     with tempfile.TemporaryDirectory() as directory:
         file = Path(directory, "experiment.toml")
         file.write_text(EXPERIMENT)
-        words = ["run", str(file), "--out", str(file.with_name("run")), "--quiet"]
+        words = ["run", str(file), "--out", str(file.with_name("run")), "--quiet", *options]
         return needs(setup, f"from goco_mpi.cli.main import main; assert main({words}) == 0")
 
 
