@@ -82,4 +82,4 @@ class RankFailureHandler(Observer):
             text += f"; the run continues with {int(survivors.alive.sum())} of {len(survivors.alive)} ranks"
             if len(self.noticed) > len(failed):  # the rank that reported the others may have failed before it did
                 text += f", without {ranks_text(sorted(self.noticed))}"
-        print(text, file=sys.stderr, flush=True)
+        sys.stderr.write(f"{text}\n")  # in one piece, as MPI prints warnings at the same time

@@ -189,20 +189,21 @@ def test_lbfgs_ends_when_all_copies_of_a_shard_are_lost(goco: Goco) -> None:
 
 
 def test_rank_0_and_another_rank_fail_at_once(goco: Goco) -> None:
-    ended = goco(6, {0: ["round", 40], 4: ["round", 40]})
+    ended = goco(6, {0: ["job's round", 40], 4: ["job's round", 40]})
     assert_optimal(ended)
     assert ended.failed == [0, 4]
 
 
 def test_the_run_stops_when_shards_are_lost(goco: Goco) -> None:
-    ended = goco(4, {1: ["round", 60]}, "placement.replication=1", "checkpoint.every=20")
+    settings = "placement.replication=1", "checkpoint.every=20", "rounds=1000"
+    ended = goco(4, {1: ["round", 60]}, *settings)
     layout = lay_out(parse_config(read_run(ended.path).run["config"]), 4)
     *others, last = layout.placement.shards_of(1)
     assert ended.code == 1
     shards = f"{', '.join(map(str, others))} and {last}"
     assert f"goco: Rank 1 failed, and with them the last copies of shards {shards} (" in ended.err
     assert ended.result["stopped_by"] == "lost_shard"
-    resumed = goco(4, {}, "placement.replication=1", "checkpoint.every=20", resume=True)
+    resumed = goco(4, {}, *settings, resume=True)
     assert_optimal(resumed)
     assert resumed.result["stopped_by"] == "rounds"
 
@@ -224,7 +225,7 @@ def test_failures_at_every_stage_of_the_shutdown_are_tolerated(goco: Goco) -> No
             ["method.kind=allreduce", "placement.kind=uncoded"],
             "Rank 2 failed while the run needed all ranks",
         ),
-        ({2: ["round", 30]}, ["method.kind=sgc"], "Rank 2 failed while the run needed all ranks"),
+        ({2: ["job's round", 30]}, ["method.kind=sgc"], "Rank 2 failed while the run needed all ranks"),
     ],
     ids=["write", "setup", "allreduce", "sgc"],
 )

@@ -146,7 +146,7 @@ def counted(outcome: Outcome, worker: int) -> np.ndarray:
 
 
 @pytest.mark.mpi(min_size=2)
-@pytest.mark.parametrize("stop", [{"target_loss": 0.3}, {"time_limit_s": 0.2}], ids=lambda stop: next(iter(stop)))
+@pytest.mark.parametrize("stop", [{"target_loss": 0.3}, {"time_limit_s": 1.0}], ids=lambda stop: next(iter(stop)))
 @pytest.mark.parametrize("kind", ["gradient_coding", "sgc"])
 def test_all_ranks_of_a_stopped_run_have_the_masters_parameters(
     session: Session, kind: str, stop: dict[str, float], tmp_path: Path

@@ -184,11 +184,12 @@ def test_a_resumed_asynchronous_run_can_be_replayed(session: Session, name: str)
         sets = session.from_root(lambda: checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out)))
         number = sets[-1].number  # the oldest
         leave_only(session, out, number)
+        config = real(session.size, **ASYNCHRONOUS[name], rounds=120)  # a late rank may have saved only in round 80
         resumed = run_with_checkpoints(session, out, config, resume=True)
         if first is None or resumed is None:
             return
         assert resumed.resumed_from is not None
-        assert max(resumed.resumed_from.rounds) < 80
+        assert max(resumed.resumed_from.rounds) <= 80
         assert_replays(directory, config, resumed)
     assert resumed.loss_start == first.history[0]["loss"]
     assert resumed.history[0]["round"] == min(resumed.resumed_from.rounds)

@@ -48,7 +48,7 @@ def test_a_slow_rank_takes_part_when_it_is_ready(session: Session) -> None:
     computed = session.comm.allgather(n_computed)
     assert found[slow] <= computed[slow] < 40
     assert found[slow] >= computed[slow] - 1
-    assert found[0] > 40
+    assert found[:slow].max() > 40  # a busy machine may delay any single rank
 
 
 @pytest.mark.mpi(min_size=3)

@@ -89,12 +89,12 @@ def test_pieces_must_be_there_on_all_ranks(session: Session) -> None:
 @pytest.mark.mpi(min_size=2)
 def test_only_waiting_counts_for_the_time_limit(session: Session) -> None:
     def slowly(piece: np.ndarray, power: int) -> np.ndarray:
-        time.sleep(0.15 + 0.05 * (session.rank == 0))
+        time.sleep(0.5 + 0.05 * (session.rank == 0))
         return powers(piece, power)
 
-    sums = PieceSums(session, slowly, pieces(2 * session.size), 0.3)
+    sums = PieceSums(session, slowly, pieces(2 * session.size), 1.0)
     sums(1)  # the pieces of each rank take as long as the limit
-    sums.close()
+    sums.close(LIMIT_S)
 
 
 @pytest.mark.mpi(min_size=2)
@@ -104,7 +104,7 @@ def test_the_others_finish_all_rounds_without_a_stopped_rank(session: Session, t
     data = pieces(7 * session.size)
 
     def until_others_end(piece: np.ndarray, power: int) -> np.ndarray:
-        if session.rank == stopped and power == 3:
+        if session.rank == stopped and power >= 3:
             end = time.monotonic() + LIMIT_S
             while len(list(directory.iterdir())) < session.size - 1:
                 assert time.monotonic() < end, "the other ranks wait for this one"

@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 import pytest
 from experiment_tables import changed
+from whole_runs import MANY_ROUNDS, EndOnSlowRank
 
 from goco_mpi.config.layout import lay_out, step_schedule
 from goco_mpi.config.reading import parse_config
@@ -99,7 +100,8 @@ def test_stragglers_under_every_policy_and_mixing_rule(
     session: Session, late: str, mixing: str, stragglers: dict[str, Any]
 ) -> None:
     method = {"late_gradients": late, "late_messages": mixing}
-    outcome = run_and_replay(session, experiment(session.size, method=method, inject=stragglers))
+    config = experiment(session.size, rounds=MANY_ROUNDS, method=method, inject=stragglers)
+    outcome = run_and_replay(session, config, [EndOnSlowRank(0, 60)])
     if outcome is not None and stragglers is SLOW and session.size > 1:
         slow = outcome.ranks[0]
         assert slow["rounds"] > slow["gradients"]  # the run was asynchronous
@@ -413,6 +415,8 @@ def run_with_a_freeze(session: Session, config: RunConfig) -> tuple[Outcome | No
         elif calls == BEFORE + FROZEN_FOR:
             rounds.append(round_)
             os.kill(pids[victim], signal.SIGCONT)
+        elif calls == 4 * FROZEN_FOR:
+            raise StopIteration
 
     try:
         observers = [CallAfterRound(freeze)] if session.rank == keeper else []
@@ -427,7 +431,9 @@ def run_with_a_freeze(session: Session, config: RunConfig) -> tuple[Outcome | No
 def test_a_rank_that_is_frozen_for_many_rounds(session: Session, late: str) -> None:
     max_age = 5
     config = experiment(
-        session.size, rounds=400, method={"late_gradients": late, "max_age": max_age, "message_deadline_s": 1e-3}
+        session.size,
+        rounds=MANY_ROUNDS,
+        method={"late_gradients": late, "max_age": max_age, "message_deadline_s": 1e-3},
     )
     outcome, _ = run_with_a_freeze(session, config)
     if outcome is None:
@@ -446,7 +452,7 @@ def test_a_rank_that_is_frozen_for_many_rounds(session: Session, late: str) -> N
 @pytest.mark.mpi(min_size=2)
 def test_a_rank_skips_the_rounds_in_which_it_was_frozen(session: Session) -> None:
     # MPI queues short messages that arrive meanwhile, the oldest first.
-    config = experiment(session.size, rounds=400, method={"message_deadline_s": 1e-3})
+    config = experiment(session.size, rounds=MANY_ROUNDS, method={"message_deadline_s": 1e-3})
     outcome, rounds = run_with_a_freeze(session, config)
     if outcome is None:
         return
@@ -462,7 +468,7 @@ def test_a_rank_skips_the_rounds_in_which_it_was_frozen(session: Session) -> Non
 
 
 def small_run(session: Session) -> tuple[RunConfig, Outcome | None]:
-    config = experiment(session.size, rounds=30, inject={**SLOW, "factor": 3.0})
+    config = experiment(session.size, rounds=30, method={"gradient_deadline_s": INF, "message_deadline_s": INF})
     return config, run_and_replay(session, config)
 
 

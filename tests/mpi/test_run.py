@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 import pytest
 from experiment_tables import changed
+from whole_runs import MANY_ROUNDS, EndOnSlowRank
 
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
@@ -59,8 +60,8 @@ def experiment(size: int, **tables: Any) -> dict[str, Any]:
     return changed(raw, **tables)
 
 
-def run(session: Session, raw: dict[str, Any]) -> Outcome | None:
-    outcome = train_experiment(session, parse_config(raw), Control())
+def run(session: Session, raw: dict[str, Any], *observers: Observer) -> Outcome | None:
+    outcome = train_experiment(session, parse_config(raw), Control(observers))
     assert (outcome is not None) == (session.rank == 0)
     if outcome is not None:
         check(outcome, raw, session.size)
@@ -77,7 +78,8 @@ def check(outcome: Outcome, raw: dict[str, Any], size: int) -> None:
 
     rounds = [row["round"] for row in outcome.history]
     times = [row["wall_s"] for row in outcome.history]
-    assert (rounds[0], times[0], rounds[-1]) == (0, 0.0, config.rounds)
+    assert (rounds[0], times[0]) == (0, 0.0)
+    assert rounds[-1] == config.rounds or outcome.stopped_by == "callback"
     assert rounds == sorted(set(rounds))
     assert all(round_ % config.record.every == 0 for round_ in rounds[:-1])
     assert times == sorted(times)
@@ -129,10 +131,11 @@ def test_a_slow_rank_does_not_delay_the_others(session: Session, gossip_s: float
         session,
         experiment(
             session.size,
-            rounds=80,
+            rounds=MANY_ROUNDS,
             inject={"kind": "slow", "ranks": [slow], "factor": 10.0, "work_s": 2e-3},
             method={"weights": "coverage", "message_deadline_s": gossip_s},
         ),
+        EndOnSlowRank(slow, 80),
     )
     if outcome is None:
         return
@@ -203,10 +206,11 @@ def test_a_slow_rank_reuses_its_last_gradient(session: Session, compute_s: float
         session,
         experiment(
             session.size,
-            rounds=100,
+            rounds=MANY_ROUNDS,
             method={"late_gradients": "reuse", "gradient_deadline_s": compute_s, "message_deadline_s": 1e-3},
             inject={"kind": "slow", "ranks": [0], "factor": 10.0, "work_s": 2e-3},
         ),
+        EndOnSlowRank(0, 100),
     )
     if outcome is None:
         return
@@ -345,7 +349,12 @@ def test_more_workers_than_shards_leave_some_without_rows(session: Session) -> N
     outcome = run(
         session,
         experiment(
-            session.size, rounds=20, data={"shards": 1}, placement={"kind": "uncoded"}, topology={"kind": "complete"}
+            session.size,
+            rounds=20,
+            data={"shards": 1},
+            placement={"kind": "uncoded"},
+            topology={"kind": "complete"},
+            method={"late_gradients": "wait"},
         ),
     )
     if outcome is not None:

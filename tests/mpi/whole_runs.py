@@ -10,6 +10,8 @@ import pytest
 
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.mpi.session import Session
+from goco_mpi.protocol.observer import Observer
+from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.run_directory import read_run, write_run
 from goco_mpi.simulate.replay_run import replay
@@ -28,6 +30,23 @@ LOGISTIC: dict[str, Any] = {
     "data": {"source": "breast_cancer", "partition": "by_label", "standardize": True, "shards": 8},
     "model": {"kind": "logistic", "l2": 1e-2},
 }
+MANY_ROUNDS = 20_000
+"""The ``rounds`` of a run that an observer ends."""
+
+
+class EndOnSlowRank(Observer):
+    """Ends a run when a slow rank has reached a round and has five gradients.
+
+    On a busy machine that rank could miss all of a short run, as the others do not wait for it.
+    """
+
+    def __init__(self, slow: int, n_rounds: int) -> None:
+        self._slow, self._n_rounds = slow, n_rounds
+
+    def after_round(self, rank: RankRounds) -> None:
+        is_far = rank.round >= self._n_rounds and rank.worker.gradients.counts.gradients >= 5
+        if rank.worker.context.worker == self._slow and is_far:
+            rank.stop("callback")
 
 
 def assert_ends_as_simulated(outcome: Outcome, expected: Outcome, history: bool = True) -> None:

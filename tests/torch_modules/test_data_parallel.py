@@ -306,13 +306,15 @@ def test_final_statistics_leave_out_a_rank_that_was_away(session: Session) -> No
     module = torch.nn.BatchNorm1d(1, momentum=1.0)
     module.register_buffer("mask", torch.tensor(-np.inf))
     parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), comm=session.comm)
-    while parallel.step < (3 if session.rank == 2 else 40):
+    while parallel.step < (3 if session.rank == 2 else 40) and not parallel.finished:
         module(torch.full((2, 1), 1.0 if parallel.step < 3 else 5.0)).sum().backward()
-    if session.rank == 0:
+    if session.rank == 2:
+        session.comm.probe()  # the first rank that ends: the others may need `finish` to end their last step
+    else:
         session.comm.send(None, 2)
-    elif session.rank == 2:
-        session.comm.recv(source=0)
     parallel.finish()
+    for _ in range(session.size - 1 if session.rank == 2 else 0):
+        session.comm.recv()
     assert (module.running_mean.item(), module.mask.item()) == (5.0, -np.inf)
 
 
