@@ -132,7 +132,7 @@ def test_a_slow_rank_does_not_delay_the_others(session: Session, gossip_s: float
         experiment(
             session.size,
             rounds=MANY_ROUNDS,
-            inject={"kind": "slow", "ranks": [slow], "factor": 10.0, "work_s": 2e-3},
+            inject={"kind": "slow", "ranks": [slow], "factor": 100.0, "work_s": 2e-3},
             method={"weights": "coverage", "message_deadline_s": gossip_s},
         ),
         EndOnSlowRank(slow, 80),
@@ -208,7 +208,7 @@ def test_a_slow_rank_reuses_its_last_gradient(session: Session, compute_s: float
             session.size,
             rounds=MANY_ROUNDS,
             method={"late_gradients": "reuse", "gradient_deadline_s": compute_s, "message_deadline_s": 1e-3},
-            inject={"kind": "slow", "ranks": [0], "factor": 10.0, "work_s": 2e-3},
+            inject={"kind": "slow", "ranks": [0], "factor": 50.0, "work_s": 2e-3},
         ),
         EndOnSlowRank(0, 100),
     )
