@@ -69,9 +69,9 @@ def measure(setup: Setup) -> Iterator[Row]:
             rates[method, who] = len(run["times"]) / run["times"][-1]
             yield figure(f"{who} slow: steps per second, {method}", [rates[method, who]])
             if who == "frozen":
-                steps_s = _steps_s(run)
-                lost = max(steps_s[5:]) / statistics.median(steps_s) - 1.0
-                yield figure(f"one rank frozen for 30 s: steps lost, {method}", [lost], at_most=1.0)
+                more = [train(method, who=who, seconds=seconds, seed=seed) for seed in SEEDS[1:] if method == "goco"]
+                lost = [max(_steps_s(one)[5:]) / step_s(one) - 1.0 for one in (run, *more)]
+                yield figure(f"one rank frozen for 30 s: steps lost, {method}", lost, at_most=1.0)
     moving = rates["goco", "moving"] / rates["ddp without a node", "moving"]
     yield figure("another rank slow every 20 s: steps, goco / DDP without a node", [moving], at_least=2.0)
     for who in ("nobody", "one", "moving"):

@@ -254,6 +254,8 @@ class PartialMean:
 
     def _give_up(self, late: Sequence[int], since_s: float) -> bool:
         """Note which ranks are late; return False."""
+        if self._others_went_on:
+            return False  # this rank is the late one, and must not turn away from a coordinator that works
         for rank in late:
             self._agreement.missing.add(rank)
             self.n_late[rank] += 1
@@ -292,11 +294,15 @@ class PartialMean:
                 self._sum.receive(kind, number, value)
         return self._sum
 
+    @property
+    def _others_went_on(self) -> bool:
+        """Whether there is a newer order than that of this rank's step."""
+        return self._agreement.newest_order > self._own_order
+
     def _until(self, condition: Callable[[], bool], ranks: Iterable[int], deadline_s: float) -> Actions:
         """Wait for a condition that needs these ranks; return whether it holds before the deadline."""
         while not condition():
-            others_went_on = self._agreement.newest_order > self._own_order
-            if others_went_on or self._clock() >= deadline_s or self.failed.intersection(ranks):
+            if self._others_went_on or self._clock() >= deadline_s or self.failed.intersection(ranks):
                 return False
             self._wait.until = deadline_s
             yield self._wait

@@ -167,7 +167,19 @@ def test_a_stopped_rank_costs_the_others_less_than_a_step(stopped: int) -> None:
     network.at(3.03, 0, lambda: network.asleep_until.__setitem__(stopped, 6.0))
     network.run()
     check(network)
-    assert max(np.diff(network.step_times)) < 0.3
+    assert max(np.diff(network.step_times)) < 0.2
+
+
+@pytest.mark.parametrize("stopped", [0, 5])
+@pytest.mark.parametrize("until_s", [6.0, 6.025, 6.05, 6.075])
+def test_a_rank_that_wakes_up_disturbs_nobody(stopped: int, until_s: float) -> None:
+    network = Network(8, 100, lambda rank, now: 0.1 + 0.002 * rank)
+    network.at(3.03, 0, lambda: network.asleep_until.__setitem__(stopped, until_s))
+    network.run()
+    check(network)
+    blamed = {rank for mean in network.ranks for rank, n_late in enumerate(mean.n_late) if n_late}
+    assert blamed == {stopped}
+    assert max(np.diff([time_s for time_s in network.step_times if time_s > 5.0])) < 0.12
 
 
 def test_uneven_gradients_are_waited_for() -> None:
