@@ -6,8 +6,8 @@ import sys
 import time
 from pathlib import Path
 
-OPENED = {str(module.__cached__) for module in list(sys.modules.values()) if getattr(module, "__cached__", None)}
-"""Names of files. Those of the modules with which Python has started are there from the beginning."""
+OPENED: set[str] = set()
+"""Names of files, including those of the modules with which Python has started."""
 
 
 def note(event: str, arguments: tuple[object, ...]) -> None:
@@ -18,6 +18,7 @@ def note(event: str, arguments: tuple[object, ...]) -> None:
 
 def main(code: str) -> None:
     """Run the code; rank 0 prints the medians over all ranks in JSON."""
+    OPENED.update(name for module in list(sys.modules.values()) if (name := getattr(module, "__cached__", None)))
     sys.addaudithook(note)
     exec(code, {"__name__": "__main__"})
     seconds = time.process_time()
