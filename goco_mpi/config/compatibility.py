@@ -7,7 +7,6 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.schema import PlacementConfig, RunConfig, TopologyConfig, replace
 from goco_mpi.core import codes
 from goco_mpi.core.methods import method_class
@@ -66,6 +65,8 @@ def with_ranks(config: RunConfig, n_ranks: int, ranks_per_node: int = 1, max_cop
     copies = config.placement.replication
     standby = method_class(config.method.kind).exchange == "standby"
     if copies is None:
+        from goco_mpi.config.default_copies import default_copies  # only the rank that reads the experiment needs it
+
         copies, _ = default_copies(n_ranks, max_copies)
     elif standby:
         check_range("placement.replication", copies, 1, n_ranks)

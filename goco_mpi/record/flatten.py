@@ -17,11 +17,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.compression.base import Codec
-from goco_mpi.core.methods.base import WorkerContext
+NOT_SAVED = ("WorkerContext", "Codec")
+"""Classes of constant objects that follow from the experiment: `restore` takes one of each from a new state.
 
-NOT_SAVED = (WorkerContext, Codec)
-"""Constant objects that follow from the experiment: `restore` takes them from a new state. At most one of each type."""
+They are given by name, so that ranks import the codecs only if their method uses them."""
 _PACKAGES = ("goco_mpi.core.", "goco_mpi.protocol.")
 _PLAIN = (bool, int, float, str, type(None))
 _CONTAINERS: dict[type, str] = {list: "list", tuple: "tuple", deque: "deque"}
@@ -70,7 +69,9 @@ def restore(text: str, arrays: Mapping[str, NDArray[Any]], like: object = None) 
 
 
 def _kind(value: object) -> str:
-    return next(kind.__name__ for kind in NOT_SAVED if isinstance(value, kind))
+    """Return the class of ``NOT_SAVED`` to which an object belongs; empty if there is none."""
+    names = (kind.__name__ for kind in type(value).__mro__ if kind.__module__.startswith(_PACKAGES))
+    return next((name for name in names if name in NOT_SAVED), "")
 
 
 def _attributes(value: object) -> dict[str, Any]:
@@ -86,7 +87,7 @@ def _not_saved(value: object, seen: set[int]) -> Iterator[object]:
     if id(value) in seen or isinstance(value, (*_PLAIN, np.ndarray, np.generic)):
         return
     seen.add(id(value))
-    if isinstance(value, NOT_SAVED):
+    if _kind(value):
         yield value
         return
     parts: Iterable[object]
@@ -110,7 +111,7 @@ class _Encoder:
             return value
         if id(value) in self._known:
             return self._known[id(value)][0]
-        if isinstance(value, NOT_SAVED):
+        if _kind(value):
             return {"not_saved": _kind(value)}
         if isinstance(value, np.ndarray | np.generic):
             name = str(len(self.arrays))
