@@ -22,6 +22,7 @@ BENCHMARKS = (
     "startup",
     "sums",
     "rank_groups",
+    "planning",
     "programs",
     "training",
     "simulated_training",
