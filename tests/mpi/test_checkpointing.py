@@ -189,7 +189,7 @@ def test_a_resumed_asynchronous_run_can_be_replayed(session: Session, name: str)
         if first is None or resumed is None:
             return
         assert resumed.resumed_from is not None
-        assert max(resumed.resumed_from.rounds) <= 80
+        assert resumed.history[-1]["round"] > max(resumed.resumed_from.rounds)
         assert_replays(directory, config, resumed)
     assert resumed.loss_start == first.history[0]["loss"]
     assert resumed.history[0]["round"] == min(resumed.resumed_from.rounds)
