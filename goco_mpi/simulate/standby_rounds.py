@@ -69,7 +69,7 @@ def simulate_sums(
 
 
 def _bytes_of_round(context: WorkerContext, total: Array) -> int:
-    """Return the bytes that all workers send for a sum if none is late."""
+    """Return the total number of bytes sent in one round without slow workers."""
     assert context.holders is not None  # every context of a layout has them
     groups = context.holders.groups
     n_parts = n_parts_of(total, groups)
