@@ -78,8 +78,8 @@ def train_with_frozen_rank(
     session: Session, rank: int, frozen_s: float, before_s: float, after_s: float
 ) -> tuple[Outcome | None, Window]:
     """Train while a rank is stopped for ``frozen_s``; return the outcome and when that was, on rank 0's clock."""
-    from goco_mpi.mpi.setup import Control
-    from goco_mpi.mpi.training import train_experiment
+    from goco_mpi.mpi.run.setup import Control
+    from goco_mpi.mpi.run.training import train_experiment
 
     pids = session.comm.allgather(os.getpid())
 

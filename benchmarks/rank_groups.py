@@ -14,7 +14,7 @@ import numpy as np
 from benchmarks.freezing import Freeze
 from benchmarks.measuring import Row, Setup, figure
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core.piece_holders import PieceHolders
+from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ def measure(setup: Setup) -> Iterator[Row]:
 
 def disturb(session: Session) -> tuple[float, float]:
     """Return the time of some sums on a fast rank before ranks are slow and frozen, and during that time."""
-    from goco_mpi.mpi.piece_sums import PieceSums
+    from goco_mpi.mpi.standby.piece_sums import PieceSums
 
     slowness = 1.0
 
@@ -77,7 +77,7 @@ def disturb(session: Session) -> tuple[float, float]:
 
 def rounds_s(session: Session, n_groups: int) -> float:
     """Return the time of sums in a number of groups, after a check that all ranks have the same bits."""
-    from goco_mpi.mpi.piece_sums import PieceSums
+    from goco_mpi.mpi.standby.piece_sums import PieceSums
 
     def work(piece: int) -> np.ndarray:
         time.sleep(0.05 / 7)

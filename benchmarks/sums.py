@@ -30,7 +30,7 @@ def measure(setup: Setup) -> Iterator[Row]:
 
 def disturb(session: Session) -> tuple[float, float, float]:
     """Return the three figures of `measure` on one rank."""
-    from goco_mpi.mpi.piece_sums import PieceSums
+    from goco_mpi.mpi.standby.piece_sums import PieceSums
 
     n_own, slowness = session.size - 1, 1.0
 

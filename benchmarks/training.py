@@ -23,7 +23,7 @@ from numpy.typing import NDArray
 import goco_mpi
 from benchmarks.freezing import Freeze
 from benchmarks.measuring import Row, Setup
-from goco_mpi.core import optimum
+from goco_mpi.core.solvers import optimum
 from goco_mpi.data.problem import Problem, load_problem
 
 if TYPE_CHECKING:

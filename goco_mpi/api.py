@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from goco_mpi.config.schema import RunConfig
     from goco_mpi.core.custom_objective import ShardObjective
     from goco_mpi.core.local_objective import LocalObjective
-    from goco_mpi.mpi.checkpoint.resume import ResumePoint
+    from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
     from goco_mpi.mpi.session import Session
     from goco_mpi.protocol.observer import Observer
     from goco_mpi.record.outcome import Outcome
@@ -112,10 +112,10 @@ def train(
 
     with StopSignals(ignore_afterwards=ends_process) as signals, Session(comm, expected_ranks=ranks) as session:
         from goco_mpi.config.compatibility import with_ranks
-        from goco_mpi.mpi.run_files import RunDirectory
-        from goco_mpi.mpi.setup import Control
+        from goco_mpi.mpi.run.run_files import RunDirectory
+        from goco_mpi.mpi.run.setup import Control
+        from goco_mpi.mpi.run.training import train_experiment
         from goco_mpi.mpi.stop.stop_requests import StopRequests, stop_file
-        from goco_mpi.mpi.training import train_experiment
         from goco_mpi.protocol.observer import CallAfterRound
 
         directory = None if out is None else RunDirectory(Path(out), force, resume)
@@ -219,9 +219,9 @@ def minimize(
     with StopSignals() as signals, Session(comm) as session:
         from goco_mpi.config.compatibility import with_ranks
         from goco_mpi.config.layout import lay_out
-        from goco_mpi.mpi.setup import Control, Problem
+        from goco_mpi.mpi.run.setup import Control, Problem
+        from goco_mpi.mpi.run.training import minimize_problem
         from goco_mpi.mpi.stop.stop_requests import StopRequests
-        from goco_mpi.mpi.training import minimize_problem
         from goco_mpi.protocol.observer import CallAfterRound
 
         config, start = session.on_all_ranks(
@@ -290,8 +290,8 @@ def _max_copies(config: RunConfig, n_ranks: int, memory: int, resumed: Path | No
     A resumed run keeps its number of copies, even if this job has another amount of memory.
     """
     from goco_mpi.config.default_copies import chooses_copies, default_copies
-    from goco_mpi.mpi.checkpoint.resume import recorded_copies
-    from goco_mpi.mpi.loading import copies_in_memory
+    from goco_mpi.mpi.run.checkpoint.resume import recorded_copies
+    from goco_mpi.mpi.run.loading import copies_in_memory
 
     if not chooses_copies(config, n_ranks):
         return math.inf

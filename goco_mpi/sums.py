@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from mpi4py import MPI
     from numpy.typing import NDArray
 
-    from goco_mpi.mpi.partial_means import PartialMeans
+    from goco_mpi.mpi.mean.partial_means import PartialMeans
     from goco_mpi.mpi.session import Session
 
 
@@ -68,7 +68,7 @@ def standby_sum(
     from goco_mpi.mpi.session import Session
 
     with Session(comm) as session:
-        from goco_mpi.mpi.piece_sums import PieceSums
+        from goco_mpi.mpi.standby.piece_sums import PieceSums
 
         def check() -> None:
             if not (hasattr(pieces, "__len__") and hasattr(pieces, "__getitem__")) or len(pieces) == 0:
@@ -145,7 +145,7 @@ def partial_mean(
     with Session(comm) as session:
         import numpy as np
 
-        from goco_mpi.mpi.partial_means import PartialMeans
+        from goco_mpi.mpi.mean.partial_means import PartialMeans
 
         if not (isinstance(state, np.ndarray) and state.ndim == 1 and state.dtype in (np.float32, np.float64)):
             raise session.agreed(InputError("state must be a one-dimensional array of float32 or float64 numbers."))

@@ -15,7 +15,7 @@ import numpy as np
 sys.path.insert(0, str(Path(__file__).parent / "protocol"))
 from sum_script import check_totals, random_script
 
-from goco_mpi.protocol import round_parts
+from goco_mpi.protocol.standby import round_parts
 from goco_mpi.simulate.timed.event_queue import rare_garbage_collection
 
 N_ROUNDS = 4

@@ -27,7 +27,7 @@ from goco_mpi.core import objectives
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import RunError
-from goco_mpi.protocol.failure_detector import ROUNDS_TO_TRUST
+from goco_mpi.protocol.gossip.failure_detector import ROUNDS_TO_TRUST
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.simulate.matrix import stacked_method
 from goco_mpi.simulate.matrix_rounds import simulate

@@ -571,7 +571,8 @@ def test_killed_rank_ends_the_job(experiment: Path, mpiexec: list[str]) -> None:
 WITH_FROZEN_RANK = """\
 import signal, sys
 from goco_mpi.cli.main import main
-from goco_mpi.mpi import launcher, training
+from goco_mpi.mpi import launcher
+from goco_mpi.mpi.run import training
 if launcher.inspect().rank == 1:
     training.drive = lambda *given: signal.pause()
 sys.exit(main())
@@ -671,7 +672,7 @@ def test_the_command_reads_its_options_before_numpy_loads():
 
 def test_run_imports_no_heavy_modules_on_all_ranks():
     # All ranks import from one file system, and scipy needs as much memory as the data of a small model.
-    modules = "goco_mpi.mpi.session, goco_mpi.mpi.run_files, goco_mpi.mpi.training"
+    modules = "goco_mpi.mpi.session, goco_mpi.mpi.run.run_files, goco_mpi.mpi.run.training"
     code = f"import sys, {modules}; print(*{{m.partition('.')[0] for m in sys.modules}})"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, env=environment())
     heavy = {"scipy", "sklearn", "networkx", "matplotlib", "h5py", "pyarrow", "pandas", "rich"}

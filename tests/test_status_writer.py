@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from goco_mpi.mpi.status_writer import LOSS_TIME_FRACTION, LossClock, StatusWriter
+from goco_mpi.mpi.run.status_writer import LOSS_TIME_FRACTION, LossClock, StatusWriter
 from goco_mpi.protocol.counters import GradientCounts
 from goco_mpi.record import status_files
 

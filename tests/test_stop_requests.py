@@ -40,7 +40,8 @@ sys.exit(main())
 SETTING_UP = """\
 import os, pathlib, sys, time
 from goco_mpi.cli.main import main
-from goco_mpi.mpi import launcher, training
+from goco_mpi.mpi import launcher
+from goco_mpi.mpi.run import training
 load = training.load
 def slowly(*arguments):
     rank = launcher.inspect().rank
@@ -54,7 +55,7 @@ sys.exit(main())
 # What is told of a job that has six seconds left when the run begins.
 ENDING_SOON = """\
 import os, time
-from goco_mpi.mpi.run_files import RunDirectory
+from goco_mpi.mpi.run.run_files import RunDirectory
 prepare = RunDirectory.prepare
 def late(*given):
     os.environ["SLURM_JOB_END_TIME"] = str(time.time() + 6)

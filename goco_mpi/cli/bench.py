@@ -56,9 +56,9 @@ def exchange_seconds(session: Session, graph: str, n_params: int, repeats: int) 
     import numpy as np
 
     from goco_mpi.core import topology
-    from goco_mpi.mpi.gossip_transport import GossipTransport
+    from goco_mpi.mpi.gossip.gossip_transport import GossipTransport
     from goco_mpi.protocol.deadline import Deadline
-    from goco_mpi.protocol.gossip_exchange import GossipExchange, GossipOptions
+    from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
 
     comm, links = session.comm, topology.build(graph, session.size)
     neighbors = links.neighbors(session.rank)

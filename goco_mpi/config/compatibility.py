@@ -10,7 +10,7 @@ import numpy as np
 from goco_mpi.config.schema import PlacementConfig, RunConfig, TopologyConfig, replace
 from goco_mpi.core import codes
 from goco_mpi.core.methods import method_class
-from goco_mpi.core.piece_holders import default_n_pieces
+from goco_mpi.core.standby.piece_holders import default_n_pieces
 from goco_mpi.errors import InputError, check_range
 
 ONE_COPY = PlacementConfig(kind="uncoded", replication=1)

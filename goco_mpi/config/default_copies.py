@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core import piece_holders
 from goco_mpi.core.methods import method_class
+from goco_mpi.core.standby import piece_holders
 
 
 def chooses_copies(config: RunConfig, n_ranks: int) -> bool:

@@ -21,8 +21,8 @@ from goco_mpi.core.methods import Method, WorkerContext, method_class
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing
-from goco_mpi.core.piece_holders import PieceHolders, default_copies
 from goco_mpi.core.placement import Placement
+from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.core.survivors import Survivors, survivors

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from goco_mpi.config.data_source import SYNTHETIC
+from goco_mpi.config.data_keys import DataConfig, SyntheticConfig
 from goco_mpi.core import objectives, placement, topology
 from goco_mpi.core.methods.lbfgs import LbfgsOptions
 from goco_mpi.core.methods.options import MethodOptions
@@ -19,99 +19,20 @@ from goco_mpi.core.stragglers import Injection
 from goco_mpi.core.table import (
     COUNT,
     FINITE,
-    FRACTION,
     NOT_NEGATIVE,
     POSITIVE,
     BytesPerSecond,
-    Columns,
     Number,
     Probability,
     Ranks,
     Rounds,
-    Rows,
     Seconds,
-    Shards,
     Table,
     one_of,
     only_with,
     replace,
     unit,
 )
-
-
-class SyntheticConfig(Table, frozen=True):
-    """Size and difficulty of synthetic data."""
-
-    n_samples: Annotated[Rows, COUNT] = 4000
-    """Number of samples."""
-    n_features: Annotated[Columns, msgspec.Meta(ge=1, le=2**31)] = 50
-    """Number of features."""
-    n_classes: Annotated[int, unit("labels"), msgspec.Meta(ge=2, le=2**16)] = 2
-    """``synthetic_classification``, ``synthetic_sparse``: number of labels."""
-    density: Annotated[Number, FRACTION] = 0.1
-    """``synthetic_sparse``: fraction of the features of a sample that are 1 instead of 0."""
-    condition_number: Annotated[Number, msgspec.Meta(ge=1.0, le=1e16)] = 1.0
-    """``synthetic_regression``, ``synthetic_classification``: condition number of the features' covariance."""
-    noise: Annotated[Number, NOT_NEGATIVE] = 0.5
-    """Standard deviation of the noise in the targets."""
-    heterogeneity: Annotated[Number, NOT_NEGATIVE] = 0.0
-    """Distance of the best parameters of each shard from those of all data."""
-
-
-class DataConfig(Table, frozen=True):
-    """The samples, and how they are divided into shards."""
-
-    source: str = "digits"
-    """A file, a shard store made by ``goco shard``, or a built-in data set: digits, breast_cancer, diabetes, synthetic,
-    synthetic_regression, synthetic_classification, synthetic_sparse. ``file.h5:NAME`` is a dataset in an HDF5 file."""
-    target: str | None = None
-    """The values to predict. CSV, Parquet: name of the column (default: target). HDF5: name of the dataset (default:
-    targets). ``.npy``: the file with the targets."""
-    dtype: Annotated[str, one_of("float64", "float32")] = "float64"
-    """Precision of the features. Everything else is float64."""
-    partition: Annotated[
-        str,
-        one_of(
-            *("iid", "by_label", "in_order", "dirichlet", "dirichlet:NUMBER", "column:NAME"),
-            pattern="iid|by_label|in_order|dirichlet(:.+)?|column:.+",
-        ),
-    ] = "iid"
-    """Division of the samples into shards: at random (``iid``), sorted by target (``by_label``), in the order of the
-    source (``in_order``), with random proportions of the labels (``dirichlet:0.5``; smaller numbers make the shards
-    more different), or by the values of a column, such as a site or user (``column:NAME``). With ``method.kind =
-    'lbfgs'``, whose result does not depend on it, the default is ``in_order``, which is the fastest to read."""
-    shards: Annotated[Shards, msgspec.Meta(ge=1, le=2**31)] | None = None
-    """Number of shards. A shard is the unit that ranks hold, replicate and encode. Default: 2 for each rank,
-    at least 16; with ``method.kind = 'lbfgs'`` up to 7 for each rank."""
-    standardize: bool = False
-    """Scale each feature to mean 0 and standard deviation 1. Sparse features are only divided by their size."""
-    intercept: bool = True
-    """Add a constant term to the model."""
-    test_fraction: Annotated[Number, msgspec.Meta(ge=0.0, lt=1.0)] = 0.2
-    """Fraction of the samples kept for testing."""
-    synthetic: Annotated[SyntheticConfig, only_with("data.source", *SYNTHETIC)] = SyntheticConfig()
-
-    @property
-    def n_shards(self) -> int:
-        """The number of shards; 16 if it is neither given nor filled in for a number of ranks."""
-        return 16 if self.shards is None else self.shards
-
-    @property
-    def partition_kind(self) -> str:
-        """The partition without its number or column."""
-        return self.partition.partition(":")[0]
-
-    @property
-    def concentration(self) -> float:
-        """The number of ``dirichlet:NUMBER``; 0.5 if it is left out."""
-        kind, _, number = self.partition.partition(":")
-        return float(number) if kind == "dirichlet" and number else 0.5
-
-    @property
-    def partition_column(self) -> str | None:
-        """The name in ``column:NAME``."""
-        kind, _, name = self.partition.partition(":")
-        return name if kind == "column" else None
 
 
 class ModelConfig(Table, frozen=True):

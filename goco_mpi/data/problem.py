@@ -364,7 +364,7 @@ class Problem:
 
     def optimum(self) -> float:
         """Return F at the optimum, found by scipy's L-BFGS on all training samples."""
-        from goco_mpi.core.optimum import minimize
+        from goco_mpi.core.solvers.optimum import minimize
 
         return minimize(self.objective, self.pooled_rows())[1]
 

@@ -17,7 +17,7 @@ from sklearn.utils.validation import check_is_fitted, validate_data
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.linear_solver import Solution, Task, solve
 from goco_mpi.estimators.training_rows import FileRows, Rows, pieces_of_file, pieces_of_parts, pieces_of_same
-from goco_mpi.mpi.job_sums import JobSums
+from goco_mpi.mpi.standby.job_sums import JobSums
 
 if TYPE_CHECKING:
     from sklearn.utils import Tags

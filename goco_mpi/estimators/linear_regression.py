@@ -17,7 +17,7 @@ from goco_mpi.core.objectives import LeastSquares
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.linear_model import TOLERANCE, LinearModel, check_positive, checked_weights, with_attributes
 from goco_mpi.estimators.training_rows import Rows
-from goco_mpi.mpi.job_sums import job_sums
+from goco_mpi.mpi.standby.job_sums import job_sums
 
 if TYPE_CHECKING:
     pass

@@ -13,10 +13,10 @@ from numpy.typing import NDArray
 from goco_mpi.core import objectives
 from goco_mpi.core.methods.lbfgs import ALL, MAX_HESSIAN_SIZE, Lbfgs
 from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.shard_terms import RowTerms, Terms
+from goco_mpi.core.solvers.shard_terms import RowTerms, Terms
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.training_rows import Rows, column_scaling
-from goco_mpi.mpi.job_sums import JobSums
+from goco_mpi.mpi.standby.job_sums import JobSums
 
 Array = NDArray[np.float64]
 
@@ -72,7 +72,7 @@ class Solution:
 
 @dataclass(frozen=True, eq=False)
 class _Sum:
-    """See `goco_mpi.core.shard_terms.SumOverShards`."""
+    """See `goco_mpi.core.solvers.shard_terms.SumOverShards`."""
 
     terms: Terms
     n_samples: int

@@ -29,7 +29,7 @@ from goco_mpi.estimators.linear_model import (
     with_attributes,
 )
 from goco_mpi.estimators.training_rows import Rows
-from goco_mpi.mpi.job_sums import JobSums, job_sums
+from goco_mpi.mpi.standby.job_sums import JobSums, job_sums
 
 if TYPE_CHECKING:
     pass

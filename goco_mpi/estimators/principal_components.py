@@ -12,7 +12,7 @@ from sklearn.utils.validation import check_is_fitted, validate_data
 
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.training_rows import Rows, pieces_of_parts, pieces_of_same
-from goco_mpi.mpi.job_sums import job_sums
+from goco_mpi.mpi.standby.job_sums import job_sums
 
 Array = NDArray[np.float64]
 

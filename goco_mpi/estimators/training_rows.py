@@ -14,7 +14,7 @@ from goco_mpi.data.read_rows import read_features, read_targets
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import keys_of_source, open_source
 from goco_mpi.errors import ArgumentError
-from goco_mpi.mpi.job_sums import JobSums
+from goco_mpi.mpi.standby.job_sums import JobSums
 
 Array = NDArray[np.float64]
 

@@ -1,7 +1,7 @@
 """The rounds of one rank: compute a gradient, take a local step, exchange vectors, mix.
 
 `RankRounds.run` is a generator without input or output. It yields a `Compute` or a `Wait` whenever time has to pass,
-and continues when its driver has done that. There is a driver for MPI (`goco_mpi.mpi.driver`) and one for simulated
+and continues when its driver has done that. There is a driver for MPI (`goco_mpi.mpi.run.driver`) and one for simulated
 time (`goco_mpi.simulate.timed`); a test can drive the rounds with a script.
 """
 

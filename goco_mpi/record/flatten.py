@@ -22,6 +22,11 @@ NOT_SAVED = ("WorkerContext", "Codec")
 
 They are given by name, so that ranks import the codecs only if their method uses them."""
 _PACKAGES = ("goco_mpi.core.", "goco_mpi.protocol.")
+_MOVED = {
+    f"goco_mpi.protocol.{name}": f"goco_mpi.protocol.gossip.{name}"
+    for name in ("channels", "failure_detector", "gossip_exchange", "master_exchange", "messages", "wait_policy")
+}
+"""The present names of modules that checkpoints of version 0.1.0 refer to."""
 _PLAIN = (bool, int, float, str, type(None))
 _CONTAINERS: dict[type, str] = {list: "list", tuple: "tuple", deque: "deque"}
 
@@ -180,6 +185,7 @@ class _Decoder:
 def _class(name: str) -> type[Any]:
     """Return a class of the packages that may be saved, by its name ``module:qualname``."""
     module, _, qualname = name.partition(":")
+    module = _MOVED.get(module, module)
     found = getattr(importlib.import_module(module), qualname) if module.startswith(_PACKAGES) else None
     if not isinstance(found, type) or found.__module__ != module:
         raise ValueError(f"the state has an object of {name!r}, which may not be in a checkpoint")

@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError
-from goco_mpi.protocol.failure_detector import MAX_ROUNDS_TO_TRUST, ROUNDS_TO_TRUST
+from goco_mpi.protocol.gossip.failure_detector import MAX_ROUNDS_TO_TRUST, ROUNDS_TO_TRUST
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.record.run_directory import RunRecord, read_tables
 from goco_mpi.report import standby_work

@@ -18,7 +18,7 @@ from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.placement import Placement
 from goco_mpi.data.problem import load_problem
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
-from goco_mpi.protocol.messages import HEADER_SIZE
+from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.simulate.lockstep import run_in_lockstep
 from goco_mpi.simulate.matrix import StackedMethod, links_of, matrix_form, stacked_method

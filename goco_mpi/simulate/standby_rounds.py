@@ -12,8 +12,8 @@ from goco_mpi.core.methods import Method, State, WorkerContext
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.errors import RunError, divergence
 from goco_mpi.protocol.array_messages import Message, n_bytes
-from goco_mpi.protocol.round_parts import Kind, cut, n_parts_of
 from goco_mpi.protocol.rounds import DIVERGED_SQUARED_NORM
+from goco_mpi.protocol.standby.round_parts import Kind, cut, n_parts_of
 from goco_mpi.record.events import Events
 from goco_mpi.simulate.matrix_rounds import Count, Observe
 

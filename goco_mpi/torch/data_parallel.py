@@ -65,8 +65,8 @@ class DataParallel:
         force: bool = False,
         comm: MPI.Intracomm | None = None,
     ) -> None:
-        from goco_mpi.mpi.at_exit import end_with_process
-        from goco_mpi.mpi.partial_means import PartialMeans
+        from goco_mpi.mpi.mean.at_exit import end_with_process
+        from goco_mpi.mpi.mean.partial_means import PartialMeans
         from goco_mpi.mpi.session import THREADS, Session
 
         self._session = Session(comm)

@@ -34,8 +34,8 @@ class TensorForm:
 class TrainingState:
     """Parameters, the tensors of the optimizer, and the settings that change in a run.
 
-    It has the interface of a vector that `goco_mpi.protocol.partial_mean.PartialMean` needs. The vector is only made
-    when a rank needs it: first the settings, then the parameters, then the tensors of the optimizer.
+    It has the interface of a vector that `goco_mpi.protocol.mean.partial_mean.PartialMean` needs. The vector is only
+    made when a rank needs it: first the settings, then the parameters, then the tensors of the optimizer.
 
     Parameters
     ----------

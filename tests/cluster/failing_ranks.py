@@ -22,10 +22,10 @@ from typing import Any
 FROZEN_S = 5
 
 MOMENTS = {
-    "setup": ("goco_mpi.mpi.setup", "_curvature"),
-    "last message": ("goco_mpi.mpi.gossip_transport.GossipTransport", "close"),
-    "shrink": ("goco_mpi.mpi.training", "shrink"),
-    "gather": ("goco_mpi.mpi.evaluate", "history"),
+    "setup": ("goco_mpi.mpi.run.setup", "_curvature"),
+    "last message": ("goco_mpi.mpi.gossip.gossip_transport.GossipTransport", "close"),
+    "shrink": ("goco_mpi.mpi.run.training", "shrink"),
+    "gather": ("goco_mpi.mpi.run.evaluate", "history"),
     "write": ("goco_mpi.record.run_directory", "write_run"),
 }
 
@@ -92,8 +92,10 @@ def _fail_before_sending(first_round: int) -> None:
                 transports[0].progress(time.perf_counter() + 1.0)
             _fail()
 
-    _before("goco_mpi.mpi.gossip_transport.GossipTransport", "attach", lambda one, exchange: transports.append(one))
-    _before("goco_mpi.protocol.gossip_exchange.GossipExchange", "start_send", check)
+    _before(
+        "goco_mpi.mpi.gossip.gossip_transport.GossipTransport", "attach", lambda one, exchange: transports.append(one)
+    )
+    _before("goco_mpi.protocol.gossip.gossip_exchange.GossipExchange", "start_send", check)
 
 
 def schedule(moment: str, round_: int | None = None) -> None:

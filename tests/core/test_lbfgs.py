@@ -18,8 +18,8 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.core.custom_objective import CustomObjective
 from goco_mpi.core.methods import lbfgs
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.piece_holders import PieceHolders
-from goco_mpi.core.shard_terms import Terms
+from goco_mpi.core.solvers.shard_terms import Terms
+from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment

@@ -1,8 +1,9 @@
 import numpy as np
 import pytest
 
-from goco_mpi.core import objectives, optimum
+from goco_mpi.core import objectives
 from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.core.solvers import optimum
 
 
 def problem(kind, l2=0.01, n=60, d=5):

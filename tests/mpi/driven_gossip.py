@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 import numpy as np
 from mpi4py import MPI
 
-from goco_mpi.mpi.gossip_transport import GossipTransport
+from goco_mpi.mpi.gossip.gossip_transport import GossipTransport
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.gossip_exchange import GossipExchange, GossipOptions
+from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
 
 POLL_S = 5e-5
 LIMIT_S = 20.0

@@ -14,10 +14,10 @@ import numpy as np
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class
-from goco_mpi.mpi.checkpoint.resume import find_resume_point
+from goco_mpi.mpi.run.checkpoint.resume import find_resume_point
+from goco_mpi.mpi.run.setup import Control
+from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.setup import Control
-from goco_mpi.mpi.training import train_experiment
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.outcome import Outcome

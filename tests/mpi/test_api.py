@@ -15,7 +15,7 @@ from resumption import common_directory
 
 import goco_mpi
 from goco_mpi import InputError, Result, RunConfig, RunError, minimize, train
-from goco_mpi.mpi import setup
+from goco_mpi.mpi.run import setup
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop import stop_requests
 from goco_mpi.protocol.observer import Observer

@@ -26,9 +26,9 @@ from goco_mpi.config.schema import RunConfig, replace, to_dict
 from goco_mpi.core.methods import State, method_class
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
+from goco_mpi.mpi.run.setup import Control
+from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.setup import Control
-from goco_mpi.mpi.training import train_experiment
 from goco_mpi.protocol.observer import CallAfterRound
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.outcome import Outcome

@@ -14,7 +14,7 @@ from sklearn.datasets import load_breast_cancer, load_iris
 
 from goco_mpi import PCA, LogisticRegression, Ridge
 from goco_mpi.config.schema import DataConfig, replace
-from goco_mpi.core.shard_terms import RowTerms
+from goco_mpi.core.solvers.shard_terms import RowTerms
 from goco_mpi.data.store_writer import make_store
 from goco_mpi.mpi.session import Session
 

@@ -18,13 +18,13 @@ from mpi4py import MPI
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import RunError
-from goco_mpi.mpi.allreduce_transport import AllreduceTransport
-from goco_mpi.mpi.driver import drive
-from goco_mpi.mpi.loading import load
+from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
+from goco_mpi.mpi.run.driver import drive
+from goco_mpi.mpi.run.loading import load
+from goco_mpi.mpi.run.setup import Control, Problem, set_up
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.setup import Control, Problem, set_up
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
-from goco_mpi.protocol.messages import HEADER_SIZE
+from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 
 INF = math.inf
 

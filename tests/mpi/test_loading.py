@@ -16,9 +16,9 @@ from goco_mpi.data.problem import load_problem
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.store_writer import make_store
 from goco_mpi.errors import InputError
+from goco_mpi.mpi.run.setup import Control
+from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.setup import Control
-from goco_mpi.mpi.training import train_experiment
 from goco_mpi.record.run_directory import read_run, write_run
 from goco_mpi.simulate.replay_run import replay
 

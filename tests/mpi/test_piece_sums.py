@@ -9,10 +9,10 @@ import numpy as np
 import pytest
 
 from goco_mpi import standby_sum
-from goco_mpi.core.piece_holders import PieceHolders
+from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.errors import InputError, RunError
-from goco_mpi.mpi.piece_sums import PieceSums
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.standby.piece_sums import PieceSums
 
 LIMIT_S = 60.0
 

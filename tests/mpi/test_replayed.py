@@ -24,10 +24,10 @@ from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.push_pull import PushPull, PushPullState
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import RunError
+from goco_mpi.mpi.run.setup import Control
+from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.setup import Control
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
-from goco_mpi.mpi.training import train_experiment
 from goco_mpi.protocol.observer import CallAfterRound, Observer
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.record.outcome import Outcome

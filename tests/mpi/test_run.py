@@ -26,18 +26,18 @@ from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
-from goco_mpi.mpi import evaluate
-from goco_mpi.mpi.driver import drive
+from goco_mpi.mpi.run import evaluate
+from goco_mpi.mpi.run.driver import drive
+from goco_mpi.mpi.run.setup import Control
+from goco_mpi.mpi.run.timed_gradients import TimedGradientWork
+from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.setup import Control
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
-from goco_mpi.mpi.timed_gradients import TimedGradientWork
-from goco_mpi.mpi.training import train_experiment
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.counters import CumulativeCost, ExchangeCounts
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.exchange import Exchange
-from goco_mpi.protocol.messages import HEADER_SIZE
+from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.protocol.observer import CallAfterRound, Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
 from goco_mpi.record.events import NONE, Events

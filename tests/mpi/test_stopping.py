@@ -17,13 +17,13 @@ from goco_mpi.core import topology
 from goco_mpi.core.methods import Gradient
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.allreduce_transport import AllreduceTransport
+from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
+from goco_mpi.mpi.run.setup import Control
+from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.setup import Control
 from goco_mpi.mpi.stop.signals import StopSignals
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.mpi.stop.stop_requests import StopRequests
-from goco_mpi.mpi.training import train_experiment
 from goco_mpi.protocol.gradient_work import FinishedGradient
 from goco_mpi.protocol.observer import CallAfterRound
 from goco_mpi.protocol.rounds import LastRound

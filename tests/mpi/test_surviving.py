@@ -21,13 +21,15 @@ from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.data.problem import load_problem
-from goco_mpi.mpi import gossip_connection, setup, shrink, training
-from goco_mpi.mpi.gossip_transport import FaultTolerantTransport
-from goco_mpi.mpi.rank_failures import RankFailureHandler
+from goco_mpi.mpi import shrink
+from goco_mpi.mpi.gossip import gossip_connection
+from goco_mpi.mpi.gossip.gossip_transport import FaultTolerantTransport
+from goco_mpi.mpi.run import setup, training
+from goco_mpi.mpi.run.rank_failures import RankFailureHandler
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.gossip_exchange import GossipExchange, GossipOptions
+from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
 from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker

@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from goco_mpi.core.piece_holders import PieceHolders
+from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
-from goco_mpi.protocol.standby_sum import StandbySum
+from goco_mpi.protocol.standby.standby_sum import StandbySum
 
 LATENCY = 1e-4
 NOTICE_S = 0.02

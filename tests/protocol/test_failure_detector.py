@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from goco_mpi.protocol.failure_detector import MAX_ROUNDS_TO_TRUST, ROUNDS_TO_TRUST, FailureDetector
+from goco_mpi.protocol.gossip.failure_detector import MAX_ROUNDS_TO_TRUST, ROUNDS_TO_TRUST, FailureDetector
 
 IN_TIME, LATE = False, True
 

@@ -14,9 +14,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from goco_mpi.protocol import step_sum
 from goco_mpi.protocol.actions import Wait
-from goco_mpi.protocol.partial_mean import PartialMean
+from goco_mpi.protocol.mean import step_sum
+from goco_mpi.protocol.mean.partial_mean import PartialMean
 
 LATENCY_S = 1e-4
 

@@ -14,12 +14,12 @@ from goco_mpi.core.methods.goco import Goco
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.protocol.actions import Compute, Wait
-from goco_mpi.protocol.channels import ReceiveChannel, SendChannel
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.failure_detector import FailureDetector
-from goco_mpi.protocol.gossip_exchange import GossipExchange, GossipOptions, Neighbor
+from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
+from goco_mpi.protocol.gossip.failure_detector import FailureDetector
+from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions, Neighbor
+from goco_mpi.protocol.gossip.messages import HEADER_SIZE, N_TIMING_FIELDS, RUNNING, SendBuffer, SenderStatus
 from goco_mpi.protocol.gradient_work import GradientWork
-from goco_mpi.protocol.messages import HEADER_SIZE, N_TIMING_FIELDS, RUNNING, SendBuffer, SenderStatus
 from goco_mpi.protocol.observer import CallAfterRound, Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
 

@@ -10,12 +10,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from sum_script import Script, check_totals, random_script
 
-from goco_mpi.core.piece_holders import PieceHolders
-from goco_mpi.protocol import round_parts
+from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
-from goco_mpi.protocol.round_parts import Kind
-from goco_mpi.protocol.standby_sum import LATENCY_S, PATIENCE, StandbySum
+from goco_mpi.protocol.standby import round_parts
+from goco_mpi.protocol.standby.round_parts import Kind
+from goco_mpi.protocol.standby.standby_sum import LATENCY_S, PATIENCE, StandbySum
 
 
 @given(

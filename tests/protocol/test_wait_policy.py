@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.failure_detector import FailureDetector
-from goco_mpi.protocol.wait_policy import MAX_START_SKEW_S, NETWORK_WEIGHT, WaitPolicy
+from goco_mpi.protocol.gossip.failure_detector import FailureDetector
+from goco_mpi.protocol.gossip.wait_policy import MAX_START_SKEW_S, NETWORK_WEIGHT, WaitPolicy
 
 
 def neighbor(**received):

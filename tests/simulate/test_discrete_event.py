@@ -18,7 +18,7 @@ from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.objectives import LeastSquares, WeightedRows
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
-from goco_mpi.protocol.messages import HEADER_SIZE
+from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.simulate.replay_events import replay_gossip
 from goco_mpi.simulate.simulated_rounds import Simulation
 from goco_mpi.simulate.timed import Network, Pacing

@@ -5,7 +5,7 @@ import pytest
 from experiment_tables import changed
 
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core import optimum
+from goco_mpi.core.solvers import optimum
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.errors import RunError
 from goco_mpi.simulate.lockstep import run_in_lockstep

@@ -13,7 +13,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from goco_mpi.errors import InputError  # noqa: E402
 from goco_mpi.mpi.session import Session  # noqa: E402
-from goco_mpi.protocol import step_times  # noqa: E402
+from goco_mpi.protocol.mean import step_times  # noqa: E402
 from goco_mpi.torch import DataParallel, Sampler  # noqa: E402
 
 SIZE = 240

@@ -15,8 +15,8 @@ from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods.options import GossipOptions, MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.piece_holders import PieceHolders
-from goco_mpi.core.shard_terms import Terms, terms_of
+from goco_mpi.core.solvers.shard_terms import Terms, terms_of
+from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.topology import Topology
 
 Array = NDArray[np.float64]

@@ -4,7 +4,7 @@
     F higher than before          a quarter of the step
     P                             the Hessian of F on a sample of the rows, sent in single precision
 
-Each round is one sum over all shards, of which all ranks get the same bits (`goco_mpi.protocol.standby_sum`). So they
+Each round is one sum over all shards, of which all ranks get the same bits (`goco_mpi.protocol.standby`). So they
 take the same steps, and end in the same round. There are three kinds of rounds:
 
 1. *Newton*: the Hessian and the gradient of the sample, and a Newton step with them.
@@ -32,11 +32,11 @@ from typing import Annotated
 
 import numpy as np
 
-from goco_mpi.core.inverse_hessian import Pairs, add_pair, times
 from goco_mpi.core.methods.base import Array, Gradient, Method, State
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.shard_terms import SumOverShards, upper_triangle
+from goco_mpi.core.solvers.inverse_hessian import Pairs, add_pair, times
+from goco_mpi.core.solvers.shard_terms import SumOverShards, upper_triangle
 from goco_mpi.core.table import POSITIVE, Number
 from goco_mpi.core.topology import Topology
 

@@ -19,9 +19,9 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from goco_mpi.core.inverse_hessian import Pairs, add_pair, times
 from goco_mpi.core.methods.allreduce import Allreduce
 from goco_mpi.core.methods.base import Array, State, WorkerContext
+from goco_mpi.core.solvers.inverse_hessian import Pairs, add_pair, times
 
 MAX_PAIRS = 100
 MAX_PAIRS_BYTES = 64 << 20

@@ -23,7 +23,7 @@ from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.methods import method_class
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError, check_range
-from goco_mpi.protocol.messages import HEADER_SIZE
+from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.simulate.planning.advice import Candidate, Choice, Plan, describe
 from goco_mpi.simulate.simulated_seconds import cost_model, simulate_in_time
 

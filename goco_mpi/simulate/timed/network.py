@@ -18,14 +18,14 @@ from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.protocol.array_messages import Message, n_bytes
-from goco_mpi.protocol.channels import ReceiveChannel, SendChannel
 from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.protocol.deadline import FIRST_GOSSIP_S, Deadline
-from goco_mpi.protocol.failure_detector import FailureDetector
-from goco_mpi.protocol.gossip_exchange import GossipOptions, Neighbor
-from goco_mpi.protocol.messages import HEADER_SIZE, SendBuffer
+from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
+from goco_mpi.protocol.gossip.failure_detector import FailureDetector
+from goco_mpi.protocol.gossip.gossip_exchange import GossipOptions, Neighbor
+from goco_mpi.protocol.gossip.messages import HEADER_SIZE, SendBuffer
 from goco_mpi.protocol.rounds import RankRounds, Worker
-from goco_mpi.protocol.standby_sum import LATENCY_S, StandbySum
+from goco_mpi.protocol.standby.standby_sum import LATENCY_S, StandbySum
 from goco_mpi.record.events import Events
 from goco_mpi.record.recorders import EventRecorder
 from goco_mpi.simulate.timed.event_queue import Kind, Queue, rare_garbage_collection

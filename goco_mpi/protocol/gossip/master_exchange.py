@@ -18,7 +18,7 @@ from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods.master import MASTER, has_gradient, write_message
 from goco_mpi.core.mixing import Received
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.gossip_exchange import GossipExchange, GossipOptions, Neighbor
+from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions, Neighbor
 
 Array = NDArray[np.float64]
 IsEnough = Callable[[NDArray[np.bool_]], bool]

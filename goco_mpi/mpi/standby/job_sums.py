@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from numpy.typing import NDArray
 
-from goco_mpi.core.piece_holders import PieceHolders, default_copies, default_n_pieces
+from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies, default_n_pieces
 from goco_mpi.errors import ArgumentError
 from goco_mpi.mpi import launcher
 
@@ -88,7 +88,7 @@ class RankSums(JobSums):
     """Adds up functions of pieces of data on all ranks, without waiting for slow ones. Collective."""
 
     def __init__(self, session: Session) -> None:
-        from goco_mpi.mpi.piece_sums import PieceSums
+        from goco_mpi.mpi.standby.piece_sums import PieceSums
 
         super().__init__(session.rank, session.size, session.ranks_per_node())
         self._session = session

@@ -6,8 +6,8 @@ same bits.
 
 The members of a step are fixed by an *order*. It stands for all steps until something changes: a step that ends shows
 that all members took part, so that no rank is asked. If a member is late, or a rank that was left out is ready, the
-ranks agree on a new order (`goco_mpi.protocol.step_agreement`), and every member must have accepted it before a step
-can end.
+ranks agree on a new order (`goco_mpi.protocol.mean.step_agreement`), and every member must have accepted it before a
+step can end.
 
 A late rank reports when its gradient is finished, and is a member of the next step. The others send it the state that
 it lacks. Its gradient counts there, as any other. If it was counted before, in a step whose end the rank did not see,
@@ -28,10 +28,10 @@ from numpy.typing import NDArray
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
-from goco_mpi.protocol.step_agreement import StepAgreement
-from goco_mpi.protocol.step_orders import STEPS, Kind, Order
-from goco_mpi.protocol.step_sum import StepSum
-from goco_mpi.protocol.step_times import StepTimes
+from goco_mpi.protocol.mean.step_agreement import StepAgreement
+from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order
+from goco_mpi.protocol.mean.step_sum import StepSum
+from goco_mpi.protocol.mean.step_times import StepTimes
 
 Vector = NDArray[Any]
 Actions = Generator[Wait, None, bool]

@@ -22,21 +22,21 @@ from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
-from goco_mpi.mpi.checkpoint import resume
-from goco_mpi.mpi.checkpoint.checkpoint_writer import CheckpointWriter, check_storable
-from goco_mpi.mpi.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.driver import Transport
-from goco_mpi.mpi.loading import Loading
+from goco_mpi.mpi.run.checkpoint import resume
+from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, check_storable
+from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
+from goco_mpi.mpi.run.driver import Transport
+from goco_mpi.mpi.run.loading import Loading
+from goco_mpi.mpi.run.timed_gradients import TimedGradientWork
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.mpi.stop.stop_requests import StopRequests
-from goco_mpi.mpi.timed_gradients import TimedGradientWork
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.exchange import Exchange
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
-from goco_mpi.protocol.standby_exchange import StandbyExchange
-from goco_mpi.protocol.standby_sum import StandbySum, latency_s
+from goco_mpi.protocol.standby.standby_exchange import StandbyExchange
+from goco_mpi.protocol.standby.standby_sum import StandbySum, latency_s
 from goco_mpi.record.checkpoint_files import CheckpointFiles, CompleteCheckpoint
 from goco_mpi.record.recorders import EventRecorder, Snapshots, TimelineRecorder
 
@@ -44,7 +44,7 @@ Array = NDArray[np.float64]
 
 
 if TYPE_CHECKING:
-    from goco_mpi.mpi.rank_failures import RankFailureHandler
+    from goco_mpi.mpi.run.rank_failures import RankFailureHandler
 
 
 @dataclass(frozen=True, eq=False)
@@ -242,7 +242,7 @@ def _recorders(session: Session, problem: Problem, exchange: Exchange, files: Ch
     single = config.method.late_gradients == "partial" or layout.method.exchange == "standby"
     failures: RankFailureHandler | None = None
     if session.fault_tolerant:
-        from goco_mpi.mpi.rank_failures import RankFailureHandler
+        from goco_mpi.mpi.run.rank_failures import RankFailureHandler
 
         failures = RankFailureHandler(layout, problem.local, problem.loading.sizes)
     return Recorders(
@@ -264,7 +264,7 @@ def _connect(session: Session, layout: Layout, message_size: int, with_loss: boo
     """Return the exchange that the method needs, carrying the loss or not, and its transport. Collective."""
     kind = layout.method.exchange
     if kind == "allreduce":
-        from goco_mpi.mpi.allreduce_transport import AllreduceTransport
+        from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
 
         reductions = AllreduceTransport(session.comm, message_size, session.poll_s)
         return reductions.exchange, reductions
@@ -273,6 +273,6 @@ def _connect(session: Session, layout: Layout, message_size: int, with_loss: boo
         exchange = StandbyExchange(sums, layout.placement.shards_of(session.rank))
         open_transport = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
         return exchange, open_transport(session.comm, sums, session.poll_s)
-    from goco_mpi.mpi.gossip_connection import connect_gossip  # the default method needs none of its modules
+    from goco_mpi.mpi.gossip.gossip_connection import connect_gossip  # the default method needs none of its modules
 
     return connect_gossip(session, layout, message_size, with_loss)

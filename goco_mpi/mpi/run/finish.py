@@ -13,10 +13,10 @@ from goco_mpi.config.schema import to_dict
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
 from goco_mpi.errors import divergence
-from goco_mpi.mpi import evaluate
 from goco_mpi.mpi.memory import peak_mib
+from goco_mpi.mpi.run import evaluate
+from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.session import THREADS, Session
-from goco_mpi.mpi.setup import Run
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.outcome import Outcome, RankFailure, needs_more_rounds
 
@@ -64,7 +64,7 @@ def evaluate_run(session: Session, run: Run) -> Outcome | None:
     events = session.comm.gather(None if recorders.events is None else recorders.events.table())
     loss_optimum = None
     if config.record.optimum and isinstance(local, ModelObjective) and not lost:  # without a shard F is different
-        from goco_mpi.mpi.distributed_optimum import optimum
+        from goco_mpi.mpi.run.distributed_optimum import optimum
 
         loss_optimum = optimum(session, local, problem.loading.problem)
     degree = rank.exchange.degree

@@ -6,7 +6,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.local_objective import ModelObjective
-from goco_mpi.core.optimum import minimize_sum
+from goco_mpi.core.solvers.optimum import minimize_sum
 from goco_mpi.data.problem import Problem
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.session import Session

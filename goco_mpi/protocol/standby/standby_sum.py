@@ -25,13 +25,13 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.piece_holders import PieceHolders
-from goco_mpi.core.rank_groups import served_places
+from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.core.standby.rank_groups import served_places
 from goco_mpi.protocol.actions import ComputePiece, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.round_parts import ANY_PIECE, Kind, RoundParts, cut
+from goco_mpi.protocol.standby.round_parts import ANY_PIECE, Kind, RoundParts, cut
 
 Array = NDArray[np.float64]
 

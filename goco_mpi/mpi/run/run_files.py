@@ -11,11 +11,11 @@ from typing import Any
 
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import RunError
-from goco_mpi.mpi.checkpoint import resume
-from goco_mpi.mpi.checkpoint.resume import ResumePoint
+from goco_mpi.mpi.run.checkpoint import resume
+from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
+from goco_mpi.mpi.run.status_writer import StatusWriter
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import retry_without_failed_ranks
-from goco_mpi.mpi.status_writer import StatusWriter
 from goco_mpi.mpi.stop.stop_requests import check_no_stop_file, stop_file
 from goco_mpi.record import status_files
 from goco_mpi.record.outcome import Outcome

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.protocol.messages import HEADER_SIZE, N_TIMING_FIELDS, RUNNING, SendBuffer, SenderStatus
+from goco_mpi.protocol.gossip.messages import HEADER_SIZE, N_TIMING_FIELDS, RUNNING, SendBuffer, SenderStatus
 
 Array = NDArray[np.float64]
 

@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.placement import Placement
-from goco_mpi.core.rank_groups import RankGroups, default_n_groups
+from goco_mpi.core.standby.rank_groups import RankGroups, default_n_groups
 
 PIECES_PER_RANK = 4, 7
 """Smallest and largest number of pieces of a rank by default. More make a slow rank cheaper, and every round longer."""

@@ -1,7 +1,7 @@
 """The parts of a standby sum that one rank has in a round, until it has the total.
 
-They are single pieces, and sums of all pieces of a rank or of a group of ranks. `goco_mpi.protocol.standby_sum` has the
-rules.
+They are single pieces, and sums of all pieces of a rank or of a group of ranks. `goco_mpi.protocol.standby.standby_sum`
+has the rules.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.piece_holders import PieceHolders, added
-from goco_mpi.core.rank_groups import RankGroups
+from goco_mpi.core.standby.piece_holders import PieceHolders, added
+from goco_mpi.core.standby.rank_groups import RankGroups
 
 Array = NDArray[Any]
 

@@ -12,13 +12,13 @@ from mpi4py import MPI
 
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.mpi import evaluate
-from goco_mpi.mpi.checkpoint import resume
-from goco_mpi.mpi.driver import drive
-from goco_mpi.mpi.finish import evaluate_run
-from goco_mpi.mpi.loading import load
+from goco_mpi.mpi.run import evaluate
+from goco_mpi.mpi.run.checkpoint import resume
+from goco_mpi.mpi.run.driver import drive
+from goco_mpi.mpi.run.finish import evaluate_run
+from goco_mpi.mpi.run.loading import load
+from goco_mpi.mpi.run.setup import Control, Problem, set_up
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.setup import Control, Problem, set_up
 from goco_mpi.mpi.shrink import retry_without_failed_ranks, shrink
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.rounds import RankRounds

@@ -6,9 +6,9 @@ import math
 from collections.abc import Sequence
 from typing import Protocol
 
-from goco_mpi.protocol.channels import ReceiveChannel
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.failure_detector import FailureDetector
+from goco_mpi.protocol.gossip.channels import ReceiveChannel
+from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 
 NETWORK_WEIGHT = 30.0
 """Weight of a second in the network relative to a second of work, for an automatic deadline.

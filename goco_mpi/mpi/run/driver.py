@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Protocol
 
-from goco_mpi.mpi.timed_pieces import TimedPieces
+from goco_mpi.mpi.run.timed_pieces import TimedPieces
 from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.rounds import RankRounds
 

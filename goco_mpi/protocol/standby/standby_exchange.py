@@ -13,7 +13,7 @@ from goco_mpi.core.mixing import Received
 from goco_mpi.protocol.actions import ComputePiece, Wait
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.exchange import Exchange
-from goco_mpi.protocol.standby_sum import StandbySum
+from goco_mpi.protocol.standby.standby_sum import StandbySum
 
 Array = NDArray[np.float64]
 

@@ -1,6 +1,6 @@
 """Add up the gradients of the ranks that take part in one step of a partial mean.
 
-`goco_mpi.protocol.partial_mean` decides which ranks these are. They are called the members of the step.
+`goco_mpi.protocol.mean.partial_mean` decides which ranks these are. They are called the members of the step.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.protocol.array_messages import Message
-from goco_mpi.protocol.bfloat16 import pack, unpack
-from goco_mpi.protocol.step_orders import Kind
+from goco_mpi.protocol.mean.bfloat16 import pack, unpack
+from goco_mpi.protocol.mean.step_orders import Kind
 
 Vector = NDArray[Any]
 

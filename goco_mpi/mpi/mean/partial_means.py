@@ -12,11 +12,11 @@ from numpy.typing import NDArray
 
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
-from goco_mpi.mpi.loop_files import LoopFiles
+from goco_mpi.mpi.mean.loop_files import LoopFiles
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import retry_without_failed_ranks
 from goco_mpi.protocol.actions import Wait
-from goco_mpi.protocol.partial_mean import PartialMean, State
+from goco_mpi.protocol.mean.partial_mean import PartialMean, State
 
 SEND_LIMIT_S = 0.05
 """Longest time after a step that a rank waits until the other members have taken its last messages."""

@@ -12,10 +12,10 @@ from mpi4py import MPI
 
 from goco_mpi.mpi.polling import shutdown_timeout, wait, waitsome_until
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
-from goco_mpi.protocol.channels import ReceiveChannel, SendChannel
-from goco_mpi.protocol.failure_detector import FailureDetector
-from goco_mpi.protocol.gossip_exchange import GossipExchange, Neighbor
-from goco_mpi.protocol.messages import HEADER_SIZE, SendBuffer
+from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
+from goco_mpi.protocol.gossip.failure_detector import FailureDetector
+from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, Neighbor
+from goco_mpi.protocol.gossip.messages import HEADER_SIZE, SendBuffer
 
 TAG = 1
 MAX_MESSAGES_AT_ONCE = 10_000

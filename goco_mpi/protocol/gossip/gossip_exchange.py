@@ -12,13 +12,13 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.mixing import Received
-from goco_mpi.protocol.channels import ReceiveChannel, SendChannel
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.exchange import Exchange
-from goco_mpi.protocol.failure_detector import FailureDetector
-from goco_mpi.protocol.messages import RUNNING, SendBufferPool, SenderStatus
-from goco_mpi.protocol.wait_policy import WaitPolicy
+from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
+from goco_mpi.protocol.gossip.failure_detector import FailureDetector
+from goco_mpi.protocol.gossip.messages import RUNNING, SendBufferPool, SenderStatus
+from goco_mpi.protocol.gossip.wait_policy import WaitPolicy
 
 Array = NDArray[np.float64]
 

@@ -10,7 +10,7 @@ import numpy as np
 from mpi4py import MPI
 from numpy.typing import NDArray
 
-from goco_mpi.core.piece_holders import PieceHolders, default_copies
+from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
@@ -18,7 +18,7 @@ from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import shrink
 from goco_mpi.protocol.actions import ComputePiece
-from goco_mpi.protocol.standby_sum import StandbySum, latency_s
+from goco_mpi.protocol.standby.standby_sum import StandbySum, latency_s
 
 Array = NDArray[np.float64]
 

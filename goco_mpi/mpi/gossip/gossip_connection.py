@@ -11,11 +11,11 @@ from numpy.typing import NDArray
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE, MESSAGE_DEADLINE
-from goco_mpi.mpi.gossip_transport import FaultTolerantTransport, GossipTransport
+from goco_mpi.mpi.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.deadline import FIRST_GOSSIP_S, Deadline
-from goco_mpi.protocol.gossip_exchange import GossipExchange, GossipOptions
-from goco_mpi.protocol.master_exchange import MasterExchange
+from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
+from goco_mpi.protocol.gossip.master_exchange import MasterExchange
 
 
 def connect_gossip(

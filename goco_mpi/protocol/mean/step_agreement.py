@@ -23,8 +23,8 @@ from numpy.typing import NDArray
 
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
-from goco_mpi.protocol.step_orders import STEPS, Kind, Order, Report
-from goco_mpi.protocol.step_times import StepTimes
+from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Report
+from goco_mpi.protocol.mean.step_times import StepTimes
 
 Vector = NDArray[Any]
 

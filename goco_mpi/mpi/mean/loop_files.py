@@ -10,7 +10,7 @@ from typing import Any
 
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.status_file import StatusFile
-from goco_mpi.protocol.partial_mean import PartialMean
+from goco_mpi.protocol.mean.partial_mean import PartialMean
 from goco_mpi.record import loop_directory, status_files
 
 

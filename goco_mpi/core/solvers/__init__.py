@@ -1,0 +1,1 @@
+"""Minimise a loss that is a sum over pieces of data."""

@@ -1,0 +1,1 @@
+"""The ranks that hold each piece of a sum, and the groups in which they add."""

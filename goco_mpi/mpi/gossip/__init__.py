@@ -1,0 +1,1 @@
+"""Gossip on MPI's graph communicators."""

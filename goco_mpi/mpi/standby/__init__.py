@@ -1,0 +1,1 @@
+"""Standby sums on MPI."""

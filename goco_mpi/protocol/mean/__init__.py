@@ -1,0 +1,1 @@
+"""The rules of the mean of the gradients that are ready."""

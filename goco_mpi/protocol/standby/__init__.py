@@ -1,0 +1,1 @@
+"""The rules of the exact sum that does not wait for slow ranks."""
