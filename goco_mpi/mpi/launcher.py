@@ -5,20 +5,28 @@ This module imports neither numpy nor mpi4py, as BLAS reads its number of thread
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from pathlib import Path
+
+from goco_mpi.mpi.cores import node_cores as node_cores
+from goco_mpi.mpi.cores import usable_cores as usable_cores
 
 OPEN_MPI = "Open MPI mpiexec"
+SLURM_SHELL = "a shell of srun"
 
 # The first that matches counts. In a Slurm job, mpiexec also passes on the variables of Slurm's step, which then count
 # its proxies, one per node.
 _LAUNCHERS = (
     (OPEN_MPI, "OMPI_COMM_WORLD_SIZE", "OMPI_COMM_WORLD_RANK", ("OMPI_COMM_WORLD_LOCAL_SIZE",)),
-    # mpiexec of MPICH, or srun --mpi=pmi2, which does not set PMI's number of ranks on a node.
-    ("mpiexec (PMI)", "PMI_SIZE", "PMI_RANK", ("MPI_LOCALNRANKS", "SLURM_STEP_TASKS_PER_NODE")),
-    ("srun", "SLURM_STEP_NUM_TASKS", "SLURM_PROCID", ("SLURM_STEP_TASKS_PER_NODE",)),
+    ("mpirun_rsh", "MV2_COMM_WORLD_SIZE", "MV2_COMM_WORLD_RANK", ("MV2_COMM_WORLD_LOCAL_SIZE",)),
+    # mpiexec of MPICH, Intel MPI or Cray's PALS; or srun --mpi=pmi2, which sets no number of ranks on a node for PMI.
+    ("mpiexec (PMI)", "PMI_SIZE", "PMI_RANK", ("MPI_LOCALNRANKS", "PMI_LOCAL_SIZE", "PALS_LOCAL_SIZE")),
+    ("srun", "SLURM_STEP_NUM_TASKS", "SLURM_PROCID", ()),
 )
 _THREAD_VARIABLES = (
     "OMP_NUM_THREADS",
@@ -64,8 +72,52 @@ def inspect(environment: Mapping[str, str] = os.environ) -> Launch:
             n_local = next((environment[name] for name in local if name in environment), "")
             if size == "PMI_SIZE" and local[0] not in environment and "SLURM_STEP_NUM_TASKS" in environment:
                 launcher = "srun"
+            if launcher == "srun" and _is_in_shell(environment):
+                return Launch(SLURM_SHELL, 1, 0, 1)
+            n_local = n_local or _tasks_on_node(environment)
             return Launch(launcher, n_ranks, _leading_int(environment.get(rank, ""), 0), _leading_int(n_local, n_ranks))
+    if "PALS_RANKID" in environment or "PALS_LOCAL_SIZE" in environment:  # with PMIx only MPI knows the job's size
+        own = _leading_int(environment.get("PALS_RANKID", ""), 0)
+        return Launch("mpiexec (PALS)", None, own, _leading_int(environment.get("PALS_LOCAL_SIZE", ""), 1))
     return Launch("none", None, 0, 1)
+
+
+def _tasks_on_node(environment: Mapping[str, str]) -> str:
+    """Return this node's entry in a list of Slurm: ``3,2(x2)`` is 3 tasks on the first node and 2 on the next two."""
+    node = _leading_int(environment.get("SLURM_NODEID", ""), 0)
+    for entry in re.finditer(r"(\d+)(?:\(x(\d+)\))?", environment.get("SLURM_STEP_TASKS_PER_NODE", "")):
+        node -= int(entry[2] or 1)
+        if node < 0:
+            return entry[1]
+    return ""
+
+
+def _is_in_shell(environment: Mapping[str, str]) -> bool:
+    """Return whether this command was typed into the shell of ``srun --pty bash``, and so is no task of that step.
+
+    The tasks of another srun in that shell inherit ``SLURM_PTY_PORT``, but have no terminal. Under ``srun --pty
+    python`` the process is in the task's process group, while an interactive shell gives each command a new group.
+    """
+    if "SLURM_PTY_PORT" not in environment or environment.get("SLURM_PROCID", "0") != "0":
+        return False
+    task = _leading_int(environment.get("SLURM_TASK_PID", ""), 0)
+    if not task:
+        return True
+    try:
+        return os.getpgid(task) != os.getpgrp() and Path(f"/proc/{task}/fd/0").readlink().match("/dev/pts/*")
+    except OSError:  # a container hides the task
+        return os.isatty(0)
+
+
+@contextlib.contextmanager
+def outside_of_step(launch: Launch) -> Iterator[None]:
+    """Hide the step of an interactive shell, as MPI would wait at its start for the other tasks of that step."""
+    prefixes = ("PMI_", "PMIX_", "PALS_", "SLURM_") if launch.launcher == SLURM_SHELL else ()
+    hidden = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith(prefixes)}
+    try:
+        yield
+    finally:
+        os.environ.update(hidden)
 
 
 def is_srun(environment: Mapping[str, str] = os.environ) -> bool:
@@ -85,7 +137,7 @@ def offers_only_pmix(environment: Mapping[str, str] = os.environ) -> bool:
 
 
 def _leading_int(text: str, default: int) -> int:
-    """Return the first number in ``text``: ``4(x2)`` is 4 tasks on 2 nodes in Slurm, ``4,2`` is nested in OpenMP."""
+    """Return the first number in ``text``: ``4,2`` is nested in OpenMP."""
     digits = text[: len(text) - len(text.lstrip("0123456789"))]
     return int(digits) if digits else default
 
@@ -101,38 +153,34 @@ def requests_fault_tolerance(environment: Mapping[str, str] = os.environ) -> boo
     return environment.get("OMPI_MCA_mpi_ft_enable", "0").lower() in ("1", "true", "yes", "on")
 
 
-def usable_cores() -> int:
-    """Return the number of cores that this process may use."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
+def rank_threads(launch: Launch | None = None) -> int:
+    """Return the number of threads that this process should compute with, with or without a launcher.
+
+    It is the number that the user has set for OpenMP or for a BLAS, or else this rank's part of the node's cores.
+    """
+    for variable in _THREAD_VARIABLES:
+        if threads := _threads_in(variable):
+            return threads
+    return max(1, min(usable_cores(), node_cores() // max(1, (launch or inspect()).n_local)))
 
 
-def node_cores() -> int:
-    """Return the number of cores of this node, including those that this process may not use."""
-    return os.cpu_count() or 1
+def _threads_in(variable: str) -> int:
+    return _leading_int(os.environ.get(variable, ""), 0)
 
 
 def limit_threads(launch: Launch) -> int:
-    """Limit the BLAS threads of this process to its part of the node's cores, unless the user has set their number.
+    """Limit the threads of this process to `rank_threads`, and return that number.
 
-    By default each rank starts as many threads as the node has cores. With several ranks on a node that was 7 times
-    slower.
-
-    Returns
-    -------
-    int
-        Threads of this process.
+    By default BLAS starts as many threads in each rank as the node has cores. With several ranks on a node that was 7
+    times slower.
     """
-    for variable in _THREAD_VARIABLES:
-        threads = _leading_int(os.environ.get(variable, ""), 0)
-        if threads > 0:
-            return threads
-    threads = max(1, min(usable_cores(), node_cores() // launch.n_local))
+    n_threads = rank_threads(launch)
+    if _threads_in("OMP_NUM_THREADS"):  # every BLAS reads it
+        return n_threads
     if "numpy" not in sys.modules:
-        os.environ.update({variable: str(threads) for variable in _THREAD_VARIABLES})
+        os.environ.update({variable: str(n_threads) for variable in _THREAD_VARIABLES if not _threads_in(variable)})
     else:  # numpy was imported first, and its BLAS has already read the environment
         import threadpoolctl
 
-        threadpoolctl.threadpool_limits(threads, user_api="blas")
-    return threads
+        threadpoolctl.threadpool_limits(n_threads, user_api="blas")
+    return n_threads

@@ -8,6 +8,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from goco_mpi.mpi import cgroups
+
 
 def peak_mib() -> float:
     """Return the largest resident memory of this process since its program began."""
@@ -31,23 +33,7 @@ def node_bytes(root: Path = Path("/")) -> int:
 
 def _limits(root: Path) -> Iterator[int]:
     """Yield the limits of the control groups of this process, and of those around them."""
-    try:
-        groups = (root / "proc/self/cgroup").read_text().splitlines()
-    except OSError:  # not Linux
-        groups = []
-    for group in groups:
-        _, controllers, path = group.split(":", 2)
-        if not controllers:
-            folder, name = root / "sys/fs/cgroup", "memory.max"
-        elif "memory" in controllers.split(","):
-            folder, name = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
-        else:
-            continue
-        own = folder / path.strip("/")
-        for directory in (own, *own.parents):
-            try:
-                limit = (directory / name).read_text().strip()
-            except OSError:
-                continue
-            if limit.isdigit():  # not "max"
-                yield int(limit)
+    for group in cgroups.directories("memory", root):
+        limit = cgroups.read(group / "memory.max") or cgroups.read(group / "memory.limit_in_bytes")
+        if limit.isdigit():  # not "max"
+            yield int(limit)

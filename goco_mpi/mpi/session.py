@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import itertools
+import os
 import sys
 import time
 import warnings
@@ -32,7 +33,8 @@ try:
 except (ImportError, RuntimeError) as error:
     reason = str(error).splitlines()[0]
     raise InputError(
-        f"No usable MPI library: {reason}. Load your site's MPI module, or install one: pip install 'goco-mpi[mpich]'."
+        f"No usable MPI library: {reason}. Load your site's MPI module, or install one: pip install mpich. "
+        "On a Cray system load cray-mpich-abi."
     ) from None
 
 ABORT_FLUSH_S = 0.3
@@ -297,14 +299,27 @@ def _start_mpi() -> None:
         return
     if LAUNCH.launcher == launcher.OPEN_MPI and "MPICH" in library():
         raise _launcher_error(f"The launcher is Open MPI's, but the MPI library in use is {library()}.")
-    if launcher.offers_only_pmix() and "MPICH" in library() and "pmix" not in MPI.Get_library_version().lower():
+    build = MPI.Get_library_version().lower()  # Cray MPICH lists no options of its build, and may support PMIx
+    if launcher.offers_only_pmix() and "mpich configure" in build and "pmix" not in build:
         raise _launcher_error(f"{LAUNCH.launcher} uses PMIx, but the MPI library in use does not ({library()}).")
     with warnings.catch_warnings():
         # mpi4py warns if the launcher belongs to another MPI. `_check_size` finds that, too, and says what to do.
         warnings.simplefilter("ignore", RuntimeWarning)
-        MPI.Init_thread(MPI.THREAD_MULTIPLE)
+        MPI.Init_thread(_thread_level())
     if not mpi4py.rc.finalize:
         atexit.register(process_failures.finalize_unless_ranks_failed)
+
+
+def _thread_level() -> int:
+    """Return the thread level that mpi4py's settings ask for; as in mpi4py, the environment comes first."""
+    if str(os.environ.get("MPI4PY_RC_THREADS", mpi4py.rc.threads)).lower() in ("0", "false", "no", "off", "n"):
+        return MPI.THREAD_SINGLE
+    name = (os.environ.get("MPI4PY_RC_THREAD_LEVEL") or mpi4py.rc.thread_level).lower()
+    if name not in ("single", "funneled", "serialized", "multiple"):
+        error = InputError(f"MPI4PY_RC_THREAD_LEVEL must be single, funneled, serialized or multiple. Got {name!r}.")
+        error.silent = LAUNCH.rank != 0
+        raise error
+    return int(getattr(MPI, f"THREAD_{name.upper()}"))
 
 
 def _check_size(size: int, expected_ranks: int | None) -> None:
@@ -330,7 +345,8 @@ def _launcher_error(cause: str) -> InputError:
     own = shutil.which("mpiexec", path=str(Path(sys.executable).parent))
     error = InputError(
         f"{cause} Use the mpiexec of that library{f' ({own})' if own else ''}, or under Slurm srun --mpi=pmi2 (MPICH) "
-        "or --mpi=pmix (Open MPI)."
+        "or --mpi=pmix (Open MPI). Cray MPICH needs --mpi=cray_shasta, and Intel MPI needs --mpi=pmi2 with "
+        "I_MPI_PMI_LIBRARY set to Slurm's libpmi2.so."
     )
     if LAUNCH.rank != 0:
         error.silent = True
@@ -344,4 +360,5 @@ def library() -> str:
     return " ".join(MPI.Get_library_version().splitlines()[0].strip("\0 ").split(",")[0].split())
 
 
-_start_mpi()  # importing mpi4py.MPI usually does this
+with launcher.outside_of_step(LAUNCH):
+    _start_mpi()  # importing mpi4py.MPI usually does this

@@ -34,7 +34,7 @@ requirements:
     - rich >=13
     - scikit-learn >=1.6
     - scipy >=1.11
-    - threadpoolctl >=3.1
+    - threadpoolctl >=3.5
 
 tests:
   - python:

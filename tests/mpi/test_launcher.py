@@ -88,7 +88,7 @@ def test_a_bound_rank_gets_no_more_threads_than_its_cores(
 def test_the_users_number_of_threads_is_kept(environment: dict[str, str], variable: str) -> None:
     environment[variable] = "7"
     assert limit_threads(Launch("none", 4, 0, 4)) == 7
-    assert blas(environment) == {variable: "7"}
+    assert blas(environment) == dict.fromkeys([variable] if variable == "OMP_NUM_THREADS" else BLAS, "7")
 
 
 def test_a_list_for_nested_regions_is_a_valid_setting(environment: dict[str, str]) -> None:

@@ -1,0 +1,67 @@
+"""Count the cores that this process, and its job on this node, may use."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+from goco_mpi.mpi import cgroups
+
+# The processes that start the ranks of a node, as Linux names them.
+_LAUNCHER_NAMES = ("hydra_pmi_proxy", "mpiexec", "mpirun", "orted", "orterun", "prte")
+
+
+def usable_cores(root: Path = Path("/")) -> int:
+    """Return the number of cores that this process may use."""
+    bound = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return min([bound, *_job_limits(root)])
+
+
+def node_cores(root: Path = Path("/")) -> int:
+    """Return the number of cores that the ranks on this node share: all cores, or the part that the job was given."""
+    allocated = os.environ.get("SLURM_CPUS_ON_NODE", "")
+    limits = [os.cpu_count() or 1, *_job_limits(root)]
+    return max(1, min([*limits, int(allocated)] if allocated.isdecimal() else limits))
+
+
+@functools.cache
+def _job_limits(root: Path) -> tuple[int, ...]:
+    return (*_quotas(root), *_cpu_sets(root), *_launcher_cores(root))
+
+
+def _quotas(root: Path) -> Iterator[int]:
+    """Yield the limits on processor time, in cores, as Docker and Kubernetes set them."""
+    for group in cgroups.directories("cpu", root):
+        quota, _, period = cgroups.read(group / "cpu.max").partition(" ")
+        if not quota:
+            quota, period = cgroups.read(group / "cpu.cfs_quota_us"), cgroups.read(group / "cpu.cfs_period_us")
+        if quota.isdecimal() and period.isdecimal():  # neither "max" nor -1
+            yield math.ceil(int(quota) / int(period))
+
+
+def _cpu_sets(root: Path) -> Iterator[int]:
+    """Yield the sizes of the sets of cores, such as ``0-3,8``, to which a scheduler confines the job."""
+    for group in cgroups.directories("cpuset", root):
+        if listed := cgroups.read(group / "cpuset.cpus.effective") or cgroups.read(group / "cpuset.cpus"):
+            ranges = [part.split("-") for part in listed.split(",")]
+            yield sum(int(ends[-1]) - int(ends[0]) + 1 for ends in ranges)
+
+
+def _launcher_cores(root: Path) -> Iterator[int]:
+    """Yield the cores of the mpiexec that started this process, unless it gave the process other ones.
+
+    The cores of a rank alone do not show whether they are its own, or shared with the other ranks.
+    """
+    process = os.getppid()
+    while status := cgroups.read(root / f"proc/{process}/stat"):
+        name, _, fields = status.partition("(")[2].rpartition(")")
+        if name.startswith(_LAUNCHER_NAMES):
+            with contextlib.suppress(OSError):
+                if (cores := os.sched_getaffinity(process)) >= os.sched_getaffinity(0):
+                    yield len(cores)
+            return
+        process = int(fields.split()[1])
