@@ -20,7 +20,7 @@ from goco_mpi.config.compatibility import with_ranks
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.standby.piece_holders import added
+from goco_mpi.core.standby.terms import added
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.run.loading import load
 from goco_mpi.mpi.session import Session

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.standby.rank_groups import RankGroups, default_n_groups
+from goco_mpi.core.standby.terms import Term, added, as_term
 
 PIECES_PER_RANK = 4, 7
 """Smallest and largest number of pieces of a rank by default. More make a slow rank cheaper, and every round longer."""
@@ -46,14 +47,6 @@ def default_copies(n_ranks: int) -> int:
     [1, 2, 3, 3]
     """
     return min(n_ranks, 2 if n_ranks * STOPPED_TOGETHER <= 1.0 else 3)
-
-
-def added(values: Sequence[NDArray[Any]]) -> NDArray[Any]:
-    """Return the sum of the values, from the first to the last."""
-    total = values[0]
-    for value in values[1:]:
-        total = total + value
-    return total
 
 
 @dataclass(frozen=True)
@@ -153,13 +146,15 @@ class PieceHolders:
             held[holders, piece] = True
         return Placement(held, np.array([self.owner(piece) for piece in range(self.n_pieces)]))
 
-    def total(self, value: Callable[[int], NDArray[Any]]) -> NDArray[Any]:
+    def total(self, value: Callable[[int], Term]) -> NDArray[Any]:
         """Return the sum of a function over all pieces, with the same bits as the sum of ranks that exchange them."""
 
-        def sum_of(rank: int) -> NDArray[Any]:
-            return added([value(piece) for piece in self.own(rank)])
+        def sum_of(ranks: list[int]) -> NDArray[Any]:
+            of_ranks = (added(as_term(value(piece)) for piece in self.own(rank)) for rank in ranks)
+            return added(of_ranks, start=next(of_ranks))
 
-        return added([added([sum_of(rank) for rank in ranks]) for ranks in self.owners.values()])
+        of_groups = map(sum_of, self.owners.values())
+        return added(of_groups, start=next(of_groups))
 
     def _first(self, rank: int) -> int:
         return rank * self.n_pieces // self.n_ranks

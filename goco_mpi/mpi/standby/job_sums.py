@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from numpy.typing import NDArray
 
+from goco_mpi.core.standby import terms
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies, default_n_pieces
 from goco_mpi.errors import ArgumentError
 from goco_mpi.mpi import launcher
@@ -26,7 +27,7 @@ from goco_mpi.mpi import launcher
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
-Term = Callable[[int], NDArray[Any]]
+Term = Callable[[int], terms.Term]
 T = TypeVar("T")
 
 TIME_LIMIT_S = 3600.0
@@ -163,7 +164,7 @@ class RankSums(JobSums):
             self.end_job(error)
 
 
-def _call(piece: int, term: Term) -> NDArray[Any]:
+def _call(piece: int, term: Term) -> terms.Term:
     return term(piece)
 
 

@@ -11,6 +11,7 @@ from mpi4py import MPI
 from numpy.typing import NDArray
 
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
+from goco_mpi.core.standby.terms import added, as_term
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
@@ -122,9 +123,7 @@ class PieceSums:
                 self._transport.progress()
                 if action.is_needed:
                     value = self._function(self._pieces[action.piece], *arguments)
-                    is_single = getattr(value, "dtype", None) == np.float32
-                    # A copy, as the function may reuse its result.
-                    action.value = np.array(value, dtype=np.float32 if is_single else np.float64)
+                    action.value = added([as_term(value)])  # a copy, as the function may reuse its result
                     self._waited_s = 0.0
             else:
                 self._wait(action.until)

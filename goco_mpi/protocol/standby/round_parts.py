@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.standby.piece_holders import PieceHolders, added
+from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.standby.rank_groups import RankGroups
+from goco_mpi.core.standby.terms import added
 
 Array = NDArray[Any]
 
