@@ -28,6 +28,7 @@ try:
     from mpi4py import MPI
 
     from goco_mpi.mpi import process_failures
+    from goco_mpi.mpi.large_messages import broadcast
     from goco_mpi.mpi.memory import node_bytes
     from goco_mpi.mpi.polling import wait
 except (ImportError, RuntimeError) as error:
@@ -203,7 +204,7 @@ class Session:
     def from_root(self, action: Callable[[], T]) -> T:
         """Run ``action`` on rank 0, and return its result, or raise its error, on every rank. Collective."""
         result = self.on_all_ranks(lambda: action() if self.root else None)
-        return cast("T", self.comm.bcast(result))
+        return cast("T", broadcast(self.comm, result))
 
     def check_identical(self, name: str, fingerprint: int) -> None:
         """Check that all ranks have the same ``fingerprint`` of an object, which ``name`` describes. Collective.
@@ -353,6 +354,11 @@ def _launcher_error(cause: str) -> InputError:
         if launcher.is_srun():
             time.sleep(ROOT_ERROR_GRACE_S)
     return error
+
+
+def world_size() -> int:
+    """Return the number of ranks of the job, which not every launcher reports."""
+    return MPI.COMM_WORLD.Get_size()
 
 
 def library() -> str:

@@ -347,8 +347,8 @@ def mean_params(directory: Path) -> NDArray[np.float64] | None:
         return None
     newest = checkpoints[0]
     _check_document(newest)
-    params = [_params(newest.path / _file(rank)) for rank in range(newest.document["n_ranks"])]
-    return np.asarray(np.mean(params, axis=0))
+    n_ranks = newest.document["n_ranks"]
+    return np.asarray(sum(_params(newest.path / _file(rank)) for rank in range(n_ranks)) / n_ranks)
 
 
 def _params(file: Path) -> NDArray[np.float64]:

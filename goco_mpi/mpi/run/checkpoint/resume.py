@@ -14,6 +14,7 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import State
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
 from goco_mpi.errors import InputError
+from goco_mpi.mpi.large_messages import broadcast
 from goco_mpi.mpi.session import Session
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY, CheckpointFiles, CompleteCheckpoint, DamagedError
@@ -192,7 +193,9 @@ def newest_state(session: Session, stored: dict[str, Any]) -> dict[str, Any]:
     Collective. Such a run may have stopped on its ranks in different rounds.
     """
     newest = int(np.argmax(session.comm.allgather(stored["round"])))
-    state: dict[str, Any] = session.comm.bcast({name: stored[name] for name in ("round", "params", "state")}, newest)
+    state: dict[str, Any] = broadcast(
+        session.comm, {name: stored[name] for name in ("round", "params", "state")}, newest
+    )
     return state
 
 

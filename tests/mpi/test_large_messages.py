@@ -1,0 +1,23 @@
+"""Objects that are larger than one message."""
+
+import numpy as np
+import pytest
+
+pytestmark = pytest.mark.mpi(min_size=2)
+
+
+def value_of(rank):
+    table = np.arange(3000.0 * rank).reshape(-1, 3)
+    return {"text": "x" * 5000 * rank, "arrays": [table, table.T, table[:, 1]]} if rank else None
+
+
+def test_objects_arrive_whole_in_parts(session, monkeypatch):
+    from goco_mpi.mpi import large_messages
+
+    monkeypatch.setattr(large_messages, "PART_BYTES", 4001)
+    own, expected = value_of(session.rank), [value_of(rank) for rank in range(session.size)]
+    sent = large_messages.broadcast(session.comm, own, 1)
+    everywhere = large_messages.all_values(session.comm, own)
+    gathered = list(large_messages.one_by_one(session.comm, own))
+    np.testing.assert_equal([sent, everywhere, gathered], [expected[1], expected, expected if session.root else []])
+    assert sent["arrays"][0].flags.writeable
