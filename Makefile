@@ -74,10 +74,10 @@ test-docs: $(READY)  ## does what each page tells its readers to do work?
 	$(PYTEST) -q -n auto --goco-mpiexec='$(MPIEXEC)' tests/docs
 
 test-mpi: $(READY)  ## some MPI tests on 3 ranks: make test-mpi ARGS="-k ring"
-	$(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q tests/mpi $(ARGS)
+	$(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q tests/mpi tests/released $(ARGS)
 
 test-%: $(READY)  ## the MPI tests on % ranks, such as make test-4
-	$(LIMIT) $(MPIEXEC) -n $* $(PYTEST_MPI) tests/mpi
+	$(LIMIT) $(MPIEXEC) -n $* $(PYTEST_MPI) tests/mpi tests/released
 
 # The environment with the other MPI, for those tests that want both.
 GOCO_OTHER_PYTHON ?=

@@ -1,0 +1,60 @@
+"""Programs, command lines and experiment files written for a release keep working. Additions are allowed."""
+
+import json
+from pathlib import Path
+
+import public_interface
+import pytest
+
+RELEASED = json.loads(Path(__file__).with_name("interface-0.1.0.json").read_text())
+
+
+def accepts_old_calls(old, new):
+    """Return whether the old parameters have their names, positions and defaults, and the new ones are optional."""
+    if old is None or new is None:
+        return old is None
+    before, now = ({one.lstrip("*").partition("=")[0]: one.partition("=")[2] for one in side} for side in (old, new))
+    ordered = [one.partition("=")[0] for one in old if not one.startswith("*")]
+    return (
+        [one.partition("=")[0] for one in new[: len(ordered)]] == ordered
+        and all(name in now and default in ("", now[name]) for name, default in before.items())
+        and all(default for name, default in now.items() if name not in before)
+    )
+
+
+def accepts_old_values(old, new):
+    return not new["values"] or (bool(old["values"]) and set(old["values"]) <= set(new["values"]))
+
+
+def test_only_compatible_signatures_are_accepted():
+    old = ["x", "y=1", "*z=2"]
+    assert accepts_old_calls(old, ["x=0", "y=1", "more=3", "z=2"])
+    for new in (["y=1", "x", "*z=2"], ["x", "y=2", "*z=2"], ["x", "*y=1", "*z=2"], old[:2], [*old, "*more"], None):
+        assert not accepts_old_calls(old, new)
+
+
+def test_documented_names_keep_their_import_paths_and_signatures():
+    now = {}
+    for name in RELEASED["names"]:
+        if "." not in name.partition(":")[2]:
+            now |= public_interface.members(name)
+    assert sorted(RELEASED["names"].keys() - now.keys()) == []
+    assert {name: now[name] for name, old in RELEASED["names"].items() if not accepts_old_calls(old, now[name])} == {}
+
+
+@pytest.mark.parametrize("part", ["flags", "keys"])
+def test_flags_and_keys_keep_their_defaults_and_values(part):
+    now = getattr(public_interface, part)()
+    assert sorted(RELEASED[part].keys() - now.keys()) == []
+    for name, old in RELEASED[part].items():
+        assert now[name]["default"] == old["default"], name
+        assert accepts_old_values(old, now[name]), name
+
+
+def test_old_commands_need_no_further_arguments():
+    for name, new in public_interface.flags().items():
+        if old := RELEASED["flags"].get(name):
+            assert old["required"] or not new["required"], name
+            assert new["nargs"] == old["nargs"] or (old["nargs"] is None and new["nargs"] in ("?", "+", "*")), name
+        elif f"{name.split()[0]} --help" in RELEASED["flags"]:
+            assert not new["required"], name

@@ -1,0 +1,84 @@
+"""Training continues from the files of version 0.1.0, and ends where that version ended.
+
+Run with ``make test-mpi ARGS="-k released"``.
+"""
+
+import contextlib
+import json
+import pickle
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+from released_files import CHECKPOINTS, EXPECTED, method_of, unpack
+
+from goco_mpi import load_model, train
+from goco_mpi.cli.main import main
+
+pytestmark = [
+    pytest.mark.mpi(min_size=3),
+    pytest.mark.quick(sizes=(3,), names=()),  # 3 ranks wrote the checkpoints
+    pytest.mark.filterwarnings("ignore::sklearn.exceptions.InconsistentVersionWarning"),
+]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def rank(tmp_path_factory):
+    from mpi4py import MPI
+
+    world = MPI.COMM_WORLD
+    with contextlib.chdir(world.bcast(unpack(tmp_path_factory.mktemp("released")) if world.rank == 0 else None)):
+        yield world.rank
+        world.Barrier()
+
+
+def assert_same_model(out, run):
+    """The default method must find the same optimum. All others must take the same steps."""
+    tolerance = 1e-4 if method_of(run) == "lbfgs" else 1e-8
+    model, expected = load_model(out), EXPECTED["runs"][run]
+    np.testing.assert_allclose(model.coef_, expected["coef"], rtol=tolerance, atol=tolerance / 100)
+    np.testing.assert_allclose(model.intercept_, expected["intercept"], rtol=tolerance, atol=tolerance)
+
+
+@pytest.mark.parametrize("checkpoint", CHECKPOINTS)
+def test_an_old_checkpoint_resumes_to_the_same_model(checkpoint, rank):
+    run = checkpoint.partition("@")[0]
+    assert train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=checkpoint, resume=True).success
+    if rank == 0:
+        assert pd.read_csv(f"{checkpoint}/history.csv")["round"][0] > 0
+        assert_same_model(checkpoint, run)
+        assert main(["replay", checkpoint]) == 0
+
+
+@pytest.mark.parametrize("run", [run for run in EXPECTED["runs"] if run != "slow_rank"])  # which depends on the clock
+def test_old_experiment_files_and_stores_give_the_same_model(run, rank):
+    assert train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=f"{run}-again").success
+    if rank == 0:
+        assert_same_model(f"{run}-again", run)
+
+
+def test_an_old_run_that_ended_early_gets_more_rounds():
+    assert train("lbfgs_standardized.toml", out="stopped", resume=True).success
+    assert_same_model("stopped", "lbfgs_standardized")
+
+
+@pytest.mark.parametrize("run", ["goco", "lbfgs"])
+def test_an_old_finished_run_is_not_run_again(run):
+    before = json.loads(Path(run, "run.json").read_text())
+    np.testing.assert_allclose(train(f"{run}.toml", out=run, resume=True).x, np.load(f"{run}/params.npy").mean(axis=0))
+    assert json.loads(Path(run, "run.json").read_text()) == before
+
+
+@pytest.mark.parametrize("run", ["lbfgs", "lbfgs_standardized"])
+def test_a_warm_start_begins_at_the_old_loss(run):
+    assert train(f"{run}.toml", out=f"{run}-warm", warm_start=run).success
+    before, now = (pd.read_csv(f"{name}/history.csv")["loss"] for name in (run, f"{run}-warm"))
+    assert now.iloc[0] == pytest.approx(before.iloc[-1], rel=1e-9)
+
+
+@pytest.mark.parametrize(("estimator", "data"), [("logistic", "labels"), ("ridge", "numbers"), ("linear", "numbers")])
+def test_a_pickled_estimator_can_be_fitted_again(estimator, data):
+    model, table = pickle.loads(Path(f"{estimator}.pickle").read_bytes()), pd.read_csv(f"{data}.csv")
+    before = model.coef_.copy()
+    np.testing.assert_allclose(model.fit(table.iloc[:, :-1], table.iloc[:, -1]).coef_, before, rtol=1e-5)
