@@ -104,7 +104,7 @@ def test_docker_image_copies_existing_files_and_installs_known_extras() -> None:
 
 @pytest.mark.parametrize("path", [CONDA, SPACK, APPTAINER, DOCKER], ids=lambda path: path.name)
 def test_a_build_without_the_kernels_is_seen(path: Path) -> None:
-    (name,) = re.findall(r'Extension\(\s+"(\S+)"', (ROOT / "setup.py").read_text())
+    (name,) = re.findall(r'Extension\(\s+"(\S+_kernels)"', (ROOT / "setup.py").read_text())
     assert name in path.read_text(), "They are optional to setup.py, so pip is content without them."
 
 

@@ -31,6 +31,7 @@ requirements:
     - msgspec >=0.19
     - networkx >=3.2
     - numpy >=1.26
+    - pyarrow >=16
     - rich >=13
     - scikit-learn >=1.6
     - scipy >=1.11

@@ -7,7 +7,7 @@ COPY goco_mpi /source/goco_mpi
 # gcc is for the kernels of gradients. pip goes on without them, so the import checks that they are there.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends gcc libc6-dev openssh-client openssh-server \
-    && python -m pip install --no-cache-dir '/source[mpich,parquet,report]' \
+    && python -m pip install --no-cache-dir '/source[mpich,report]' \
     && python -c 'import goco_mpi.core.objectives._kernels' \
     && apt-get purge --yes --auto-remove gcc libc6-dev \
     && rm -rf /source /var/lib/apt/lists/*

@@ -25,6 +25,7 @@ class PyGocoMpi(PythonPackage):
         depends_on("py-msgspec@0.19:")
         depends_on("py-networkx@3.2:")
         depends_on("py-numpy@1.26:")
+        depends_on("py-pyarrow@16:")
         depends_on("py-rich@13:")
         depends_on("py-scikit-learn@1.6:")
         depends_on("py-scipy@1.11:")
