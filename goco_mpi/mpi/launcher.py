@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from goco_mpi.core import threads
 from goco_mpi.mpi.cores import node_cores as node_cores
 from goco_mpi.mpi.cores import usable_cores as usable_cores
 
@@ -159,8 +160,8 @@ def rank_threads(launch: Launch | None = None) -> int:
     It is the number that the user has set for OpenMP or for a BLAS, or else this rank's part of the node's cores.
     """
     for variable in _THREAD_VARIABLES:
-        if threads := _threads_in(variable):
-            return threads
+        if chosen := _threads_in(variable):
+            return chosen
     return max(1, min(usable_cores(), node_cores() // max(1, (launch or inspect()).n_local)))
 
 
@@ -175,6 +176,7 @@ def limit_threads(launch: Launch) -> int:
     times slower.
     """
     n_threads = rank_threads(launch)
+    threads.use(n_threads)
     if _threads_in("OMP_NUM_THREADS"):  # every BLAS reads it
         return n_threads
     if "numpy" not in sys.modules:

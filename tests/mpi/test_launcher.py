@@ -63,6 +63,7 @@ def environment(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     monkeypatch.delitem(sys.modules, "numpy", raising=False)
     monkeypatch.setattr(launcher, "usable_cores", lambda: 16)
     monkeypatch.setattr(launcher, "node_cores", lambda: 16)
+    monkeypatch.setattr(launcher.threads, "_n_threads", 1)
     return empty
 
 
@@ -73,7 +74,7 @@ def blas(environment: dict[str, str]) -> dict[str, str]:
 
 @pytest.mark.parametrize(("n_local", "threads"), [(1, 16), (3, 5), (4, 4), (16, 1), (64, 1)])
 def test_ranks_share_the_cores_of_their_node(environment: dict[str, str], n_local: int, threads: int) -> None:
-    assert limit_threads(Launch("none", n_local, 0, n_local)) == threads
+    assert limit_threads(Launch("none", n_local, 0, n_local)) == threads == launcher.threads.count()
     assert blas(environment) == dict.fromkeys(BLAS, str(threads))
 
 
