@@ -66,7 +66,7 @@ def test_missing_shtab_is_reported_with_install_command(
 ) -> None:
     monkeypatch.setitem(sys.modules, "shtab", None)
     assert main(["completion", "bash"]) == 2
-    assert capsys.readouterr().err == "goco: goco completion needs shtab: pip install 'goco-mpi[completion]'.\n"
+    assert capsys.readouterr().err == "goco: goco completion needs shtab: pip install shtab.\n"
 
 
 def test_other_commands_do_not_import_shtab() -> None:

@@ -69,7 +69,7 @@ def draw(maps: dict[str, Map], target: float, path: Path) -> None:
     try:
         import matplotlib
     except ImportError:
-        raise InputError("--figure needs matplotlib: pip install 'goco-mpi[report]'.") from None
+        raise InputError("--figure needs matplotlib: pip install matplotlib.") from None
     matplotlib.use("Agg")
     import matplotlib.pyplot as plt
 

@@ -20,7 +20,7 @@ def run(options: argparse.Namespace) -> int:
     try:
         import shtab
     except ImportError:
-        raise InputError("goco completion needs shtab: pip install 'goco-mpi[completion]'.") from None
+        raise InputError("goco completion needs shtab: pip install shtab.") from None
     for command in _parsers(options.parser):
         for action in command._actions:
             metavar = str(action.metavar)

@@ -85,7 +85,7 @@ def pyplot(path: Path) -> Any:
     try:
         import matplotlib
     except ImportError:
-        raise InputError("--figure needs matplotlib: pip install 'goco-mpi[report]'.") from None
+        raise InputError("--figure needs matplotlib: pip install matplotlib.") from None
     matplotlib.use("Agg")
     import matplotlib.pyplot as plt
 

@@ -46,7 +46,7 @@ def build(runs: Sequence[RunReport], gap: float) -> str:
         import matplotlib  # noqa: F401
         from jinja2 import Environment, PackageLoader, StrictUndefined
     except ImportError:
-        raise InputError("--html needs matplotlib and jinja2: pip install 'goco-mpi[report]'.") from None
+        raise InputError("--html needs matplotlib and jinja2: pip install matplotlib jinja2.") from None
     templates = Environment(
         loader=PackageLoader("goco_mpi.report", "templates"),
         autoescape=True,

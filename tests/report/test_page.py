@@ -353,7 +353,7 @@ def test_missing_library_is_reported_with_install_command(
 ) -> None:
     monkeypatch.setitem(sys.modules, module, None)
     assert main(["report", str(recorded), "--html", str(tmp_path / "page.html")]) == 2
-    assert "pip install 'goco-mpi[report]'" in capsys.readouterr().err
+    assert "pip install matplotlib jinja2" in capsys.readouterr().err
     assert not (tmp_path / "page.html").exists()
 
 
