@@ -109,7 +109,7 @@ faults: $(READY)  ## measure what a fault of one of eight nodes costs the others
 
 test-large: $(READY) package  ## a run on 64 ranks of this machine (RANKS=64), a9a and a store of 2 GB, every scripted run resumed, every job script, the wheel
 	$(BIN)/python tests/large.py --ranks $(RANKS) --mpiexec '$(MPIEXEC)'
-	$(BIN)/python tests/large_data.py --mpiexec '$(MPIEXEC)'
+	$(BIN)/python tests/large_data.py $(A9A:%=--a9a %) --mpiexec '$(MPIEXEC)'
 	$(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q --goco-large tests/mpi/test_checkpointing.py
 	GOCO_OTHER_PYTHON='$(GOCO_OTHER_PYTHON)' $(PYTEST) -m cluster --goco-large tests/cluster/test_standins.py
 	$(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q --goco-resumed tests/mpi/test_against_simulator.py

@@ -1,6 +1,6 @@
 """Data of real size on 8 ranks of one machine: make test-large.
 
-- a9a, where it lies in ``../shared/data`` beside this repository: `push_pull` with one rank ten times slower ends
+- a9a of the LIBSVM data sets, if ``--a9a`` names its file: `push_pull` with one rank ten times slower ends
   within 1e-6 of the optimum that scipy finds by itself.
 - A shard store of 2 GB, made by ``goco shard``: least squares on it, where every rank reads its own shards and no
   more, and its memory keeps within its bound.
@@ -25,7 +25,6 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.record.run_directory import read_run
 
 ROOT = Path(__file__).parents[1]
-A9A = ROOT.parent / "shared" / "data" / "a9a"
 N_RANKS = 8
 TIME_LIMIT_S = 900.0
 GAP = 1e-6
@@ -71,8 +70,9 @@ def scipy_optimum(source: Path, l2: float) -> float:
 
     def loss_and_gradient(x: np.ndarray) -> tuple[float, np.ndarray]:
         margins = signs * (rows @ x)
-        gradient = rows.T @ (-signs * expit(-margins)) / len(signs) + l2 * x
-        return float(np.logaddexp(0.0, -margins).mean() + 0.5 * l2 * x @ x), gradient
+        slopes = np.append(x[:-1], 0.0)  # the intercept has no penalty
+        gradient = rows.T @ (-signs * expit(-margins)) / len(signs) + l2 * slopes
+        return float(np.logaddexp(0.0, -margins).mean() + 0.5 * l2 * slopes @ slopes), gradient
 
     options = {"maxiter": 20000, "maxfun": 40000, "ftol": 1e-15, "gtol": 1e-9}
     found = scipy.optimize.minimize(
@@ -81,16 +81,16 @@ def scipy_optimum(source: Path, l2: float) -> float:
     return float(found.fun)
 
 
-def train_a9a(goco: Sequence[str], directory: Path) -> list[str]:
+def train_a9a(goco: Sequence[str], directory: Path, a9a: Path | None) -> list[str]:
     """Train on a9a; return what is wrong with the result."""
-    if not A9A.exists():
-        print(f"SKIPPED: a9a is not there: {A9A}", flush=True)
+    if a9a is None:
+        print("SKIPPED: a9a. Name its file: make test-large A9A=FILE", flush=True)
         return []
-    command = [*goco, "run", str(ROOT / "examples" / "a9a.toml"), "--set", f"data.source={A9A}", "--out", "a9a"]
+    command = [*goco, "run", str(ROOT / "examples" / "a9a.toml"), "--set", f"data.source={a9a}", "--out", "a9a"]
     seconds, _ = launch([*command, "--quiet"], directory, TIME_LIMIT_S)
     record = read_run(directory / "a9a")
-    loss, l2 = record.run["result"]["loss"], record.run["config"]["objective"]["l2"]
-    gap = loss - scipy_optimum(A9A, l2)
+    loss, l2 = record.run["result"]["loss"], record.run["config"]["model"]["l2"]
+    gap = loss - scipy_optimum(a9a, l2)
     rounds = record.run["result"]["rounds"]
     print(
         f"a9a by push_pull, rank 3 ten times slower: {gap:.2g} above the optimum of scipy in {max(rounds)} rounds (the "
@@ -157,11 +157,12 @@ def main() -> int:
     parser.add_argument("--mpiexec", required=True, metavar="COMMAND", help="launcher, with its arguments")
     parser.add_argument("--samples", type=int, default=500_000, help="rows of the store; 500000 are 2 GB")
     parser.add_argument("--features", type=int, default=500)
+    parser.add_argument("--a9a", type=Path, metavar="FILE")
     options = parser.parse_args()
     goco = on_ranks(options.mpiexec, N_RANKS)
     with tempfile.TemporaryDirectory(prefix="goco-large-") as name:
         directory = Path(name)
-        wrong = train_a9a(goco, directory)
+        wrong = train_a9a(goco, directory, options.a9a and options.a9a.absolute())
         wrong += train_from_store(goco, directory, options.samples, options.features)
     for text in wrong:
         print(f"FAILED: {text}", file=sys.stderr)
