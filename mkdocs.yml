@@ -77,12 +77,9 @@ nav:
       - Sweeps: sweeps.md
       - Scaling studies: scaling-studies.md
       - Examples: gallery.md
-  - Concepts:
-      - What GOCO does: idea.md
-      - How a round of gossip works: protocol.md
+  - Gossip:
+      - How GOCO and gossip work: protocol.md
       - Deadlines and late ranks: deadlines.md
-      - Exactness: exactness.md
-      - Limits: limits.md
   - Reference:
       - The experiment file: reference/experiment-file.md
       - The command line: reference/command-line.md
@@ -97,6 +94,7 @@ nav:
       - Performance: performance.md
       - Results: results.md
       - How accurate plans are: plan-accuracy.md
+      - Limits: limits.md
       - How this was tested: testing.md
   - Project:
       - contributing.md

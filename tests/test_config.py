@@ -254,21 +254,6 @@ def test_new_names_exist():
         assert key in ALL_KEYS
 
 
-def test_the_decision_record_repeats_the_tables():
-    (record,) = (ROOT / "docs" / "adr").glob("0032-*.md")
-    rows = {
-        tuple(cell.strip() for cell in line.strip("|").split("|"))
-        for line in record.read_text().splitlines()
-        if "|" in line
-    }
-    for old, new in RENAMED.items():
-        assert (f"`{old}`", f"`{new}`") in rows
-    for old, why in REMOVED.items():
-        assert (f"`{old}`", why) in rows
-    for (key, old), new in VALUES.items():
-        assert (f"`{key}`", f"`{old}`", new) in rows
-
-
 PLAIN = st.one_of(
     st.none(), st.booleans(), st.integers(-3, 9), st.floats(), st.sampled_from(["auto", "inf", "wait", "ring", "a\nb"])
 )

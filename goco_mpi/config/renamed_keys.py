@@ -1,4 +1,4 @@
-"""The old names of keys and values, which are answered with the new ones. docs/adr/0032 repeats the tables."""
+"""The old names of keys and values, which are answered with the new ones."""
 
 from __future__ import annotations
 

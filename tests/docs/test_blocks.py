@@ -31,7 +31,6 @@ from standins import ALWAYS, LARGEST, TITLES, fewer_rounds
 from goco_mpi.cli import main
 from goco_mpi.cli.completion import key_names
 from goco_mpi.config.reading import parse_config
-from goco_mpi.config.renamed_keys import REMOVED, RENAMED
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import InputError
 from goco_mpi.simulate.sweeps.sweep_file import read_sweep
@@ -74,8 +73,6 @@ RECORDED = {
     "docs/first-job.md": "goco init train.csv > job.toml; mpiexec -n 4 goco run job.toml --out runs/cluster --quiet",
 }
 """Pages that begin with a run that is there already."""
-OLD_KEYS = {"docs/adr/0032-keys-and-methods.md": {*RENAMED, *REMOVED}}
-"""Pages that also list keys of earlier versions."""
 MOST_LINES = 32
 """Longer outputs are shortened."""
 SUFFIXES = (".npy", ".toml")
@@ -240,7 +237,7 @@ def known_options() -> dict[str, set[str]]:
 
 @pytest.mark.parametrize("page", [*PAGES, "CHANGELOG.md"])
 def test_page_names_only_existing_commands_options_and_keys(page: str) -> None:
-    options, keys = known_options(), {*key_names(), *OLD_KEYS.get(page, ())}
+    options, keys = known_options(), set(key_names())
     unknown = []
     for code in inline_code(page):
         words = code.split()
@@ -284,7 +281,7 @@ def test_a_block_that_needs_a_scheduler_says_so(tmp_path: Path) -> None:
         ("goco report nothing", ""),
         ("goco simulate experiment.toml --worker 3 --out a --frobnicate", ""),
         ("make frobnicate", "in a clone"),
-        ("pip install 'goco-mpi[frobnicate]'", "installing"),
+        ("pip install '.[frobnicate]'", "installing"),
         ("goco run experiment.toml --set method.frobnicate=1", "on a cluster"),
         ("sbatch site.sh", "on a cluster"),
         ("goco info | false | true", ""),
@@ -300,7 +297,6 @@ def test_an_experiment_that_is_none_is_found(tmp_path: Path) -> None:
         Reader(tmp_path, "mpiexec").toml("[data]\nfrobnicate = 1\n")
 
 
-def test_blocks_have_language_title_and_line() -> None:
-    assert Block(line=26, language="sh", title="in a clone", text="") in [
-        Block(block.line, block.language, block.title, "") for block in blocks("README.md")
-    ]
+def test_blocks_have_language_title_and_line(tmp_path: Path) -> None:
+    (tmp_path / "page.md").write_text('# Title\n\n```sh title="in a clone"\nmake\n```\n')
+    assert blocks(str(tmp_path / "page.md")) == [Block(line=3, language="sh", title="in a clone", text="make\n")]
