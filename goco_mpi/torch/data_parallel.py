@@ -65,7 +65,7 @@ class DataParallel:
         force: bool = False,
         comm: MPI.Intracomm | None = None,
     ) -> None:
-        from goco_mpi.mpi.mean.at_exit import end_with_process
+        from goco_mpi.mpi import job_end
         from goco_mpi.mpi.mean.partial_means import PartialMeans
         from goco_mpi.mpi.session import THREADS, Session
 
@@ -92,7 +92,7 @@ class DataParallel:
         self._values, counts, self._common = np.split(self._gradient[-ends[-1] :], ends[:-1])
         self._counts = counts.reshape(-1, self.size)
         self._averages, self._pass, self._is_over = True, -1, False
-        end_with_process(self._session, self.finish)
+        job_end.at_end(self.finish)
         for parameter in trained:
             parameter.register_post_accumulate_grad_hook(self._gradient_is_finished)
 

@@ -1,0 +1,167 @@
+"""End the whole job when one rank fails or leaves a program early, so that the others do not wait for it.
+
+`import goco_mpi` calls `watch` in a process that a launcher has started. From then on:
+
+- An uncaught exception aborts the job.
+- ``sys.exit`` with an error aborts it, unless all ranks end within `EXIT_GRACE_S`.
+- Any other end aborts it as soon as another rank begins a call that needs all ranks (`needs_all_ranks`).
+
+This module imports MPI only when it needs it.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import os
+import stat
+import sys
+from collections.abc import Callable
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from goco_mpi.errors import GocoError
+
+if TYPE_CHECKING:
+    from goco_mpi.mpi.roll_call import RollCall
+
+EXIT_GRACE_S = 5
+"""Time in which the other ranks may end by themselves after one has exited with an error."""
+
+
+class _Process:
+    """The state of this process, of which there is one."""
+
+    watched_id: int | None = None
+    exit_code: object = None
+    is_ending = False
+    roll_call: RollCall | None = None
+
+
+_last_actions: list[Callable[[], None]] = []
+
+
+class _NotedExit(SystemExit):
+    """Notes its code if it ends the process. Python does not pass that code to `atexit` functions."""
+
+    def __getattribute__(self, name: str) -> Any:
+        value = super().__getattribute__(name)
+        if name == "code" and sys._getframe().f_back is None:  # the interpreter asks: no code has caught it
+            _Process.exit_code = value
+        return value
+
+
+def watch() -> None:
+    """Install the hooks for the end of this process. Another call has no effect."""
+    if _Process.watched_id is not None:
+        return
+    _Process.watched_id = os.getpid()
+    show = sys.excepthook
+
+    def on_exception(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
+        if _is_watched() and isinstance(error, GocoError) and error.agreed:  # all ranks end by themselves
+            if not error.silent:
+                print(f"{kind.__name__}: {error}", file=sys.stderr, flush=True)
+            _Process.exit_code = 1
+            return
+        show(kind, error, trace)
+        if _is_watched() and not hasattr(sys, "ps1"):
+            _Process.exit_code = 1
+            if roll_call := _roll_call():
+                roll_call.abort("ended with the error above, and with it the job.")
+
+    def leave(status: object = None, /) -> NoReturn:
+        import threading
+
+        is_noted = status and threading.current_thread() is threading.main_thread()
+        raise (_NotedExit if is_noted else SystemExit)(status)
+
+    sys.excepthook, sys.exit = on_exception, leave
+    atexit.register(_end)
+
+
+def needs_all_ranks() -> None:
+    """Note the start of a call that every rank of the job makes. MPI must be running. Only the first one waits."""
+    if _is_watched() and not _Process.is_ending and (roll_call := _roll_call()):
+        roll_call.begin_call()
+
+
+def at_end(action: Callable[[], None]) -> None:
+    """Call a collective function when this process ends or finalizes MPI, unless the job is aborted."""
+    if _roll_call():
+        watch()
+    _last_actions.append(action)
+    atexit.unregister(_end)
+    atexit.register(_end)  # before the functions of libraries that were imported in the meantime
+
+
+def cancel(action: Callable[[], None]) -> None:
+    """Undo `at_end`, so that the objects of the function can be freed."""
+    with contextlib.suppress(ValueError):
+        _last_actions.remove(action)
+
+
+def _is_watched() -> bool:
+    """Return False in a forked child, and in the command line, which ends its ranks itself."""
+    main = getattr(sys.modules.get("__main__"), "main", None)
+    return _Process.watched_id == os.getpid() and getattr(main, "__module__", "") != "goco_mpi.cli.main"
+
+
+def _roll_call() -> RollCall | None:
+    """Return the roll call of the job, if MPI runs with several ranks."""
+    mpi = sys.modules.get("mpi4py.MPI")
+    if mpi is None or not mpi.Is_initialized() or mpi.Is_finalized() or mpi.COMM_WORLD.Get_size() == 1:
+        return None
+    if _Process.roll_call is None:
+        from goco_mpi.mpi.roll_call import RollCall
+
+        _Process.roll_call = RollCall(before_finalize=_end)
+    return _Process.roll_call
+
+
+def _end() -> None:
+    if _Process.is_ending or _Process.watched_id not in (None, os.getpid()):
+        return
+    _Process.is_ending = True
+    if _is_watched() and _others_may_wait_in_start():
+        _start_mpi()
+    if not _is_watched() or (roll_call := _roll_call()) is None:
+        _run_last_actions()
+    elif getattr(sys, "last_value", None) is not None and not _Process.exit_code and _last_actions:
+        roll_call.abort("ended with the error above, and with it the job.")  # the program has replaced our hook
+    else:
+        roll_call.end(_Process.exit_code, EXIT_GRACE_S, _run_last_actions)
+
+
+def _run_last_actions() -> None:
+    while _last_actions:
+        _last_actions.pop(0)()
+
+
+def _others_may_wait_in_start() -> bool:
+    """Return whether this is a rank that has not started MPI, under a launcher that would overlook its end."""
+    mpi, processes = sys.modules.get("mpi4py.MPI"), sys.modules.get("multiprocessing")
+    if os.environ.get("PMI_SIZE", "1") == "1" or (mpi is not None and mpi.Is_initialized()):
+        return False
+    if processes is not None and processes.parent_process() is not None:
+        return False
+    try:
+        is_connected = stat.S_ISSOCK(os.fstat(int(os.environ["PMI_FD"])).st_mode)
+    except (KeyError, ValueError, OSError):
+        return False
+    # MPI starts only once per rank. A shell script may run another program after one that has succeeded.
+    is_whole_rank = os.getpid() == os.getpgrp() or os.environ.get("SLURM_TASK_PID") == str(os.getpid())
+    return is_connected and (is_whole_rank or bool(_Process.exit_code))
+
+
+def _start_mpi() -> None:
+    """Start MPI, which waits for all ranks. After an error a signal ends that wait, and the launcher ends the job."""
+    import signal
+
+    sys.stdout.flush()
+    if _Process.exit_code:
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+        signal.alarm(EXIT_GRACE_S)
+    with contextlib.suppress(GocoError):  # no usable MPI, in which no other rank can wait
+        import goco_mpi.mpi.session  # noqa: F401
+    signal.alarm(0)
