@@ -253,20 +253,29 @@ def _add_jobscript(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "experiment", metavar="EXPERIMENT.toml", help="relative to the directory in which the job is submitted"
     )
-    parser.add_argument("--nodes", type=int, required=True, metavar="N", help="number of nodes, and of ranks")
+    parser.add_argument("--nodes", type=int, required=True, metavar="N", help="number of nodes")
+    parser.add_argument("--ranks-per-node", type=int, default=1, metavar="R", help="ranks on each node (default 1)")
+    parser.add_argument(
+        "--memory",
+        metavar="SIZE",
+        help="memory to request on each node, such as 64G, or 'site' for no request (default: all under Slurm)",
+    )
     parser.add_argument("--time", default="01:00:00", metavar="[D-]HH:MM:SS", help="time limit (default 01:00:00)")
     parser.add_argument("--out", type=Path, metavar="DIR", help="run directory (default runs/EXPERIMENT)")
     parser.add_argument(
         "--set", action="append", default=[], metavar="KEY=VALUE", help="change a key of the experiment file"
     )
     parser.add_argument(
-        "--cores", type=int, metavar="C", help="cores to use on each node (default: all; 1 under Kubernetes)"
+        "--cores",
+        type=int,
+        metavar="C",
+        help="cores to request on each node (default: all; under PBS the site's default; 1 per rank under Kubernetes)",
     )
     parser.add_argument("--launcher", choices=["srun", "mpiexec"], help="default: srun under Slurm, otherwise mpiexec")
     parser.add_argument(
         "--mpi",
-        choices=["pmi2", "pmix", "mpich", "openmpi"],
-        help="option of srun: pmi2 for MPICH (default), pmix for Open MPI; "
+        metavar="NAME",
+        help="option of srun: pmi2, pmix or cray_shasta (default: the site's, if it works); "
         "under Kubernetes the MPI of the image: mpich (default) or openmpi",
     )
     parser.add_argument(
