@@ -219,6 +219,14 @@ class Method(ABC, Generic[S]):
         """
         return None
 
+    def warning(self, state: S) -> str | None:
+        """Return a doubt about the final parameters, with its cause."""
+        return None
+
+    def resumed(self, state: S, context: WorkerContext) -> S:
+        """Return the state with which a checkpoint's state continues. An older version may have written it."""
+        return state
+
     def loss(self, state: S) -> float | None:
         """Return F at the parameters if the method knows it."""
         return None
