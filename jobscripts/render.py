@@ -20,13 +20,17 @@ JOBS = {
 """Options of ``goco jobscript`` for each script, by the name of the script and its experiment."""
 COMMON = "--nodes 4 --prologue site.sh"
 KUBERNETES_JOBS = ("train", "strong_scaling", "weak_scaling")
-COMMON_KUBERNETES = "--nodes 4 --cores 8 --container registry.example/goco:0.1.0"
+OPTIONS = {
+    "slurm": COMMON,
+    "pbs": f"{COMMON} --cores 8 --memory 16G",
+    "lsf": f"{COMMON} --memory 16G",
+    "kubernetes": "--nodes 4 --cores 8 --memory 16G --container registry.example/goco:0.1.0",
+}
 
 
 def render(scheduler: str, job: str) -> str:
     """Return the text of a script, or of an MPIJob for the scheduler ``kubernetes``."""
-    common = COMMON_KUBERNETES if scheduler == "kubernetes" else COMMON
-    command = f"jobscript {scheduler} experiments/{job}.toml {common} {JOBS[job]}".split()
+    command = f"jobscript {scheduler} experiments/{job}.toml {OPTIONS[scheduler]} {JOBS[job]}".split()
     text = io.StringIO()
     with contextlib.redirect_stdout(text), contextlib.chdir(Path(__file__).parent):
         code = main(command)

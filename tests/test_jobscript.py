@@ -47,7 +47,9 @@ def jobscript(capsys: pytest.CaptureFixture[str], *words: str) -> str:
     """Return the script that the command prints."""
     code = main(["jobscript", *words])
     printed, said = capsys.readouterr()
-    assert (code, said) == (0, "")
+    assert code == 0
+    lacks_size = words[0] == "pbs" and not {"--cores", "--memory"} <= set(words)
+    assert ["with the size of a node" in line for line in said.splitlines()] == [True] * lacks_size
     return printed
 
 
@@ -69,12 +71,17 @@ def test_there_are_no_other_example_scripts() -> None:
     assert found == {f"{scheduler}/{job}.sh" for scheduler in RENDERER["SCHEDULERS"] for job in RENDERER["JOBS"]}
 
 
+SIZES = "small.toml --cores 16 --memory 64gb --ranks-per-node 2"
 # Arguments beside --nodes 4, and the options of the scheduler that the script must have.
 OPTIONS: dict[str, tuple[str, list[str]]] = {
     "slurm, one rank per node and a signal": (
         "slurm small.toml",
         ["--nodes=4", "--ntasks-per-node=1", "--exclusive", "--time=01:00:00", "--signal=B:USR1@120", "--no-requeue"],
     ),
+    "slurm, all memory": ("slurm small.toml", ["--mem=0"]),
+    "slurm, sizes": (f"slurm {SIZES}", ["--nodes=4", "--ntasks-per-node=2", "--cpus-per-task=8", "--mem=64G"]),
+    "pbs, sizes": (f"pbs {SIZES}", ["-l select=4:ncpus=16:mpiprocs=2:mem=64gb"]),
+    "lsf, sizes": (f"lsf {SIZES}", ["-n 8", '-R "span[ptile=2]"', '-R "rusage[mem=64GB/host]"', "-M 64GB"]),
     "slurm, days": ("slurm small.toml --time 2-00:00:30", ["--time=48:00:30"]),
     "slurm, cores": ("slurm small.toml --cores 16", ["--cpus-per-task=16"]),
     "slurm, again": ("slurm small.toml --requeue", ["--requeue", "--open-mode=append"]),
@@ -94,7 +101,7 @@ OPTIONS: dict[str, tuple[str, list[str]]] = {
     ),
     "lsf, whole minutes": ("lsf small.toml --time 00:10:01", ["-W 00:11"]),
     "lsf, cores": ("lsf small.toml --cores 16", ['-R "affinity[core(16)]"']),
-    "lsf, again": ("lsf small.toml --requeue", ["-r", '-Q "all ~0 ~1 ~2"']),
+    "lsf, again": ("lsf small.toml --requeue", ["-r", '-Q "99"']),
     "lsf, chain": ("lsf small.toml --chain 3", ['-J "small[1-3]%1"', "-o small-%J_%I.out"]),
     "lsf, array": ("lsf sweep.toml --array", ['-J "sweep[1-3]"']),
 }
@@ -118,10 +125,24 @@ def test_script_has_no_other_scheduler_options(here: Path, capsys: pytest.Captur
 CONTENT: dict[str, tuple[str, list[str], list[str]]] = {
     "srun": (
         "slurm small.toml",
-        ["srun --mpi=pmi2 ", "--kill-on-bad-exit=1", '--ranks "$ranks" --resume', "train 4 small.toml runs/small"],
+        [
+            "for protocol in '' pmi2 pmix",
+            "--kill-on-bad-exit=1",
+            '--ranks "$ranks" --resume',
+            "train 4 small.toml runs/small",
+        ],
         ["mpiexec", "GOCO_JOB_END_TIME", "scontrol"],
     ),
     "srun with Open MPI": ("slurm small.toml --mpi pmix", ["srun --mpi=pmix "], ["pmi2"]),
+    "srun of Cray": ("slurm small.toml --mpi cray_shasta", ["srun --mpi=cray_shasta "], ["pmi2"]),
+    "memory of the site": ("slurm small.toml --memory site", [], ["--mem="]),
+    "memory in a directive": ("slurm small.toml --directive=--mem-per-cpu=2G", [], ["--mem="]),
+    "sizes of pods": (f"kubernetes {SIZES} --container a", ["memory: 64Gi", "Worker: 2", "-n 8", "THREADS=8"], []),
+    "failure in an array": (
+        "slurm sweep.toml --array --requeue",
+        ['scontrol requeue "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"'],
+        [],
+    ),
     "mpiexec under Slurm": ("slurm small.toml --launcher mpiexec", ['mpiexec -n "$ranks"', "$out.stop"], ["srun"]),
     "nodes of PBS": ("pbs small.toml", ['mpiexec --hostfile "$PBS_NODEFILE"', "+ 3600"], ["srun"]),
     "nodes of LSF": (
@@ -208,6 +229,10 @@ REFUSED: dict[str, tuple[str, list[str]]] = {
     "a chain of none": ("slurm small.toml --chain 0", ["--chain", "Got 0"]),
     "a chain of a sweep": ("slurm sweep.toml --array --chain 2", ["--chain", "--array"]),
     "settings of a sweep": ("slurm sweep.toml --array --set seed=1", ["--array", "--set"]),
+    "memory without a unit": ("slurm small.toml --memory 64", ["--memory", "64G", "'64'"]),
+    "no ranks": ("slurm small.toml --ranks-per-node 0", ["--ranks-per-node", "Got 0"]),
+    "more ranks than cores": ("pbs small.toml --cores 2 --ranks-per-node 4", ["--cores", "4", "Got 2"]),
+    "an unknown protocol": ("slurm small.toml --mpi pmi2;", ["--mpi", "cray_shasta"]),
     "no cores": ("pbs small.toml --cores 0", ["--cores", "Got 0"]),
     "a sweep as an experiment": ("slurm sweep.toml", ["ranks"]),
     "a sweep of another size": ("slurm sweep.toml --array --nodes 8", ["ranks", "8", "has 4"]),

@@ -94,7 +94,7 @@ SCHEMA = fields(
             Worker=fields(
                 replicas=COUNT,
                 restartPolicy={"enum": ["Never", "OnFailure"]},
-                template=pod({"resources": fields(limits=fields(cpu=COUNT))}),
+                template=pod({"resources": fields(limits=fields(cpu=COUNT, memory=TEXT) | {"required": ["cpu"]})}),
             ),
         ),
     ),

@@ -32,6 +32,7 @@ kind = "least_squares"
 LAUNCHER = """\
 #!/bin/bash
 trap 'echo usr1 >>signals; exit "$(cat behaviour)"' USR1
+[[ $1 = ${WORKS:-*} ]] || exit 2
 while [ "$1" != goco ]; do shift; done
 printf '%s\\0' "$OMP_NUM_THREADS" "$@" >call
 cat call >>calls
@@ -118,8 +119,8 @@ class Shell:
 
 @pytest.fixture
 def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Shell:
-    if not shutil.which("bash"):
-        pytest.skip("no bash")
+    if not (shutil.which("bash") and shutil.which("nproc")):
+        pytest.skip("no bash or nproc")
     monkeypatch.chdir(tmp_path)
 
     def render(*words: str) -> str:
@@ -133,9 +134,9 @@ def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Captur
 def test_script_prints_job_info_and_runs_goco(shell: Shell, scheduler: str) -> None:
     code, printed, said = shell.run(scheduler, "small.toml")
     assert (code, said) == (0, "")
-    assert [line.split()[0] for line in printed.splitlines()] == ["date", "host", "job", "revision", "threads"]
+    assert [line.split()[0] for line in printed.splitlines()[:5]] == ["date", "host", "job", "revision", "threads"]
     assert "17" in printed.splitlines()[2]
-    threads = {"slurm": "5"}.get(scheduler, str(os.cpu_count()))
+    threads = {"slurm": "5"}.get(scheduler, str(len(os.sched_getaffinity(0))))
     run = ["run", "small.toml", "--out", "runs/small", "--ranks", "4", "--resume"]
     assert shell.calls() == [[threads, "goco", "info"], [threads, "goco", *run]]
 
@@ -232,3 +233,22 @@ def test_job_is_not_requeued_by_default(shell: Shell) -> None:
     shell.keep_checkpoint()
     shell.run("slurm", "small.toml", behaviour="137")
     assert shell.requeued() == []
+
+
+def test_lsf_restarts_a_job_five_times_from_a_checkpoint(shell):
+    words = "lsf", "small.toml", "--requeue"
+    assert shell.run(*words, behaviour="127")[0] == 127
+    shell.keep_checkpoint()
+    assert [shell.run(*words, behaviour="137")[0] for _ in range(6)] == [99] * 5 + [137]
+    assert shell.run(*words, behaviour="137", LSB_JOBID="18")[0] == 99
+
+
+@pytest.mark.parametrize(("works", "chosen"), [("*", "default"), ("--mpi=*", "pmi2"), ("--mpi=pmix", "pmix")])
+def test_srun_takes_the_first_protocol_that_works(shell, works, chosen):
+    code, printed, _ = shell.run("slurm", "small.toml", WORKS=works)
+    assert (code, printed.split()[-1], shell.calls()[-1][2]) == (0, chosen, "run")
+
+
+def test_ranks_of_a_node_divide_its_cores(shell):
+    assert shell.run("slurm", "small.toml", "--ranks-per-node", "2", "--scaling", "strong")[0] == 0
+    assert [(call[0], call[7]) for call in shell.calls()[1:]] == [("2", "2"), ("2", "4"), ("2", "8")]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 import shlex
 import sys
 from pathlib import Path
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from goco_mpi.config.schema import RunConfig
 
 DEFAULT_VOLUME = "goco"
-SRUN_PROTOCOLS = ("pmi2", "pmix")
+SRUN_PROTOCOLS = ("pmi2", "pmix", "cray_shasta", "none")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -29,6 +30,7 @@ def run(options: argparse.Namespace) -> int:
     on_kubernetes = options.scheduler == KUBERNETES
     launcher, mpi = _kubernetes_launcher(options) if on_kubernetes else _launcher(options)
     check_range("--nodes", options.nodes, 1, 2**20)
+    check_range("--ranks-per-node", options.ranks_per_node, 1, 2**12)
     name = Path(options.experiment).stem
     out = str(options.out or Path("runs") / name)
     runs, members = _member_runs(options, out) if options.array else (_runs(options, out), 0)
@@ -48,15 +50,26 @@ def run(options: argparse.Namespace) -> int:
         container=options.container or "",
         prologue=options.prologue,
         directives=tuple(options.directive),
+        memory=_memory(options.memory or ""),
+        ranks_per_node=options.ranks_per_node,
     )
+    lines = []
     if on_kubernetes:
         print(render_mpi_job(job, options.volume or DEFAULT_VOLUME), end="")
     else:
         print(render(job, SCHEDULERS[options.scheduler]), end="")
+        lines += SCHEDULERS[options.scheduler].notices(job)
     if not options.array:
-        for line in notices(read_config(options.experiment, options.set, quiet=True), options.nodes):
-            print(f"goco: {line}", file=sys.stderr)
+        lines += notices(read_config(options.experiment, options.set, quiet=True), job.n_ranks)
+    for line in lines:
+        print(f"goco: {line}", file=sys.stderr)
     return 0
+
+
+def _memory(text: str) -> str:
+    """Return a size as Slurm writes it: ``64gb`` and ``64Gi`` are ``64G``."""
+    found = re.fullmatch(r"([0-9]+[MGT])I?B?", text.upper())
+    return found[1] if found else text
 
 
 def _launcher(options: argparse.Namespace) -> tuple[str, str]:
@@ -69,9 +82,9 @@ def _launcher(options: argparse.Namespace) -> tuple[str, str]:
         raise InputError(f"--volume is an option for kubernetes. Leave it out for {options.scheduler}.")
     if options.mpi and launcher != SRUN:
         raise InputError(f"--mpi is an option of srun, but the launcher is {launcher}. Leave --mpi out.")
-    mpi = options.mpi or SRUN_PROTOCOLS[0]
-    check_one_of("--mpi of srun", mpi, SRUN_PROTOCOLS)
-    return launcher, mpi
+    if options.mpi and not re.fullmatch(r"pmix_v[0-9]+", options.mpi):
+        check_one_of("--mpi of srun", options.mpi, SRUN_PROTOCOLS)
+    return launcher, options.mpi or ""
 
 
 def _kubernetes_launcher(options: argparse.Namespace) -> tuple[str, str]:
@@ -99,19 +112,21 @@ def _runs(options: argparse.Namespace, out: str) -> list[Run]:
 
     given = tuple(options.set)
     if not options.scaling:
-        lay_out(read_config(options.experiment, given), options.nodes)
-        return [Run(options.nodes, out, given)]
-    runs = []
-    for n_ranks in _doubling(options.nodes):
+        (n_ranks,) = _sizes(options)
+        lay_out(read_config(options.experiment, given), n_ranks)
+        return [Run(n_ranks, out, given)]
+    runs: list[Run] = []
+    for n_ranks in _sizes(options):
         settings = given + _scaled(read_config(options.experiment, given, quiet=True), options.scaling, n_ranks)
-        lay_out(read_config(options.experiment, settings, quiet=n_ranks > 1), n_ranks)
+        lay_out(read_config(options.experiment, settings, quiet=bool(runs)), n_ranks)
         runs.append(Run(n_ranks, f"{out}/{n_ranks}", settings))
     return runs
 
 
-def _doubling(nodes: int) -> list[int]:
-    """Return 1, 2, 4, ... and ``nodes``."""
-    return [*(2**power for power in range(nodes.bit_length()) if 2**power < nodes), nodes]
+def _sizes(options: argparse.Namespace) -> list[int]:
+    """Return the ranks of each run: those of all nodes, in a scaling study after those of 1, 2, 4, ... nodes."""
+    fewer = [2**power for power in range((options.nodes - 1).bit_length())] if options.scaling else []
+    return [nodes * options.ranks_per_node for nodes in (*fewer, options.nodes)]
 
 
 def _scaled(config: RunConfig, scaling: str, n_ranks: int) -> tuple[str, ...]:
@@ -145,16 +160,16 @@ def _member_runs(options: argparse.Namespace, out: str) -> tuple[list[Run], int]
         raise InputError(
             f"--array needs a sweep with mode = 'mpi'. {options.experiment!r} simulates. Set the mode in it."
         )
-    sizes = _doubling(options.nodes) if options.scaling else [options.nodes]
+    sizes = _sizes(options)
     settings: list[tuple[str, ...]] = []
     for number, member in enumerate(sweep.members):
         name = f"Run {number} ({member.label}) of {options.experiment!r}"
         if member.config is None:
             raise InputError(f"{name} is not valid: {member.config_error}")
-        if member.workers != options.nodes and not options.scaling:
+        if member.workers != sizes[-1] and not options.scaling:
             raise InputError(
-                f"Every run must have as many ranks as there are --nodes = {options.nodes}. {name} has "
-                f"{member.workers}. Set ranks = {options.nodes}, or write a sweep for each size."
+                f"Every run must have as many ranks as the job, {sizes[-1]}. {name} has "
+                f"{member.workers}. Set ranks = {sizes[-1]}, or write a sweep for each size."
             )
         try:
             own = [_checked_settings(member.config, options.scaling, n_ranks) for n_ranks in sizes]

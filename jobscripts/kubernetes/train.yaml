@@ -1,4 +1,4 @@
-# goco jobscript kubernetes experiments/train.toml --nodes 4 --cores 8 --container registry.example/goco:0.1.0 --time 00:30:00 --requeue
+# goco jobscript kubernetes experiments/train.toml --nodes 4 --cores 8 --memory 16G --container registry.example/goco:0.1.0 --time 00:30:00 --requeue
 apiVersion: kubeflow.org/v2beta1
 kind: MPIJob
 metadata:
@@ -56,6 +56,7 @@ spec:
             resources:
               limits:
                 cpu: 8
+                memory: 16Gi
           volumes:
           - name: work
             persistentVolumeClaim:

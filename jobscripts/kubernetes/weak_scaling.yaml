@@ -1,4 +1,4 @@
-# goco jobscript kubernetes experiments/weak_scaling.toml --nodes 4 --cores 8 --container registry.example/goco:0.1.0 --scaling weak --time 00:30:00
+# goco jobscript kubernetes experiments/weak_scaling.toml --nodes 4 --cores 8 --memory 16G --container registry.example/goco:0.1.0 --scaling weak --time 00:30:00
 apiVersion: kubeflow.org/v2beta1
 kind: MPIJob
 metadata:
@@ -58,6 +58,7 @@ spec:
             resources:
               limits:
                 cpu: 8
+                memory: 16Gi
           volumes:
           - name: work
             persistentVolumeClaim:

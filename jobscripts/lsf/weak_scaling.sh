@@ -1,8 +1,10 @@
 #!/bin/bash
-# goco jobscript lsf experiments/weak_scaling.toml --nodes 4 --prologue site.sh --scaling weak --time 00:30:00
+# goco jobscript lsf experiments/weak_scaling.toml --nodes 4 --prologue site.sh --memory 16G --scaling weak --time 00:30:00
 #BSUB -J "weak_scaling"
 #BSUB -n 4
 #BSUB -R "span[ptile=1]"
+#BSUB -R "rusage[mem=16GB/host]"
+#BSUB -M 16GB
 #BSUB -x
 #BSUB -W 00:30
 #BSUB -wa USR1
@@ -13,10 +15,11 @@
 cd "${LS_SUBCWD:?}" || exit
 GOCO_JOB_END_TIME=$(($(date +%s) + 1800)) # LSF does not report it
 export GOCO_JOB_END_TIME
-OMP_NUM_THREADS="$(getconf _NPROCESSORS_ONLN)" # one rank per node uses all cores
-export OMP_NUM_THREADS
-# Open MPI would bind each rank to one core. Other MPI libraries ignore these variables.
+cores=$(env -u OMP_NUM_THREADS nproc)
+export OMP_NUM_THREADS="$cores" # of each rank
+# Open MPI and Cray's PALS would bind each rank to one core. Other launchers ignore these variables.
 export OMPI_MCA_hwloc_base_binding_policy=none PRTE_MCA_hwloc_default_binding_policy=none
+export PALS_CPU_BIND=none PALS_PPN=1
 # Open MPI would use ssh, which may be forbidden. MPICH uses blaunch by default.
 export OMPI_MCA_plm_rsh_agent=blaunch PRTE_MCA_plm_ssh_agent=blaunch
 [ -r ./site.sh ] || { echo ./site.sh "is missing in $PWD (modules and environment)." >&2; exit 2; }
@@ -30,7 +33,7 @@ echo "job       $LSB_JOBID"
 echo "revision  $(git describe --always --dirty 2>/dev/null || echo none)"
 echo "threads   $OMP_NUM_THREADS"
 
-launch() { # launch RANKS COMMAND...: start one rank per node; replaces this shell
+launch() { # launch RANKS COMMAND...: start the ranks; replaces this shell
     local ranks=$1
     shift
     trap '' USR1 # some schedulers send it to mpiexec too; goco does not ignore it

@@ -1,8 +1,8 @@
 #!/bin/bash
-# goco jobscript pbs experiments/resume_chain.toml --nodes 4 --prologue site.sh --chain 5 --requeue --time 01:00:00
+# goco jobscript pbs experiments/resume_chain.toml --nodes 4 --prologue site.sh --cores 8 --memory 16G --chain 5 --requeue --time 01:00:00
 #PBS -S /bin/bash
 #PBS -N resume_chain
-#PBS -l select=4:mpiprocs=1
+#PBS -l select=4:ncpus=8:mpiprocs=1:mem=16gb
 #PBS -l place=scatter:exclhost
 #PBS -l walltime=01:00:00
 #PBS -J 1-5%1
@@ -12,10 +12,11 @@
 cd "${PBS_O_WORKDIR:?}" || exit
 GOCO_JOB_END_TIME=$(($(date +%s) + 3600)) # PBS does not report it
 export GOCO_JOB_END_TIME
-OMP_NUM_THREADS="$(getconf _NPROCESSORS_ONLN)" # one rank per node uses all cores
-export OMP_NUM_THREADS
-# Open MPI would bind each rank to one core. Other MPI libraries ignore these variables.
+cores=8
+export OMP_NUM_THREADS="$cores" # of each rank
+# Open MPI and Cray's PALS would bind each rank to one core. Other launchers ignore these variables.
 export OMPI_MCA_hwloc_base_binding_policy=none PRTE_MCA_hwloc_default_binding_policy=none
+export PALS_CPU_BIND=none PALS_PPN=1
 [ -r ./site.sh ] || { echo ./site.sh "is missing in $PWD (modules and environment)." >&2; exit 2; }
 # shellcheck source=/dev/null
 . ./site.sh
@@ -27,7 +28,7 @@ echo "job       $PBS_JOBID"
 echo "revision  $(git describe --always --dirty 2>/dev/null || echo none)"
 echo "threads   $OMP_NUM_THREADS"
 
-launch() { # launch RANKS COMMAND...: start one rank per node; replaces this shell
+launch() { # launch RANKS COMMAND...: start the ranks; replaces this shell
     local ranks=$1
     shift
     trap '' USR1 # some schedulers send it to mpiexec too; goco does not ignore it

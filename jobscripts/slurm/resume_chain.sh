@@ -4,6 +4,7 @@
 #SBATCH --nodes=4
 #SBATCH --ntasks-per-node=1
 #SBATCH --exclusive
+#SBATCH --mem=0
 #SBATCH --time=01:00:00
 #SBATCH --signal=B:USR1@120
 #SBATCH --array=1-5%1
@@ -12,8 +13,8 @@
 #SBATCH --requeue
 
 cd "${SLURM_SUBMIT_DIR:?}" || exit
-OMP_NUM_THREADS="$SLURM_CPUS_ON_NODE" # one rank per node uses all cores
-export OMP_NUM_THREADS
+cores=$SLURM_CPUS_ON_NODE
+export OMP_NUM_THREADS="$cores" # of each rank
 [ -r ./site.sh ] || { echo ./site.sh "is missing in $PWD (modules and environment)." >&2; exit 2; }
 # shellcheck source=/dev/null
 . ./site.sh
@@ -25,11 +26,11 @@ echo "job       $SLURM_JOB_ID, restarted ${SLURM_RESTART_COUNT:-0} times"
 echo "revision  $(git describe --always --dirty 2>/dev/null || echo none)"
 echo "threads   $OMP_NUM_THREADS"
 
-launch() { # launch RANKS COMMAND...: start one rank per node; replaces this shell
+launch() { # launch RANKS COMMAND...: start the ranks; replaces this shell
     local ranks=$1
     shift
-    exec srun --mpi=pmi2 --nodes="$ranks" --ntasks="$ranks" --ntasks-per-node=1 \
-        --cpus-per-task="$SLURM_CPUS_ON_NODE" --kill-on-bad-exit=1 "$@"
+    exec srun ${protocol:+"--mpi=$protocol"} --nodes="$ranks" --ntasks="$ranks" --ntasks-per-node=1 \
+        --cpus-per-task="$cores" --kill-on-bad-exit=1 "$@"
 }
 
 # A signal (before the time limit, or from a user) stops the run, which writes a checkpoint.
@@ -55,13 +56,20 @@ train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
     return "$code"
 }
 
-(launch 4 goco info)
+# srun uses the protocol that the site has chosen, unless the MPI library only starts with another one.
+for protocol in '' pmi2 pmix; do
+    if info=$(launch 4 goco info 2>&1); then
+        printf '%s\n' "$info" "     srun --mpi  ${protocol:-default}"
+        break
+    fi
+    protocol='' # if none works, the run prints the reason
+done
 
 train 4 experiments/resume_chain.toml runs/resume_chain
 code=$?
 # Requeue the job if a rank failed (exit code above 2) and there is a checkpoint to resume from.
-if [ "$code" -gt 2 ] && [ -z "$stopped" ] && [ "${SLURM_RESTART_COUNT:-0}" -lt 5 ] &&
-    compgen -G "$out.checkpoints/*/complete.json" >/dev/null; then
-    scontrol requeue "$SLURM_JOB_ID"
+if [ "$code" -gt 2 ] && [ -z "$stopped" ] &&
+    [ -n "$(ls -- "$out"{,/}.checkpoints/*/complete.json 2>/dev/null)" ]; then
+    [ "${SLURM_RESTART_COUNT:-0}" -lt 5 ] && scontrol requeue "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"
 fi
 exit "$code"

@@ -11,6 +11,9 @@ from goco_mpi.errors import InputError, check_range
 MARGIN_S = 120
 """Seconds before the time limit at which the scheduler sends a signal. It may be 60 s early or 30 s late."""
 MPIEXEC, SRUN = "mpiexec", "srun"
+MAX_RESTARTS = 5
+SITE = "site"
+"""Value of ``--memory`` for no request: some sites refuse jobs that make one."""
 
 
 @dataclass(frozen=True)
@@ -20,7 +23,6 @@ class Run:
     Attributes
     ----------
     n_ranks : int
-        Number of ranks, and of nodes.
     out : str
         Run directory.
     settings : tuple of str
@@ -34,7 +36,7 @@ class Run:
 
 @dataclass(frozen=True)
 class Job:
-    """A batch job with one rank per node.
+    """A batch job on whole nodes.
 
     Attributes
     ----------
@@ -50,8 +52,8 @@ class Job:
     time_s : int
         Time limit in seconds.
     launcher : {'srun', 'mpiexec'}
-    mpi : {'pmi2', 'pmix'}
-        Interface between srun and the MPI library.
+    mpi : str
+        Interface between srun and the MPI library; empty for the first that works, beginning with the site's default.
     cores : int or None
         Cores to use on each node; None for all.
     members : int
@@ -66,6 +68,9 @@ class Job:
         File that the script sources first; empty for none.
     directives : tuple of str
         Further options of the scheduler, such as ``--partition=long``.
+    memory : str
+        Memory of each node, such as ``64G``; `SITE` for no request; empty for all, where the scheduler offers that.
+    ranks_per_node : int
 
     Raises
     ------
@@ -80,7 +85,7 @@ class Job:
     runs: tuple[Run, ...]
     time_s: int = 3600
     launcher: str = MPIEXEC
-    mpi: str = "pmi2"
+    mpi: str = ""
     cores: int | None = None
     members: int = 0
     chain: int = 1
@@ -88,12 +93,19 @@ class Job:
     container: str = ""
     prologue: str = ""
     directives: tuple[str, ...] = ()
+    memory: str = ""
+    ranks_per_node: int = 1
 
     def __post_init__(self) -> None:
         check_range("--nodes", self.nodes, 1, 2**20)
         check_range("--chain", self.chain, 1, 1000)
         if self.cores is not None:
-            check_range("--cores", self.cores, 1, 2**15)
+            check_range("--cores", self.cores, self.ranks_per_node, 2**15)
+        if self.requests_memory and not re.fullmatch(r"[1-9][0-9]{0,8}[MGT]", self.memory):
+            raise InputError(
+                f"--memory must be a whole number with the unit M, G or T, such as 64G, or {SITE!r}. "
+                f"Got {self.memory!r}."
+            )
         if self.time_s < 2 * MARGIN_S:
             raise InputError(
                 f"--time must be at least {2 * MARGIN_S} s, as a run is stopped {MARGIN_S} s before the time limit. "
@@ -116,6 +128,21 @@ class Job:
                     f"--directive must be an option of the scheduler, such as --directive=--partition=long. "
                     f"Got {directive!r}."
                 )
+
+    @property
+    def n_ranks(self) -> int:
+        """Number of ranks on all nodes."""
+        return self.nodes * self.ranks_per_node
+
+    @property
+    def rank_cores(self) -> int | None:
+        """Cores of each rank; None for its part of all cores."""
+        return None if self.cores is None else self.cores // self.ranks_per_node
+
+    @property
+    def requests_memory(self) -> bool:
+        """Whether ``memory`` is a size."""
+        return self.memory not in ("", SITE)
 
     @property
     def is_array(self) -> bool:
@@ -142,15 +169,17 @@ class Scheduler:
     job : str
         Shell string with the id of the job and, if the scheduler reports it, the number of restarts.
     cores : str
-        Shell expression for the number of cores of the node.
+        Shell expression for the number of cores that the job has on a node.
     hostfile : str
         Options of mpiexec that name the nodes of the job; empty if every MPI finds them itself.
     remote_shell : str
         Command that starts a process on another node of the job, if ssh may be forbidden; empty for ssh.
     reports_end : bool
         Whether a job can ask the scheduler for its time limit.
-    requeue : str
-        Shell code that puts a failed job back into the queue; empty if an option of the scheduler does that.
+    requeue : callable (Job) -> list of str
+        Shell code that puts a failed job back into the queue, at most `MAX_RESTARTS` times; None if there is none.
+    notices : callable (Job) -> list of str
+        Requests that the job lacks, and that only the user can make.
     """
 
     name: str
@@ -160,11 +189,12 @@ class Scheduler:
     directory: str
     index: str
     job: str
-    cores: str
+    cores: str = "$(env -u OMP_NUM_THREADS nproc)"  # nproc would print that variable, which schedulers set
     hostfile: str = ""
     remote_shell: str = ""
     reports_end: bool = False
-    requeue: str = ""
+    requeue: Callable[[Job], list[str]] | None = None
+    notices: Callable[[Job], list[str]] = lambda job: []
 
 
 def job_name(stem: str) -> str:

@@ -1,4 +1,4 @@
-"""Render an MPIJob for Kubernetes, one rank per worker pod.
+"""Render an MPIJob for Kubernetes, with a worker pod for each node.
 
 References
 ----------
@@ -13,7 +13,7 @@ import re
 import shlex
 from pathlib import PurePosixPath
 
-from goco_mpi.cluster.batch_script.job import Job, Run
+from goco_mpi.cluster.batch_script.job import MAX_RESTARTS, Job, Run
 from goco_mpi.errors import InputError, check_one_of
 
 KUBERNETES = "kubernetes"
@@ -21,7 +21,6 @@ IMPLEMENTATIONS = {"mpich": "MPICH", "openmpi": "OpenMPI"}
 """The MPI libraries of an image, with their names in an MPIJob. The first is the default."""
 DIRECTORY = "/work"
 """Directory of the pods where the volume is mounted."""
-MAX_RESTARTS = 5
 START_S = 600
 """Seconds that the launcher pod may need to start: to download its image, and to reach all workers."""
 MAX_TRIES = 30
@@ -34,7 +33,7 @@ def render_mpi_job(job: Job, volume: str) -> str:
     Parameters
     ----------
     job : Job
-        ``container`` is the image, ``mpi`` a name in `IMPLEMENTATIONS`, and ``cores`` None means one core.
+        ``container`` is the image, ``mpi`` a name in `IMPLEMENTATIONS`, and ``cores`` None means one per rank.
     volume : str
         Name of the persistent volume claim that has the experiment and the data, and receives the run directory.
 
@@ -60,8 +59,9 @@ def render_mpi_job(job: Job, volume: str) -> str:
     for parameter, path in (("EXPERIMENT", job.experiment), *(("--out", run.out) for run in job.runs)):
         if PurePosixPath(path).is_absolute() or ".." in PurePosixPath(path).parts:
             raise InputError(f"{parameter} must be a path relative to the root of the volume. Got {path!r}.")
-    cores = job.cores or 1
-    script = "\n".join(" " * 14 + line for line in _script(job, cores))
+    cores = job.cores or job.ranks_per_node
+    memory = f"\n                memory: {job.memory}i" if job.requests_memory else ""
+    script = "\n".join(" " * 14 + line for line in _script(job, job.rank_cores or 1))
     pod = f"""\
             image: {json.dumps(job.container, ensure_ascii=False)}
             workingDir: {DIRECTORY}
@@ -81,7 +81,7 @@ metadata:
   name: {json.dumps(_label(job.name))}
 spec:
   mpiImplementation: {IMPLEMENTATIONS[job.mpi]}
-  slotsPerWorker: 1
+  slotsPerWorker: {job.ranks_per_node}
   launcherCreationPolicy: WaitForWorkersReady
   runPolicy:
     backoffLimit: {MAX_RESTARTS if job.requeue else 0} # restarts after a failure
@@ -113,7 +113,7 @@ spec:
             command: [/usr/sbin/sshd, -De]
             resources:
               limits:
-                cpu: {cores}
+                cpu: {cores}{memory}
 {volumes}
 """
 
@@ -138,7 +138,7 @@ def _script(job: Job, cores: int) -> list[str]:
     return [
         *lines,
         f"tries={MAX_TRIES}",
-        f"until {launch} -n {job.nodes} {variables} goco info; do # new pods may not be reachable yet",
+        f"until {launch} -n {job.n_ranks} {variables} goco info; do # new pods may not be reachable yet",
         "    tries=$((tries - 1))",
         '    [ "$tries" -gt 0 ]',
         "    sleep 2",

@@ -7,7 +7,10 @@ IBM Spectrum LSF 10.1, "bsub" and "Environment variables set for job execution".
 
 from __future__ import annotations
 
-from goco_mpi.cluster.batch_script.job import MARGIN_S, MPIEXEC, Job, Scheduler
+from goco_mpi.cluster.batch_script.job import MARGIN_S, MAX_RESTARTS, MPIEXEC, Job, Scheduler
+
+REQUEUE_CODE = 99
+"""The exit code with which the script asks for a restart. LSF itself sets no limit on restarts."""
 
 
 def directives(job: Job) -> list[str]:
@@ -16,16 +19,24 @@ def directives(job: Job) -> list[str]:
     array = f"[1-{job.chain}]%1" if job.chain > 1 else f"[1-{job.members}]"
     return [
         f'-J "{job.name}{array if job.is_array else ""}"',
-        f"-n {job.nodes}",
-        '-R "span[ptile=1]"',
-        *([] if job.cores is None else [f'-R "affinity[core({job.cores})]"']),
+        f"-n {job.n_ranks}",
+        f'-R "span[ptile={job.ranks_per_node}]"',
+        *([] if job.cores is None else [f'-R "affinity[core({job.rank_cores})]"']),
+        *([f'-R "rusage[mem={job.memory}B/host]"', f"-M {job.memory}B"] if job.requests_memory else []),
         "-x",
         f"-W {minutes // 60:02d}:{minutes % 60:02d}",
         "-wa USR1",
         f"-wt {MARGIN_S // 60}",
         f"-o {job.name}-{'%J_%I' if job.is_array else '%J'}.out",
-        # -r restarts the job after the failure of a node, -Q after exit codes above 2: a rank failed.
-        *(["-r", '-Q "all ~0 ~1 ~2"'] if job.requeue else ["-rn"]),
+        # -r restarts the job after the failure of a node, -Q after that of a rank.
+        *(["-r", f'-Q "{REQUEUE_CODE}"'] if job.requeue else ["-rn"]),
+    ]
+
+
+def _requeue(job: Job) -> list[str]:
+    return [
+        'echo "$LSB_JOBID" >>"$out.restarts" && # a restarted job keeps its id',
+        f'    [ "$(grep -cx "$LSB_JOBID" "$out.restarts")" -le {MAX_RESTARTS} ] && exit {REQUEUE_CODE}',
     ]
 
 
@@ -37,7 +48,7 @@ LSF = Scheduler(
     directory="LS_SUBCWD",
     index="$((LSB_JOBINDEX - 1))",
     job="$LSB_JOBID",
-    cores='"$(getconf _NPROCESSORS_ONLN)"',
+    requeue=_requeue,
     hostfile='--hostfile "$LSB_DJOB_HOSTFILE"',
     remote_shell="blaunch",
 )

@@ -13,17 +13,27 @@ from goco_mpi.cluster.batch_script.job import MPIEXEC, Job, Scheduler, clock
 def directives(job: Job) -> list[str]:
     """Return the options of qsub for ``job``."""
     cores = "" if job.cores is None else f"ncpus={job.cores}:"
+    memory = f":mem={job.memory.lower()}b" if job.requests_memory else ""
     array = f"1-{job.chain}%1" if job.chain > 1 else f"0-{job.members - 1}"
     return [
         "-S /bin/bash",
         f"-N {job.name}",
-        f"-l select={job.nodes}:{cores}mpiprocs=1",
+        f"-l select={job.nodes}:{cores}mpiprocs={job.ranks_per_node}{memory}",
         "-l place=scatter:exclhost",
         f"-l walltime={clock(job.time_s)}",
         *([f"-J {array}"] if job.is_array else []),
         "-j oe",
         f"-r {'y' if job.requeue or job.is_array else 'n'}",  # PBS requires this for job arrays
     ]
+
+
+def _notices(job: Job) -> list[str]:
+    missing = [option for option, value in (("--cores", job.cores), ("--memory", job.memory)) if not value]
+    notice = (
+        f"add {' and '.join(missing)} with the size of a node (see pbsnodes -a). PBS has no request for all of it, and "
+        "some sites then limit a job to one core and 256 MB."
+    )
+    return [notice] if missing else []
 
 
 PBS = Scheduler(
@@ -34,6 +44,6 @@ PBS = Scheduler(
     directory="PBS_O_WORKDIR",
     index='"$PBS_ARRAY_INDEX"',
     job="$PBS_JOBID",
-    cores='"$(getconf _NPROCESSORS_ONLN)"',  # NCPUS is the requested number, and 1 without a request
+    notices=_notices,
     hostfile='--hostfile "$PBS_NODEFILE"',
 )

@@ -34,7 +34,7 @@ def render(job: Job, scheduler: Scheduler) -> str:
         _job_info(scheduler),
         _launch(job, scheduler),
         _train(job, scheduler),
-        f"(launch {job.nodes} {_goco(job)} info)\n",
+        _first_launch(job),
         _runs(job, scheduler),
     ]
     return "\n".join(parts)
@@ -58,12 +58,15 @@ def _environment(job: Job, scheduler: Scheduler) -> str:
             f"GOCO_JOB_END_TIME=$(($(date +%s) + {job.time_s})) # {scheduler.name.upper()} does not report it",
             "export GOCO_JOB_END_TIME",
         ]
-    cores = scheduler.cores if job.cores is None else str(job.cores)
-    lines += [f"OMP_NUM_THREADS={cores} # one rank per node uses all cores", "export OMP_NUM_THREADS"]
+    lines.append(f"cores={job.rank_cores or scheduler.cores}")
+    if job.cores is None and job.ranks_per_node > 1:
+        lines.append(f"cores=$((cores > {job.ranks_per_node} ? cores / {job.ranks_per_node} : 1))")
+    lines.append('export OMP_NUM_THREADS="$cores" # of each rank')
     if job.launcher != SRUN:
         lines += [
-            "# Open MPI would bind each rank to one core. Other MPI libraries ignore these variables.",
+            "# Open MPI and Cray's PALS would bind each rank to one core. Other launchers ignore these variables.",
             "export OMPI_MCA_hwloc_base_binding_policy=none PRTE_MCA_hwloc_default_binding_policy=none",
+            f"export PALS_CPU_BIND=none PALS_PPN={job.ranks_per_node}",
         ]
     if scheduler.remote_shell:
         shell = scheduler.remote_shell
@@ -93,21 +96,39 @@ echo "threads   $OMP_NUM_THREADS"
 
 def _launch(job: Job, scheduler: Scheduler) -> str:
     if job.launcher == SRUN:
-        cores = scheduler.cores if job.cores is None else str(job.cores)
+        protocol = f"--mpi={job.mpi}" if job.mpi else '${protocol:+"--mpi=$protocol"}'
+        nodes = '"$ranks"' if job.ranks_per_node == 1 else f"$((ranks / {job.ranks_per_node}))"
         command = (
-            f'srun --mpi={job.mpi} --nodes="$ranks" --ntasks="$ranks" --ntasks-per-node=1 \\\n'
-            f"        --cpus-per-task={cores} --kill-on-bad-exit=1"
+            f'srun {protocol} --nodes={nodes} --ntasks="$ranks" --ntasks-per-node={job.ranks_per_node} \\\n'
+            '        --cpus-per-task="$cores" --kill-on-bad-exit=1'
         )
         ignore_signal = ""
     else:
         ignore_signal = "    trap '' USR1 # some schedulers send it to mpiexec too; goco does not ignore it\n"
         command = " ".join(["mpiexec", *([scheduler.hostfile] if scheduler.hostfile else []), '-n "$ranks"'])
     return f"""\
-launch() {{ # launch RANKS COMMAND...: start one rank per node; replaces this shell
+launch() {{ # launch RANKS COMMAND...: start the ranks; replaces this shell
     local ranks=$1
     shift
 {ignore_signal}    exec {command} "$@"
 }}
+"""
+
+
+def _first_launch(job: Job) -> str:
+    """Render the call of ``goco info``, which also finds the protocol of srun."""
+    info = f"launch {job.n_ranks} {_goco(job)} info"
+    if job.launcher != SRUN or job.mpi:
+        return f"({info})\n"
+    return f"""\
+# srun uses the protocol that the site has chosen, unless the MPI library only starts with another one.
+for protocol in '' pmi2 pmix; do
+    if info=$({info} 2>&1); then
+        printf '%s\\n' "$info" "     srun --mpi  ${{protocol:-default}}"
+        break
+    fi
+    protocol='' # if none works, the run prints the reason
+done
 """
 
 
@@ -163,7 +184,15 @@ def _runs(job: Job, scheduler: Scheduler) -> str:
     else:
         lines = [" &&\n    ".join(_call(experiment, run) for run in job.runs)]
     if job.requeue and scheduler.requeue:
-        lines += ["code=$?", scheduler.requeue.rstrip(), 'exit "$code"']
+        lines += [
+            "code=$?",
+            "# Requeue the job if a rank failed (exit code above 2) and there is a checkpoint to resume from.",
+            'if [ "$code" -gt 2 ] && [ -z "$stopped" ] &&',
+            '    [ -n "$(ls -- "$out"{,/}.checkpoints/*/complete.json 2>/dev/null)" ]; then',
+            *(f"    {line}" for line in scheduler.requeue(job)),
+            "fi",
+            'exit "$code"',
+        ]
     return "\n".join(lines) + "\n"
 
 

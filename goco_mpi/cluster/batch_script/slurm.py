@@ -7,9 +7,9 @@ https://slurm.schedmd.com/sbatch.html, https://slurm.schedmd.com/srun.html
 
 from __future__ import annotations
 
-from goco_mpi.cluster.batch_script.job import MARGIN_S, MPIEXEC, SRUN, Job, Scheduler, clock
+import re
 
-MAX_RESTARTS = 5
+from goco_mpi.cluster.batch_script.job import MARGIN_S, MAX_RESTARTS, MPIEXEC, SRUN, Job, Scheduler, clock
 
 
 def directives(job: Job) -> list[str]:
@@ -18,9 +18,10 @@ def directives(job: Job) -> list[str]:
     return [
         f"--job-name={job.name}",
         f"--nodes={job.nodes}",
-        "--ntasks-per-node=1",
-        *([] if job.cores is None else [f"--cpus-per-task={job.cores}"]),
+        f"--ntasks-per-node={job.ranks_per_node}",
+        *([] if job.cores is None else [f"--cpus-per-task={job.rank_cores}"]),
         "--exclusive",
+        *_memory(job),
         f"--time={clock(job.time_s)}",
         f"--signal=B:USR1@{MARGIN_S}",
         *([f"--array={array}"] if job.is_array else []),
@@ -28,6 +29,20 @@ def directives(job: Job) -> list[str]:
         "--open-mode=append",
         "--requeue" if job.requeue else "--no-requeue",
     ]
+
+
+def _memory(job: Job) -> list[str]:
+    """Return the request for memory: ``--exclusive`` grants all cores, but only ``--mem=0`` all memory."""
+    if job.requests_memory:
+        return [f"--mem={job.memory}"]
+    has_own = any(re.search(r"--mem(-per-.pu)?[= ]", line) for line in job.directives)  # sbatch refuses two kinds
+    return [] if job.memory or has_own else ["--mem=0"]
+
+
+def _requeue(job: Job) -> list[str]:
+    # One element of an array has the id of the whole array as its SLURM_JOB_ID.
+    own = "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID" if job.is_array else "$SLURM_JOB_ID"
+    return [f'[ "${{SLURM_RESTART_COUNT:-0}}" -lt {MAX_RESTARTS} ] && scontrol requeue "{own}"']
 
 
 SLURM = Scheduler(
@@ -38,13 +53,7 @@ SLURM = Scheduler(
     directory="SLURM_SUBMIT_DIR",
     index='"$SLURM_ARRAY_TASK_ID"',
     job="$SLURM_JOB_ID, restarted ${SLURM_RESTART_COUNT:-0} times",
-    cores='"$SLURM_CPUS_ON_NODE"',
+    cores="$SLURM_CPUS_ON_NODE",
     reports_end=True,
-    requeue=f"""\
-# Requeue the job if a rank failed (exit code above 2) and there is a checkpoint to resume from.
-if [ "$code" -gt 2 ] && [ -z "$stopped" ] && [ "${{SLURM_RESTART_COUNT:-0}}" -lt {MAX_RESTARTS} ] &&
-    compgen -G "$out.checkpoints/*/complete.json" >/dev/null; then
-    scontrol requeue "$SLURM_JOB_ID"
-fi
-""",
+    requeue=_requeue,
 )
