@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from goco_mpi.record.atomic_files import atomic_file
+from goco_mpi.record.atomic_files import atomic_directory, atomic_file, check_output, companion
 
 
 def names(directory: Path) -> list[str]:
@@ -62,3 +62,23 @@ def test_concurrent_writes_do_not_mix(tmp_path: Path) -> None:
     assert errors == []
     assert names(tmp_path) == ["file"]
     assert (tmp_path / "file").read_bytes() == b"whole"
+
+
+def test_volume_keeps_its_checkpoints_when_it_is_replaced(tmp_path, monkeypatch):
+    out = tmp_path / "volume"
+    (out / "lost+found").mkdir(parents=True)
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "is_mount", lambda path: path == out)
+        companion(out, ".checkpoints").mkdir()
+    check_output(out, False, "--out", "run directory", "run.json")
+    for name in ("first", "second"):
+        with atomic_directory(out) as directory:
+            (directory / name).touch()
+        assert (names(tmp_path), names(out)) == (["volume"], sorted([".checkpoints", "lost+found", name]))
+
+
+def test_earlier_checkpoints_beside_a_volume_are_found(tmp_path, monkeypatch):
+    for name in ("volume", "volume.checkpoints"):
+        (tmp_path / name).mkdir()
+    monkeypatch.setattr(Path, "is_mount", lambda path: True)
+    assert companion(tmp_path / "volume", ".checkpoints") == tmp_path / "volume.checkpoints"

@@ -212,17 +212,29 @@ def test_failed_rename_restores_earlier_run(tmp_path, monkeypatch):
     failed = []
 
     def fail_to_take_the_place(self, target):
-        if Path(target) == out and not failed:
+        if (self.name.startswith(".run.") and self.suffix != ".old") or (
+            Path(target) == out / "ranks.csv" and len(failed) < 2
+        ):
             failed.append(self)
             no_space()
         return rename(self, target)
 
     monkeypatch.setattr(Path, "rename", fail_to_take_the_place)
-    with pytest.raises(RunError, match="cannot be written"):
+    with pytest.raises(RunError, match="cannot be written") as raised:
         write(out, force=True, loss=0.1)
     assert failed
     assert out.is_dir()
     assert contents(out) == before
+    kept = str(raised.value).split("complete result is in")[1].split("'")[1]
+    assert read_run(Path(kept)).run["result"]["loss"] == 0.1
+
+
+def test_directory_that_cannot_be_renamed_is_filled(tmp_path, monkeypatch):
+    rename = Path.rename
+    monkeypatch.setattr(Path, "rename", lambda self, target: no_space() if self.is_dir() else rename(self, target))
+    for loss in (0.2, 0.1):
+        write(tmp_path / "run", force=True, loss=loss)
+        assert read_run(tmp_path / "run").run["result"]["loss"] == loss
     assert [path.name for path in tmp_path.iterdir()] == ["run"]
 
 

@@ -2,18 +2,54 @@
 
 The new version is written under a temporary name in the same directory, flushed to disk and renamed. This also holds
 after a crash or a power failure. A killed process may leave a temporary file ``.NAME.*``, which can be deleted.
+
+A directory that cannot be renamed, such as the volume of a container, is replaced file by file. Its JSON file, by which
+readers know it, is removed first and added last.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import re
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
 from goco_mpi.errors import InputError
+
+_COMPANIONS = (".checkpoints", ".status")
+_FILLING = "goco"
+
+
+def companion(out: Path, suffix: str) -> Path:
+    """Return the place for the checkpoints or the status of a run directory: beside it, or in it if it is a volume."""
+    named = out if out.name else out.absolute()  # "." has no name to append to
+    beside, inside = named.with_name(named.name + suffix), named / suffix
+    return inside if os.path.lexists(inside) or (_is_fixed(out) and not os.path.lexists(beside)) else beside
+
+
+def _is_fixed(out: Path) -> bool:
+    """Return whether a directory is a mount point, or is in a directory that cannot be written."""
+    out = _resolve(out)
+    try:
+        if not out.is_dir():
+            return False
+        if out.is_mount() or not os.access(out.parent, os.W_OK):
+            return True
+        mounts = Path("/proc/self/mountinfo").read_bytes().splitlines()  # with bind mounts within a file system
+    except OSError:
+        return False
+    name = re.sub(rb"[ \t\n\\]", lambda found: b"\\%03o" % found[0][0], bytes(out))
+    return any(line.split(b" ")[4] == name for line in mounts)
+
+
+def _content(directory: Path) -> list[Path]:
+    """Return the entries that a new version of a directory replaces, JSON files first."""
+    kept = (*_COMPANIONS, f".{_FILLING}.", "lost+found", ".snapshot", ".nfs")
+    entries = [path for path in directory.iterdir() if not path.name.startswith(kept)]
+    return sorted(entries, key=lambda path: path.suffix != ".json")
 
 
 def check_output(out: Path, force: bool, option: str, kind: str, marker: str) -> None:
@@ -37,9 +73,9 @@ def check_output(out: Path, force: bool, option: str, kind: str, marker: str) ->
         If ``out`` exists and ``force`` is False, if it is not a directory of this kind, or if it cannot be written.
     """
     try:
-        free = not out.exists() or (out.is_dir() and not any(out.iterdir()))
+        free = not out.exists() or (out.is_dir() and not _content(out))
         replaceable = (out / marker).is_file()
-        parent = next(parent for parent in _resolve(out).parents if parent.exists())
+        parent = out if _is_fixed(out) else next(parent for parent in _resolve(out).parents if parent.exists())
     except OSError as error:
         raise InputError(f"{option} {str(out)!r} cannot be used: {error.strerror}. Choose another {option}.") from None
     if not parent.is_dir() or not os.access(parent, os.W_OK):
@@ -97,12 +133,14 @@ def atomic_directory(out: Path) -> Iterator[Path]:
     Raises
     ------
     OSError
-        If the directory cannot be written. An earlier directory then stays unchanged.
+        If the directory cannot be written. An earlier directory then stays unchanged. If only the last step failed, the
+        new directory is kept, and the error names it.
     """
     import shutil  # every rank imports this module, but only one writes directories
 
     out = _resolve(out)
-    temporary = _temporary(out)
+    in_place = _is_fixed(out) or any((out / name).exists() for name in _COMPANIONS)
+    temporary = _temporary(out / _FILLING if in_place else out)
     try:
         temporary.mkdir(parents=True)
         yield temporary
@@ -110,11 +148,17 @@ def atomic_directory(out: Path) -> Iterator[Path]:
             for name in files:
                 _flush(Path(directory, name))
             _flush_directory(Path(directory))
-        old = _replace_directory(temporary, out)
-        if old is not None:
-            shutil.rmtree(old, ignore_errors=True)
-    finally:
-        shutil.rmtree(temporary, ignore_errors=True)  # renamed already unless there was an error
+    except BaseException:
+        shutil.rmtree(temporary, ignore_errors=True)
+        raise
+    try:
+        if in_place or not _replace_whole(temporary, out):
+            _replace_content(temporary, out)
+    except OSError as error:
+        raise OSError(error.errno, f"{error.strerror}. The complete result is in {str(temporary)!r}") from None
+    for leftover in (_earlier(temporary), temporary):
+        shutil.rmtree(leftover, ignore_errors=True)
+    _flush_directory(out)
     _flush_directory(out.parent)
 
 
@@ -142,16 +186,31 @@ def _resolve(path: Path) -> Path:
     return Path(os.path.realpath(path))
 
 
-def _replace_directory(new: Path, out: Path) -> Path | None:
-    """Rename ``new`` to ``out``; return the new name of an earlier ``out``, which is to be deleted."""
-    if not out.exists():
-        new.rename(out)
-        return None
-    old = new.with_name(new.name + ".old")
-    out.rename(old)
+def _earlier(new: Path) -> Path:
+    """Return the place of the version that ``new`` replaces, until it is deleted."""
+    return new.with_name(new.name + ".old")
+
+
+def _replace_whole(new: Path, out: Path) -> bool:
+    """Rename ``new`` to ``out``; return whether that was possible."""
     try:
-        new.rename(out)
+        _rename_all([(out, _earlier(new)), (new, out)] if out.exists() else [(new, out)])
     except OSError:
-        old.rename(out)
-        raise
-    return old
+        return False
+    return True
+
+
+def _replace_content(new: Path, out: Path) -> None:
+    _earlier(new).mkdir()
+    out.mkdir(exist_ok=True)
+    removals = [(path, _earlier(new) / path.name) for path in _content(out)]
+    _rename_all([*removals, *((path, out / path.name) for path in reversed(_content(new)))])
+
+
+def _rename_all(moves: list[tuple[Path, Path]]) -> None:
+    """Rename all paths, or none."""
+    with contextlib.ExitStack() as undo:
+        for source, target in moves:
+            source.rename(target)
+            undo.callback(target.rename, source)
+        undo.pop_all()

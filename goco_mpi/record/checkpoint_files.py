@@ -25,7 +25,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.errors import InputError
-from goco_mpi.record.atomic_files import atomic_file
+from goco_mpi.record.atomic_files import atomic_file, companion
 
 SCHEMA_VERSION = 2
 STOPPED_EARLY = ("signal", "stop_file", "scheduler", "time_limit_s")
@@ -76,8 +76,7 @@ def directory_of(out: Path) -> Path:
     >>> directory_of(Path("runs/a")).as_posix()
     'runs/a.checkpoints'
     """
-    named = out if out.name else out.absolute()  # "." has no name to append to
-    return named.with_name(named.name + ".checkpoints")
+    return companion(out, ".checkpoints")
 
 
 class CheckpointFiles:

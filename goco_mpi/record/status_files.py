@@ -21,7 +21,7 @@ from typing import Any
 
 from msgspec import json
 
-from goco_mpi.record.atomic_files import atomic_file
+from goco_mpi.record.atomic_files import atomic_file, companion
 
 PERIOD_S = 1.0
 """Seconds between two writes of a rank, in a small job."""
@@ -77,7 +77,7 @@ def directory_of(out: Path) -> Path:
     >>> directory_of(Path("/runs/mine"))
     PosixPath('/runs/mine.status')
     """
-    return Path(f"{out.absolute()}.status")  # absolute: "." has no name to append to
+    return companion(out.absolute(), ".status")
 
 
 def period_s(n_ranks: int) -> float:

@@ -247,3 +247,26 @@ def test_sys_exit_is_not_an_error(mpiexec: list[str]) -> None:
     program = "import sys\nfrom goco_mpi.mpi.session import Session\nwith Session() as session:\n    sys.exit(3)\n"
     ended = launch(mpiexec, 1, program)
     assert (ended.returncode, ended.stderr) == (3, "")
+
+
+@pytest.mark.mpi
+def test_result_is_saved_when_its_directory_is_taken(session, tmp_path):
+    from goco_mpi import train
+    from goco_mpi.record.run_directory import read_run
+
+    out = session.comm.bcast(tmp_path) / "run"
+    experiment = {"rounds": 2, "data": {"source": "synthetic"}, "model": {"kind": "least_squares"}}
+    with pytest.raises(RunError, match="complete result is in") as raised:
+        train(experiment, out=out, callback=lambda *_: (out / "logs").mkdir(parents=True, exist_ok=True))
+    assert read_run(out.parent / str(raised.value).split("'")[-2]).history["round"][-1] == 2
+    assert [path.name for path in out.iterdir()] == ["logs"]
+
+
+@pytest.mark.parametrize(
+    "variables", [{}, {"SLURM_PTY_PORT": "1", "SLURM_STEP_NUM_TASKS": "4", "PMI_SIZE": "4", "PMI_FD": "99"}]
+)
+def test_lone_process_starts_with_the_chosen_thread_level(variables):
+    program = "from goco_mpi.mpi.session import *; print(Session().size, MPI.Query_thread() == MPI.THREAD_FUNNELED)"
+    environment = {**os.environ, **variables, "MPI4PY_RC_THREAD_LEVEL": "funneled"}
+    ended = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, timeout=60)
+    assert ended.stdout == "1 True\n", ended.stderr

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.errors import RunError
+from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.status_writer import StatusWriter
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import retry_without_failed_ranks
 from goco_mpi.mpi.stop.stop_requests import check_no_stop_file, stop_file
-from goco_mpi.record import status_files
+from goco_mpi.record import atomic_files, status_files
 from goco_mpi.record.outcome import Outcome
 
 
@@ -96,10 +97,7 @@ class RunDirectory:
             if outcome is None:
                 raise RunError("The rank that saves the results failed before it could save them. Run again.")
             if not written:
-                from goco_mpi.record import run_directory
-
-                replace = self.force or self.resume
-                written.append(run_directory.write_run(self.path, config, environment, outcome, replace))
+                written.append(self._write_run(config, environment, outcome))
 
         def write() -> None:
             environment = session.environment()
@@ -107,6 +105,20 @@ class RunDirectory:
 
         retry_without_failed_ranks(session, write, config.stop.shutdown_s)
         return written[0] if written else None
+
+    def _write_run(self, config: RunConfig, environment: dict[str, Any], outcome: Outcome) -> dict[str, Any]:
+        """Write the record; under another name if something else has taken its place during the run."""
+        from goco_mpi.record.run_directory import write_run
+
+        try:
+            return write_run(self.path, config, environment, outcome, self.force or self.resume)
+        except InputError:
+            other = atomic_files.companion(self.path, f".saved-{uuid.uuid4().hex[:6]}")
+            write_run(other, config, environment, outcome, force=False)
+            raise RunError(
+                f"--out {str(self.path)!r} has changed during the run, and is not replaced. The complete result is in "
+                f"{str(other)!r}."
+            ) from None
 
 
 def _job(config: RunConfig, n_ranks: int, resume_point: ResumePoint) -> dict[str, Any]:
