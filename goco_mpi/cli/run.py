@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import os
+from pathlib import Path
 
 from goco_mpi.cli import experiment_commands
 from goco_mpi.cli.progress import Progress
@@ -13,6 +15,8 @@ def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     from goco_mpi.api import train
 
+    if options.ends_process:  # at a higher level Open MPI may leave the fast network for TCP
+        os.environ.setdefault("MPI4PY_RC_THREAD_LEVEL", "serialized")
     out = experiment_commands.run_directory_of(options)
     with Progress(options.quiet, lambda n_ranks: experiment_commands.first_lines(options, n_ranks)) as progress:
         result = train(
@@ -28,9 +32,18 @@ def run(options: argparse.Namespace) -> int:
             ends_process=options.ends_process,
         )
     if result.record is not None and not options.quiet:
+        print(_job_size(out))
         experiment_commands.print_result(out)
     if result.problem is not None:
         error = RunError(result.problem)
         error.silent = result.record is None  # only the rank that wrote the record prints the error
         raise error
     return 0
+
+
+def _job_size(out: Path) -> str:
+    from goco_mpi.record.run_directory import read_run
+
+    environment = read_run(out).run["environment"]
+    threads = " or ".join(map(str, sorted(set(environment["threads"]))))
+    return f"ranks: {environment['n_ranks']}, threads per rank: {threads}"
