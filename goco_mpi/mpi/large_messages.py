@@ -30,17 +30,26 @@ def broadcast(comm: MPI.Intracomm, value: Any, root: int = 0) -> Any:
 def one_by_one(comm: MPI.Intracomm, value: Any) -> Iterator[Any]:
     """Yield the value of each rank on rank 0, and nothing on the others. Collective: all ranks iterate to the end."""
     if comm.Get_rank():
-        buffers = _pack(value)
-        comm.ssend([len(buffer) for buffer in buffers], 0, TAG)  # waits for its turn
-        for part in _parts(buffers):
-            comm.Send(part, 0, TAG)
-        return
-    yield value
-    for source in range(1, comm.Get_size()):
-        buffers = _empty(comm.recv(source=source, tag=TAG))
-        for part in _parts(buffers):
-            comm.Recv(part, source, TAG)
-        yield _unpack(buffers)
+        send(comm, value, 0)
+    else:
+        yield value
+        yield from (receive(comm, source) for source in range(1, comm.Get_size()))
+
+
+def send(comm: MPI.Intracomm, value: Any, dest: int) -> None:
+    """Send a value as soon as rank ``dest`` calls `receive`."""
+    buffers = _pack(value)
+    comm.ssend([len(buffer) for buffer in buffers], dest, TAG)
+    for part in _parts(buffers):
+        comm.Send(part, dest, TAG)
+
+
+def receive(comm: MPI.Intracomm, source: int) -> Any:
+    """Return the value that rank ``source`` passes to `send`."""
+    buffers = _empty(comm.recv(source=source, tag=TAG))
+    for part in _parts(buffers):
+        comm.Recv(part, source, TAG)
+    return _unpack(buffers)
 
 
 def all_values(comm: MPI.Intracomm, value: Any) -> list[Any]:

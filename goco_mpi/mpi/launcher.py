@@ -71,7 +71,7 @@ def inspect(environment: Mapping[str, str] = os.environ) -> Launch:
         if size in environment:
             n_ranks = _leading_int(environment[size], 1)
             n_local = next((environment[name] for name in local if name in environment), "")
-            if size == "PMI_SIZE" and local[0] not in environment and "SLURM_STEP_NUM_TASKS" in environment:
+            if size == "PMI_SIZE" and "MPI_LOCALNRANKS" not in environment and "SLURM_STEP_NUM_TASKS" in environment:
                 launcher = "srun"
             if launcher == "srun" and _is_in_shell(environment):
                 return Launch(SLURM_SHELL, 1, 0, 1)

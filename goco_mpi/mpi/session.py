@@ -27,7 +27,7 @@ try:
     mpi4py.rc.finalize = not launcher.requests_fault_tolerance()
     from mpi4py import MPI
 
-    from goco_mpi.mpi import process_failures
+    from goco_mpi.mpi import job_end, process_failures
     from goco_mpi.mpi.large_messages import broadcast
     from goco_mpi.mpi.memory import node_bytes
     from goco_mpi.mpi.polling import wait
@@ -91,6 +91,8 @@ class Session:
         parent: MPI.Intracomm = MPI.COMM_WORLD if comm is None else comm
         if comm is None and check_size:
             _check_size(parent.Get_size(), expected_ranks)
+        if parent == MPI.COMM_WORLD:
+            job_end.needs_all_ranks()
         self.comm = parent.Dup()
         self.fault_tolerant = process_failures.is_fault_tolerant()
         self.comm.Set_name("goco_mpi")

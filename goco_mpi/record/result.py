@@ -13,6 +13,9 @@ if TYPE_CHECKING:
     from goco_mpi.config.schema import RunConfig
     from goco_mpi.record.outcome import Outcome
 
+STACKED_BYTES = 64 << 20
+"""Size up to which the parameters of all ranks together are kept in memory."""
+
 STATUS = {
     "rounds": (0, "All rounds are done."),
     "target_loss": (1, "The loss reached stop.target_loss."),
@@ -63,7 +66,8 @@ class Result:
         The reason for which the result is of no use: the loss is higher than at the start, or data were lost with
         failed ranks. Only for runs with a run directory.
     stacked_params : ndarray of shape (n_ranks, n_params) or None
-        The parameters of every rank; on one rank only.
+        The parameters of every rank; on one rank only. Above 64 MiB it is mapped from a file, or is a read-only view
+        of one row if all rows are equal.
     record : dict or None
         The result in ``run.json``; on the rank that wrote it.
     """

@@ -34,6 +34,7 @@ from goco_mpi.core.objectives import is_regression
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record import atomic_files
 from goco_mpi.record.outcome import Outcome, TableRows
+from goco_mpi.record.result import STACKED_BYTES
 from goco_mpi.record.software import software
 
 SCHEMA_VERSION = 4
@@ -284,8 +285,12 @@ def read_params(path: Path) -> NDArray[np.float64]:
     InputError
         If they are missing or damaged.
     """
-    params: NDArray[np.float64] = _load(path / "params.npy", lambda file: np.load(file, allow_pickle=False))
-    return params
+
+    def read(file: BinaryIO) -> NDArray[np.float64]:
+        is_large = Path(file.name).stat().st_size > STACKED_BYTES
+        return np.asarray(np.load(file.name, mmap_mode="c") if is_large else np.load(file, allow_pickle=False))
+
+    return _load(path / "params.npy", read)
 
 
 def read_first_params(path: Path) -> NDArray[np.float64] | None:

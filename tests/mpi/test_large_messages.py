@@ -21,3 +21,15 @@ def test_objects_arrive_whole_in_parts(session, monkeypatch):
     gathered = list(large_messages.one_by_one(session.comm, own))
     np.testing.assert_equal([sent, everywhere, gathered], [expected[1], expected, expected if session.root else []])
     assert sent["arrays"][0].flags.writeable
+
+
+@pytest.mark.parametrize("equal", [True, False])
+def test_no_rank_allocates_the_parameters_of_all(session, monkeypatch, equal):
+    from goco_mpi.mpi.run import stacked_params
+
+    monkeypatch.setattr(stacked_params, "STACKED_BYTES", 100)
+    rows = [np.arange(50.0) + (0 if equal else rank) for rank in range(session.size)]
+    stacked = stacked_params.stack(session, rows[session.rank], equal, None)
+    np.testing.assert_equal(stacked, np.array(rows) if session.root else None)
+    if session.root:
+        assert np.shares_memory(stacked[-1], rows[0]) if equal else isinstance(stacked.base, np.memmap)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -13,9 +14,11 @@ from goco_mpi.config.schema import to_dict
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
 from goco_mpi.errors import divergence
+from goco_mpi.mpi.large_messages import broadcast, one_by_one
 from goco_mpi.mpi.memory import peak_mib
 from goco_mpi.mpi.run import evaluate
 from goco_mpi.mpi.run.setup import Run
+from goco_mpi.mpi.run.stacked_params import stack
 from goco_mpi.mpi.session import THREADS, Session
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.outcome import Outcome, RankFailure, needs_more_rounds
@@ -23,10 +26,10 @@ from goco_mpi.record.outcome import Outcome, RankFailure, needs_more_rounds
 Array = NDArray[np.float64]
 
 
-def evaluate_run(session: Session, run: Run) -> Outcome | None:
+def evaluate_run(session: Session, run: Run, scratch: Path | None = None) -> Outcome | None:
     """Return the outcome of a run on `Session.root`, and None on the other ranks. Collective.
 
-    If a rank fails meanwhile the call can be repeated.
+    If a rank fails meanwhile the call can be repeated. ``scratch`` is a directory for large temporary files.
 
     Raises
     ------
@@ -55,30 +58,29 @@ def evaluate_run(session: Session, run: Run) -> Outcome | None:
     together = equal and len(set(session.comm.allgather(rank.round))) == 1
     last_loss = rank.loss_part() if together and not failed else None
     history = evaluate.history(session, local, recorders.snapshots, last_loss, equal)
-    stacked_params = session.comm.gather(rank.params)
+    stacked_params = stack(session, rank.params, equal, scratch)
     ranks = session.comm.gather(_counts(session, run))
     if recorders.checkpoints is not None and session.root:
         recorders.checkpoints.clean_up()  # all ranks have written their parts
     loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(problem.start))
     noticed = session.comm.gather({} if recorders.failures is None else recorders.failures.noticed)
-    events = session.comm.gather(None if recorders.events is None else recorders.events.table())
+    events = [] if recorders.events is None else list(one_by_one(session.comm, recorders.events.table()))
     loss_optimum = None
     if config.record.optimum and isinstance(local, ModelObjective) and not lost:  # without a shard F is different
         from goco_mpi.mpi.run.distributed_optimum import optimum
 
         loss_optimum = optimum(session, local, problem.loading.problem)
-    degree = rank.exchange.degree
-    times = session.comm.gather(
-        None if recorders.timeline is None else recorders.timeline.table(degree, run.clock_offset_s)
-    )
-    if stacked_params is None or ranks is None or noticed is None or events is None or times is None:
+    times = []
+    if recorders.timeline is not None:
+        times = list(one_by_one(session.comm, recorders.timeline.table(rank.exchange.degree, run.clock_offset_s)))
+    if stacked_params is None or ranks is None or noticed is None:
         return None
     if lost and config.stop.on_lost_shard == "stop" and stopped_by != DISCONNECTED:
         stopped_by = LOST_SHARD  # also if it was noticed after the last round: the result cannot be evaluated
     return Outcome(
         history=history,
         ranks=ranks,
-        stacked_params=np.stack(stacked_params),
+        stacked_params=stacked_params,
         step_size=rank.worker.step_size(0),
         wall_s=max(row["wall_s"] for row in ranks),
         loss_optimum=loss_optimum,
@@ -107,7 +109,7 @@ def _check_divergence(session: Session, run: Run) -> None:
 def _adopt_newest(session: Session, run: Run) -> None:
     """Give all ranks the parameters of the rank that has completed the most rounds. Collective."""
     newest = int(np.argmax(session.comm.allgather(run.rank.round)))
-    run.rank.adopt(session.comm.bcast(run.rank.params, newest))
+    run.rank.adopt(broadcast(session.comm, run.rank.params, newest))
 
 
 def _end(session: Session, reason: str | None, round_: int, n_rounds: int) -> tuple[str, int]:

@@ -85,7 +85,8 @@ def minimize_problem(session: Session, problem: Problem, control: Control) -> Ou
     run.transport.close(run.rank.round, run.rank.counts.rounds, run.rank.diverged, config.stop.shutdown_s)
     if session.fault_tolerant:
         shrink(session, config.stop.shutdown_s)
-    return retry_without_failed_ranks(session, lambda: evaluate_run(session, run), config.stop.shutdown_s)
+    scratch = None if control.resume_point is None else control.resume_point.directory.parent
+    return retry_without_failed_ranks(session, lambda: evaluate_run(session, run, scratch), config.stop.shutdown_s)
 
 
 def _cancel_if_requested(session: Session, rank: RankRounds, requests: StopRequests | None) -> None:

@@ -1,0 +1,47 @@
+"""Collect the last parameters of all ranks, without memory for all of them on one rank."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.mpi.large_messages import one_by_one
+from goco_mpi.mpi.session import Session
+from goco_mpi.record.result import STACKED_BYTES
+
+Array = NDArray[np.float64]
+
+
+def stack(session: Session, params: Array, equal: bool, directory: Path | None) -> Array | None:
+    """Return the parameters of all ranks on `Session.root`, shape (n_ranks, n_params). Collective.
+
+    A large result repeats one read-only row if all ranks have ``equal`` parameters. Otherwise it is mapped from a file
+    without a name in ``directory``, by default in that for temporary files.
+    """
+    shape = session.comm.Get_size(), params.size
+    is_large = shape[0] * params.nbytes > STACKED_BYTES
+    stacked = None
+    if session.root and equal:
+        stacked = np.broadcast_to(params, shape) if is_large else np.tile(params, (shape[0], 1))
+    elif session.root:
+        stacked = _on_disk(shape, directory) if is_large else np.empty(shape)
+    if not equal:
+        for rank, row in enumerate(one_by_one(session.comm, params)):
+            assert stacked is not None  # only the root receives rows
+            stacked[rank] = row
+    return stacked
+
+
+def _on_disk(shape: tuple[int, int], directory: Path | None) -> Array:
+    """Return an array in a file; in memory if there is no room for the file."""
+    import tempfile
+
+    with contextlib.suppress(OSError), tempfile.TemporaryFile(dir=directory) as file:
+        if hasattr(os, "posix_fallocate"):  # on a full disk, writing to the array would end the process
+            os.posix_fallocate(file.fileno(), 0, 8 * shape[0] * shape[1])
+        return np.asarray(np.memmap(file, np.float64, "r+", shape=shape))
+    return np.empty(shape)
