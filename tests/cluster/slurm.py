@@ -18,6 +18,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
 
+from nodes import SUBNET, Nodes
+
 PACKAGES = ("slurm-wlm", "munge", "libpmix-dev")
 """The last one has the file name that Slurm's PMIx plugin opens."""
 PROGRAMS = ("munged", "slurmctld", "slurmd", "sbatch", "srun", "scancel", "scontrol", "squeue", "sinfo")
@@ -27,7 +29,7 @@ ENDED = ("COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "NODE_FAIL", "OUT_OF_MEM
 
 CONF = """\
 ClusterName=throwaway
-SlurmctldHost={host}(127.0.0.1)
+SlurmctldHost={host}({address})
 SlurmctldPort={ports[0]}
 SlurmUser=root
 SlurmdUser=root
@@ -47,7 +49,8 @@ TaskPlugin=task/none
 JobAcctGatherType=jobacct_gather/none
 AccountingStorageType=accounting_storage/none
 SelectType=select/cons_tres
-SelectTypeParameters=CR_Core
+SelectTypeParameters=CR_Core_Memory
+DefMemPerNode=20
 SchedulerType=sched/backfill
 SchedulerParameters=sched_interval=1,bf_interval=1,batch_sched_delay=0,sched_min_interval=0
 MpiDefault=none
@@ -61,8 +64,8 @@ SwitchType=switch/none
 PartitionName=main Nodes=ALL Default=YES MaxTime=120 DefaultTime=5 State=UP OverSubscribe=NO
 """
 NODE = (
-    "NodeName={name} NodeHostname={host} NodeAddr=127.0.0.1 Port={port} CPUs={cpus} Boards=1 SocketsPerBoard=1 "
-    "CoresPerSocket={cpus} ThreadsPerCore=1 RealMemory=500\n"
+    "NodeName={name} NodeHostname={host} NodeAddr={address} Port={port} CPUs={cpus} Boards=1 SocketsPerBoard=1 "
+    "CoresPerSocket={cpus} ThreadsPerCore=1 RealMemory=4000\n"
 )
 
 
@@ -91,13 +94,16 @@ def _program(name: str) -> str | None:
 class Slurm:
     """A Slurm of ``n_nodes`` nodes named node1, node2, ... on this machine, as a context manager.
 
+    With ``nodes`` each slurmd is on an emulated node, and all other programs are on the first of them.
+
     Attributes
     ----------
     environment : dict of str to str
         For commands that use this Slurm, without variables of a launcher of the tests.
     """
 
-    def __init__(self, n_nodes: int = 4, cpus: int = 2) -> None:
+    def __init__(self, n_nodes: int = 4, cpus: int = 2, nodes: Nodes | None = None) -> None:
+        self._inside = nodes.inside if nodes else lambda node: []
         self.n_nodes = n_nodes
         self._root = Path(tempfile.mkdtemp(prefix="goco_mpi-slurm-"))
         self._root.chmod(0o755)
@@ -105,9 +111,12 @@ class Slurm:
         kept = {key: value for key, value in os.environ.items() if not key.startswith(("SLURM", "PMI", "OMPI_COMM"))}
         self.environment = {**kept, "SLURM_CONF": str(self._root / "slurm.conf")}
         host, ports = socket.gethostname().split(".")[0], _free_ports(n_nodes + 1)
-        text = CONF.format(host=host, ports=ports, root=self._root)
-        nodes = [NODE.format(name=f"node{i}", host=host, port=ports[i], cpus=cpus) for i in range(1, n_nodes + 1)]
-        (self._root / "slurm.conf").write_text("".join([*nodes, text]))
+        places = [{"host": host, "address": "127.0.0.1"}] * n_nodes
+        if nodes:
+            places = [{"host": name, "address": f"{SUBNET}.{i}"} for i, name in enumerate(nodes.names, 1)]
+        text = CONF.format(**places[0], ports=ports, root=self._root)
+        lines = [NODE.format(name=f"node{i}", **place, port=ports[i], cpus=cpus) for i, place in enumerate(places, 1)]
+        (self._root / "slurm.conf").write_text("".join([*lines, text]))
 
     def __enter__(self) -> Slurm:
         try:
@@ -143,7 +152,11 @@ class Slurm:
         """Start a node's slurmd."""
         for directory in ("spool", "tmp"):
             (self._root / f"{directory}.node{node}").mkdir(exist_ok=True)
-        self._daemon(f"slurmd.node{node}", "-D", "-N", f"node{node}")
+        self._daemon(f"slurmd.node{node}", "-D", "-N", f"node{node}", node=node)
+
+    def node_pid(self, node: int) -> int:
+        """Return the process number of a node's slurmd, which starts all its other processes."""
+        return self._daemons[f"slurmd.node{node}"].pid
 
     def fail_node(self, node: int) -> None:
         """Kill all processes of a node at once, and mark the node as down."""
@@ -169,7 +182,7 @@ class Slurm:
 
     def run(self, *command: str | Path, cwd: Path, timeout: float = COMMAND_S) -> subprocess.CompletedProcess[str]:
         """Run a command of Slurm, or a program that calls one."""
-        words = [str(word) for word in command]
+        words = [str(word) for word in (*self._inside(0), "env", "-C", cwd, *command)]
         return subprocess.run(words, cwd=cwd, env=self.environment, capture_output=True, text=True, timeout=timeout)
 
     def submit(self, *command: str | Path, cwd: Path) -> str:
@@ -190,14 +203,14 @@ class Slurm:
         number = self._ask(["squeue", "-h", "-j", job, "-o", "%A"]).strip()
         self._ask(["scancel", f"--signal={name}", "--batch", number])
 
-    def wait(self, job: str, seconds: float = 180.0) -> dict[str, str]:
+    def wait(self, job: str, seconds: float = 180.0, pause_s: float = 0.1) -> dict[str, str]:
         """Wait until a job, or all of an array, has ended; return the states."""
 
         def ended() -> bool:
             states = self.states(job)
             return bool(states) and all(state in ENDED for state in states.values())
 
-        self._wait_until(ended, f"job {job} did not end", seconds)
+        self._wait_until(ended, f"job {job} did not end", seconds, pause_s)
         return self.states(job)
 
     def wait_for(self, condition: Callable[[], object], what: str, seconds: float = 180.0) -> None:
@@ -217,31 +230,42 @@ class Slurm:
                 os.kill(pid, signal.SIGKILL)
         shutil.rmtree(self._root, ignore_errors=True)
 
-    def _daemon(self, name: str, *options: str) -> None:
+    def _daemon(self, name: str, *options: str, node: int = 1) -> None:
         program = _program(name.split(".")[0])
         assert program is not None, missing()
         with (self._root / f"{name}.said").open("ab") as said:
             # In a session of its own, as on Ctrl-C the tests end it in an orderly way.
             self._daemons[name] = subprocess.Popen(
-                [program, *options], env=self.environment, stdout=said, stderr=said, start_new_session=True
+                [*self._inside(node - 1), program, *options],
+                env=self.environment,
+                stdout=said,
+                stderr=said,
+                start_new_session=True,
             )
 
     def _ask(self, command: Sequence[str]) -> str:
         try:
             ended = subprocess.run(
-                command, env=self.environment, capture_output=True, text=True, timeout=COMMAND_S, check=False
+                [*self._inside(0), *command],
+                env=self.environment,
+                capture_output=True,
+                text=True,
+                timeout=COMMAND_S,
+                check=False,
             )
         except subprocess.TimeoutExpired:
             return ""
         return ended.stdout
 
-    def _wait_until(self, condition: Callable[[], bool], what: str, seconds: float = START_S) -> None:
+    def _wait_until(
+        self, condition: Callable[[], bool], what: str, seconds: float = START_S, pause_s: float = 0.1
+    ) -> None:
         limit = time.monotonic() + seconds
         while not condition():
             for name, daemon in self._daemons.items():
                 assert daemon.poll() is None, f"{name} ended:\n{self.log(name)}"
             assert time.monotonic() < limit, f"{what}\n{self.log('slurmctld')}"
-            time.sleep(0.1)
+            time.sleep(pause_s)
 
     def log(self, name: str) -> str:
         """Return the end of a daemon's log."""

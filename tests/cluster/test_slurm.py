@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -52,6 +53,8 @@ def test_a_job_trains_on_four_nodes(cluster: Slurm, place: Path) -> None:
     assert [line.split()[0] for line in said[:5]] == ["date", "host", "job", "revision", "threads"]
     assert any("n_ranks  4" in line for line in said)
     assert any("launcher_match  yes" in line for line in said)
+    assert "ranks: 4, threads per rank: 1" in said
+    assert "mem=16000M" in cluster.run("scontrol", "show", "job", job, cwd=place).stdout  # not the default of 20M each
     record = jobs.check(place / "runs" / "train")
     assert record.run["result"]["suboptimality"] < 0.5
     # A second job finds the finished run.
@@ -77,12 +80,37 @@ def test_an_array_runs_the_members_of_a_sweep(cluster: Slurm, place: Path) -> No
 @pytest.mark.parametrize("kind", ["none", "pmix"])
 def test_a_wrong_srun_protocol_is_rejected_with_advice(cluster: Slurm, place: Path, kind: str) -> None:
     script = place / "slurm" / "train.sh"
-    jobs.change(script, ("srun --mpi=pmi2", f"srun --mpi={kind}"), ("(launch 4 goco info)\n", ""))
+    jobs.change(script, ("exec srun", f"exec srun --mpi={kind}"), ("in '' pmi2 pmix", "in"))
     job = cluster.submit("slurm/train.sh", cwd=place)
     assert cluster.wait(job) == {job: "FAILED"}
     said = output(place, "train", job)
     assert said.count("srun --mpi=pmi2 (MPICH) or --mpi=pmix (Open MPI)") == 1
     assert not (place / "runs" / "train").exists()
+
+
+@pytest.mark.exhaustive
+def test_two_ranks_per_node_get_the_requested_memory(cluster, place):
+    options = "--nodes 2 --ranks-per-node 2 --memory 1G --mpi pmi2 --set rounds=10 --prologue site.sh"
+    cluster.run("bash", "-c", f". ./site.sh; goco jobscript slurm experiments/train.toml {options} >job.sh", cwd=place)
+    job = cluster.submit("job.sh", cwd=place)
+    assert cluster.wait(job) == {job: "COMPLETED"}, output(place, "train", job)
+    assert "mem=2G,node=2" in cluster.run("scontrol", "show", "job", job, cwd=place).stdout
+    jobs.check(place / "runs" / "train", n_ranks=4)
+
+
+@pytest.mark.parametrize("protocol", ["pmi2", "pmix"])
+def test_a_command_in_an_interactive_shell_is_one_rank(cluster, place, protocol):
+    user, terminal = os.openpty()
+    typed = ". ./site.sh; goco info >alone 2>&1; unset ${!PMIX_@}; "
+    typed += "srun --overlap --mpi=pmi2 timeout 99 goco info >step 2>&1; exit\n"
+    command = ["srun", "-n", "2", f"--mpi={protocol}", "--pty", "bash", "--norc"]
+    os.write(user, typed.encode())
+    subprocess.run(command, stdin=terminal, stdout=terminal, env=cluster.environment, cwd=place, timeout=60)
+    os.close(user)
+    os.close(terminal)
+    for name, n_ranks in (("alone", 1), ("step", 2)):
+        assert f"n_ranks  {n_ranks}" in (place / name).read_text()
+        assert "launcher_match  yes" in (place / name).read_text()
 
 
 def test_a_chain_of_jobs_continues_after_failures(cluster: Slurm, place: Path) -> None:
@@ -93,6 +121,7 @@ def test_a_chain_of_jobs_continues_after_failures(cluster: Slurm, place: Path) -
         ("[stop]\ngradient_norm = 1e-8\n", '[inject]\nkind = "delays"\nwork_s = 0.02\n'),
         ("every_s = 60", "every = 10"),
     )
+    jobs.change(place / "slurm" / "resume_chain.sh", ("in '' pmi2", "in pmi2"))  # saves a start in each job
     job = cluster.submit("slurm/resume_chain.sh", cwd=place)
 
     def element(number: int) -> str:

@@ -1,0 +1,40 @@
+"""Run ``goco``, and write when each phase of ``goco run`` ended on this rank to ``phases-RANK.json``."""
+
+import json
+import os
+import sys
+import time
+from pathlib import Path
+
+from goco_mpi.cli.main import main
+
+ends = {}
+
+
+def note(owner, name, before, during):
+    function = getattr(owner, name)
+
+    def timed(*arguments, **options):
+        ends[before] = time.time()
+        result = function(*arguments, **options)
+        ends[during] = time.time()
+        return result
+
+    setattr(owner, name, timed)
+
+
+if sys.argv[1] != "run":
+    sys.exit(main())
+else:
+    os.environ["MPI4PY_RC_THREAD_LEVEL"] = "serialized"  # as goco run, which finds MPI started here
+    from goco_mpi.mpi.session import LAUNCH
+
+    ends["launch"] = time.time()
+    from goco_mpi.mpi.run import run_files, training
+
+    note(training, "load", "imports", "loading")
+    note(training, "drive", "set-up", "rounds")
+    note(run_files.RunDirectory, "write", "evaluation", "writing")
+    code = main()
+    Path(f"phases-{LAUNCH.rank}.json").write_text(json.dumps(ends))
+    sys.exit(code)
