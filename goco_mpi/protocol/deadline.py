@@ -5,11 +5,14 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Collection
+from itertools import islice
 
 FIRST_GOSSIP_S = 0.05
 """Automatic deadline for messages in the first round, before any duration was measured."""
 WINDOW = 31
 """Number of durations in the running median."""
+N_RECENT, RECENT_MARGIN = 3, 2.0
+"""The usual duration is at most twice the longest of the last three, so that a phase of long rounds is soon over."""
 
 
 class Deadline:
@@ -63,7 +66,8 @@ class Deadline:
         """
         if self.learns:
             self._observed.append(seconds)
-            self.seconds = self.after(_median(self._observed))
+            recent_s = max(islice(reversed(self._observed), N_RECENT))
+            self.seconds = self.after(min(_median(self._observed), RECENT_MARGIN * recent_s))
 
 
 def _median(values: Collection[float]) -> float:

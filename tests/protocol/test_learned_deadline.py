@@ -56,8 +56,8 @@ def test_a_lasting_slow_down_raises_the_deadline() -> None:
 
 def test_old_durations_leave_the_window() -> None:
     deadline = Deadline(None, factor=1.0)
-    for seconds in [9.0] * WINDOW + [1.0] * (WINDOW // 2):
+    for seconds in [1.9] * WINDOW + [1.0] * (WINDOW // 2):
         deadline.observe(seconds)
-    assert deadline.seconds == 9.0
+    assert deadline.seconds == 1.9
     deadline.observe(1.0)
     assert deadline.seconds == 1.0

@@ -129,3 +129,19 @@ def test_a_finished_neighbour_is_not_waited_for():
 @pytest.mark.parametrize(("deadline_s", "synchronous"), [(math.inf, True), (1.0, False)])
 def test_only_an_infinite_deadline_is_synchronous(deadline_s, synchronous):
     assert WaitPolicy([neighbor()], Deadline(deadline_s, 0.1), now=0.0).synchronous == synchronous
+
+
+@pytest.mark.parametrize("before", [[100.0], [1.0] * 9 + [100.0], [100.0] * 40])
+def test_a_slow_neighbour_is_left_out_soon_after_long_rounds(before):
+    slow, prompt, now = neighbor(), neighbor(), 0.0
+    policy = WaitPolicy([slow, prompt], Deadline(None, 0.1, first_s=0.05), now)
+    for round_, (own_s, slow_s) in enumerate([(work_s, work_s) for work_s in before] + [(1.0, 5.0)] * 4):
+        policy.end_work(now + own_s)
+        until = policy.begin(round_, now + own_s)
+        deliver(prompt, round_, own_s)
+        if now + slow_s <= until:
+            deliver(slow, round_, slow_s)
+        now = min(now + slow_s, until)
+        policy.end(now)
+    assert slow.detector.suspect
+    assert not prompt.detector.suspect
