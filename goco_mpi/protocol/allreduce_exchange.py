@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.mixing import Received
 from goco_mpi.protocol.counters import ExchangeCounts
-from goco_mpi.protocol.exchange import Exchange
+from goco_mpi.protocol.exchange import VectorExchange
 
 Array = NDArray[np.float64]
 
@@ -21,7 +21,7 @@ LOSS, LEAVING, CHECKPOINT = -3, -2, -1
 """Their indices in the summed vector."""
 
 
-class AllreduceExchange(Exchange):
+class AllreduceExchange(VectorExchange):
     """The exchange of a method that uses the mean over all ranks.
 
     A rank that leaves the run early takes part in one more reduction, to report that it leaves. No rank uses that sum.

@@ -67,43 +67,13 @@ class Exchange(ABC):
         """Whether no rank needs the gradient that this rank is computing."""
         return False
 
-    @property
-    def must_flush(self) -> bool:
-        """Whether earlier messages have to leave before the next one is sent."""
-        return False
-
     def begin_round(self, round_: int, step: int, params: Array) -> None:
         """Begin a round, before its gradient is computed at ``params``; ``step`` counts the rounds of this rank."""
         return
 
     @abstractmethod
-    def send_buffer(self) -> Array:
-        """Return the vector to fill and then send with `start_send`, shape (message_size,)."""
-
-    @abstractmethod
-    def start_send(self, round_: int, step: int) -> None:
-        """Start to send the vector that `send_buffer` returned."""
-
     def wait(self, round_: int, action: Wait) -> Iterator[Wait | ComputePiece]:
-        """Wait for the vectors of a round; ``action`` is the object to yield for that."""
-        until: float | None = self.begin_wait(round_)
-        while until is not None:
-            action.until = until
-            yield action
-            until = self.still_waiting()
-        self.end_wait()
-
-    @abstractmethod
-    def begin_wait(self, round_: int) -> float:
-        """Begin to wait for the vectors of a round; return the end of the wait, which is now if nothing is missing."""
-
-    @abstractmethod
-    def still_waiting(self) -> float | None:
-        """Return the end of the wait, or None if the wait is over."""
-
-    def end_wait(self) -> None:
-        """End the wait and update the deadline and the failure detector."""
-        return
+        """Wait for what the rank receives in a round; ``action`` is the object to yield for that."""
 
     @abstractmethod
     def received(self, round_: int) -> tuple[Array, list[Received]]:
@@ -120,13 +90,9 @@ class Exchange(ABC):
         """Return the number of rounds of which all neighbours have sent a vector; infinite if no rank can lag."""
         return math.inf
 
-    @abstractmethod
-    def submit_loss(self, round_: int, value: float) -> None:
-        """Send this rank's part of the loss to all ranks, together with the next vectors."""
-
-    @abstractmethod
     def total_loss(self) -> float:
         """Return the sum of the newest parts of the loss of all ranks; NaN as long as one is missing."""
+        return math.nan
 
     @abstractmethod
     def stop(self) -> None:
@@ -168,3 +134,45 @@ class Exchange(ABC):
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore what `state_dict` returned, before the first round."""
         return
+
+
+class VectorExchange(Exchange):
+    """An exchange in which the rank sends one vector per round, which its method writes."""
+
+    @property
+    def must_flush(self) -> bool:
+        """Whether earlier messages have to leave before the next one is sent."""
+        return False
+
+    @abstractmethod
+    def send_buffer(self) -> Array:
+        """Return the vector to fill and then send with `start_send`, shape (message_size,)."""
+
+    @abstractmethod
+    def start_send(self, round_: int, step: int) -> None:
+        """Start to send the vector that `send_buffer` returned."""
+
+    def wait(self, round_: int, action: Wait) -> Iterator[Wait | ComputePiece]:
+        """Wait for the vectors of a round; ``action`` is the object to yield for that."""
+        until: float | None = self.begin_wait(round_)
+        while until is not None:
+            action.until = until
+            yield action
+            until = self.still_waiting()
+        self.end_wait()
+
+    @abstractmethod
+    def begin_wait(self, round_: int) -> float:
+        """Begin to wait for the vectors of a round; return the end of the wait, which is now if nothing is missing."""
+
+    @abstractmethod
+    def still_waiting(self) -> float | None:
+        """Return the end of the wait, or None if the wait is over."""
+
+    def end_wait(self) -> None:
+        """End the wait and update the deadline and the failure detector."""
+        return
+
+    @abstractmethod
+    def submit_loss(self, round_: int, value: float) -> None:
+        """Send this rank's part of the loss to all ranks, together with the next vectors."""

@@ -18,10 +18,11 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.methods import Encoding, Method, State, WorkerContext
 from goco_mpi.core.mixing import Mixing
+from goco_mpi.core.standby.terms import Term
 from goco_mpi.protocol.actions import Action, Compute, Wait
 from goco_mpi.protocol.counters import CumulativeCost, RunCounts
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.exchange import Exchange
+from goco_mpi.protocol.exchange import Exchange, VectorExchange
 from goco_mpi.protocol.gradient_work import FinishedGradient, GradientWork
 from goco_mpi.protocol.observer import Observer
 
@@ -124,6 +125,7 @@ class RankRounds:
     ) -> None:
         self.worker = worker
         self.exchange = exchange
+        self._vectors = exchange if isinstance(exchange, VectorExchange) else None
         self.n_rounds = n_rounds
         self.clock = clock
         self.round = 0
@@ -163,6 +165,11 @@ class RankRounds:
         known = self.worker.method.loss(self._state)
         return self.local_loss(self.params) if known is None else known / self.worker.context.n_workers
 
+    def submit_loss(self) -> None:
+        """Send this rank's part of F with its next vector. A method without vectors knows F from its sums."""
+        if self._vectors is not None:
+            self._vectors.submit_loss(self.round, self.loss_part())
+
     def total_loss(self) -> float:
         """Return F at the parameters, or its estimate from the newest parts of all ranks; NaN if it is unknown."""
         known = self.worker.method.loss(self._state)
@@ -189,7 +196,7 @@ class RankRounds:
         self.exchange.stopped = True
         self.n_rounds = 0  # the ranks need not tell each other that they leave
 
-    def compute_piece(self, piece: int) -> Array:
+    def compute_piece(self, piece: int) -> Term:
         """Return what a shard adds to the sum of this round, for methods with ``exchange = 'standby'``."""
         return self.worker.method.term(self._state, self.worker.context, piece)
 
@@ -274,8 +281,8 @@ class RankRounds:
         if self.round < self.n_rounds and not self.diverged and exchange.start_leaving():
             yield from exchange.wait(self.round, self._wait_action)
         self.counts.wall_s = self.elapsed_at(self.clock())
-        # Neighbours with rounds left may mix this vector.
-        worker.method.send(self._state, None, 0.0, self.round, exchange.send_buffer())
+        if self._vectors is not None:  # neighbours with rounds left may mix this vector
+            worker.method.send(self._state, None, 0.0, self.round, self._vectors.send_buffer())
 
     def _is_over(self) -> bool:
         if self.exchange.diverged or self.round >= self.n_rounds:
@@ -335,13 +342,16 @@ class RankRounds:
             observe(self)
         last.round, last.gradient = self.round, gradient
         last.step_size = step_size = self.worker.step_size(self.round) * self.step_scale
-        vector = None if gradient is None else gradient.gradient
-        method.send(self._state, vector, step_size, self.round, exchange.send_buffer())
-        while exchange.must_flush:
-            self._wait_action.until = math.inf
-            yield self._wait_action
-        last.sent_s = self.clock()  # before sending, so that no message arrives before this time
-        exchange.start_send(self.round, self.counts.rounds)
+        if (vectors := self._vectors) is None:
+            last.sent_s = self.clock()
+        else:
+            vector = None if gradient is None else gradient.gradient
+            method.send(self._state, vector, step_size, self.round, vectors.send_buffer())
+            while vectors.must_flush:
+                self._wait_action.until = math.inf
+                yield self._wait_action
+            last.sent_s = self.clock()  # before sending, so that no message arrives before this time
+            vectors.start_send(self.round, self.counts.rounds)
         if wait:
             yield from exchange.wait(self.round, self._wait_action)
         else:

@@ -36,7 +36,7 @@ from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.counters import CumulativeCost, ExchangeCounts
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.exchange import Exchange
+from goco_mpi.protocol.exchange import VectorExchange
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.protocol.observer import CallAfterRound, Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
@@ -410,7 +410,7 @@ def test_ranks_without_a_common_neighbour_reach_consensus(session: Session) -> N
         assert distances[-1] < 0.5 * max(distances)
 
 
-class ScriptedExchange(Exchange):
+class ScriptedExchange(VectorExchange):
     """An exchange without neighbours, and its transport. A script sets the newest round of other ranks.
 
     Parameters

@@ -106,7 +106,7 @@ class StopConditions(Observer):
         if exchange.n_failed != self._n_failed:  # the parts sent before the failure no longer add up to F
             self._n_failed, self._next_loss_round = exchange.n_failed, 0
         if rank.round >= self._next_loss_round:
-            exchange.submit_loss(rank.round, rank.loss_part())
+            rank.submit_loss()
             self._next_loss_round = rank.round + self.check_every
 
     def _end_window(self, origin: Array, round_: int, rank: RankRounds) -> None:

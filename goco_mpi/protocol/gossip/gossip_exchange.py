@@ -14,7 +14,7 @@ from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.mixing import Received
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.exchange import Exchange
+from goco_mpi.protocol.exchange import VectorExchange
 from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
 from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 from goco_mpi.protocol.gossip.messages import RUNNING, SendBufferPool, SenderStatus
@@ -79,7 +79,7 @@ class GossipOptions:
     restarts: bool = False
 
 
-class GossipExchange(Exchange):
+class GossipExchange(VectorExchange):
     """The gossip of one rank with its neighbours.
 
     Parameters

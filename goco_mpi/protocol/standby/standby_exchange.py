@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -54,31 +53,9 @@ class StandbyExchange(Exchange):
                 return
         self.peer_left = self.stopped = True
 
-    def send_buffer(self) -> Array:
-        """Return an empty vector: the pieces are the messages."""
-        return self._nothing
-
-    def start_send(self, round_: int, step: int) -> None:
-        """Do nothing: the pieces are sent when they are computed."""
-
-    def begin_wait(self, round_: int) -> float:
-        """Return infinity, as all pieces are needed."""
-        return math.inf
-
-    def still_waiting(self) -> float | None:
-        """Return None: `wait` has its own rules."""
-        return None
-
     def received(self, round_: int) -> tuple[Array, list[Received]]:
         """Return the sum over all shards."""
         return self._nothing, [Received(self._total, 0)]
-
-    def submit_loss(self, round_: int, value: float) -> None:
-        """Do nothing: the method knows the loss."""
-
-    def total_loss(self) -> float:
-        """Return NaN: the method knows the loss."""
-        return math.nan
 
     def stop(self) -> None:
         """End the run on all ranks."""
