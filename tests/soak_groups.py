@@ -15,7 +15,7 @@ import numpy as np
 sys.path.insert(0, str(Path(__file__).parent / "protocol"))
 from sum_script import check_totals, random_script
 
-from goco_mpi.protocol.standby import round_parts
+from goco_mpi.protocol.standby import sum_messages
 from goco_mpi.simulate.timed.event_queue import rare_garbage_collection
 
 N_ROUNDS = 4
@@ -24,8 +24,8 @@ N_ROUNDS = 4
 @rare_garbage_collection()
 def run(seed: int) -> tuple[int, bool]:
     """Return the number of ranks of a run, and whether data were lost."""
-    round_parts.LONG_BYTES = 200  # so that half of the vectors are divided into parts
-    n_ranks = int(2 ** np.random.default_rng(seed).uniform(5.1, 10.0))
+    sum_messages.MAX_WHOLE_SIZE = 25  # so that half of the vectors are divided into parts
+    n_ranks = int(2 ** np.random.default_rng(seed).uniform(1.0, 10.0))
     script = random_script(seed, n_ranks, N_ROUNDS)
     check_totals(script)
     return n_ranks, any(rank.protocol.lost() for rank in script.ranks)

@@ -1,4 +1,4 @@
-"""Send the messages of a standby sum over MPI, without waiting for any rank."""
+"""Send the messages of standby sums and partial means over MPI, without waiting for any rank."""
 
 from __future__ import annotations
 
@@ -7,15 +7,17 @@ import time
 from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 import numpy as np
 from mpi4py import MPI
 from numpy.typing import NDArray
 
+from goco_mpi.core import spare_memory
 from goco_mpi.mpi.polling import pause, shutdown_timeout
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
-from goco_mpi.protocol.array_messages import Message, decode, encode
+from goco_mpi.protocol.array_messages import Message, decode, encode, header, n_bytes
 from goco_mpi.protocol.counters import ExchangeCounts
 
 Array = NDArray[np.float64]
@@ -25,6 +27,11 @@ EMPTY_TESTS = 4
 
 MPICH takes in only one or two packets per test, and some of them only confirm a message.
 """
+MAX_SHORT_BYTES = 1 << 16
+"""Longer values follow their header in messages of their own. They need no copy if they are read-only."""
+MAX_BLOCK_BYTES = 1 << 30
+"""Length of these messages at most. MPI 3 counts with 32 bits."""
+HEADER_TAG, BLOCK_TAG = 0, 1
 CLOSING_POLL_S = 1e-4, 1e-2
 """First and longest sleep between two tests at the end, when nothing is left to compute."""
 
@@ -46,11 +53,35 @@ class BroadcastRules(Protocol):
         """Continue without ranks that have failed."""
 
 
+@dataclass(eq=False, slots=True)
+class _Arriving:
+    """A message on its way to this rank: first as numbers, and decoded when these have arrived."""
+
+    sender: int
+    requests: list[MPI.Request]
+    numbers: Array
+    message: Message | None = None
+
+
+def _buffers(message: Message) -> list[NDArray[Any]]:
+    """Return the arrays that MPI sends for a message."""
+    value = message.value
+    if value is None or value.nbytes <= MAX_SHORT_BYTES:
+        return [encode(message)]
+    return [header(message), *_blocks(value.copy() if value.flags.writeable else value)]
+
+
+def _blocks(value: NDArray[Any]) -> list[NDArray[np.uint8]]:
+    """Return the bytes of an array in blocks that every MPI library can send."""
+    data = value.ravel().view(np.uint8)
+    return [data[first : first + MAX_BLOCK_BYTES] for first in range(0, len(data), MAX_BLOCK_BYTES)]
+
+
 class BroadcastTransport:
     """Carries the messages of a protocol between all ranks. Collective.
 
-    One synchronous send is in progress to each rank. A frozen rank therefore takes one of MPI's buffers, and its other
-    messages wait in the outbox of the protocol.
+    One message is on its way to each rank, in synchronous mode. A frozen rank therefore takes few of MPI's buffers, and
+    its other messages wait in the outbox of the protocol.
 
     Parameters
     ----------
@@ -69,10 +100,10 @@ class BroadcastTransport:
         self._comm = comm.Dup()
         self._comm.Set_name("goco_mpi.standby_sum")
         self._protocol = protocol
-        self._poll_s = poll_s
-        self._sends: dict[int, MPI.Request] = {}
-        self._arriving: list[tuple[MPI.Request, int, Array]] = []
-        self._encoded: tuple[Message | None, Array] = None, np.empty(0)
+        self.poll_s = poll_s
+        self._sends: dict[int, list[MPI.Request]] = {}
+        self._arriving: list[_Arriving] = []
+        self._encoded: tuple[Message | None, list[NDArray[Any]]] = None, []
         self._is_over = False
 
     def progress(self, until: float = 0.0) -> bool:
@@ -80,7 +111,7 @@ class BroadcastTransport:
         n_tests = 0
         while not (arrived := self._transfer()) and time.perf_counter() < until:
             n_tests += 1
-            pause(n_tests, self._poll_s)
+            pause(n_tests, self.poll_s)
         return arrived
 
     def take_in_all(self) -> None:
@@ -109,6 +140,7 @@ class BroadcastTransport:
         self._is_over = True
         self._transfer_until(lambda: not self.receivers(), end, time_limit_s)
         self._transfer_until(self._barrier(), end, time_limit_s)
+        self._transfer_until(lambda: not self._arriving, end, time_limit_s)
         self._free()
 
     def _transfer_until(self, condition: Callable[[], bool], end: float, time_limit_s: float) -> None:
@@ -125,7 +157,7 @@ class BroadcastTransport:
     def receivers(self) -> list[int]:
         """Return the ranks that have not taken all messages yet."""
         unsent = [rank for rank, outbox in self._protocol.outboxes.items() if outbox]
-        return sorted({*unsent, *(rank for rank, send in self._sends.items() if send != MPI.REQUEST_NULL)})
+        return sorted({*unsent, *self._sends})
 
     def _transfer(self) -> bool:
         """Start and complete transfers; return whether a message arrived."""
@@ -133,15 +165,21 @@ class BroadcastTransport:
         if self._is_over:
             for outbox in self._protocol.outboxes.values():
                 outbox.clear()
-        MPI.Request.Testsome(list(self._sends.values()))
+        if self._sends:
+            MPI.Request.Testsome([send for sends in self._sends.values() for send in sends])
+            self._sends = {rank: sends for rank, sends in self._sends.items() if any(sends)}
+        if not self._sends:
+            self._encoded = None, []
         for rank, outbox in self._protocol.outboxes.items():
-            if outbox and self._sends.get(rank, MPI.REQUEST_NULL) == MPI.REQUEST_NULL:
+            if outbox and rank not in self._sends:
                 message = outbox.popleft()
                 if message is not self._encoded[0]:
-                    self._encoded = message, encode(message)  # once for all receivers
-                self._sends[rank] = self._comm.Issend(self._encoded[1], rank)
+                    self._encoded = message, _buffers(message)  # once for all receivers
+                buffers = self._encoded[1]
+                sends = self._sends[rank] = [self._comm.Issend(buffers[0], rank, HEADER_TAG)]
+                sends.extend(self._comm.Issend(block, rank, BLOCK_TAG) for block in buffers[1:])
                 self._protocol.counts.messages_sent += 1
-                self._protocol.counts.bytes_sent += self._encoded[1].nbytes
+                self._protocol.counts.bytes_sent += n_bytes(message)
         return arrived
 
     def _receive(self) -> bool:
@@ -150,26 +188,33 @@ class BroadcastTransport:
         while sources and n_empty < EMPTY_TESTS:  # there are none when all others have failed
             for source in sources:
                 n_empty += 1
-                if (found := self._comm.Improbe(source, MPI.ANY_TAG, status)) is not None:
+                if (found := self._comm.Improbe(source, HEADER_TAG, status)) is not None:
                     numbers, n_empty = np.empty(status.Get_count(MPI.DOUBLE)), 0
-                    self._arriving.append((found.Irecv(numbers), status.Get_source(), numbers))
-        unfinished, self._arriving, arrived = self._arriving, [], False
-        for request, sender, numbers in unfinished:
-            if self._is_complete(request):
+                    self._arriving.append(_Arriving(status.Get_source(), [found.Irecv(numbers)], numbers))
+        arrived = False
+        for one in list(self._arriving):
+            if (message := self._completed(one)) is not None:
+                self._arriving.remove(one)
                 if not self._is_over:
-                    self._protocol.receive(sender, decode(numbers))
+                    self._protocol.receive(one.sender, message)
                 self._protocol.counts.messages_received += 1
                 arrived = True
-            else:
-                self._arriving.append((request, sender, numbers))
         return arrived
+
+    def _completed(self, one: _Arriving) -> Message | None:
+        """Return a message if all of it has arrived. After the header of a long one, start to receive its value."""
+        if one.message is None:
+            if not one.requests[0].Test():
+                return None
+            one.message = decode(one.numbers, spare_memory.empty)
+            if (value := one.message.value) is None or value.nbytes <= MAX_SHORT_BYTES:
+                return one.message
+            one.requests.extend(self._comm.Irecv(block, one.sender, BLOCK_TAG) for block in _blocks(value))
+        return one.message if all(request.Test() for request in one.requests) else None
 
     def _sources(self) -> Sequence[int]:
         """Return the arguments with which the arrival of messages is tested."""
         return (MPI.ANY_SOURCE,)
-
-    def _is_complete(self, request: MPI.Request) -> bool:
-        return request.Test()
 
     def _barrier(self) -> Callable[[], bool]:
         """Enter a barrier; return a function that returns whether all ranks have."""
@@ -194,7 +239,7 @@ class FaultTolerantBroadcast(BroadcastTransport):
         if failed:
             self._protocol.ranks_failed(failed)
             self._sends = {rank: send for rank, send in self._sends.items() if rank not in failed}
-            self._arriving = [one for one in self._arriving if one[1] not in failed]
+            self._arriving = [one for one in self._arriving if one.sender not in failed]
         try:
             return super()._transfer() or bool(failed)
         except MPI.Exception as error:
@@ -206,13 +251,14 @@ class FaultTolerantBroadcast(BroadcastTransport):
         others = set(range(self._comm.Get_size())) - {self._comm.Get_rank()} - self._failed_ranks.ranks
         return sorted(others)  # a test for any source fails when one has failed
 
-    def _is_complete(self, request: MPI.Request) -> bool:
+    def _completed(self, one: _Arriving) -> Message | None:
         try:
-            return super()._is_complete(request)
+            return super()._completed(one)
         except MPI.Exception as error:
             if not is_process_failure(error):
                 raise
-            return False
+            self._arriving.remove(one)  # a second test would report the broken message as complete
+            return None
 
     def _barrier(self) -> Callable[[], bool]:
         """Enter an agreement, which ends on all remaining ranks, also if some have failed."""

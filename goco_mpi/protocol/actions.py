@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-import numpy as np
-from numpy.typing import NDArray
-
-Array = NDArray[np.float64]
+from goco_mpi.core.standby.terms import Term
 
 
 @dataclass(slots=True)
@@ -46,13 +43,13 @@ class ComputePiece:
     needs : callable (piece) -> bool
         Whether no other rank has finished the piece.
     piece : int
-    value : ndarray or None
+    value : ndarray, SparseTerm or None
         Set by the driver. It may stop as soon as the piece is not needed, and then leaves None.
     """
 
     needs: Callable[[int], bool]
     piece: int = 0
-    value: Array | None = None
+    value: Term | None = None
 
     @property
     def is_needed(self) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -32,6 +33,8 @@ class Message(NamedTuple):
         Whether this is the answer to a request.
     n_parts : int
         Number of parts into which a vector was divided. The value is one of them.
+    shape : tuple of int
+        Shape of the whole array, if it was divided. The value is then a vector.
     """
 
     kind: int
@@ -40,36 +43,44 @@ class Message(NamedTuple):
     value: NDArray[Any] | None = None
     answers: bool = False
     n_parts: int = 1
+    shape: tuple[int, ...] = ()
 
 
 def n_bytes(message: Message) -> int:
     """Return the length of an encoded message."""
     value = message.value
-    return 8 * (N_FIXED_FIELDS + (0 if value is None else value.ndim - (-value.nbytes // 8)))
+    return 8 * (N_FIXED_FIELDS + (0 if value is None else value.ndim + len(message.shape) - (-value.nbytes // 8)))
+
+
+def header(message: Message) -> Array:
+    """Return the numbers of an encoded message before its value."""
+    value = message.value
+    shape = () if value is None else value.shape + message.shape
+    size, n_dimensions = (0, NO_VALUE) if value is None else (value.itemsize, len(shape))
+    fixed = (message.kind, message.round, message.number, message.answers, message.n_parts, size, n_dimensions)
+    return np.array((*fixed, *shape), dtype=np.float64)
 
 
 def encode(message: Message) -> Array:
     """Return a message as one vector of numbers. Values of fewer bytes take less space."""
-    value = message.value
-    n_dimensions, shape, size = (NO_VALUE, (), 0) if value is None else (value.ndim, value.shape, value.itemsize)
-    fixed = (message.kind, message.round, message.number, message.answers, message.n_parts, size, n_dimensions)
-    header = (*fixed, *shape)
-    fields = np.array(header, dtype=np.float64)
-    if value is None:
+    fields = header(message)
+    if message.value is None:
         return fields
-    numbers = value.ravel()
+    numbers = message.value.ravel()
     spare = -numbers.nbytes % fields.itemsize // numbers.itemsize
     if spare:
         numbers = np.append(numbers, np.zeros(spare, numbers.dtype))  # to a multiple of 8 bytes
     return np.concatenate([fields, numbers.view(np.float64)])
 
 
-def decode(numbers: Array) -> Message:
-    """Return the message that a vector of numbers stands for."""
-    kind, round_, number, answers, n_parts, size, n_dimensions = (int(field) for field in numbers[:N_FIXED_FIELDS])
-    value = None
-    if n_dimensions != NO_VALUE:
-        end = N_FIXED_FIELDS + n_dimensions
-        shape = tuple(int(length) for length in numbers[N_FIXED_FIELDS:end])
-        value = numbers[end:].view("u2" if size == 2 else f"f{size}")[: math.prod(shape)].reshape(shape)
-    return Message(kind, round_, number, value, bool(answers), n_parts)
+def decode(numbers: Array, empty: Callable[[tuple[int, ...], str], NDArray[Any]] = np.empty) -> Message:
+    """Return the message that a vector of numbers stands for. After only a `header`, its value is from ``empty``."""
+    kind, round_, number, answers, n_parts, size, n_dimensions = map(int, numbers[:N_FIXED_FIELDS].tolist())
+    if n_dimensions == NO_VALUE:
+        return Message(kind, round_, number, None, bool(answers), n_parts)
+    end, dtype = N_FIXED_FIELDS + n_dimensions, "u2" if size == 2 else f"f{size}"
+    lengths = tuple(map(int, numbers[N_FIXED_FIELDS:end].tolist()))
+    shape, whole = (lengths[:1], lengths[1:]) if n_parts > 1 else (lengths, ())
+    data = numbers[end:].view(dtype)
+    value = data[: math.prod(shape)].reshape(shape) if len(data) else empty(shape, dtype)
+    return Message(kind, round_, number, value, bool(answers), n_parts, whole)

@@ -10,8 +10,11 @@ import pytest
 
 from goco_mpi import standby_sum
 from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.core.standby.terms import SparseTerm
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.mpi import broadcast_transport
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.standby.job_sums import RankSums
 from goco_mpi.mpi.standby.piece_sums import PieceSums
 
 LIMIT_S = 60.0
@@ -159,3 +162,50 @@ def test_unequal_or_missing_pieces_are_refused(session: Session) -> None:
         unequal = pieces(3 + (session.rank == 1))
         with pytest.raises(RunError, match="the number of pieces"), standby_sum(powers, unequal, comm=session.comm):
             pass
+
+
+@pytest.mark.mpi(min_size=1)
+@pytest.mark.parametrize("copies", [1, 2])
+def test_long_sparse_and_short_sums_follow_each_other(session, monkeypatch, copies):
+    monkeypatch.setattr(broadcast_transport, "MAX_BLOCK_BYTES", 50_001)
+    rng, n_pieces = np.random.default_rng(session.rank), 3 * session.size
+
+    def term(piece, pattern, out):
+        time.sleep(rng.choice([0.0, 0.0, 0.01]))
+        np.multiply(pattern, piece + 1, out=out)
+        return SparseTerm(np.flatnonzero(out), out[out != 0], len(out)) if out.ndim == 1 and piece % 2 else out
+
+    sums = PieceSums(session, term, range(n_pieces), LIMIT_S, PieceHolders(n_pieces, session.size, copies))
+    patterns = [
+        np.asarray(np.random.default_rng(0).random(shape) < 0.1, dtype)
+        for shape in [(100_003,), (), (1, 70_001), (0,), (5,)]
+        for dtype in (np.float32, np.float64)
+    ]
+    totals = [sums(pattern, np.empty_like(pattern)) for pattern in patterns]
+    sums.close()
+    for total, pattern in zip(totals, patterns, strict=True):
+        np.testing.assert_array_equal(total, pattern * pattern.dtype.type(sum(range(n_pieces + 1))), strict=True)
+
+
+@pytest.mark.mpi(min_size=2)
+def test_messages_arrive_while_a_piece_is_computed(session):
+    def term(piece):
+        end = time.monotonic() + LIMIT_S
+        while session.rank == 0 and sums._protocol.needs(piece):
+            assert time.monotonic() < end, "the piece of the standby holder has not arrived"
+            time.sleep(0.002)
+        return np.ones(50_000)
+
+    sums = PieceSums(session, term, range(session.size), LIMIT_S)
+    total = sums()
+    sums.close()
+    assert (total == session.size).all()
+
+
+@pytest.mark.mpi(min_size=2)
+def test_copies_of_pieces_reach_their_holders(session):
+    sums = RankSums(session)
+    held = sums.send_copies({piece: np.full(50_000, piece) for piece in sums.holders.own(session.rank)})
+    sums._sums.close()
+    assert list(held) == sums.holders.held(session.rank)
+    assert all((part == piece).all() and part.flags.writeable for piece, part in held.items())

@@ -11,8 +11,9 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.core.standby.terms import SparseTerm
 from goco_mpi.protocol.actions import Wait
-from goco_mpi.protocol.array_messages import Message
+from goco_mpi.protocol.array_messages import Message, n_bytes
 from goco_mpi.protocol.standby.standby_sum import StandbySum
 
 LATENCY = 1e-4
@@ -25,8 +26,7 @@ MAX_EVENTS_PER_RANK = 50_000
 class Rank:
     """One rank of the script: its protocol, what it does, and what it has computed.
 
-    As on MPI, messages only move while the rank is not computing. One is on its way to each receiver, and the others
-    wait in a queue.
+    As on MPI, one message is on its way to each receiver, and the others wait in a queue.
     """
 
     number: int
@@ -35,6 +35,7 @@ class Rank:
     waits: bool = False
     computes: bool = False
     event: int = 0
+    link_free_s: float = 0.0
     sending: set[int] = field(default_factory=set)
     arrived: list[tuple[int, Message]] = field(default_factory=list)
     totals: list[np.ndarray] = field(default_factory=list)
@@ -45,7 +46,8 @@ class Rank:
 class Script:
     """Ranks whose pieces and messages take the times of a script.
 
-    Frozen ranks do nothing between two times, and failed ones nothing from a time on.
+    Frozen ranks do nothing between two times, and failed ones nothing from a time on. Messages only move during a
+    piece if the ranks have a ``thread``. With ``sparse``, two of three pieces are given as indices and values.
     """
 
     def __init__(
@@ -57,6 +59,10 @@ class Script:
         frozen: dict[int, tuple[float, float]] | None = None,
         length: int = 3,
         failed: dict[int, float] | None = None,
+        thread: bool = False,
+        sparse: bool = False,
+        bytes_per_s: float = math.inf,
+        latency_s: float = LATENCY,
         **options: int,
     ) -> None:
         self.now = 0.0
@@ -65,6 +71,9 @@ class Script:
         self.failed = failed or {}
         self.frozen = (frozen or {}) | {rank: (time, math.inf) for rank, time in self.failed.items()}
         self.values = np.random.default_rng(0).standard_normal((n_rounds, n_pieces, length))
+        self.thread, self.sparse, self.bytes_per_s, self.latency_s = thread, sparse, bytes_per_s, latency_s
+        if sparse:
+            self.values *= self.values > 0.8  # some of the zeros are negative
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
         self.ranks = [Rank(rank, StandbySum(rank, self.holders, lambda: self.now)) for rank in range(n_ranks)]
@@ -118,9 +127,12 @@ class Script:
                     self._wake(rank, self.now + self.piece_s(number, round_, self.now))
                     yield
                     rank.computes = False
-                    action.value = self.values[round_, action.piece]
+                    action.value = self._term(self.values[round_, action.piece], number + action.piece)
                     rank.computed.append(action.piece)
         self._transfer(number)
+
+    def _term(self, value: np.ndarray, turn: int) -> np.ndarray | SparseTerm:
+        return SparseTerm(np.flatnonzero(value), value[value != 0.0], len(value)) if self.sparse and turn % 3 else value
 
     def _wake(self, rank: Rank, time: float) -> None:
         """Continue a rank at a time, unless it continues before."""
@@ -140,17 +152,22 @@ class Script:
             sender, message = rank.arrived.pop(0)
             rank.protocol.receive(sender, message)
             self._at(self.now, lambda sender=sender: self._sent(sender, number))
+        if rank.computes:
+            rank.protocol.pass_on()
         for other, queue in rank.protocol.outboxes.items():
             if queue and other not in rank.sending:
                 rank.sending.add(other)
                 message = queue.popleft()
+                rank.protocol.counts.bytes_sent += n_bytes(message)
+                rank.protocol.counts.messages_sent += 1
+                rank.link_free_s = max(rank.link_free_s, self.now) + n_bytes(message) / self.bytes_per_s
                 # A rank that freezes now has sent its messages to some of the others only.
-                time = self._when_awake(number, self.now + LATENCY * (1 + other / len(self.ranks)))
+                time = self._when_awake(number, rank.link_free_s + self.latency_s * (1 + other / len(self.ranks)))
                 self._at(time, lambda other=other, message=message: self._arrive(number, other, message))
 
     def _sent(self, sender: int, receiver: int) -> None:
         self.ranks[sender].sending.discard(receiver)
-        if not self.ranks[sender].computes and self._when_awake(sender, self.now) == self.now:
+        if (self.thread or not self.ranks[sender].computes) and self._when_awake(sender, self.now) == self.now:
             self._transfer(sender)
 
     def _arrive(self, sender: int, receiver: int, message: Message) -> None:
@@ -162,7 +179,7 @@ class Script:
         if rank.waits:
             rank.event += 1
             next(rank.rounds, None)
-        elif not rank.computes:  # it has ended, and still answers
+        elif self.thread or not rank.computes:  # one that has ended still answers
             self._transfer(receiver)
 
 
@@ -171,10 +188,12 @@ def check_totals(script: Script) -> None:
 
     Ranks may only miss rounds if they have failed, or if all holders of a piece have.
     """
-    first = np.array(max((rank.totals for rank in script.ranks), key=len))
+    first = np.array(max((rank.totals for rank in script.ranks), key=len)).reshape(-1, script.values.shape[-1])
     values = script.values[: len(first)]
     rounding = 10.0 * np.finfo(float).eps * np.abs(values).sum(axis=1)  # it grows with the number of pieces
     assert (np.abs(first - values.sum(axis=1)) <= rounding).all()
+    for total, pieces in zip(first, values, strict=True):
+        assert total.tobytes() == script.holders.total(pieces.__getitem__).tobytes()
     lost = [
         piece for piece in range(script.holders.n_pieces) if script.failed.keys() >= set(script.holders.holders(piece))
     ]
@@ -209,4 +228,6 @@ def random_script(seed: int, n_ranks: int, n_rounds: int, n_groups: int = 0) -> 
         failed,
         n_groups=n_groups,
         copies=int(rng.integers(2, 4)),
+        thread=bool(rng.integers(2)),
+        sparse=bool(rng.integers(2)),
     )

@@ -10,12 +10,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from sum_script import Script, check_totals, random_script
 
-from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.core.standby.piece_holders import PieceHolders, default_n_pieces
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
-from goco_mpi.protocol.standby import round_parts
-from goco_mpi.protocol.standby.round_parts import Kind
-from goco_mpi.protocol.standby.standby_sum import LATENCY_S, PATIENCE, StandbySum
+from goco_mpi.protocol.standby import sum_messages
+from goco_mpi.protocol.standby.patience import LATENCY_S, PATIENCE
+from goco_mpi.protocol.standby.standby_sum import StandbySum
+from goco_mpi.protocol.standby.sum_messages import Kind, bytes_of_round
 
 
 @given(
@@ -85,7 +86,7 @@ def test_a_rank_that_has_finished_the_round_is_asked_next() -> None:
 
 @pytest.mark.parametrize("seed", range(40))
 def test_groups_go_on_whoever_is_slow_frozen_or_fails(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(round_parts, "LONG_BYTES", 200)  # the longer vectors are divided into parts
+    monkeypatch.setattr(sum_messages, "MAX_WHOLE_SIZE", 25)  # the longer vectors are divided into parts
     rng = np.random.default_rng(seed)
     n_groups = int(rng.integers(2, 5))
     script = random_script(seed, n_groups * int(rng.integers(3, 10)) + int(rng.integers(n_groups)), 8, n_groups)
@@ -96,5 +97,72 @@ def test_groups_go_on_whoever_is_slow_frozen_or_fails(seed: int, monkeypatch: py
 def test_parts_that_a_failed_rank_has_not_sent_are_computed(
     monkeypatch: pytest.MonkeyPatch, seed: int, n_ranks: int
 ) -> None:
-    monkeypatch.setattr(round_parts, "LONG_BYTES", 200)
+    monkeypatch.setattr(sum_messages, "MAX_WHOLE_SIZE", 25)
     check_totals(random_script(seed, n_ranks, 4, 3))  # a rank fails when some of the others have their part of its sum
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_teams_of_one_group_go_on_whoever_is_disturbed(seed, monkeypatch):
+    monkeypatch.setattr(sum_messages, "MAX_WHOLE_SIZE", 2)
+    check_totals(random_script(seed, 2 + seed % 9, 8))
+
+
+def vectors_sent(script):
+    """Return the most that a rank has sent per round, in vectors."""
+    return max(rank.protocol.counts.bytes_sent for rank in script.ranks) / script.values[:, 0].nbytes
+
+
+@pytest.mark.parametrize("n_ranks", [2, 3, 5, 7, 8, 11, 16, 23, 32, 35])
+def test_bytes_of_a_long_sum_do_not_grow_with_the_ranks(n_ranks):
+    script = Script(default_n_pieces(n_ranks), n_ranks, 1, lambda *_: 1e-3, length=5003)
+    check_totals(script)
+    assert vectors_sent(script) <= 5.0
+    sent = sum(rank.protocol.counts.bytes_sent for rank in script.ranks)
+    assert sent == bytes_of_round(script.values[0, 0], script.holders)
+
+
+def test_sparse_pieces_of_a_stopped_rank_are_sent_as_such():
+    dense, sparse = (
+        Script(8, 2, 1, lambda rank, *_: 1e-3 + rank, length=3000, thread=True, sparse=kind) for kind in (False, True)
+    )
+    check_totals(sparse)
+    assert vectors_sent(sparse) < vectors_sent(dense) - 1.0
+
+
+@pytest.mark.parametrize("n_ranks", [4, 8, 16])
+@pytest.mark.parametrize("stops_s", [0.0, 7.12e-3, 7.15e-3, 7.3e-3, 7.35e-3])
+def test_a_long_sum_ends_wherever_a_rank_stops(n_ranks, stops_s):
+    script = Script(7 * n_ranks, n_ranks, 3, lambda *_: 1e-3, {1: (stops_s, 100.0)}, length=2001, thread=True)
+    check_totals(script)
+    assert max(rank.ended_s[-1] for rank in script.ranks if rank.number != 1) < 3 * 2 * 7e-3
+
+
+@pytest.mark.parametrize("long_rounds", [[0], [4], range(5)])
+def test_patience_is_short_again_right_after_long_rounds(long_rounds):
+    after = max(long_rounds) + 1
+
+    def piece_s(rank, round_, now):
+        return 1.0 if round_ in long_rounds else 0.1 if (rank, round_) == (3, after) else 0.01
+
+    script = Script(56, 8, after + 1, piece_s)
+    assert np.diff(script.ranks[0].ended_s)[-1] < 0.07 * (1 + PATIENCE) + 0.02
+
+
+def test_slow_links_cause_no_lasting_standby_work():
+    early, all_ = (Script(56, 8, n, lambda *_: 1e-4, length=4000, thread=True, bytes_per_s=1e7) for n in (6, 12))
+    check_totals(all_)
+    assert [rank.protocol.n_standby for rank in all_.ranks] == [rank.protocol.n_standby for rank in early.ranks]
+
+
+def test_a_rank_that_is_just_late_sends_few_messages():
+    script = Script(15 * 16, 16, 1, lambda rank, *_: 1.55 if rank == 3 else 1.0, latency_s=0.01)
+    check_totals(script)
+    assert script.ranks[3].protocol.counts.messages_sent <= 2 * 15
+
+
+def test_the_old_sum_of_a_rank_that_wakes_up_leaves_it_late():
+    protocol = Script(12, 4, 3, lambda *_: 1e-3, {1: (0.0, np.inf)}).ranks[0].protocol
+    protocol.receive(1, Message(Kind.SUM, 0, 5, np.ones(3)))
+    assert protocol.late == {1}
+    protocol.receive(1, Message(Kind.SUM, 2, 5, np.ones(3)))
+    assert not protocol.late

@@ -119,6 +119,30 @@ class PieceHolders:
         """Return the pieces of which a rank has the data."""
         return self._held[rank]
 
+    @cached_property
+    def n_teams(self) -> int:
+        """Number of teams in each group. Each team adds up one part of a long vector.
+
+        A rank sends about one vector more than a team has ranks, and a sum waits if a whole team does. The teams are
+        therefore the smallest with which ``copies`` stopped ranks only delay a sum if they hold the same piece.
+
+        Examples
+        --------
+        >>> [PieceHolders(default_n_pieces(n_ranks), n_ranks).n_teams for n_ranks in (2, 4, 8, 16, 32)]
+        [1, 2, 4, 7, 10]
+        """
+        groups = self.groups
+
+        def is_enough(team: range) -> bool:
+            pieces = (piece for rank in team for piece in self.own(rank))
+            return len(team) > self.copies or any(set(self.holders(piece)) <= set(team) for piece in pieces)
+
+        for n_teams in range(self.n_ranks // groups.n_groups // self.copies, 1, -1):
+            teams = (groups.team(group, part, n_teams) for group in range(groups.n_groups) for part in range(n_teams))
+            if all(map(is_enough, teams)):
+                return n_teams
+        return 1
+
     def lost(self, failed: set[int]) -> list[int]:
         """Return the pieces of which all holders have failed, or all ranks of their group that add up one part.
 
@@ -127,7 +151,7 @@ class PieceHolders:
         >>> PieceHolders(n_pieces=6, n_ranks=3).lost({1, 2})
         [2, 5]
         """
-        n_teams = self.groups.n_teams
+        n_teams = self.n_teams
         teams = {
             group: [self.groups.team(group, part, n_teams) for part in range(n_teams)]
             for group in range(self.groups.n_groups)

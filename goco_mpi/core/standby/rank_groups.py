@@ -7,14 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from functools import cached_property
 
 MAX_IN_ONE_GROUP = 32
 """Up to so many ranks all exchange their messages directly."""
 MIN_GROUP = 16
 """Smallest size of a group by default, so that the work of a slow rank is spread over enough others."""
-MIN_TEAM = 4
-"""Smallest number of ranks of a group that add up the same part of a long vector. It fails if all of them do."""
 
 
 def default_n_groups(n_ranks: int) -> int:
@@ -71,11 +68,6 @@ class RankGroups:
             members = self.members(group)
             found.update(members[place :: len(own)], members[place % len(members) :][:1])
         return sorted(found - {rank}, key=lambda other: (other - rank) % self.n_ranks)
-
-    @cached_property
-    def n_teams(self) -> int:
-        """Number of teams in each group. Each team adds up one part of a long vector."""
-        return max(1, self.n_ranks // self.n_groups // MIN_TEAM)
 
     def team(self, group: int, part: int, n_parts: int) -> range:
         """Return the ranks of a group that add up one of ``n_parts`` parts of a vector.

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core import spare_memory, threads
 from goco_mpi.errors import ArgumentError
 
 Array = NDArray[Any]
@@ -45,10 +46,6 @@ class SparseTerm:
     def dtype(self) -> np.dtype[Any]:
         """Type of the numbers."""
         return self.values.dtype
-
-    def copy(self) -> SparseTerm:
-        """Return a term with arrays of its own."""
-        return SparseTerm(self.indices.copy(), self.values.copy(), self.size)
 
     def packed(self) -> Array:
         """Return one array with the bits of the size, the indices and the values."""
@@ -99,17 +96,20 @@ def add_to(total: Array | None, term: Term) -> Array:
 
     Every sum starts at +0, so that it never contains -0. Adding a zero then changes no bit, and may be left out.
     """
-    if total is None:
-        if not isinstance(term, SparseTerm):
-            return np.asarray(np.add(term, term.dtype.type(0), order="C"))
-        total = np.zeros(term.size, term.dtype)
-    if not (total.flags.writeable and total.shape == term.shape and total.dtype == term.dtype):
+    if total is not None and (total.shape != term.shape or total.dtype != term.dtype):
         return np.asarray(total + dense(term))
+    out = total if total is not None and total.flags.writeable else spare_memory.empty(term.shape, term.dtype)
+    start = term.dtype.type(0) if total is None else total
     if isinstance(term, SparseTerm):
-        np.add.at(total, term.indices, term.values)
+        if out is not start:
+            out[...] = start
+        np.add.at(out, term.indices, term.values)
+    elif threads.count() > 1 and out.nbytes > threads.MIN_TASK_BYTES:
+        first, parts = np.broadcast_to(start, out.shape), threads.parts(len(out), out.nbytes)
+        threads.each(lambda part: np.add(first[part], term[part], out=out[part]), parts)
     else:
-        total += term
-    return total
+        np.add(start, term, out=out)
+    return out
 
 
 def added(terms: Iterable[Term], start: Array | None = None) -> Array:
@@ -124,6 +124,13 @@ def added(terms: Iterable[Term], start: Array | None = None) -> Array:
 def dense(term: Term) -> Array:
     """Return a term as an array."""
     return add_to(None, term) if isinstance(term, SparseTerm) else term
+
+
+def copied(term: Term) -> Term:
+    """Return a term with arrays of its own."""
+    if isinstance(term, SparseTerm):
+        return SparseTerm(term.indices.copy(), term.values.copy(), term.size)
+    return spare_memory.copy(term)
 
 
 def read_only(value: Array) -> Array:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Protocol
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Protocol, cast
 
 from goco_mpi.mpi.run.timed_pieces import TimedPieces
 from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.rounds import RankRounds
 
 if TYPE_CHECKING:
+    from goco_mpi.mpi.broadcast_transport import BroadcastTransport
     from goco_mpi.mpi.progress_thread import ProgressThread
 
 
@@ -38,16 +40,17 @@ def drive(rank: RankRounds, transport: Transport, progress_thread: ProgressThrea
         Receives messages while a block of the gradient is computed.
     """
     compute_block = rank.worker.gradients.compute_block
-    pieces = TimedPieces(rank, transport.progress)
-    for action in rank.run():
-        if isinstance(action, Wait):
-            transport.progress(action.until)
-            continue
-        if not isinstance(action, Compute):
-            pieces.compute(action)
-            continue
-        in_progress = compute_block() if progress_thread is None else progress_thread.run(compute_block)
-        action.done = not in_progress
-        if in_progress:
-            transport.take_in_all()
-            action.late = time.perf_counter() >= action.until
+    pieces: TimedPieces | None = None
+    with ExitStack() as threads:
+        for action in rank.run():
+            if isinstance(action, Wait):
+                transport.progress(action.until)
+            elif isinstance(action, Compute):
+                in_progress = compute_block() if progress_thread is None else progress_thread.run(compute_block)
+                action.done = not in_progress
+                if in_progress:
+                    transport.take_in_all()
+                    action.late = time.perf_counter() >= action.until
+            else:
+                pieces = pieces or TimedPieces(rank, cast("BroadcastTransport", transport), threads)
+                pieces.compute(action)

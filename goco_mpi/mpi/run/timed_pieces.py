@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
 
+from mpi4py import MPI
+
+from goco_mpi.mpi.broadcast_transport import BroadcastTransport
+from goco_mpi.mpi.standby.answering import answering_thread
 from goco_mpi.protocol.actions import ComputePiece
 from goco_mpi.protocol.rounds import RankRounds
+from goco_mpi.protocol.standby.standby_exchange import StandbyExchange
 
 
 class TimedPieces:
@@ -15,13 +21,18 @@ class TimedPieces:
     Parameters
     ----------
     rank : RankRounds
-    progress : callable (float) -> object
-        Transfers messages until one has arrived, or until a time of `time.perf_counter`.
+    transport : BroadcastTransport
+    threads : ExitStack
+        Ends the thread that transfers messages during a piece. If MPI allows none, they move between the pieces.
     """
 
-    def __init__(self, rank: RankRounds, progress: Callable[[float], object]) -> None:
+    def __init__(self, rank: RankRounds, transport: BroadcastTransport, threads: ExitStack) -> None:
+        assert isinstance(rank.exchange, StandbyExchange)  # no other has pieces
         self._rank = rank
-        self._progress = progress
+        self._progress = transport.progress
+        self._thread = None
+        if rank.worker.context.n_workers > 1 and MPI.Query_thread() >= MPI.THREAD_SERIALIZED:
+            self._thread = threads.enter_context(answering_thread(rank.exchange.sums, transport))
         self._too_long_s = 0.0
 
     def compute(self, action: ComputePiece) -> None:
@@ -30,7 +41,8 @@ class TimedPieces:
         if not action.is_needed:
             return
         began_s = time.perf_counter()
-        value = self._rank.compute_piece(action.piece)
+        compute = partial(self._rank.compute_piece, action.piece)
+        value = compute() if self._thread is None else self._thread.run(compute)
         duration_s = self._rank.piece_s()
         if duration_s > 0.0:
             end_s = began_s + max(duration_s - self._too_long_s, 0.0)

@@ -51,17 +51,18 @@ class JobSums:
         copies = default_copies(n_ranks)
         self.holders = PieceHolders(default_n_pieces(n_ranks), n_ranks, copies, ranks_per_node=ranks_per_node)
 
-    def __call__(self, term: Term) -> NDArray[Any]:
+    def __call__(self, term: Term, copy: bool = True) -> NDArray[Any]:
         """Return the sum of ``term(piece)`` over all pieces, with the same bits on every rank.
 
-        Every rank must ask for the same sums in the same order.
+        Every rank must ask for the same sums in the same order. Without a ``copy`` the sum is read-only.
 
         Raises
         ------
         RunError
             If a piece is missing for too long.
         """
-        return self.holders.total(term)
+        total = self.holders.total(term)
+        return total if copy else terms.read_only(total)
 
     def gather(self, part: T) -> list[T]:
         """Return the objects of all ranks in their order. Collective, and waits for all ranks."""
@@ -96,22 +97,26 @@ class RankSums(JobSums):
         self._sums = PieceSums(session, _call, range(self.holders.n_pieces), TIME_LIMIT_S, self.holders)
         self._ended = False
 
-    def __call__(self, term: Term) -> NDArray[Any]:
+    def __call__(self, term: Term, copy: bool = True) -> NDArray[Any]:
         """See `JobSums`."""
         try:
-            return self._sums(term)
+            return self._sums(term, copy=copy)
         except Exception as error:  # the next sum of this rank would not be that of the others
             self.end_job(error)
             raise
 
     def gather(self, part: T) -> list[T]:
         """See `JobSums`."""
+        from goco_mpi.mpi.large_messages import all_values
+
         self._session.barrier()  # which does not use the core
-        return self._session.comm.allgather(part)
+        return all_values(self._session.comm, part)
 
     def send_copies(self, pieces: Mapping[int, T]) -> dict[int, T]:
         """See `JobSums`."""
-        comm, rank = self._session.comm, self.rank
+        from mpi4py.util import pkl5  # sends any size, and does not copy arrays
+
+        comm, rank = pkl5.Intracomm(self._session.comm), self.rank
         source = {piece: sender for sender, sent in enumerate(self.gather(list(pieces))) for piece in sent}
         sends = [
             comm.isend(part, holder, tag=piece)

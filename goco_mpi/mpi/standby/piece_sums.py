@@ -4,35 +4,38 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
 from mpi4py import MPI
 from numpy.typing import NDArray
 
+from goco_mpi.core import spare_memory
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
-from goco_mpi.core.standby.terms import added, as_term
+from goco_mpi.core.standby.terms import as_term, read_only
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import shrink
+from goco_mpi.mpi.standby.answering import answering_thread
 from goco_mpi.protocol.actions import ComputePiece
-from goco_mpi.protocol.standby.standby_sum import StandbySum, latency_s
+from goco_mpi.protocol.standby.patience import latency_s
+from goco_mpi.protocol.standby.standby_sum import StandbySum
 
 Array = NDArray[np.float64]
 
 ROUNDING = 1e-6
 """Relative error of a sum of durations."""
-ANSWER_EVERY_S = 2e-3
-"""Time between two looks for the requests of late ranks while the program does something else."""
 
 
 class PieceSums:
     """Sums of a function over all pieces. Collective.
 
-    Between the sums a thread answers late ranks, as the program may be in a call of MPI that waits for them.
+    A thread transfers messages while a piece is computed. It also answers late ranks between the sums, as the program
+    may be in a call of MPI that waits for them.
 
     Parameters
     ----------
@@ -81,7 +84,7 @@ class PieceSums:
         self._transport = connect(session.comm, self._protocol, session.poll_s, "time_limit_s")
         self._thread: ProgressThread | None = None
         if session.size > 1:
-            self._thread = ProgressThread(self._transport.take_in_all, ANSWER_EVERY_S)
+            self._thread = answering_thread(self._protocol, self._transport)
             self._thread.__enter__()
             self._thread.resume()
 
@@ -90,8 +93,10 @@ class PieceSums:
         """Number of pieces that this rank has computed for others."""
         return self._protocol.n_standby
 
-    def __call__(self, *arguments: Any) -> Array:
+    def __call__(self, *arguments: Any, copy: bool = True) -> Array:
         """Return the sum of ``function(piece, *arguments)`` over all pieces, with the same bits on every rank.
+
+        Without a ``copy`` the sum is read-only, as a late rank may still ask for it.
 
         Raises
         ------
@@ -107,7 +112,7 @@ class PieceSums:
         self._has_failed = False
         if self._thread is not None:
             self._thread.resume()
-        return total
+        return spare_memory.copy(total) if copy else read_only(total)
 
     def _sum(self, arguments: Sequence[Any]) -> Array:
         self._waited_s = 0.0
@@ -118,16 +123,16 @@ class PieceSums:
             except StopIteration as end:
                 self._transport.progress()
                 total: Array = end.value
-                return total.copy()  # a late rank may still ask for the total
+                return total
             if isinstance(action, ComputePiece):
                 self._transport.progress()
                 if action.is_needed:
-                    value = self._function(self._pieces[action.piece], *arguments)
-                    action.value = added([as_term(value)])  # a copy, as the function may reuse its result
+                    compute = partial(self._function, self._pieces[action.piece], *arguments)
+                    action.value = as_term(compute() if self._thread is None else self._thread.run(compute))
                     self._waited_s = 0.0
             else:
                 self._wait(action.until)
-            if lost := self._protocol.lost():
+            if self._protocol.ended and (lost := self._protocol.lost()):
                 ranks = self._holders.holders(lost[0])
                 raise RunError(f"All ranks that hold piece {lost[0]} have failed: {ranks_text(ranks)}. Run again.")
 

@@ -1,82 +1,33 @@
 """The parts of a standby sum that one rank has in a round, until it has the total.
 
-They are single pieces, and sums of all pieces of a rank or of a group of ranks. `goco_mpi.protocol.standby.standby_sum`
+They are single pieces, and sums of the pieces of a rank or of a group of ranks. `goco_mpi.protocol.standby.standby_sum`
 has the rules.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from enum import IntEnum
-from typing import Any, NamedTuple
+import math
+from collections.abc import Iterator, Sequence
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.core import spare_memory
 from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.standby.rank_groups import RankGroups
-from goco_mpi.core.standby.terms import added
-
-Array = NDArray[Any]
-
-LONG_BYTES = 16_000
-"""Vectors of more bytes are divided among the teams of each group."""
-
-
-class Kind(IntEnum):
-    """The kinds of messages of a standby sum."""
-
-    PIECE = 0
-    """A piece, by its number."""
-    SUM = 1
-    """The sum of all pieces of a rank, by the number of that rank."""
-    TOTAL = 2
-    """The sum of all pieces."""
-    REQUEST = 3
-    """Asks for the largest sum with a piece, which has this number. It is always answered."""
-    NOT_YET = 4
-    """The answer of a rank that does not have the piece."""
-    ROUND = 5
-    """Reports the round of a rank that has sent nothing else for long."""
-    END = 6
-    """Ends the rounds of all ranks."""
-    GROUP = 7
-    """The sum of all pieces of a group of ranks, by the number of that group."""
-    PART = 8
-    """One part of the sum of all pieces, by the number of the part."""
-
-
-ANY_PIECE = -1
-"""Instead of the number of a piece in a request: any part of the total that this rank does not have."""
-
-
-class Found(NamedTuple):
-    """A sum for another rank: the kind and number of its message, and its value."""
-
-    kind: Kind
-    number: int
-    value: Array
-
-
-def n_parts_of(value: Array, groups: RankGroups) -> int:
-    """Return into how many parts the ranks divide an array."""
-    divides = groups.n_groups > 1 and value.nbytes > LONG_BYTES and len(value) >= groups.n_teams
-    return groups.n_teams if divides else 1
-
-
-def cut(value: Array, part: int, n_parts: int) -> Array:
-    """Return one of ``n_parts`` parts of an array, divided along its first dimension."""
-    return value if n_parts == 1 else value[len(value) * part // n_parts : len(value) * (part + 1) // n_parts]
+from goco_mpi.core.standby.terms import Array, SparseTerm, Term, add_to, added, copied, cut, read_only
+from goco_mpi.errors import RunError
+from goco_mpi.protocol.array_messages import Message
+from goco_mpi.protocol.standby.sum_messages import ANY_PIECE, Kind, message_with, n_parts_of
 
 
 class RoundParts:
     """The parts of one round that a rank has.
 
-    A long vector is divided into parts, and each rank adds up one of them.
+    A long vector is divided into parts, and each rank adds up one of them. A rank adds its own pieces into one vector
+    as they come. It only stores those singly that it computes out of their order, or for others.
 
     Parameters
     ----------
-    rank : int
+    rank, round_ : int
     holders : PieceHolders
     pieces : iterable of int
         The pieces of the rank's group.
@@ -85,27 +36,43 @@ class RoundParts:
     ----------
     n_parts : int
         0: not known yet.
+    part_bytes : int
+        Length of a part.
     missing : set of int
         The pieces of the rank's group of which it has no part.
-    sums : dict of int to ndarray
-        The sum of the pieces of each rank of the group, as far as its owner has sent it.
+    arrivals_s : dict of int to float
+        The time at which the sum of all pieces of each rank of the group has arrived.
+    last_arrival_s : float
+        The time at which any value has arrived last.
+    helped : set of int
+        The ranks of which single pieces were sent.
     has_missed : bool
-        Whether another rank has sent a sum that this one would have added up. Then `sums` does not say who was late.
+        Whether another rank has sent a sum that this one would have added up. Then it does not know all late ranks.
     """
 
-    def __init__(self, rank: int, holders: PieceHolders, pieces: Sequence[int]) -> None:
-        self._rank, self._holders, self._groups = rank, holders, holders.groups
+    def __init__(self, rank: int, round_: int, holders: PieceHolders, pieces: Sequence[int]) -> None:
+        self._rank, self._round, self._holders, self._groups = rank, round_, holders, holders.groups
         self._group = self._groups.group_of(rank)
-        self._computed: dict[int, Array] = {}
-        self._pieces: dict[int, Array] = {}
+        self._shape: tuple[int, ...] = ()
+        # Whole vectors that this rank has computed:
+        self._own = holders.own(rank)
+        self._own_sum: Array | None = None
+        self._summed = self._own[:0]
+        self._computed: dict[int, Term] = {}
+        self._unsent: set[int] = set()
+        # Parts:
+        self._pieces: dict[int, Term] = {}
+        self._sums: dict[int, tuple[int, Array]] = {}  # by owner: the last piece, and the sum up to it
         self._group_sums: dict[int, Array] = {}
         self._totals: dict[int, Array] = {}
         self._total: Array | None = None
-        self.n_parts = 0
-        self.missing = set(pieces)
-        self.sums: dict[int, Array] = {}
-        self.has_missed = False
         self._passed_on: set[Kind] = set()
+        self.n_parts = self.part_bytes = 0
+        self.missing = set(pieces)
+        self.arrivals_s: dict[int, float] = {}
+        self.last_arrival_s = -math.inf
+        self.helped: set[int] = set()
+        self.has_missed = False
 
     @property
     def part(self) -> int:
@@ -133,35 +100,81 @@ class RoundParts:
         """Whether all parts of the total are known."""
         return self._total is not None or 0 < self.n_parts == len(self._totals)
 
-    def add(self, kind: Kind, number: int, value: Array, n_parts: int = 1) -> None:
-        """Take in the value of a message."""
+    def add(self, message: Message, now_s: float) -> None:
+        """Take in a message with a value."""
+        kind, number, value = message.kind, message.number, message.value
+        assert value is not None
+        self.last_arrival_s = now_s
         if kind != Kind.TOTAL:
-            self.n_parts = n_parts
+            self._divide(message.n_parts, message.shape, value.nbytes)
         if (kind, number) in ((Kind.TOTAL, 0), (Kind.GROUP, self._group), (Kind.PART, self.part)):
             self.missing.clear()
+            self._unsent.clear()
             self.has_missed = True
-        if kind == Kind.PIECE:
-            self._pieces[number] = value
+        if kind in (Kind.PIECE, Kind.SPARSE_PIECE):
+            self._pieces[number] = value if kind == Kind.PIECE else SparseTerm.unpacked(value)
             self.missing.discard(number)
+            self._unsent.discard(number)
+            self.helped.add(self._holders.owner(number))
         elif kind == Kind.SUM:
-            self.sums[number] = value
-            self.missing.difference_update(self._holders.own(number))
+            owner = self._holders.owner(number)
+            own = self._holders.own(owner)
+            if owner not in self._sums or self._sums[owner][0] < number:
+                self._sums[owner] = number, value
+            self.missing.difference_update(range(own.start, number + 1))
+            if number == own[-1]:
+                self.arrivals_s.setdefault(owner, now_s)
         elif kind == Kind.TOTAL:
             self._total = value
         else:
             (self._group_sums if kind == Kind.GROUP else self._totals)[number] = value
 
-    def add_computed(self, piece: int, value: Array) -> None:
-        """Take in a piece that this rank has computed."""
-        self.n_parts = n_parts_of(value, self._groups)
+    def add_computed(self, piece: int, value: Term) -> None:
+        """Take in a piece that this rank has computed. The caller may change the value afterwards."""
+        n_parts = n_parts_of(value, self._holders)
+        self._divide(n_parts, value.shape, value.size * value.dtype.itemsize // n_parts)
+        if piece in self.missing:
+            self.missing.remove(piece)
+            self._unsent.add(piece)
+        if piece not in self._own:
+            self.helped.add(self._holders.owner(piece))
         self._computed[piece] = value
-        self.add(Kind.PIECE, piece, cut(value, self.part, self.n_parts), self.n_parts)
+        while (following := self._summed.stop) in self._computed and following in self._own:
+            self._own_sum = add_to(self._own_sum, self._computed.pop(following))
+            self._summed = range(self._own.start, following + 1)
+            if self._summed == self._own:
+                self._unsent.add(following)  # even if no rank needs it: it shows that this one is hardly late
+        if piece in self._computed:
+            self._computed[piece] = copied(value)
 
-    def computed_sum(self, pieces: Sequence[int]) -> Array:
-        """Return the sum of pieces that this rank has computed."""
-        return added([self._computed[piece] for piece in pieces])
+    def _divide(self, n_parts: int, shape: tuple[int, ...], part_bytes: int) -> None:
+        """Note how the arrays of this round are divided."""
+        if self.n_parts not in (0, n_parts) or (self.n_parts > 1 and shape != self._shape):
+            raise RunError("The terms of a sum must have the same shape for all pieces, and on all ranks.")
+        self.n_parts, self._shape, self.part_bytes = n_parts, shape, max(self.part_bytes, part_bytes)
 
-    def new_group_sum(self) -> Array | None:
+    def new_computed(self) -> list[list[Message]]:
+        """Return the messages, one per part, of each computed value that is to be sent now.
+
+        A rank sends its own pieces when all are computed, or as soon as others compute some of them.
+        """
+        if not self._unsent or not (self._summed == self._own or self._rank in self.helped or self.has_missed):
+            return []
+        pieces = {self._summed[-1] if piece in self._summed else piece for piece in self._unsent}
+        self._unsent.clear()
+        return [[self._computed_part(piece, part) for part in range(self.n_parts)] for piece in sorted(pieces)]
+
+    def _computed_part(self, piece: int, part: int) -> Message:
+        """Return the message with a part of a piece that this rank has computed, or of its sum with that piece."""
+        if self._own_sum is None or piece not in self._summed:
+            return self._message(Kind.PIECE, piece, cut(self._computed[piece], part, self.n_parts))
+        self._own_sum = read_only(self._own_sum)  # further pieces are added to a copy
+        return self._message(Kind.SUM, self._summed[-1], cut(self._own_sum, part, self.n_parts))
+
+    def _message(self, kind: Kind, number: int, part: Term) -> Message:
+        return message_with(kind, self._round, number, part, self.n_parts, self._shape)
+
+    def new_group_sum(self) -> Message | None:
         """Return the sum of the rank's own group as soon as it is known, and then None."""
         owners = self._holders.owners.get(self._group)
         if owners is None or self.missing or self._total is not None or Kind.GROUP in self._passed_on:
@@ -169,26 +182,31 @@ class RoundParts:
         if self._group not in self._group_sums:
             if self.has_missed:
                 return None  # this rank has a later sum
-            self._group_sums[self._group] = added([self._sum_of(rank) for rank in owners])
+            self._group_sums[self._group] = _sum_of_sums(map(self._sum_of, owners))
+        self._sums.clear()
+        self._pieces.clear()
         self._passed_on.add(Kind.GROUP)
-        return self._group_sums[self._group]
+        return self._message(Kind.GROUP, self._group, self._group_sums[self._group])
 
-    def new_total(self) -> Array | None:
+    def new_total(self) -> Message | None:
         """Return the total of this rank's part as soon as it is known, and then None."""
         if self.n_parts == 0 or self._total is not None or Kind.PART in self._passed_on:
             return None
         if self.part not in self._totals:
-            if self.missing_groups():
+            if len(self._group_sums) < len(self._holders.owners):
                 return None
-            self._totals[self.part] = added([self._group_sums[group] for group in sorted(self._group_sums)])
+            self._totals[self.part] = _sum_of_sums(self._group_sums[group] for group in self._holders.owners)
         self._passed_on.add(Kind.PART)
-        return self._totals[self.part]
+        return self._message(Kind.PART, self.part, self._totals[self.part])
 
     def total(self) -> Array:
         """Return the sum of all pieces."""
         if self._total is None:
             parts = [self._totals[part] for part in range(self.n_parts)]
-            self._total = parts[0] if self.n_parts == 1 else np.concatenate(parts)
+            self._total = parts[0]
+            if self.n_parts > 1:
+                self._total = spare_memory.empty(self._shape, parts[0].dtype)
+                np.concatenate(parts, out=self._total.reshape(-1))
         return self._total
 
     def missing_groups(self) -> list[int]:
@@ -199,29 +217,63 @@ class RoundParts:
         """Return the parts of the total that other ranks add up, and that this rank does not have."""
         return [part for part in range(self.n_parts) if part not in self._totals and part != self.part]
 
-    def answer(self, rank: int, piece: int) -> Found | None:
-        """Return the largest sum with a piece that is of use to a rank; None if this rank has none."""
+    def wanted(self) -> list[tuple[int, Sequence[int]]]:
+        """Return what to ask other ranks for: the number of each request, and the ranks that may have the answer."""
+        holders, team, n_parts = self._holders, self._groups.team, max(self.n_parts, 1)
+        if self.stage == 0:
+            # Any rank may have the whole sum with a piece. But it has only its own part of a long one.
+            pieces = sorted(self.missing) if n_parts > 1 else [min(self.missing)]
+            return [
+                (piece, [*holders.holders(piece)[::-1], *team(self._group, self.part, n_parts)]) for piece in pieces
+            ]
+        if self.stage == 1:
+            return [(holders.first_piece(group), team(group, self.part, n_parts)) for group in self.missing_groups()]
+        return [(ANY_PIECE, team(self._group, part, n_parts)) for part in self.missing_parts()]
+
+    def answer(self, rank: int, piece: int) -> Message | None:
+        """Return the largest sum with a piece that is of use to a rank.
+
+        If this rank holds the piece, and has only another part of it, it is going to compute the piece.
+        """
         if self.n_parts == 0:
             return None
         part = self._groups.part_of(rank, self.n_parts)
-        if self.part in self._totals and (part == self.part or piece == ANY_PIECE):
-            return Found(Kind.PART, self.part, self._totals[self.part])
-        if piece == ANY_PIECE:
+        if self.part in self._totals and (part == self.part or piece < 0):
+            return self._message(Kind.PART, self.part, self._totals[self.part])
+        if piece < 0:
             return None
         owner = self._holders.owner(piece)
-        own, group = self._holders.own(owner), self._groups.group_of(owner)
+        group = self._groups.group_of(owner)
         if part == self.part and group in self._group_sums:
-            return Found(Kind.GROUP, group, self._group_sums[group])
-        if part == self.part and owner in self.sums:
-            return Found(Kind.SUM, owner, self.sums[owner])
-        if self._computed.keys() >= set(own):
-            return Found(Kind.SUM, owner, cut(self.computed_sum(own), part, self.n_parts))
-        if piece in self._computed:
-            return Found(Kind.PIECE, piece, cut(self._computed[piece], part, self.n_parts))
-        return Found(Kind.PIECE, piece, self._pieces[piece]) if part == self.part and piece in self._pieces else None
+            return self._message(Kind.GROUP, group, self._group_sums[group])
+        if group != self._groups.group_of(rank):
+            return None
+        if part == self.part and owner in self._sums and piece <= self._sums[owner][0]:
+            return self._message(Kind.SUM, *self._sums[owner])
+        if piece in self._summed or piece in self._computed:
+            return self._computed_part(piece, part)
+        if part == self.part and piece in self._pieces:
+            return self._message(Kind.PIECE, piece, self._pieces[piece])
+        if self.n_parts > 1 and self._rank in self._holders.holders(piece):
+            self.missing.add(piece)
+        return None
 
     def _sum_of(self, rank: int) -> Array:
         """Return the sum of a rank's pieces. Its bits are the same whether that rank has added them or this one."""
-        if rank in self.sums:
-            return self.sums[rank]
-        return added([self._pieces[piece] for piece in self._holders.own(rank)])
+        own = self._holders.own(rank)
+        last, start = self._sums.get(rank, (own.start - 1, None))
+        if rank == self._rank and self._summed:
+            last = self._summed[-1]
+            start = self._computed_part(last, self.part).value
+        if start is not None and last == own[-1]:
+            return start
+        others = (
+            self._pieces[piece] if piece in self._pieces else cut(self._computed[piece], self.part, self.n_parts)
+            for piece in range(last + 1, own.stop)
+        )
+        return added(others, None if start is None else read_only(start))
+
+
+def _sum_of_sums(sums: Iterator[Array]) -> Array:
+    """Return the sum of sums, which stay as they are, with at most one new array."""
+    return added(sums, start=read_only(next(sums)))

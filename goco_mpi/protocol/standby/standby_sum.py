@@ -5,8 +5,10 @@ computed by their standby holders, which send them one by one. A rank has the to
 rank. Each piece counts once.
 
 Many ranks do this in groups. Each rank then sends the sum of its group to one rank of every other group, and the next
-rank of the group does that for a late one. Long vectors are divided: each rank adds up one part, and sends the total of
-this part to the other ranks of its group.
+rank of the group does that for a late one.
+
+Long vectors are divided: each small team of ranks adds up one part, and sends the total of this part to the other ranks
+of its group. The bytes that a rank sends then do not grow with the group.
 
 All ranks get the same total, to the last bit: the pieces of a rank are added in their order, then the sums of the ranks
 of a group in theirs, and then those of the groups, no matter which rank computed them.
@@ -20,38 +22,31 @@ from __future__ import annotations
 
 import math
 from collections import Counter, deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.standby.rank_groups import served_places
+from goco_mpi.core.standby.terms import as_term, cut
 from goco_mpi.protocol.actions import ComputePiece, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
-from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.standby.round_parts import ANY_PIECE, Kind, RoundParts, cut
+from goco_mpi.protocol.standby.patience import LATENCY_S, Patience
+from goco_mpi.protocol.standby.round_parts import RoundParts
+from goco_mpi.protocol.standby.sum_messages import ALL_PIECES, ANY_PIECE, Kind, message_with, n_parts_of
 
 Array = NDArray[np.float64]
 
-PATIENCE = 0.3
-"""Time that a rank waits for the pieces of the others after its own, as a multiple of the time for its own."""
-LATENCY_S = 2e-4
-"""Time that a message may take. It is added to that wait."""
-SHARED_CORES_LATENCY_S = 3e-3
-"""The same where ranks share cores. Pieces that are computed in vain delay all ranks there."""
 MAX_AHEAD = 64
 """Rounds before which the sums of faster ranks are kept. If they are further ahead, this rank asks for the totals."""
+MAX_AHEAD_BYTES = 1 << 27
+"""Memory for these sums, beyond those of the next round."""
 MAX_SILENT_ROUNDS = 16
 """Rounds after which a rank without messages to send reports its round, so that the others can drop old totals."""
 KEPT_TOTALS = 4
 """Number of totals that a rank of several groups keeps in any case: another rank may have asked in vain elsewhere."""
-
-
-def latency_s(share_cores: bool) -> float:
-    """Return the time that a message may take, which is long if the ranks of a node share its cores."""
-    return SHARED_CORES_LATENCY_S if share_cores else LATENCY_S
 
 
 class StandbySum:
@@ -99,15 +94,13 @@ class StandbySum:
         self._group = holders.groups.group_of(rank)
         self._pieces = holders.pieces(self._group)
         self._clock = clock
-        self._latency_s = latency_s
         self._own = holders.own(rank)
-        self._standby = [piece for piece in holders.held(rank) if holders.owner(piece) != rank]
+        self._other_owners = set(holders.owners.get(self._group, ())) - {rank}
         self._rounds: dict[int, RoundParts] = {}
         self._totals: dict[int, Array] = {}
         self._round_of = dict.fromkeys(holders.groups.partners(rank), 0)
         self._last_sent_round = 0
-        self._patience = Deadline(None, PATIENCE, 0.0)
-        self._patience_s = 0.0
+        self._patience = Patience(latency_s)
         self._compute_action = ComputePiece(self.needs)
         self._wait_action = Wait()
         self.round = 0
@@ -152,22 +145,27 @@ class StandbySum:
         """Take in a message."""
         if sender in self.failed:
             return
-        kind, round_, number, value, answers, n_parts = message
+        kind, round_, number, value, answers, *_ = message
         self._n_unanswered[sender] -= answers
         if kind == Kind.END and not self.ended:
             self.ended = True
             if self._groups.n_groups > 1:
                 self.end_all()  # as the sender does not exchange messages with all ranks
         if kind == Kind.REQUEST:
-            self._put(sender, self._answer(sender, round_, number))
+            self._put(sender, self._answer(sender, round_, number)._replace(answers=True))
         if not answers and sender in self._round_of:
             self._round_of[sender] = max(self._round_of[sender], round_)
         if value is None:
             return
-        if self.round <= round_ <= self.round + MAX_AHEAD:
-            self._parts_of(round_).add(Kind(kind), number, value, n_parts)
-        elif kind == Kind.SUM:
-            self.late.discard(number)  # it was hardly late
+        ahead = round_ - self.round
+        if 0 <= ahead <= MAX_AHEAD and (ahead - 1) * value.nbytes * len(self._round_of) <= MAX_AHEAD_BYTES:
+            self._parts_of(round_).add(message, self._clock())
+        elif kind == Kind.SUM and ahead == -1 and number + 1 == self._holders.own(sender).stop:
+            self.late.discard(sender)  # it was hardly late
+
+    def pass_on(self) -> None:
+        """Send what other ranks wait for. A driver may call this while a piece is computed, and between the rounds."""
+        self._pass_on(self._parts_of(self.round))
 
     @property
     def stage(self) -> int:
@@ -187,55 +185,54 @@ class StandbySum:
         )
 
     def total(self) -> Generator[ComputePiece | Wait, None, Array]:
-        """Go through one round, and return the sum of all pieces."""
+        """Go through one round, and return the sum of all pieces, which the caller must not change."""
         now = self._parts_of(self.round)
         self.computed.clear()
-        began_s = self._clock()
-        yield from self._compute_own(now)
-        # Rounds may differ in length, so that the usual one may be too short.
-        self._patience_s = max(self._patience.seconds, PATIENCE * (self._clock() - began_s))
-        end_of_own_s = self._clock() + self._latency_s
-        answer_s, n_requests, stage = self._patience_s + self._latency_s, 0, now.stage
-        request_s = end_of_own_s + answer_s
+        patience, before_s = self._patience, self.compute_s
+        for piece in sorted(self._own, key=lambda piece: (not self._all_late(piece), piece)):
+            yield from self._compute(now, piece)
+        patience.begin_wait(self._clock(), self.compute_s - before_s, now.part_bytes * len(self._other_owners))
+        answer_s, n_requests, stage, asked = patience.answer_s, 0, now.stage, Counter[tuple[int, int]]()
+        request_s = patience.end_of_own_s + answer_s
         while not self._pass_on(now):
-            due = [(self._due(piece, end_of_own_s), piece) for piece in self._standby if piece in now.missing]
-            due_s, piece = min(due, default=(math.inf, 0))
+            due_s, piece = self._next_due(now)
             time_s = self._clock()
             if stage != now.stage:
                 stage, request_s = now.stage, time_s + answer_s
+            request_s = max(request_s, now.last_arrival_s + 2.0 * patience.transfer_s)
             if due_s <= time_s:
-                if (yield from self._compute(now, piece)):
-                    self._send(now, Kind.PIECE, piece, [piece])
-                    self.n_standby += 1
-            elif request_s <= time_s and not due:
-                self._request_missing(now, n_requests)
+                yield from self._compute(now, piece)
+                request_s = max(request_s, self._clock() + patience.latency_s + 2.0 * patience.transfer_s)
+            elif request_s <= time_s and due_s == math.inf:
+                self._request_missing(now, n_requests, asked)
                 n_requests += 1
                 if n_requests % self._holders.n_ranks == 0:  # all have been asked
                     answer_s *= 2.0
                 request_s = time_s + answer_s
             else:
-                self._wait_action.until = due_s if due else request_s
+                self._wait_action.until = request_s if due_s == math.inf else due_s
                 yield self._wait_action
+        patience.end_wait(now.arrivals_s.values(), len(self._other_owners))
         return self._end_round(now)
 
     def _take_total(self, now: RoundParts) -> Iterator[Wait]:
         """If another rank has finished this round, ask it for the total, and wait a short time for the answer."""
-        ahead = [rank for rank in self._ahead() if not self._n_unanswered[rank]]  # others may be stopped
+        ahead = self._ahead()
         if not ahead or self._pass_on(now):
             return
-        self._request(ahead[0], min(now.missing, default=ANY_PIECE))
-        end_s = self._clock() + self._patience.seconds + 2 * self._latency_s
+        self._request(ahead[0], ALL_PIECES)
+        end_s = self._clock() + self._patience.total_s
         while not self._pass_on(now) and self._clock() < end_s:
             self._wait_action.until = end_s
             yield self._wait_action
 
     def _end_round(self, now: RoundParts) -> Array:
         """Keep the total as long as another rank may need it, and return it."""
-        if not now.has_missed:
-            self.late = self._late_in(now) | self.failed
+        self.late = self._late_in(now) | self.failed
         total = now.total()
         del self._rounds[self.round]
         self._totals[self.round] = total
+        self._shorten_outboxes(total)
         self.round += 1
         if self.round - self._last_sent_round > MAX_SILENT_ROUNDS:
             self._send_to_all(Message(Kind.ROUND, self.round))
@@ -247,84 +244,80 @@ class StandbySum:
         return total
 
     def _late_in(self, now: RoundParts) -> set[int]:
-        """Return the ranks of the group that have not sent their own sum yet."""
-        return {rank for rank in self._holders.owners.get(self._group, ()) if rank != self._rank} - now.sums.keys()
+        """Return the ranks of the group that have not sent their own sum yet, as far as this one knows."""
+        suspects = self._other_owners & (self.late | now.helped) if now.has_missed else self._other_owners
+        return suspects - now.arrivals_s.keys()
 
     def _parts_of(self, round_: int) -> RoundParts:
         if round_ not in self._rounds:
-            self._rounds[round_] = RoundParts(self._rank, self._holders, self._pieces)
+            self._rounds[round_] = RoundParts(self._rank, round_, self._holders, self._pieces)
         return self._rounds[round_]
 
     def _ahead(self) -> list[int]:
-        """Return the ranks that have finished the round, the next ones first."""
-        ahead = [rank for rank, round_ in self._round_of.items() if round_ > self.round]
-        return sorted(ahead, key=lambda rank: (rank - self._rank) % self._holders.n_ranks)
+        """Return the ranks that have finished the round and owe no answer. Another one is first in each round."""
+        ahead = [
+            rank for rank, round_ in self._round_of.items() if round_ > self.round and not self._n_unanswered[rank]
+        ]
+        return sorted(
+            ahead, key=lambda rank: (rank in self.late, (rank - self._rank - self.round) % self._holders.n_ranks)
+        )
 
-    def _due(self, piece: int, end_of_own_s: float) -> float:
-        """Return when this rank computes a piece of another one: after all holders before it that are not late."""
-        holders = self._holders.holders(piece)
-        n_before = sum(rank not in self.late for rank in holders[: holders.index(self._rank)])
-        return end_of_own_s + n_before * self._patience_s
+    def _next_due(self, now: RoundParts) -> tuple[float, int]:
+        """Return when this rank computes a missing piece, and which one: after the holders before it that are not late.
 
-    def _compute_own(self, now: RoundParts) -> Generator[ComputePiece | Wait]:
-        """Compute and send this rank's pieces; if others compute some of them, send each one on its own."""
-        start_s, unsent = self._clock(), list[int]()
-        for piece in sorted(self._own, key=lambda piece: (not self._all_late(piece), piece)):
-            if (yield from self._compute(now, piece)):
-                unsent.append(piece)
-            if len(unsent) == len(self._own):
-                self._send(now, Kind.SUM, self._rank, self._own)
-                self._patience.observe(self._clock() - start_s)
-            elif len(unsent) + len(now.missing.intersection(self._own)) < len(self._own):
-                for computed in unsent:
-                    self._send(now, Kind.PIECE, computed, [computed])
-                unsent.clear()
+        It begins with the last pieces, as their owners begin with the first ones.
+        """
+        found, last_sum_s = (math.inf, 0), max(now.arrivals_s.values(), default=-math.inf)
+        for piece in sorted(now.missing.intersection(self._holders.held(self._rank))):
+            holders = self._holders.holders(piece)
+            n_before = sum(rank not in self.late for rank in holders[: holders.index(self._rank)])
+            if (due_s := self._patience.due_s(n_before, last_sum_s)) <= found[0]:
+                found = due_s, piece
+        return found
 
     def _all_late(self, piece: int) -> bool:
         """Return whether all standby holders of a piece were late in the last round."""
         standby = self._holders.holders(piece)[1:]
         return bool(standby) and self.late.issuperset(standby)
 
-    def _compute(self, now: RoundParts, piece: int) -> Generator[ComputePiece | Wait, None, bool]:
-        """Compute a piece unless another rank has; return whether this rank computed it."""
-        yield from self._take_total(now)
+    def _compute(self, now: RoundParts, piece: int) -> Iterator[ComputePiece | Wait]:
+        """Compute a piece unless another rank has."""
+        if piece in now.missing:
+            yield from self._take_total(now)
         if piece not in now.missing:
-            return False
+            return
         action = self._compute_action
-        action.piece, action.value = piece, None
-        began_s = self._clock()
+        action.piece, began_s = piece, self._clock()
         yield action
+        if action.value is not None:
+            now.add_computed(piece, as_term(action.value))
+            action.value = None
+            self.computed.append(piece)
+            self.n_standby += piece not in self._own
         self.compute_s += self._clock() - began_s
-        if action.value is None:
-            return False
-        self.computed.append(piece)
-        now.add_computed(piece, action.value)
-        return True
+        self._send_computed(now)
 
     # --- messages ---
 
-    def _send(self, now: RoundParts, kind: Kind, number: int, pieces: Sequence[int]) -> None:
-        """Send the sum of pieces that this rank has computed to its group, each part to the ranks that add it up."""
-        value = now.computed_sum(pieces)
-        messages = [
-            Message(kind, self.round, number, cut(value, part, now.n_parts), n_parts=now.n_parts)
-            for part in range(now.n_parts)
-        ]
-        self._last_sent_round = self.round
-        for rank in self._groups.members(self._group):
-            if rank != self._rank:
-                self._put(rank, messages[self._groups.part_of(rank, now.n_parts)])
+    def _send_computed(self, now: RoundParts) -> None:
+        """Send what this rank has computed to its group, each part to the ranks that add it up."""
+        for messages in now.new_computed():
+            self._last_sent_round = self.round
+            for rank in self._groups.members(self._group):
+                if rank != self._rank:
+                    self._put(rank, messages[self._groups.part_of(rank, now.n_parts)])
 
     def _pass_on(self, now: RoundParts) -> bool:
         """Send sums that are now complete to the teams that need them; return whether this rank has the total."""
         groups, group, n_parts = self._groups, self._group, now.n_parts
-        if (value := now.new_group_sum()) is not None and groups.n_groups > 1:
+        self._send_computed(now)
+        if (message := now.new_group_sum()) is not None:
+            self.late |= self._late_in(now)
             others = [groups.team(other, now.part, n_parts) for other in range(groups.n_groups) if other != group]
-            self.late |= set() if now.has_missed else self._late_in(now)
-            self._send_to_teams(Message(Kind.GROUP, self.round, group, value, n_parts=n_parts), others)
-        if (value := now.new_total()) is not None and n_parts > 1:
+            self._send_to_teams(message, others)
+        if (message := now.new_total()) is not None:
             others = [groups.team(group, part, n_parts) for part in range(n_parts) if part != now.part]
-            self._send_to_teams(Message(Kind.PART, self.round, now.part, value, n_parts=n_parts), others)
+            self._send_to_teams(message, others)
         return now.is_complete
 
     def _send_to_teams(self, message: Message, teams: Iterable[range]) -> None:
@@ -347,32 +340,39 @@ class StandbySum:
         if rank in self.failed:
             return
         outbox = self.outboxes.setdefault(rank, deque())
-        if outbox and outbox[0].round < self.round:
-            kept = [old for old in outbox if old.answers or old.kind == Kind.REQUEST or old.round == self.round]
+        oldest = self.round if rank in self.late else self.round - 1
+        if outbox and outbox[0].round < oldest:
+            kept = [old for old in outbox if old.answers or old.kind == Kind.REQUEST or old.round >= oldest]
             outbox.clear()
             outbox.extend(kept)
         outbox.append(message)
 
+    def _shorten_outboxes(self, total: Array) -> None:
+        """Replace pieces that still wait for a rank by the total of this round, if that is shorter."""
+        for rank, outbox in self.outboxes.items():
+            if len(outbox) < 2:
+                continue
+            pieces = [old.value for old in outbox if old[:2] == (Kind.PIECE, self.round) and not old.answers]
+            if sum(piece.nbytes for piece in pieces if piece is not None) > total.nbytes:
+                kept = [old for old in outbox if old.kind != Kind.PIECE or old.answers]
+                self.outboxes[rank] = deque([*kept, self._answer(rank, self.round, ALL_PIECES)])
+
     # --- requests ---
 
-    def _request_missing(self, now: RoundParts, n_requests: int) -> None:
-        """Ask other ranks for missing sums: those that have finished the round, and those that may have them."""
-        ahead = self._ahead()
-        if ahead and n_requests % 2 == 1 - bool(now.missing):
-            self._request(ahead[n_requests // 2 % len(ahead)], min(now.missing, default=ANY_PIECE))
-            return
-        groups, part, n_parts = self._groups, now.part, max(now.n_parts, 1)
-        if now.stage == 0:
-            piece = min(now.missing)
-            wanted = [(piece, [*self._holders.holders(piece)[::-1], *groups.team(self._group, part, n_parts)])]
-        elif now.stage == 1:
-            missing = now.missing_groups()
-            wanted = [(self._holders.first_piece(group), [*groups.team(group, part, n_parts)]) for group in missing]
-        else:
-            wanted = [(ANY_PIECE, [*groups.team(self._group, part, n_parts)]) for part in now.missing_parts()]
-        for piece, ranks in wanted:
-            if others := [rank for rank in dict.fromkeys(ranks) if rank != self._rank and rank not in self.failed]:
-                self._request(others[n_requests % len(others)], piece)
+    def _request_missing(self, now: RoundParts, n_requests: int, asked: Counter[tuple[int, int]]) -> None:
+        """Ask other ranks in turn for missing sums: those that have finished the round, and those that may have them.
+
+        A rank that owes an answer is not asked again: it is stopped, or its long answer is on the way.
+        """
+        ahead = self._ahead() if n_requests % 2 == 1 - bool(now.missing) else []
+        for piece, ranks in [(ALL_PIECES, ahead)] if ahead else now.wanted():
+            free = [
+                rank for rank in ranks if rank != self._rank and not (rank in self.failed or self._n_unanswered[rank])
+            ]
+            if free:
+                *_, rank = min((asked[piece, rank], rank in self.late, place, rank) for place, rank in enumerate(free))
+                asked[piece, rank] += 1
+                self._request(rank, piece)
 
     def _request(self, rank: int, piece: int) -> None:
         self._put(rank, Message(Kind.REQUEST, self.round, piece))
@@ -380,12 +380,10 @@ class StandbySum:
 
     def _answer(self, sender: int, round_: int, piece: int) -> Message:
         """Return the answer to a request."""
-        if round_ in self._totals:
-            return Message(Kind.TOTAL, round_, 0, self._totals[round_], answers=True)
-        if round_ >= self.round:
-            parts = self._parts_of(round_)
-            if (found := parts.answer(sender, piece)) is not None:
-                return Message(found.kind, round_, found.number, found.value, answers=True, n_parts=parts.n_parts)
-            if parts.n_parts > 1 and piece in self._standby and sender in self._groups.members(self._group):
-                parts.missing.add(piece)  # this rank has only a part of it
-        return Message(Kind.NOT_YET, round_, answers=True)
+        if (total := self._totals.get(round_)) is None:
+            found = self._parts_of(round_).answer(sender, piece) if round_ >= self.round else None
+            return found or Message(Kind.NOT_YET, round_)
+        n_parts = 1 if piece == ALL_PIECES else n_parts_of(total, self._holders)
+        part = self._groups.part_of(self._rank if piece == ANY_PIECE else sender, n_parts)
+        kind = Kind.TOTAL if n_parts == 1 else Kind.PART
+        return message_with(kind, round_, part, cut(total, part, n_parts), n_parts, total.shape)

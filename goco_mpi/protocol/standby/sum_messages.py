@@ -1,0 +1,69 @@
+"""The messages of a standby sum, and the parts into which they divide long vectors."""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.core.standby.terms import SparseTerm, Term, cut, dense, read_only
+from goco_mpi.protocol.array_messages import Message, n_bytes
+
+MAX_WHOLE_SIZE = 2000
+"""Arrays of more numbers are divided among the teams of each group."""
+
+ANY_PIECE = -1
+"""Instead of the number of a piece in a request: the part of the total that the asked rank adds up."""
+ALL_PIECES = -2
+"""Instead of the number of a piece in a request: the whole total."""
+
+
+class Kind(IntEnum):
+    """The kinds of messages of a standby sum."""
+
+    PIECE = 0
+    """A piece, by its number."""
+    SUM = 1
+    """The sum of the pieces of a rank from its first one on, by the number of the last piece in it."""
+    TOTAL = 2
+    """The sum of all pieces."""
+    REQUEST = 3
+    """Asks for the largest sum with a piece, which has this number. It is always answered."""
+    NOT_YET = 4
+    """The answer of a rank that does not have the piece."""
+    ROUND = 5
+    """Reports the round of a rank that has sent nothing else for long."""
+    END = 6
+    """Ends the rounds of all ranks."""
+    GROUP = 7
+    """The sum of all pieces of a group of ranks, by the number of that group."""
+    PART = 8
+    """One part of the sum of all pieces, by the number of the part."""
+    SPARSE_PIECE = 9
+    """A piece as a packed `SparseTerm`."""
+
+
+def n_parts_of(value: Term, holders: PieceHolders) -> int:
+    """Return into how many parts the ranks divide a term."""
+    return holders.n_teams if value.size > MAX_WHOLE_SIZE else 1
+
+
+def message_with(kind: Kind, round_: int, number: int, part: Term, n_parts: int, shape: tuple[int, ...]) -> Message:
+    """Return the message with one part of an array of this shape. The part must never change."""
+    if isinstance(part, SparseTerm) and len(part.values) * (8 + part.dtype.itemsize) < part.size * part.dtype.itemsize:
+        kind, part = Kind.SPARSE_PIECE, part.packed()
+    return Message(kind, round_, number, read_only(dense(part)), False, n_parts, shape if n_parts > 1 else ())
+
+
+def bytes_of_round(total: Term, holders: PieceHolders) -> int:
+    """Return the bytes that all ranks together send for a sum if none is late."""
+    groups, n_parts = holders.groups, n_parts_of(total, holders)
+    parts = [cut(total, part, n_parts) for part in range(n_parts)]
+    sizes = [n_bytes(message_with(Kind.SUM, 0, 0, part, n_parts, total.shape)) for part in parts]
+
+    def received(rank: int) -> int:
+        """Return the bytes of the sums of the other ranks of the group, of the other groups, and of the other parts."""
+        owners = holders.owners.get(groups.group_of(rank), ())
+        n_sums = len(owners) - bool(holders.own(rank)) + len(holders.owners) - bool(owners)
+        return (n_sums - 1) * sizes[groups.part_of(rank, n_parts)] + sum(sizes)
+
+    return sum(map(received, range(holders.n_ranks)))
