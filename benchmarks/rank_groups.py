@@ -33,7 +33,7 @@ FIRST_ROUNDS, ROUNDS = 2, 8
 def measure(setup: Setup) -> Iterator[Row]:
     """Yield rows about real ranks, and then about simulated ones."""
     many = replace(setup, n_ranks=MANY)
-    paces = [undisturbed / disturbed for undisturbed, disturbed in (many.call(disturb) for _ in range(2))]
+    paces = [undisturbed / disturbed for undisturbed, disturbed in (many.call(disturb) for _ in range(setup.repeats))]
     yield figure(f"{MANY} ranks: pace with two slow ranks and one frozen for 3 s", paces, at_least=0.9)
     ratios = [setup.call(rounds_s, n_groups=4) / setup.call(rounds_s, n_groups=1) for _ in range(setup.repeats)]
     yield figure("8 ranks: time of a sum in 4 groups / in one", ratios, at_most=1.1)

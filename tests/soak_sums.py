@@ -2,7 +2,9 @@
 
 Each start of mpiexec has 2 to 16 ranks, which train some tens of times. Each training has other slow ranks, and from
 outside a random rank is frozen now and then. After each training the ranks compare their parameters in all rounds, bit
-by bit. With --kills (Open MPI 5), each start has one training, in which a rank is killed.
+by bit. Every other training divides its vectors, and sends them in blocks, as if they were long.
+
+With --kills (Open MPI 5), each start has one training, in which a rank is killed.
 """
 
 from __future__ import annotations
@@ -34,11 +36,15 @@ def experiment(rng: np.random.Generator, n_ranks: int) -> dict[str, Any]:
 def train(seed: int, n_runs: int, kills: bool) -> None:
     """Train several times, and compare the parameters of all ranks."""
     import goco_mpi
+    from goco_mpi.mpi import broadcast_transport
     from goco_mpi.mpi.session import Session
+    from goco_mpi.protocol.standby import sum_messages
 
     rng = np.random.default_rng(seed)
+    limits = [(sum_messages.MAX_WHOLE_SIZE, broadcast_transport.MAX_SHORT_BYTES), (8, 16)]
     with Session() as session:
         for run in range(n_runs):
+            sum_messages.MAX_WHOLE_SIZE, broadcast_transport.MAX_SHORT_BYTES = limits[(seed + run) % 2]
             checksums: dict[int, int] = {}
             last = kills and run == n_runs - 1
             killed, in_round = int(rng.integers(session.size)), int(rng.integers(1, 4))

@@ -209,3 +209,12 @@ def test_copies_of_pieces_reach_their_holders(session):
     sums._sums.close()
     assert list(held) == sums.holders.held(session.rank)
     assert all((part == piece).all() and part.flags.writeable for piece, part in held.items())
+
+
+@pytest.mark.mpi(min_size=3)
+def test_a_sum_fails_when_all_holders_have_ended(session):
+    sums = PieceSums(session, powers, pieces(7 * session.size), LIMIT_S)
+    if session.rank == 0:
+        with pytest.raises(RunError, match="needs ranks that have ended"):
+            sums(1)
+    sums.close()

@@ -6,14 +6,11 @@ next one.
 
 from __future__ import annotations
 
-import atexit
 import functools
 import math
 import multiprocessing
 import os
-import sys
 import threading
-import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -22,7 +19,7 @@ from numpy.typing import NDArray
 from goco_mpi.core.standby import terms
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies, default_n_pieces
 from goco_mpi.errors import ArgumentError
-from goco_mpi.mpi import launcher
+from goco_mpi.mpi import job_end, launcher
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
@@ -32,8 +29,6 @@ T = TypeVar("T")
 
 TIME_LIMIT_S = 3600.0
 """Time without a new piece after which a sum fails. Two ranks may do something else for long between two fits."""
-SILENT_WAIT_S = 10.0
-"""Time after which the first fit says that it waits."""
 
 
 class JobSums:
@@ -109,6 +104,7 @@ class RankSums(JobSums):
         """See `JobSums`."""
         from goco_mpi.mpi.large_messages import all_values
 
+        job_end.needs_all_ranks()
         self._session.barrier()  # which does not use the core
         return all_values(self._session.comm, part)
 
@@ -153,17 +149,11 @@ class RankSums(JobSums):
         self._session.abort(f"{self._session.prefix} {type(error).__name__}: {error}")
 
     def end(self) -> None:
-        """Answer late ranks until all have ended. Collective.
-
-        If an exception ends this process, the whole job ends, as other ranks may wait for this one.
-        """
+        """Answer late ranks until all have ended. Collective."""
         if self._ended:
             return
         self._ended = True
         try:
-            self._sums.stop_answering()
-            if (uncaught := getattr(sys, "last_value", None)) is not None:
-                self.end_job(uncaught)
             self._sums.close(math.inf)
         except Exception as error:
             self.end_job(error)
@@ -200,31 +190,10 @@ def _is_alone() -> bool:
 def _rank_sums() -> JobSums:
     from goco_mpi.mpi.session import Session  # it starts MPI
 
-    _wait_for_all()
+    job_end.needs_all_ranks()
     session = Session()
     if session.size == 1:
         return JobSums()
     sums = RankSums(session)
-    atexit.register(sums.end)
-    _call_before_finalize(sums.end)
+    job_end.at_end(sums.end)
     return sums
-
-
-def _wait_for_all() -> None:
-    """Wait for all ranks at the first use, and say so if it takes long."""
-    from mpi4py import MPI
-
-    from goco_mpi.mpi.polling import wait
-
-    arrived = MPI.COMM_WORLD.Ibarrier()
-    if not wait(arrived, time.perf_counter() + SILENT_WAIT_S):
-        print("goco: fit waits for the other ranks. Every rank of the job must call it.", file=sys.stderr, flush=True)
-        wait(arrived)
-
-
-def _call_before_finalize(function: Callable[[], None]) -> None:
-    """Call a function when the program itself calls MPI.Finalize."""
-    from mpi4py import MPI
-
-    key = MPI.Comm.Create_keyval(delete_fn=lambda comm, key, value: value())
-    MPI.COMM_SELF.Set_attr(key, function)

@@ -93,6 +93,11 @@ class PieceSums:
         """Number of pieces that this rank has computed for others."""
         return self._protocol.n_standby
 
+    @property
+    def bytes_sent(self) -> int:
+        """Bytes that this rank has sent."""
+        return self._protocol.counts.bytes_sent
+
     def __call__(self, *arguments: Any, copy: bool = True) -> Array:
         """Return the sum of ``function(piece, *arguments)`` over all pieces, with the same bits on every rank.
 
@@ -133,8 +138,16 @@ class PieceSums:
             else:
                 self._wait(action.until)
             if self._protocol.ended and (lost := self._protocol.lost()):
-                ranks = self._holders.holders(lost[0])
-                raise RunError(f"All ranks that hold piece {lost[0]} have failed: {ranks_text(ranks)}. Run again.")
+                raise self._loss(lost[0])
+
+    def _loss(self, piece: int) -> RunError:
+        """Return the error for a piece that no remaining rank can add."""
+        if left := sorted(self._protocol.left):
+            return RunError(
+                f"A sum needs ranks that have ended: {ranks_text(left)}. Every rank must make the same calls."
+            )
+        failed = ranks_text(sorted(self._protocol.failed))
+        return RunError(f"All ranks that hold piece {piece}, or add it up, have failed: {failed}. Run again.")
 
     def stop_answering(self) -> None:
         """End the thread that answers late ranks."""
@@ -151,6 +164,7 @@ class PieceSums:
             If that takes longer than ``time_limit_s``, by default that of the sums.
         """
         self.stop_answering()
+        self._protocol.left.add(self._session.rank)
         limit_s = self._time_limit_s if time_limit_s is None else time_limit_s
         self._transport.close(time_limit_s=limit_s)
         if self._session.fault_tolerant:

@@ -73,6 +73,8 @@ class StandbySum:
         patience. If it is wrong this costs time, and does not change the total.
     failed : set of int
         Ranks that have failed. The others compute their pieces, and expect no messages from them.
+    left : set of int
+        Ranks that begin no further round, and still answer. The driver adds this rank.
     computed : list of int
         The pieces that this rank has computed in the last round.
     compute_s : float
@@ -107,6 +109,7 @@ class StandbySum:
         self.outboxes: dict[int, deque[Message]] = {other: deque() for other in self._round_of}
         self.late: set[int] = set()
         self.failed: set[int] = set()
+        self.left: set[int] = set()
         self._n_unanswered: Counter[int] = Counter()
         self.computed: list[int] = []
         self.compute_s = 0.0
@@ -134,8 +137,8 @@ class StandbySum:
         self.ended |= bool(self.lost())
 
     def lost(self) -> list[int]:
-        """Return the pieces that cannot be added up any more, as too many ranks have failed."""
-        return self._holders.lost(self.failed) if self.failed else []
+        """Return the pieces that cannot be added up any more, as too many ranks have failed or left."""
+        return self._holders.lost(gone) if (gone := self.failed | self.left) else []
 
     def end_all(self) -> None:
         """Ask all other ranks to end their rounds."""
@@ -151,6 +154,9 @@ class StandbySum:
             self.ended = True
             if self._groups.n_groups > 1:
                 self.end_all()  # as the sender does not exchange messages with all ranks
+        if kind == Kind.NEVER and sender not in self.left:
+            self.left.add(sender)
+            self.ended |= bool(self.lost())
         if kind == Kind.REQUEST:
             self._put(sender, self._answer(sender, round_, number)._replace(answers=True))
         if not answers and sender in self._round_of:
@@ -380,6 +386,8 @@ class StandbySum:
 
     def _answer(self, sender: int, round_: int, piece: int) -> Message:
         """Return the answer to a request."""
+        if round_ >= self.round and self._rank in self.left:
+            return Message(Kind.NEVER, round_)
         if (total := self._totals.get(round_)) is None:
             found = self._parts_of(round_).answer(sender, piece) if round_ >= self.round else None
             return found or Message(Kind.NOT_YET, round_)

@@ -40,6 +40,8 @@ class Kind(IntEnum):
     """One part of the sum of all pieces, by the number of the part."""
     SPARSE_PIECE = 9
     """A piece as a packed `SparseTerm`."""
+    NEVER = 10
+    """The answer of a rank that has ended its sums before this round."""
 
 
 def n_parts_of(value: Term, holders: PieceHolders) -> int:
