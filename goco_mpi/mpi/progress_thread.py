@@ -56,7 +56,7 @@ class ProgressThread:
         self._working.set()
         self._thread.join()
 
-    def run(self, function: Callable[[], T]) -> T:
+    def run(self, function: Callable[..., T], *arguments: object) -> T:
         """Return the result of a function; the thread takes in messages while the function runs.
 
         Raises
@@ -66,7 +66,7 @@ class ProgressThread:
         """
         self.resume()
         try:
-            return function()
+            return function(*arguments)
         finally:
             self.pause()
 

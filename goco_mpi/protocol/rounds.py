@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import math
+import operator
 from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -112,6 +113,8 @@ class RankRounds:
         Factor of the step size; set when ranks fail.
     local_loss : callable (ndarray of shape (n_params,)) -> float
         This rank's part of F; the parts of all ranks add up to F.
+    run_step : callable (function, *arguments)
+        Calls a function of the method that may take long. A driver may replace it, to transfer messages meanwhile.
     """
 
     def __init__(
@@ -136,6 +139,7 @@ class RankRounds:
         self.encoding: Encoding | None = None
         self.step_scale = 1.0
         self.local_loss = worker.context.local.loss
+        self.run_step: Callable[..., Any] = operator.call
         self._state = state
         self._observers = observers
         self._poll = _overridden(observers, "poll")
@@ -174,6 +178,10 @@ class RankRounds:
         """Return F at the parameters, or its estimate from the newest parts of all ranks; NaN if it is unknown."""
         known = self.worker.method.loss(self._state)
         return self.exchange.total_loss() if known is None else known
+
+    def warning(self) -> str | None:
+        """Return the method's warning about its result, if it has one."""
+        return self.worker.method.warning(self._state)
 
     def all_counts(self) -> dict[str, Any]:
         """Return the counters of rounds, gradients, method and messages, by column of ``ranks.csv``."""
@@ -244,7 +252,7 @@ class RankRounds:
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore what `state_dict` returned, before `run`."""
-        self._state = state["state"]
+        self._state = self.worker.method.resumed(state["state"], self.worker.context)
         self.round = state["round"]
         self.counts = state["counts"]
         self.worker.gradients.load_state_dict(state["gradients"])
@@ -366,7 +374,7 @@ class RankRounds:
         own, inbox = exchange.received(self.round)
         if exchange.n_own_pieces and self.work() == 1.0:
             self.worker.gradients.count_pieces(len(exchange.computed), exchange.n_own_pieces)
-        method.receive(self._state, own, inbox, self.worker.mixing, step_size)
+        self.run_step(method.receive, self._state, own, inbox, self.worker.mixing, step_size)
         last.mixed_s = self.clock()
         counts = self.counts
         counts.compute_s += exchange.compute_s

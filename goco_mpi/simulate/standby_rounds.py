@@ -11,9 +11,8 @@ from numpy.typing import NDArray
 from goco_mpi.core.methods import Method, State, WorkerContext
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.errors import RunError, divergence
-from goco_mpi.protocol.array_messages import Message, n_bytes
 from goco_mpi.protocol.rounds import DIVERGED_SQUARED_NORM
-from goco_mpi.protocol.standby.round_parts import Kind, cut, n_parts_of
+from goco_mpi.protocol.standby.sum_messages import bytes_of_round
 from goco_mpi.record.events import Events
 from goco_mpi.simulate.matrix_rounds import Count, Observe
 
@@ -49,7 +48,8 @@ def simulate_sums(
     RunError
         If the parameters grow without bound.
     """
-    n_workers = len(contexts)
+    n_workers, holders = len(contexts), contexts[0].holders
+    assert holders is not None  # every context of a layout has them
     state = method.start(start, contexts[0])
     for t in range(n_rounds):
         if not observe(t, np.tile(state.params, (n_workers, 1))):
@@ -57,7 +57,7 @@ def simulate_sums(
         if method.work(state, contexts[0]) == 1.0:
             count(contexts[0].n_shards)
         total = advance(method, state, contexts)
-        send(_bytes_of_round(contexts[0], total))
+        send(bytes_of_round(total, holders))
         if not np.vdot(state.params, state.params) < DIVERGED_SQUARED_NORM:
             raise divergence(t, None)
         if method.end_reason(state) is not None:
@@ -66,17 +66,6 @@ def simulate_sums(
     else:
         observe(n_rounds, np.tile(state.params, (n_workers, 1)))
     return np.tile(state.params, (n_workers, 1)), method.end_reason(state)
-
-
-def _bytes_of_round(context: WorkerContext, total: Array) -> int:
-    """Return the total number of bytes sent in one round without slow workers."""
-    assert context.holders is not None  # every context of a layout has them
-    groups = context.holders.groups
-    n_parts = n_parts_of(total, groups)
-    sizes = [len(groups.members(group)) for group in range(groups.n_groups)]
-    # A worker receives the sums of the others of its group, those of the other groups, and the other parts.
-    n_messages = sum(size * ((size - 1) + (groups.n_groups - 1) + (n_parts - 1)) for size in sizes)
-    return n_messages * n_bytes(Message(Kind.SUM, 0, 0, cut(total, 0, n_parts)))
 
 
 def replay_sums(

@@ -113,7 +113,7 @@ def vectors_sent(script):
 
 
 @pytest.mark.parametrize("n_ranks", [2, 3, 5, 7, 8, 11, 16, 23, 32, 35])
-def test_bytes_of_a_long_sum_do_not_grow_with_the_ranks(n_ranks):
+def test_bytes_of_long_sums_do_not_grow_with_ranks(n_ranks):
     script = Script(default_n_pieces(n_ranks), n_ranks, 1, lambda *_: 1e-3, length=5003)
     check_totals(script)
     assert vectors_sent(script) <= 5.0
@@ -160,7 +160,7 @@ def test_a_rank_that_is_just_late_sends_few_messages():
     assert script.ranks[3].protocol.counts.messages_sent <= 2 * 15
 
 
-def test_the_old_sum_of_a_rank_that_wakes_up_leaves_it_late():
+def test_an_old_sum_leaves_a_rank_late():
     protocol = Script(12, 4, 3, lambda *_: 1e-3, {1: (0.0, np.inf)}).ranks[0].protocol
     protocol.receive(1, Message(Kind.SUM, 0, 5, np.ones(3)))
     assert protocol.late == {1}

@@ -35,8 +35,9 @@ from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.exchange import Exchange
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
+from goco_mpi.protocol.standby.patience import latency_s
 from goco_mpi.protocol.standby.standby_exchange import StandbyExchange
-from goco_mpi.protocol.standby.standby_sum import StandbySum, latency_s
+from goco_mpi.protocol.standby.standby_sum import StandbySum
 from goco_mpi.record.checkpoint_files import CheckpointFiles, CompleteCheckpoint
 from goco_mpi.record.recorders import EventRecorder, Snapshots, TimelineRecorder
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from contextlib import ExitStack
-from functools import partial
 
 from mpi4py import MPI
 
@@ -23,16 +22,15 @@ class TimedPieces:
     rank : RankRounds
     transport : BroadcastTransport
     threads : ExitStack
-        Ends the thread that transfers messages during a piece. If MPI allows none, they move between the pieces.
+        Ends the thread that transfers messages while the method computes. There is none if MPI does not allow it.
     """
 
     def __init__(self, rank: RankRounds, transport: BroadcastTransport, threads: ExitStack) -> None:
         assert isinstance(rank.exchange, StandbyExchange)  # no other has pieces
         self._rank = rank
         self._progress = transport.progress
-        self._thread = None
         if rank.worker.context.n_workers > 1 and MPI.Query_thread() >= MPI.THREAD_SERIALIZED:
-            self._thread = threads.enter_context(answering_thread(rank.exchange.sums, transport))
+            rank.run_step = threads.enter_context(answering_thread(rank.exchange.sums, transport)).run
         self._too_long_s = 0.0
 
     def compute(self, action: ComputePiece) -> None:
@@ -41,8 +39,7 @@ class TimedPieces:
         if not action.is_needed:
             return
         began_s = time.perf_counter()
-        compute = partial(self._rank.compute_piece, action.piece)
-        value = compute() if self._thread is None else self._thread.run(compute)
+        value = self._rank.run_step(self._rank.compute_piece, action.piece)
         duration_s = self._rank.piece_s()
         if duration_s > 0.0:
             end_s = began_s + max(duration_s - self._too_long_s, 0.0)

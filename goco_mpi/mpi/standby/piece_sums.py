@@ -147,7 +147,7 @@ class PieceSums:
                 f"A sum needs ranks that have ended: {ranks_text(left)}. Every rank must make the same calls."
             )
         failed = ranks_text(sorted(self._protocol.failed))
-        return RunError(f"All ranks that hold piece {piece}, or add it up, have failed: {failed}. Run again.")
+        return RunError(f"All ranks that hold piece {piece} have failed: {failed}. Run again.")
 
     def stop_answering(self) -> None:
         """End the thread that answers late ranks."""

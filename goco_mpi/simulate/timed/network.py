@@ -25,7 +25,8 @@ from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 from goco_mpi.protocol.gossip.gossip_exchange import GossipOptions, Neighbor
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE, SendBuffer
 from goco_mpi.protocol.rounds import RankRounds, Worker
-from goco_mpi.protocol.standby.standby_sum import LATENCY_S, StandbySum
+from goco_mpi.protocol.standby.patience import LATENCY_S
+from goco_mpi.protocol.standby.standby_sum import StandbySum
 from goco_mpi.record.events import Events
 from goco_mpi.record.recorders import EventRecorder
 from goco_mpi.simulate.timed.event_queue import Kind, Queue, rare_garbage_collection

@@ -13,9 +13,9 @@ from goco_mpi.core.mixing import Received
 from goco_mpi.protocol.allreduce_exchange import AllreduceExchange
 from goco_mpi.protocol.array_messages import Message, n_bytes
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions, Neighbor
-from goco_mpi.protocol.standby.round_parts import Kind
 from goco_mpi.protocol.standby.standby_exchange import StandbyExchange
 from goco_mpi.protocol.standby.standby_sum import StandbySum
+from goco_mpi.protocol.standby.sum_messages import Kind
 
 Array = NDArray[np.float64]
 
