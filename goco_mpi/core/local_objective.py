@@ -211,7 +211,7 @@ class ModelObjective(LocalObjective):
         if not self.weights.all():
             raise ValueError("a shard without weight cannot be given one")
         factors = np.repeat(weights / self.weights, self.sizes)
-        coded = replace(self.coded, weights=self.coded.weights * factors, l2_weight=float(weights.sum()))
+        coded = self.coded.changed(weights=self.coded.weights * factors, l2_weight=float(weights.sum()))
         return ModelObjective(self.objective, coded, self.owned, self.sizes, weights, self.test, self._deferred)
 
     def owning(self, owned: NDArray[np.bool_], n_shards: int) -> ModelObjective:

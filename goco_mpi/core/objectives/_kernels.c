@@ -15,16 +15,31 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum kind { LEAST_SQUARES, LOGISTIC, SOFTMAX };
+#if defined(__x86_64__)
+#define PROCESSORS 3
+#else
+#define PROCESSORS 1
+#endif
 
-/* Exponents are limited to this value, for which exp does not overflow yet. */
-static const double LARGEST_EXPONENT = 700.0;
+#include "_kernels_buffers.h"
+#include "_kernels_logistic.h"
+#include "_kernels_sparse.h"
+
+/* The last two are no losses. They add the weighted values of the columns to out, and the weighted squares to squares:
+ * with the given weights, or with these times the second derivatives of the logistic loss. */
+enum kind { LEAST_SQUARES, LOGISTIC, SOFTMAX, MOMENTS, LOGISTIC_MOMENTS };
+
+struct model {
+    enum kind kind;
+    const double *intercepts; /* one for each output, or NULL */
+    double *intercept_gradient, *squares;
+};
 
 /* Bytes of rows that are processed together: with parameters and gradient they fit into a cache of 32 KiB. */
 enum { TILE_BYTES = 1 << 14 };
 
 /* Replace the outputs of n rows by their weighted residuals. Return their weighted loss if asked for, otherwise 0. */
-static double residuals(enum kind kind, double *z, const double *targets, const double *weights, Py_ssize_t n,
+static double of_losses(enum kind kind, double *z, const double *targets, const double *weights, Py_ssize_t n,
                         Py_ssize_t n_classes, int with_loss)
 {
     double loss = 0.0;
@@ -35,12 +50,22 @@ static double residuals(enum kind kind, double *z, const double *targets, const 
             z[i] = weights[i] * residual;
         }
     } else if (kind == LOGISTIC) {
+        enum { TOGETHER = 256 };
+        double losses[TOGETHER];
+        for (Py_ssize_t at = 0; at < n; at += TOGETHER) {
+            const Py_ssize_t m = n - at < TOGETHER ? n - at : TOGETHER;
+            double part = 0.0;
+            logistic(z + at, targets + at, weights + at, m, losses);
+            for (Py_ssize_t i = 0; i < m; i++)
+                part += losses[i];
+            loss += part;
+        }
+    } else if (kind == MOMENTS) {
+        memcpy(z, weights, (size_t)n * sizeof *z);
+    } else if (kind == LOGISTIC_MOMENTS) {
         for (Py_ssize_t i = 0; i < n; i++) {
-            const double margin = targets[i] * z[i];
-            if (with_loss)
-                loss += weights[i] * (margin < 0.0 ? log1p(exp(margin)) - margin : log1p(exp(-margin)));
-            const double odds = exp(margin > LARGEST_EXPONENT ? LARGEST_EXPONENT : margin); /* a NaN stays one */
-            z[i] = -targets[i] * weights[i] / (1.0 + odds);
+            const double odds = exp(-fabs(z[i]));
+            z[i] = weights[i] * odds / ((1.0 + odds) * (1.0 + odds));
         }
     } else {
         for (Py_ssize_t i = 0; i < n; i++, z += n_classes) {
@@ -65,18 +90,31 @@ static double residuals(enum kind kind, double *z, const double *targets, const 
     return with_loss ? loss : 0.0;
 }
 
+/* The same for outputs without their intercepts. A row of weight 0 may have any values. */
+static double residuals(const struct model *model, double *z, const double *targets, const double *weights,
+                        Py_ssize_t n, Py_ssize_t n_classes, int with_loss)
+{
+    for (Py_ssize_t k = 0; k < n_classes; k++) {
+        const double intercept = model->intercepts ? model->intercepts[k] : 0.0;
+        for (Py_ssize_t i = 0; i < n; i++)
+            z[i * n_classes + k] = weights[i] == 0.0 ? 0.0 : z[i * n_classes + k] + intercept;
+    }
+    const double loss = of_losses(model->kind, z, targets, weights, n, n_classes, with_loss);
+    for (Py_ssize_t k = 0; model->intercept_gradient && k < n_classes; k++) {
+        double sum = 0.0;
+        for (Py_ssize_t i = 0; i < n; i++)
+            sum += z[i * n_classes + k];
+        model->intercept_gradient[k] += sum;
+    }
+    return loss;
+}
+
 #define JOIN2(a, b) a##_##b
 #define JOIN(a, b) JOIN2(a, b)
 
 /* Dense rows, for both precisions and several instruction sets. Vectors of 8 are an extension of GCC and Clang. */
 typedef double vector __attribute__((vector_size(64), aligned(8), may_alias));
 typedef float narrow __attribute__((vector_size(32), aligned(4), may_alias));
-
-#if defined(__x86_64__)
-#define PROCESSORS 3
-#else
-#define PROCESSORS 1
-#endif
 
 #define FEATURE double
 #define LOAD(p) (*(const vector *)(p))
@@ -146,8 +184,8 @@ typedef float narrow __attribute__((vector_size(32), aligned(4), may_alias));
 #define CSR csr_ones_64
 #include "_kernels_csr.h"
 
-typedef double dense_function(enum kind, const void *, Py_ssize_t, Py_ssize_t, const double *, const double *,
-                              const double *, double *, int);
+typedef double dense_function(const struct model *, const void *, Py_ssize_t, Py_ssize_t, const double *,
+                              const double *, const double *, double *, int);
 
 static dense_function *dense_double = dense_double_any, *dense_float = dense_float_any;
 static const char *processor = "any";
@@ -158,104 +196,47 @@ static void choose(void)
     __builtin_cpu_init();
     if (__builtin_cpu_supports("avx512f")) {
         dense_double = dense_double_avx512, dense_float = dense_float_avx512, processor = "AVX-512";
+        logistic = logistic_avx512;
     } else if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("fma")) {
         dense_double = dense_double_avx2, dense_float = dense_float_avx2, processor = "AVX2";
+        logistic = logistic_avx2;
     }
 #endif
 }
 
 /* Call a function for dense rows. Short params and out are copied to aligned memory first. */
-static double aligned(dense_function *function, enum kind kind, const void *features, Py_ssize_t n_rows,
+static double aligned(dense_function *function, const struct model *model, const void *features, Py_ssize_t n_rows,
                       Py_ssize_t n_columns, const double *targets, const double *weights, const double *params,
                       double *out, int with_loss)
 {
     enum { MOST_COLUMNS = 2048, LINE = 64 };
     if (n_columns > MOST_COLUMNS)
-        return function(kind, features, n_rows, n_columns, targets, weights, params, out, with_loss);
+        return function(model, features, n_rows, n_columns, targets, weights, params, out, with_loss);
     double room[2 * (MOST_COLUMNS + LINE / 8)];
     double *w = (double *)(((uintptr_t)room + LINE - 1) & ~(uintptr_t)(LINE - 1)), *g = w + (n_columns + 7) / 8 * 8;
     memcpy(w, params, (size_t)n_columns * sizeof *w);
     if (out != NULL)
         memcpy(g, out, (size_t)n_columns * sizeof *g);
-    const double loss = function(kind, features, n_rows, n_columns, targets, weights, w, out ? g : NULL, with_loss);
+    const double loss = function(model, features, n_rows, n_columns, targets, weights, w, out ? g : NULL, with_loss);
     if (out != NULL)
         memcpy(out, g, (size_t)n_columns * sizeof *g);
     return loss;
 }
 
-/* Return the element type of a buffer: 'd' float64, 'f' float32, 'i' and 'l' integers of 4 and 8 bytes, '?' others. */
-static char type_of(const Py_buffer *view)
+/* Parameters behind the first n_coefficients are intercepts. */
+static struct model model_of(int kind, const Py_buffer *params, const Py_buffer *out, Py_ssize_t n_coefficients)
 {
-    const char *format = view->format;
-    if (format == NULL || format[0] == '\0' || format[1] != '\0')
-        return '?';
-    switch (format[0]) {
-    case 'd': case 'f':
-        return format[0];
-    case 'i': case 'l': case 'q':
-        return view->itemsize == 4 ? 'i' : view->itemsize == 8 ? 'l' : '?';
-    default:
-        return '?';
-    }
-}
-
-static int get(PyObject *object, Py_buffer *view, const char *types, int n_dimensions, int writable)
-{
-    int flags = PyBUF_C_CONTIGUOUS | PyBUF_FORMAT | (writable ? PyBUF_WRITABLE : 0);
-    if (PyObject_GetBuffer(object, view, flags) < 0)
-        return -1;
-    const char type = type_of(view);
-    int fits = view->ndim == n_dimensions;
-    if (fits)
-        for (fits = 0; *types && !fits; types++)
-            fits = *types == type;
-    if (!fits) {
-        PyBuffer_Release(view);
-        PyErr_SetString(PyExc_TypeError, "an array has the wrong type or number of dimensions");
-        return -1;
-    }
-    return 0;
-}
-
-static Py_ssize_t length(const Py_buffer *view)
-{
-    return view->shape[0];
-}
-
-enum { MOST_BUFFERS = 7 };
-
-struct buffers {
-    Py_buffer views[MOST_BUFFERS];
-    int n;
-};
-
-static Py_buffer *take(struct buffers *buffers, PyObject *object, const char *types, int n_dimensions, int writable)
-{
-    Py_buffer *view = &buffers->views[buffers->n];
-    if (get(object, view, types, n_dimensions, writable) < 0)
-        return NULL;
-    buffers->n++;
-    return view;
-}
-
-static PyObject *give_back(struct buffers *buffers, PyObject *result)
-{
-    while (buffers->n)
-        PyBuffer_Release(&buffers->views[--buffers->n]);
-    return result;
-}
-
-static PyObject *refuse(struct buffers *buffers, const char *why)
-{
-    PyErr_SetString(PyExc_ValueError, why);
-    return give_back(buffers, NULL);
+    const int has = length(params) > n_coefficients;
+    return (struct model){(enum kind)kind, has ? (double *)params->buf + n_coefficients : NULL,
+                          has && out ? (double *)out->buf + n_coefficients : NULL, NULL};
 }
 
 static PyObject *dense(PyObject *module, PyObject *args)
 {
     PyObject *features, *targets, *weights, *params, *out;
-    int kind, with_loss;
-    if (!PyArg_ParseTuple(args, "iOOOOOp", &kind, &features, &targets, &weights, &params, &out, &with_loss))
+    int kind, with_loss, intercept = 0;
+    if (!PyArg_ParseTuple(args, "iOOOOOp|p", &kind, &features, &targets, &weights, &params, &out, &with_loss,
+                          &intercept))
         return NULL;
     struct buffers buffers = {.n = 0};
     Py_buffer *x, *b, *c, *w, *g = NULL;
@@ -264,14 +245,18 @@ static PyObject *dense(PyObject *module, PyObject *args)
         (out != Py_None && !(g = take(&buffers, out, "d", 1, 1))))
         return give_back(&buffers, NULL);
     const Py_ssize_t n_rows = x->shape[0], n_columns = x->shape[1];
-    if (kind != LEAST_SQUARES && kind != LOGISTIC)
+    const int moments = g && (kind == MOMENTS || kind == LOGISTIC_MOMENTS);
+    if (kind != LEAST_SQUARES && kind != LOGISTIC && !moments)
         return refuse(&buffers, "there is no kernel of that kind for dense rows");
-    if (length(b) != n_rows || length(c) != n_rows || length(w) != n_columns || (g && length(g) != n_columns))
+    if (length(b) != n_rows || length(c) != n_rows || length(w) != n_columns + intercept ||
+        (g && length(g) != (1 + moments) * length(w)))
         return refuse(&buffers, "lengths of arrays do not fit");
     dense_function *function = type_of(x) == 'd' ? dense_double : dense_float;
+    struct model model = model_of(kind, w, g, n_columns);
+    model.squares = moments ? (double *)g->buf + length(w) : NULL;
     double loss;
     Py_BEGIN_ALLOW_THREADS
-    loss = aligned(function, (enum kind)kind, x->buf, n_rows, n_columns, b->buf, c->buf, w->buf, g ? g->buf : NULL,
+    loss = aligned(function, &model, x->buf, n_rows, n_columns, b->buf, c->buf, w->buf, g ? g->buf : NULL,
                    with_loss);
     Py_END_ALLOW_THREADS
     return give_back(&buffers, PyFloat_FromDouble(loss));
@@ -281,9 +266,9 @@ static PyObject *csr(PyObject *module, PyObject *args)
 {
     PyObject *data, *indices, *indptr, *targets, *weights, *params, *out;
     Py_ssize_t start, stop, n_columns;
-    int kind, ones, with_loss;
-    if (!PyArg_ParseTuple(args, "iOOOpnnnOOOOp", &kind, &data, &indices, &indptr, &ones, &start, &stop, &n_columns,
-                          &targets, &weights, &params, &out, &with_loss))
+    int kind, ones, with_loss, intercept = 0;
+    if (!PyArg_ParseTuple(args, "iOOOpnnnOOOOp|p", &kind, &data, &indices, &indptr, &ones, &start, &stop, &n_columns,
+                          &targets, &weights, &params, &out, &with_loss, &intercept))
         return NULL;
     struct buffers buffers = {.n = 0};
     Py_buffer *x, *j, *p, *b, *c, *w, *g = NULL;
@@ -295,16 +280,18 @@ static PyObject *csr(PyObject *module, PyObject *args)
     const Py_ssize_t n_rows = length(p) - 1;
     if (kind != LEAST_SQUARES && kind != LOGISTIC && kind != SOFTMAX)
         return refuse(&buffers, "there is no kernel of that kind");
+    n_columns += intercept;
     if (start < 0 || stop < start || stop > n_rows || length(b) != n_rows || length(c) != n_rows || n_columns < 1 ||
         length(w) < n_columns || length(w) % n_columns || (kind != SOFTMAX && length(w) != n_columns) ||
         (g && length(g) != length(w)) || length(j) != length(x) || j->itemsize != p->itemsize)
         return refuse(&buffers, "lengths of arrays do not fit");
     const Py_ssize_t n_outputs = length(w) / n_columns;
+    const struct model model = model_of(kind, w, g, (n_columns - intercept) * n_outputs);
     double loss = 0.0;
     int failed;
     Py_BEGIN_ALLOW_THREADS
 #define CALL(function) \
-    function((enum kind)kind, x->buf, j->buf, p->buf, start, stop, n_outputs, b->buf, c->buf, w->buf, \
+    function(&model, x->buf, j->buf, p->buf, start, stop, n_outputs, b->buf, c->buf, w->buf, \
              g ? g->buf : NULL, with_loss, &loss)
     if (j->itemsize == 4)
         failed = ones ? CALL(csr_ones_32) : type_of(x) == 'd' ? CALL(csr_double_32) : CALL(csr_float_32);
@@ -318,9 +305,22 @@ static PyObject *csr(PyObject *module, PyObject *args)
     return give_back(&buffers, PyFloat_FromDouble(loss));
 }
 
-static int64_t number(const Py_buffer *view, Py_ssize_t i)
+static PyObject *weigh(PyObject *module, PyObject *args)
 {
-    return view->itemsize == 4 ? ((const int32_t *)view->buf)[i] : ((const int64_t *)view->buf)[i];
+    PyObject *arrays;
+    int kind;
+    if (!PyArg_ParseTuple(args, "iO", &kind, &arrays))
+        return NULL;
+    TAKE("!d", "d", "d");
+    const Py_ssize_t n = length(&view[1]), n_outputs = n ? length(&view[0]) / n : 1;
+    if (length(&view[2]) != n || n_outputs < 1)
+        return refuse(&buffers, "lengths of arrays do not fit");
+    const struct model model = {.kind = (enum kind)kind};
+    double loss;
+    Py_BEGIN_ALLOW_THREADS
+    loss = residuals(&model, view[0].buf, view[1].buf, view[2].buf, n, n_outputs, 1);
+    Py_END_ALLOW_THREADS
+    return give_back(&buffers, PyFloat_FromDouble(loss));
 }
 
 static PyObject *check_csr(PyObject *module, PyObject *args)
@@ -337,17 +337,18 @@ static PyObject *check_csr(PyObject *module, PyObject *args)
         return refuse(&buffers, "indices and indptr do not fit");
     const Py_ssize_t n_rows = length(p) - 1, n_values = length(j);
     int within = number(p, 0) >= 0 && number(p, n_rows) <= n_values;
+    int ones = 1;
     Py_BEGIN_ALLOW_THREADS
     for (Py_ssize_t i = 0; i < n_rows; i++)
         within &= number(p, i) <= number(p, i + 1);
-    for (Py_ssize_t e = 0; e < n_values; e++)
-        within &= number(j, e) >= 0 && number(j, e) < n_columns;
+    const int64_t first = number(p, 0), end = within ? number(p, n_rows) : first;
+    for (int64_t e = first; e < end; e++)
+        within &= (uint64_t)number(j, e) < (uint64_t)n_columns;
+    for (int64_t e = first; ones && e < end; e++)
+        ones = value_at(x, e) == 1.0;
     Py_END_ALLOW_THREADS
     if (!within)
         return refuse(&buffers, "a CSR matrix has a column number, or a row's place, outside itself");
-    int ones = 1;
-    for (Py_ssize_t e = 0; ones && e < n_values; e++)
-        ones = type_of(x) == 'd' ? ((const double *)x->buf)[e] == 1.0 : ((const float *)x->buf)[e] == 1.0f;
     return give_back(&buffers, PyBool_FromLong(ones));
 }
 
@@ -355,6 +356,11 @@ static PyMethodDef methods[] = {
     {"dense", dense, METH_VARARGS, "Add the gradient of dense rows' weighted losses to out; return their loss."},
     {"csr", csr, METH_VARARGS, "Add the gradient of CSR rows' weighted losses to out; return their loss."},
     {"check_csr", check_csr, METH_VARARGS, "Return whether all values are 1; raise ValueError if a CSR matrix points outside itself."},
+    {"weigh", weigh, METH_VARARGS, "Replace outputs by weighted residuals; return their loss."},
+    {"count_tiles", count_tiles, METH_VARARGS, "Count the entries of a band in each stripe, and mark their columns."},
+    {"fill_tiles", fill_tiles, METH_VARARGS, "Sort the entries of a band into its tiles."},
+    {"tile_product", tile_product, METH_VARARGS, "Multiply some tiles, or their transposes, with vectors."},
+    {"half_gram", half_gram, METH_VARARGS, "Add one half of the weighted products of some CSR columns to a matrix."},
     {NULL, NULL, 0, NULL},
 };
 

@@ -47,7 +47,7 @@ static inline void JOIN(CSR, scatter)(const FEATURE *restrict values, const INDE
 }
 
 /* Return 0, or -1 if there is not enough memory. */
-static int CSR(enum kind kind, const void *data, const void *columns, const void *pointers, Py_ssize_t start,
+static int CSR(const struct model *model, const void *data, const void *columns, const void *pointers, Py_ssize_t start,
                Py_ssize_t stop, Py_ssize_t n_outputs, const double *targets, const double *weights,
                const double *params, double *out, int with_loss, double *loss)
 {
@@ -82,7 +82,7 @@ static int CSR(enum kind kind, const void *data, const void *columns, const void
                     row[k] += value * w[k];
             }
         }
-        *loss += residuals(kind, z, targets + at, weights + at, n, n_outputs, with_loss);
+        *loss += residuals(model, z, targets + at, weights + at, n, n_outputs, with_loss);
         if (out == NULL)
             continue;
         for (Py_ssize_t i = 0; i < n; i++) {

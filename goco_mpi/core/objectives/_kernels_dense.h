@@ -3,7 +3,7 @@
  * out and params may be aligned copies: a store across two cache lines is several times slower.
  */
 
-PROCESSOR static double DENSE(enum kind kind, const void *features, Py_ssize_t n_rows, Py_ssize_t n_columns,
+PROCESSOR static double DENSE(const struct model *model, const void *features, Py_ssize_t n_rows, Py_ssize_t n_columns,
                               const double *targets, const double *weights, const double *params, double *out,
                               int with_loss)
 {
@@ -12,7 +12,7 @@ PROCESSOR static double DENSE(enum kind kind, const void *features, Py_ssize_t n
     const FEATURE *x = features;
     const Py_ssize_t row_bytes = n_columns * (Py_ssize_t)sizeof(FEATURE), whole = n_columns - n_columns % 8;
     Py_ssize_t tile = TILE_BYTES / (row_bytes ? row_bytes : 1);
-    tile = tile > MOST_ROWS ? MOST_ROWS : tile < 4 ? 4 : tile - tile % 4;
+    tile = tile > MOST_ROWS ? MOST_ROWS : tile < 4 ? 4 : tile - tile % (tile < 8 ? 4 : 8);
     if (row_bytes > 1 << 16)
         tile = 1; /* four rows would not fit into the cache */
     /* Read long rows one after the other. Four short rows share the final sums. */
@@ -70,9 +70,21 @@ PROCESSOR static double DENSE(enum kind kind, const void *features, Py_ssize_t n
                 sum += s0[k];
             z[i] = sum;
         }
-        loss += residuals(kind, z, targets + start, weights + start, n, 1, with_loss);
+        loss += residuals(model, z, targets + start, weights + start, n, 1, with_loss);
         if (out == NULL)
             continue;
+        for (Py_ssize_t k = 0; model->squares && k < whole; k += 8) {
+            vector sum = {0.0};
+            for (i = 0; i < n; i++)
+                sum += z[i] * LOAD(x + i * n_columns + k) * LOAD(x + i * n_columns + k);
+            *(vector *)(model->squares + k) += sum;
+        }
+        for (Py_ssize_t k = whole; model->squares && k < n_columns; k++) {
+            double sum = 0.0;
+            for (i = 0; i < n; i++)
+                sum += z[i] * (double)x[i * n_columns + k] * (double)x[i * n_columns + k];
+            model->squares[k] += sum;
+        }
         for (i = 0; i + 4 <= n; i += 4) {
             const FEATURE *x0 = x + i * n_columns, *x1 = x0 + n_columns, *x2 = x1 + n_columns, *x3 = x2 + n_columns;
             const double r0 = z[i], r1 = z[i + 1], r2 = z[i + 2], r3 = z[i + 3];

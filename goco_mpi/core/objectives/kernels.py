@@ -6,12 +6,13 @@ They compute the same as the numpy code in `goco_mpi.core.objectives.base`, whic
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.objectives.weighted_rows import WeightedRows
+if TYPE_CHECKING:
+    from goco_mpi.core.objectives.weighted_rows import WeightedRows
 
 compiled: Any = None
 try:
@@ -22,6 +23,8 @@ except ImportError:  # there was no C compiler at installation
     pass
 
 KINDS = {"least_squares": 0, "logistic": 1, "softmax": 2}
+MOMENTS = {"least_squares": 3, "logistic": 4}
+"""Kernels for dense rows that add up the columns and their squares, weighted by the second derivative of a loss."""
 
 BLOCK_FACTOR = 4
 """Size of a kernel's blocks, in blocks of the numpy code. A kernel reads each row once for any size of the blocks."""
@@ -37,57 +40,38 @@ def supports(kind: str, rows: WeightedRows) -> bool:
 
     There is none for softmax on dense rows, as numpy's matrix products are as fast there, and none for models that are
     not in `KINDS`.
-
-    Raises
-    ------
-    ValueError
-        If the indices of a CSR matrix are out of range.
     """
-    features = rows.features
-    if compiled is None or kind not in KINDS or features.dtype not in (np.float64, np.float32):
+    if not has_loss(kind, rows):
         return False
-    if not all(part.dtype == np.float64 and part.flags.c_contiguous for part in (rows.targets, rows.weights)):
-        return False
-    if isinstance(features, np.ndarray):
-        return kind != "softmax" and features.flags.c_contiguous
-    if rows.n_rows == 0 or features.indices.dtype != features.indptr.dtype:
-        return False
-    rows.cache["all_ones"] = compiled.check_csr(features.data, features.indices, features.indptr, features.shape[1])
-    return True
+    matrix = rows.matrix
+    return kind != "softmax" if matrix.is_dense else matrix.is_plain_csr and matrix.shift is None
+
+
+def has_loss(kind: str, rows: WeightedRows) -> bool:
+    """Return whether the loss of these targets and weights is compiled."""
+    plain = all(part.dtype == np.float64 and part.flags.c_contiguous for part in (rows.targets, rows.weights))
+    return compiled is not None and kind in KINDS and plain
 
 
 def add(
-    kind: str,
+    number: int,
     params: NDArray[np.float64],
     rows: WeightedRows,
     block: slice,
     out: NDArray[np.float64] | None,
     with_loss: bool,
 ) -> float:
-    """Add the gradient of the weighted losses of some rows to ``out``, if given.
+    """Add the gradient of the weighted losses of some rows to ``out``, if given, by the kernel with this number.
 
     Return their weighted loss if ``with_loss``, otherwise 0.
     """
-    x = rows.features
-    if isinstance(x, np.ndarray):
-        found: float = compiled.dense(
-            KINDS[kind], x[block], rows.targets[block], rows.weights[block], params, out, with_loss
-        )
-        return found
-    return float(
-        compiled.csr(
-            KINDS[kind],
-            x.data,
-            x.indices,
-            x.indptr,
-            rows.cache["all_ones"],
-            block.start,
-            block.stop,
-            x.shape[1],
-            rows.targets,
-            rows.weights,
-            params,
-            out,
-            with_loss,
-        )
-    )
+    x, matrix, common = rows.features, rows.matrix, (params, out, with_loss, rows.intercept)
+    if not matrix.is_dense:
+        stored = x.data, x.indices, x.indptr, matrix.all_ones
+        return float(compiled.csr(number, *stored, block.start, block.stop, x.shape[1], rows.targets, rows.weights, *common))
+    if matrix.shift is None and x.flags.c_contiguous and x.flags.aligned and x.dtype in (np.float64, np.float32):
+        return float(compiled.dense(number, x[block], rows.targets[block], rows.weights[block], *common))
+    return float(sum(
+        compiled.dense(number, matrix.copied(part), rows.targets[part], rows.weights[part], *common)
+        for part in matrix.blocks(block)
+    ))

@@ -15,14 +15,16 @@ class LeastSquares(Objective):
     is_regression = True
     quadratic = True
 
-    def _residuals(self, outputs: Array, targets: Array, losses: Array | None) -> None:
+    def residuals(self, outputs: Array, targets: Array, losses: Array | None) -> None:
+        """See `Objective`."""
         np.subtract(outputs, targets, out=outputs)
         if losses is not None:
             np.multiply(outputs, outputs, out=losses)
             losses *= 0.5
 
-    def _residual_products(self, outputs: Array, directions: Array) -> Array:
-        return directions
+    def curvatures(self, outputs: Array, targets: Array) -> Array:
+        """See `Objective`."""
+        return np.ones_like(outputs)
 
     def _scores(self, outputs: Array, targets: Array) -> Array | None:
         return np.asarray(1.0 - (outputs - targets) ** 2 / self.test_variance) if self.test_variance else None

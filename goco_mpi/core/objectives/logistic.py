@@ -33,7 +33,8 @@ class Logistic(Objective):
 
     name = "logistic"
 
-    def _residuals(self, outputs: Array, targets: Array, losses: Array | None) -> None:
+    def residuals(self, outputs: Array, targets: Array, losses: Array | None) -> None:
+        """See `Objective`."""
         np.multiply(outputs, targets, out=outputs)
         np.negative(outputs, out=outputs)
         if losses is not None:
@@ -42,8 +43,10 @@ class Logistic(Objective):
         np.multiply(outputs, targets, out=outputs)
         np.negative(outputs, out=outputs)
 
-    def _residual_products(self, outputs: Array, directions: Array) -> Array:
-        return np.asarray(expit(outputs) * expit(-outputs) * directions)
+    def curvatures(self, outputs: Array, targets: Array) -> Array:
+        """See `Objective`."""
+        odds = np.exp(-np.abs(outputs))
+        return np.asarray(odds / (1.0 + odds) ** 2)
 
     def _scores(self, outputs: Array, targets: Array) -> Array | None:
         return np.asarray(targets * outputs > 0.0, dtype=np.float64)  # an output of 0 is never correct

@@ -27,11 +27,8 @@ class Softmax(Objective):
         """Length of the parameter vector, n_features * n_classes."""
         return self.n_features * self.n_classes
 
-    @property
-    def _columns(self) -> tuple[int, ...]:
-        return (self.n_classes,)
-
-    def _residuals(self, outputs: Array, targets: Array, losses: Array | None) -> None:
+    def residuals(self, outputs: Array, targets: Array, losses: Array | None) -> None:
+        """See `Objective`."""
         shape = outputs.shape
         chosen: NDArray[np.bool_] = self._buffers("chosen", *shape, dtype=np.bool_)
         np.equal(targets[:, None], self._classes, out=chosen)
@@ -59,7 +56,13 @@ class Softmax(Objective):
         outputs /= row[:, None]
         return row
 
-    def _residual_products(self, outputs: Array, directions: Array) -> Array:
+    def curvatures(self, outputs: Array, targets: Array) -> Array:
+        """See `Objective`."""
+        self._probabilities(outputs)
+        return outputs * (1.0 - outputs)
+
+    def curvature_products(self, outputs: Array, targets: Array, directions: Array) -> Array:
+        """See `Objective`."""
         self._probabilities(outputs)
         mean = np.sum(outputs * directions, axis=1, keepdims=True)
         return np.asarray(outputs * (directions - mean))

@@ -1,0 +1,71 @@
+"""Dense and sparse features: their size, views of their rows, and buffers for blocks of them."""
+
+from __future__ import annotations
+
+import math
+import threading
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+Array = NDArray[np.float64]
+Features = Any  # an ndarray or a scipy.sparse.csr_array, float64 or float32, shape (n_rows, n_features)
+
+BLOCK_BYTES = 1 << 20
+"""Default size of a block of rows: a few hundred microseconds of work, after which a rank checks for messages."""
+
+
+def nbytes(features: Features) -> int:
+    """Return the number of bytes that a pass over the features reads.
+
+    Examples
+    --------
+    >>> nbytes(np.ones((3, 2), np.float32))
+    24
+    """
+    if isinstance(features, np.ndarray):
+        return features.nbytes
+    return int(features.data.nbytes + features.indices.nbytes + features.indptr.nbytes)
+
+
+class Buffers(threading.local):
+    """Temporary arrays that are allocated once and used again for every block of rows.
+
+    Their content is not needed after a block, so that several passes may use the same buffers in turn. Each thread has
+    its own. A pickled copy has no arrays.
+
+    Examples
+    --------
+    >>> buffers = Buffers()
+    >>> buffers("outputs", 2, 3).base is buffers("outputs", 3, 2).base
+    True
+    """
+
+    def __init__(self) -> None:
+        self._arrays: dict[str, NDArray[Any]] = {}
+
+    def __call__(self, name: str, *shape: int, dtype: type = np.float64) -> NDArray[Any]:
+        """Return the array with this name and shape; its values are undefined."""
+        size = math.prod(shape)
+        array = self._arrays.get(name)
+        if array is None or array.size < size:
+            array = self._arrays[name] = np.empty(size, dtype)
+        return array[:size].reshape(shape)
+
+    def __reduce__(self) -> tuple[type[Buffers], tuple[()]]:
+        return Buffers, ()
+
+
+def view_of(features: Features, index: slice) -> Features:
+    """Return some rows without a copy, which slicing a csr_array would make."""
+    if isinstance(features, np.ndarray):
+        return features[index]
+    import scipy.sparse as sp
+
+    ends = features.indptr[index.start : index.stop + 1]
+    within = slice(int(ends[0]), int(ends[-1]))
+    view = sp.csr_array((len(ends) - 1, features.shape[1]), dtype=features.dtype)
+    # The constructor would check every index, and might copy the arrays.
+    view.data, view.indices, view.indptr = features.data[within], features.indices[within], ends - ends[0]
+    return view

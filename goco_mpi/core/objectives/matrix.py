@@ -1,0 +1,209 @@
+"""Products with the features of some rows, in all threads. The features are never changed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from operator import call
+from typing import Any
+
+import numpy as np
+
+from goco_mpi.core import threads
+from goco_mpi.core.objectives import kernels
+from goco_mpi.core.objectives.features import Array, Buffers, Features, nbytes, view_of
+from goco_mpi.core.objectives.tiles import Tiles
+
+CACHED_BYTES = 1 << 19
+"""Size of a block of rows that stays in the cache beside a copy of it."""
+MIN_TILED_COLUMNS, MIN_TILED_ENTRIES = 1 << 15, 1 << 15
+"""Size from which sparse rows are multiplied as `Tiles`."""
+
+_buffers = Buffers()
+
+
+class Matrix:
+    """The matrix of a linear model: features - shift, and perhaps a last column of ones.
+
+    Parameters
+    ----------
+    features : ndarray or csr_array of shape (n_rows, n_features)
+    intercept : bool
+        Whether a column of ones follows the features. It is not stored.
+    shift : ndarray of shape (n_features,) or None
+        Subtracted from each row when it is read, so that a large offset costs no digits in the products.
+
+    Raises
+    ------
+    ValueError
+        If the indices of a CSR matrix are out of range.
+    """
+
+    def __init__(self, features: Features, intercept: bool = False, shift: Array | None = None) -> None:
+        self.features, self.intercept, self.shift = features, intercept, shift
+        self.n_rows, self.n_features = map(int, features.shape)
+        self.is_dense = isinstance(features, np.ndarray)
+        self.is_plain_csr = not self.is_dense and kernels.compiled is not None and _is_plain(features)
+        self._n_bytes = nbytes(features)
+        self._views: dict[tuple[int, int], Features] = {}
+        self._tasks: dict[int, list[slice]] = {}
+        self.all_ones = self.is_plain_csr and all(threads.each(self._check, self.tasks()))
+
+    def _check(self, rows: slice) -> bool:
+        x = self.features
+        return bool(kernels.compiled.check_csr(x.data, x.indices, x.indptr[rows.start : rows.stop + 1], x.shape[1]))
+
+    @cached_property
+    def tiles(self) -> Tiles | None:
+        """The tiles of sparse rows that are wide or shifted."""
+        if not self.is_plain_csr:
+            return None
+        is_wide = self.n_features >= MIN_TILED_COLUMNS and self.features.nnz >= MIN_TILED_ENTRIES
+        return Tiles(self.features, self.copied) if is_wide or self.shift is not None else None
+
+    @cached_property
+    def columns(self) -> Any:
+        """The index of the columns for which the vectors of `times` and `pull_back` have a place. Others are 0."""
+        if self.tiles is None:
+            return slice(None)
+        columns = np.append(self.tiles.columns, np.full(int(self.intercept), self.n_features))
+        self.tiles.columns = columns[: len(self.tiles.columns)]
+        return columns
+
+    @property
+    def n_columns(self) -> int:
+        """Number of `columns`."""
+        return (self.n_features if self.tiles is None else len(self.tiles.columns)) + self.intercept
+
+    def tasks(self, result_bytes: int = 0) -> list[slice]:
+        """Return the rows of each task of a pass."""
+        if result_bytes not in self._tasks:
+            self._tasks[result_bytes] = threads.parts(self.n_rows, self._n_bytes, result_bytes)
+        return self._tasks[result_bytes]
+
+    def block_length(self, block_bytes: int) -> int:
+        """Return the number of rows in about ``block_bytes`` of features."""
+        return max(1, int(block_bytes / max(1.0, self._n_bytes / max(self.n_rows, 1))))
+
+    def blocks(self, rows: slice, block_bytes: int = CACHED_BYTES) -> Iterator[slice]:
+        """Divide rows into blocks."""
+        length = self.block_length(block_bytes)
+        for start in range(rows.start, rows.stop, length):
+            yield slice(start, min(start + length, rows.stop))
+
+    def block(self, rows: slice) -> Features:
+        """Return shifted features; dense ones as float64. They are a view if possible, otherwise as for `copied`."""
+        if self.shift is not None:
+            return self.copied(rows)
+        if self.is_dense:
+            return self.features[rows] if self.features.dtype == np.float64 else self.copied(rows)
+        if (rows.start, rows.stop) not in self._views:
+            self._views[rows.start, rows.stop] = view_of(self.features, rows)
+        return self._views[rows.start, rows.stop]
+
+    def copied(self, rows: slice) -> Features:
+        """Return shifted features. Dense ones are in this thread's buffer, as float64 and row by row."""
+        block = view_of(self.features, rows)
+        if not self.is_dense:
+            return block if self.shift is None else _shifted(block, self.shift)
+        out = _buffers("features", *block.shape)
+        np.copyto(out, block)
+        if self.shift is not None:
+            out -= self.shift
+        return out
+
+    def block_times(self, block: Features, table: Array) -> Array:
+        """Return a `block` times a table with a row for each feature and the intercept; if dense, in a buffer."""
+        if self.is_dense:
+            outputs = np.matmul(block, table[: self.n_features], out=_buffers("outputs", len(block), table.shape[1]))
+        else:
+            outputs = block @ table[: self.n_features]
+        if self.intercept:
+            outputs += table[-1]
+        return np.asarray(outputs)
+
+    def block_pull_back(self, block: Features, values: Array, out: Array) -> None:
+        """Add the transpose of a `block` times ``values`` to ``out``."""
+        out[: self.n_features] += (values.T @ block).T if self.is_dense else block.T @ values
+        if self.intercept:
+            out[-1] += values.sum(axis=0)
+
+    def times(self, table: Array) -> Array:
+        """Return the product with a table of shape (n_columns, k)."""
+        table, out = np.ascontiguousarray(table), np.empty((self.n_rows, table.shape[1]))
+
+        def add_intercept(rows: slice) -> None:
+            if self.intercept:
+                out[rows] += table[-1]
+
+        def multiply(task: slice) -> None:
+            for rows in self.blocks(task):
+                out[rows] = self.block_times(self.block(rows), table)
+
+        if self.tiles is None:
+            threads.each(multiply, self.tasks())
+        else:
+            threads.each(call, self.tiles.times(table, out, add_intercept))
+        return out
+
+    def pull_back(self, values: Array, powers: Sequence[int] = (1,)) -> Array:
+        """Return the sums of the columns' entries to some powers from 0 to 2, weighted by each column of ``values``.
+
+        ``values`` has shape (n_rows, k), and the result (n_powers, n_columns, k). The power 0 counts the stored entries.
+        """
+        values, shape = np.ascontiguousarray(values), (len(powers), self.n_columns, values.shape[1])
+        if self.tiles is not None:
+            out = np.zeros(shape)
+            for power, own in zip(powers, out, strict=True):
+                for wave in self.tiles.pull_back(values, own, power):
+                    threads.each(call, wave)
+            if self.intercept:
+                out[:, -1] = values.sum(axis=0)
+            return out
+
+        def multiply(task: slice) -> Array:
+            out = np.zeros(shape)
+            for rows in self.blocks(task, CACHED_BYTES if self.is_dense else 8 * CACHED_BYTES + out.nbytes):
+                block = self.block(rows)
+                for power, own in zip(powers, out, strict=True):
+                    self.block_pull_back(raised(block, power), values[rows], own)
+            return out
+
+        return np.asarray(threads.added(multiply, self.tasks(8 * shape[1] * shape[2])))
+
+
+def raised(block: Features, power: int) -> Features:
+    """Return a power of the stored entries. It is finite for all numbers, so that a weight of 0 removes it."""
+    if power == 1:
+        return block
+    is_dense = isinstance(block, np.ndarray)
+    stored = block if is_dense else block.data
+    values = _buffers("powers", *stored.shape)
+    if power == 0:
+        values.fill(1.0)
+    else:
+        try:
+            with np.errstate(over="raise"):
+                np.square(stored, out=values, dtype=np.float64)
+        except FloatingPointError:
+            np.minimum(values, np.finfo(np.float64).max, out=values)
+    if is_dense:
+        return values
+    result = view_of(block, slice(0, block.shape[0]))
+    result.data = values
+    return result
+
+
+def _is_plain(x: Features) -> bool:
+    """Return whether the kernels can read a CSR matrix."""
+    in_order = all(part.flags.c_contiguous for part in (x.data, x.indices, x.indptr))
+    return in_order and x.shape[0] > 0 and x.dtype in (np.float64, np.float32) and x.indices.dtype == x.indptr.dtype
+
+
+def _shifted(block: Features, shift: Array) -> Features:
+    """Return sparse rows minus a shift, which is 0 except in columns that are nearly full."""
+    import scipy.sparse as sp
+
+    columns, n_rows = np.flatnonzero(shift), block.shape[0]
+    stored = np.tile(shift[columns], n_rows), np.tile(columns, n_rows), np.arange(n_rows + 1) * len(columns)
+    return block - sp.csr_array(stored, shape=block.shape)

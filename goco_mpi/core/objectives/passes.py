@@ -1,0 +1,192 @@
+"""Take a loss and its derivatives over weighted rows, in all threads.
+
+A pass processes the rows in blocks. It computes the outputs of a block and its part of the gradient while the block is
+in the cache, so that each row is read from memory once. Wide sparse rows are read twice, as tiles.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from operator import call
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from goco_mpi.core import threads
+from goco_mpi.core.objectives import kernels
+from goco_mpi.core.objectives.features import Array, Buffers
+from goco_mpi.core.objectives.tiles import Tiles, Wave
+from goco_mpi.core.objectives.weighted_rows import WeightedRows
+
+if TYPE_CHECKING:
+    from goco_mpi.core.objectives.base import Objective
+
+BLOCKS_PER_STEP = 8
+"""Blocks of each thread between two looks for messages, if there are several threads to wake."""
+
+_buffers = Buffers()
+
+
+class GradientPass:
+    """One pass that adds the gradient of the weighted losses, without the penalty, to ``out``.
+
+    Parameters
+    ----------
+    objective : Objective
+    params : ndarray
+        The parameters of all columns, or only those of ``rows.matrix.columns``.
+    rows : WeightedRows
+    out : ndarray like ``params``, or None
+    with_loss : bool
+        Whether `run` must return the loss.
+    """
+
+    __slots__ = ("_loss", "_objective", "_out", "_params", "_rows", "_with_loss")
+
+    def __init__(
+        self, objective: Objective, params: Array, rows: WeightedRows, out: Array | None, with_loss: bool = True
+    ) -> None:
+        self._objective, self._rows, self._out, self._with_loss = objective, rows, out, with_loss
+        self._params = np.ascontiguousarray(params, dtype=np.float64)
+        self._loss = 0.0
+
+    def run(self) -> float:
+        """Make the whole pass, and return the loss."""
+        with threads.single_blas():
+            for wave in self._waves(in_steps=False):
+                threads.each(call, wave)
+        return self._loss
+
+    def in_steps(self) -> Iterator[None]:
+        """Make the pass with the same bits, and yield whenever each thread has done a short task."""
+        for wave in self._waves(in_steps=True):
+            n_steps = -(-len(wave) // threads.count())
+            for step in range(n_steps):
+                with threads.single_blas():
+                    threads.each(call, wave[step::n_steps])
+                yield
+
+    def _waves(self, in_steps: bool) -> Iterator[Wave]:
+        # The loss alone needs no vector in each thread, and is not worth the making of tiles.
+        tiles = None if self._out is None else self._rows.matrix.tiles
+        return self._of_blocks(in_steps) if tiles is None else self._of_tiles(tiles, in_steps)
+
+    def _of_blocks(self, in_steps: bool) -> Iterator[Wave]:
+        objective, rows, out, matrix = self._objective, self._rows, self._out, self._rows.matrix
+        add: Callable[[slice, Array | None, bool], float] = self._add
+        block_bytes = objective.block_bytes
+        if kernels.supports(objective.name, rows) and (out is None or out.flags.c_contiguous):
+            add = partial(kernels.add, kernels.KINDS[objective.name], self._params, rows)
+            # A row with several outputs takes longer. Smaller blocks keep the time between two blocks the same.
+            block_bytes = kernels.BLOCK_FACTOR * block_bytes // objective.n_outputs
+        tasks = matrix.tasks(0 if out is None else out.nbytes)
+        sums, losses = {0: out}, [0.0] * len(tasks)
+        longest = max(-(-matrix.n_rows // len(tasks)), 1)
+        length = matrix.block_length(block_bytes) * (BLOCKS_PER_STEP if min(threads.count(), len(tasks)) > 1 else 1)
+        length = length if in_steps else longest
+
+        def compute(number: int, offset: int) -> None:
+            if number not in sums:
+                sums[number] = None if out is None else np.zeros(len(out))
+            start = tasks[number].start + offset
+            for block in matrix.blocks(slice(start, min(start + length, tasks[number].stop)), block_bytes):
+                losses[number] += add(block, sums[number], self._with_loss)
+
+        for offset in range(0, longest if matrix.n_rows else 0, length):
+            yield [partial(compute, number, offset) for number in range(len(tasks))]
+        for number in range(1, len(sums)):
+            if out is not None and (part := sums[number]) is not None:
+                out += part
+        self._loss = sum(losses)
+
+    def _add(self, rows: slice, out: Array | None, with_loss: bool) -> float:
+        matrix, n_outputs = self._rows.matrix, self._objective.n_outputs
+        block = matrix.block(rows)
+        outputs = matrix.block_times(block, self._params.reshape(-1, n_outputs))
+        loss = self._weigh(outputs, rows)
+        if out is not None:
+            matrix.block_pull_back(block, outputs, out.reshape(-1, n_outputs))
+        return loss
+
+    def _weigh(self, outputs: Array, rows: slice) -> float:
+        """Replace the outputs of some rows by their weighted residuals, and return their weighted loss."""
+        objective, targets, weights = self._objective, self._rows.targets[rows], self._rows.weights[rows]
+        if kernels.has_loss(objective.name, self._rows):
+            return float(kernels.compiled.weigh(kernels.KINDS[objective.name], (outputs.reshape(-1), targets, weights)))
+        losses = _buffers("losses", len(weights)) if self._with_loss else None
+        _ignore_weightless(outputs, weights)
+        objective.residuals(objective.shaped(outputs), targets, losses)
+        outputs *= weights[:, None]
+        return 0.0 if losses is None else float(weights @ losses)
+
+    def _of_tiles(self, tiles: Tiles, in_steps: bool) -> Iterator[Wave]:
+        assert self._out is not None  # see _waves
+        matrix, n_outputs = self._rows.matrix, self._objective.n_outputs
+        table, whole = self._params.reshape(-1, n_outputs), self._out.reshape(-1, n_outputs)
+        out = whole
+        if len(table) != matrix.n_columns or not out.flags.c_contiguous:
+            table, out = table.take(matrix.columns, axis=0), np.zeros((matrix.n_columns, n_outputs))
+        outputs = np.empty((matrix.n_rows, n_outputs))
+        sums: dict[int, tuple[float, Array]] = {}
+
+        def weigh(rows: slice) -> None:
+            if matrix.intercept:
+                outputs[rows] += table[-1]
+            sums[rows.start] = self._weigh(outputs[rows], rows), outputs[rows].sum(axis=0)
+
+        yield tiles.times(table, outputs, weigh, in_steps)
+        yield from tiles.pull_back(outputs, out)
+        for start in sorted(sums):
+            self._loss += sums[start][0]
+            if matrix.intercept:
+                out[-1] += sums[start][1]
+        if out is not whole:
+            whole[matrix.columns] += out
+
+
+def row_curvatures(objective: Objective, table: Array, rows: WeightedRows, column: int | None = None) -> Array:
+    """Return the weighted second derivatives of each row's loss, shape (n_rows, n_outputs).
+
+    They are the diagonal of a row's matrix of second derivatives, or this ``column`` of it. ``table`` has the parameters
+    of ``rows.matrix.columns``.
+    """
+    constant = objective.quadratic or not table.any()
+    outputs = np.zeros((rows.n_rows, objective.n_outputs)) if constant else rows.matrix.times(table)
+
+    def weigh(part: slice) -> None:
+        own, targets = objective.shaped(outputs[part]), rows.targets[part]
+        _ignore_weightless(own, rows.weights[part])
+        if column is None:
+            own[...] = objective.curvatures(own, targets)
+        else:
+            own[...] = objective.curvature_products(own, targets, np.eye(objective.n_outputs)[column])
+        outputs[part] *= rows.weights[part, None]
+
+    threads.each(weigh, rows.matrix.tasks())
+    return outputs
+
+
+def moments(objective: Objective, table: Array, rows: WeightedRows) -> Array:
+    """Return the sums of the columns and of their squares, weighted by `row_curvatures`.
+
+    The result has shape (2, n_columns, n_outputs).
+    """
+    if not (rows.matrix.is_dense and objective.name in kernels.MOMENTS and kernels.supports(objective.name, rows)):
+        return rows.matrix.pull_back(row_curvatures(objective, table, rows), (1, 2))
+
+    def compute(task: slice) -> Array:
+        out = np.zeros(2 * len(table))
+        kernels.add(kernels.MOMENTS[objective.name], table.reshape(-1), rows, task, out, False)
+        return out.reshape(2, -1, 1)
+
+    sums: Array = threads.added(compute, rows.matrix.tasks(2 * table.nbytes))
+    if rows.intercept:
+        sums[1, -1] = sums[0, -1]
+    return sums
+
+
+def _ignore_weightless(outputs: Array, weights: Array) -> None:
+    """Set the outputs of rows of weight 0 to 0. Their features may be fill values, with which a loss overflows."""
+    if np.count_nonzero(weights) < len(weights):
+        outputs[weights == 0.0] = 0.0

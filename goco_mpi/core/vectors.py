@@ -1,0 +1,52 @@
+"""Arithmetic on long vectors in all threads, with the same bits for any number of them."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.core import threads
+
+Array = NDArray[np.float64]
+
+PART_LENGTH = 1 << 15
+"""Numbers of each vector in a task. The temporary arrays of a task then stay in the cache."""
+
+
+@functools.lru_cache(maxsize=64)
+def parts(length: int) -> list[slice]:
+    """Return the parts of a vector for the tasks."""
+    return [slice(start, min(start + PART_LENGTH, length)) for start in range(0, max(length, 1), PART_LENGTH)]
+
+
+def total(function: Callable[..., Any], *vectors: NDArray[Any]) -> Any:
+    """Return the sum of a function over the parts of vectors.
+
+    Examples
+    --------
+    >>> float(total(np.dot, np.ones(100_000), np.ones(100_000)))
+    100000.0
+    """
+    if len(vectors[0]) <= PART_LENGTH:
+        return function(*vectors)
+    return threads.added(lambda part: function(*(vector[part] for vector in vectors)), parts(len(vectors[0])))
+
+
+def dot(one: Array, other: Array) -> float:
+    """Return the scalar product."""
+    return float(total(np.dot, one, other))
+
+
+def mapped(function: Callable[..., Any], *vectors: NDArray[Any], out: Array | None = None) -> Array:
+    """Return a function of each element of vectors, in ``out`` if given."""
+    result = np.empty(vectors[0].shape) if out is None else out
+
+    def compute(part: slice) -> None:
+        result[part] = function(*(vector[part] for vector in vectors))
+
+    threads.each(compute, parts(len(result)))
+    return result
