@@ -68,12 +68,13 @@ def _ending(config: dict[str, Any], result: dict[str, Any], round_: int) -> str:
 
 
 def _advice(config: dict[str, Any], result: dict[str, Any]) -> str | None:
-    """Return the remedy for a run that did not converge."""
+    """Return the remedy for a run that did not converge, or whose result is in doubt."""
     from goco_mpi.record.outcome import needs_more_rounds
 
+    if result.get("warning"):
+        return str(result["warning"])
     if result["stopped_by"] == "no_progress":
-        remedy = "Raise model.l2" if config["data"]["standardize"] else "Set data.standardize = true, or raise model.l2"
-        return f"The loss no longer falls, but the gradient is not 0. {remedy}."
+        return "The loss no longer falls, but the gradient is not 0. Raise model.l2."
     if needs_more_rounds(result["stopped_by"], config):
         return f"It needs more rounds than {config['rounds']}."
     return None

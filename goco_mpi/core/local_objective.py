@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -175,7 +176,14 @@ class ModelObjective(LocalObjective):
         The worker's part of the test samples; their weights are not used.
     deferred : DeferredShards, optional
         Shards whose features are not read yet.
+
+    Attributes
+    ----------
+    row_weights : ndarray of shape (n_rows,) or None
+        The weight of each row in F, if they are not all 1 / n_samples.
     """
+
+    row_weights: Array | None = None
 
     def __init__(
         self,
@@ -211,20 +219,25 @@ class ModelObjective(LocalObjective):
         if not self.weights.all():
             raise ValueError("a shard without weight cannot be given one")
         factors = np.repeat(weights / self.weights, self.sizes)
-        coded = self.coded.changed(weights=self.coded.weights * factors, l2_weight=float(weights.sum()))
-        return ModelObjective(self.objective, coded, self.owned, self.sizes, weights, self.test, self._deferred)
+        result = copy.copy(self)
+        result.weights = weights
+        result.coded = self.coded.changed(weights=self.coded.weights * factors, l2_weight=float(weights.sum()))
+        return result
 
     def owning(self, owned: NDArray[np.bool_], n_shards: int) -> ModelObjective:
-        """Return the same rows, with a loss that includes only those of the ``owned`` shards, by 1 / n_samples each."""
-        # The coded weight of a row is that of its shard, times M / n_samples.
-        weights = np.repeat(self.weights, self.sizes)
-        ratios = self.coded.weights[weights > 0.0] / weights[weights > 0.0]
-        per_row = float(ratios[0]) / n_shards if ratios.size else 0.0
-        mask = owned.astype(np.float64)
-        rows = replace(
-            self.owned, weights=np.repeat(mask * per_row, self.sizes), l2_weight=float(mask.sum()) / n_shards
+        """Return the same rows, with a loss that includes only those of the ``owned`` shards."""
+        per_row: Array | float | None = self.row_weights
+        if per_row is None:
+            # The coded weight of a row is that of its shard, times M / n_samples.
+            weights = np.repeat(self.weights, self.sizes)
+            ratios = self.coded.weights[weights > 0.0] / weights[weights > 0.0]
+            per_row = float(ratios[0]) / n_shards if ratios.size else 0.0
+        result = copy.copy(self)
+        vars(result).pop("_owned_places", None)
+        result.owned = replace(
+            self.owned, weights=np.repeat(owned, self.sizes) * per_row, l2_weight=float(owned.sum()) / n_shards
         )
-        return ModelObjective(self.objective, self.coded, rows, self.sizes, self.weights, self.test, self._deferred)
+        return result
 
     def sampled(self, batch_size: int, rng: np.random.Generator) -> ModelObjective:
         """Return random rows of each shard, in the order in which they are stored."""

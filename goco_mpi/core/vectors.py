@@ -44,9 +44,25 @@ def dot(one: Array, other: Array) -> float:
 def mapped(function: Callable[..., Any], *vectors: NDArray[Any], out: Array | None = None) -> Array:
     """Return a function of each element of vectors, in ``out`` if given."""
     result = np.empty(vectors[0].shape) if out is None else out
-
-    def compute(part: slice) -> None:
-        result[part] = function(*(vector[part] for vector in vectors))
-
-    threads.each(compute, parts(len(result)))
+    each(lambda own, *parts: np.copyto(own, function(*parts)), result, *vectors)
     return result
+
+
+def each(function: Callable[..., object], *vectors: NDArray[Any]) -> None:
+    """Call a function with the parts of vectors."""
+    if len(vectors[0]) <= PART_LENGTH:
+        function(*vectors)
+        return
+    threads.each(lambda part: function(*(vector[part] for vector in vectors)), parts(len(vectors[0])))
+
+
+def zeros(length: int) -> Array:
+    """Return a vector of zeros."""
+    result = np.empty(length)
+    threads.touch(result)
+    return result
+
+
+def checksum(vector: Array) -> int:
+    """Return a whole number that different vectors only share by chance. Sums of them have no rounding errors."""
+    return int(vector.view(np.uint64).sum()) % 2**32

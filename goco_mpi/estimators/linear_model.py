@@ -58,6 +58,13 @@ class LinearModel(BaseEstimator):  # type: ignore[misc]  # scikit-learn has no t
         """Return checked features, or features and targets."""
         return validate_data(self, features, reset=reset, accept_sparse="csr", dtype=[np.float64, np.float32], **checks)
 
+    def _training_data(self, features: Any, targets: Any, **checks: Any) -> Any:
+        """Return checked features and targets. The solver's first sum finds features that are not finite."""
+        fewest = 0 if self.distributed else 1
+        return self._features(
+            features, y=targets, reset=True, ensure_all_finite=False, ensure_min_samples=fewest, **checks
+        )
+
     def _read(self, sums: JobSums, source: str | Path, target: Any, sample_weight: ArrayLike | None) -> FileRows:
         """Return the rows of a file, and store the names of its columns."""
         if sample_weight is not None or self.distributed:
@@ -93,13 +100,8 @@ class LinearModel(BaseEstimator):  # type: ignore[misc]  # scikit-learn has no t
         seed = int(self.random_state) if isinstance(self.random_state, Integral) else 0
         task = Task(kind, n_classes, penalty, self.fit_intercept, self.tol, self.max_iter or MAX_ITERATIONS, seed)
         solution = solve(sums, pieces, task)
-        if not solution.converged:
-            warnings.warn(
-                f"fit did not converge in {solution.n_rounds} iterations. Raise max_iter or tol, or scale the "
-                "features.",
-                ConvergenceWarning,
-                stacklevel=3,
-            )
+        if solution.warning is not None:
+            warnings.warn(solution.warning, ConvergenceWarning, stacklevel=3)
         return solution
 
     def _outputs(self, features: Any) -> Array:

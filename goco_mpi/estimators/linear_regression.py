@@ -16,8 +16,7 @@ from sklearn.base import RegressorMixin
 from goco_mpi.core.objectives import LeastSquares
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.linear_model import TOLERANCE, LinearModel, check_positive, checked_weights, with_attributes
-from goco_mpi.estimators.training_rows import Rows
-from goco_mpi.mpi.standby.job_sums import job_sums
+from goco_mpi.estimators.training_rows import Rows, fit_sums
 
 if TYPE_CHECKING:
     pass
@@ -52,7 +51,7 @@ class _LinearRegressor(RegressorMixin, LinearModel):  # type: ignore[misc]
         penalty = self._penalty()
         if self.positive:
             raise ArgumentError("positive = True is not supported. Leave it out.")
-        sums = job_sums()
+        sums = fit_sums()
         if isinstance(X, str | Path):
             found = self._read(sums, X, y, sample_weight)
             if found.words is not None:
@@ -61,7 +60,7 @@ class _LinearRegressor(RegressorMixin, LinearModel):  # type: ignore[misc]
         else:
 
             def check() -> tuple[Any, Array, Array]:
-                features, targets = self._features(X, y=y, reset=True, y_numeric=True)
+                features, targets = self._training_data(X, y, y_numeric=True)
                 return features, targets.astype(np.float64), checked_weights(sample_weight, len(targets))
 
             features, targets, weights = self._checked(sums, check)
@@ -158,7 +157,7 @@ class LinearRegression(_LinearRegressor):
     Attributes
     ----------
     coef_ : ndarray of shape (n_features,)
-        If many are equally good: the smallest ones, or with many rows any of them.
+        If many are equally good: the smallest ones.
     intercept_ : float
     n_iter_ : int
     n_features_in_ : int

@@ -17,6 +17,7 @@ from sklearn.base import ClassifierMixin
 from sklearn.utils import compute_class_weight
 from sklearn.utils.multiclass import check_classification_targets
 
+from goco_mpi.core import threads, vectors
 from goco_mpi.core.objectives import Logistic, Softmax
 from goco_mpi.core.objectives.logistic import expit
 from goco_mpi.errors import ArgumentError
@@ -28,8 +29,8 @@ from goco_mpi.estimators.linear_model import (
     checked_weights,
     with_attributes,
 )
-from goco_mpi.estimators.training_rows import Rows
-from goco_mpi.mpi.standby.job_sums import JobSums, job_sums
+from goco_mpi.estimators.training_rows import Rows, fit_sums
+from goco_mpi.mpi.standby.job_sums import JobSums
 
 if TYPE_CHECKING:
     pass
@@ -52,7 +53,7 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
     class_weight : dict, 'balanced' or None
         Weights of the classes, by label. ``'balanced'``: inverse to their frequencies.
     tol : float
-        The fit ends when the norm of the gradient has fallen to this fraction of the first one.
+        The fit ends when the estimated remaining error is ``tol``^2 of the loss, in any units of the features.
     max_iter : int
         Largest number of gradients on all rows.
     random_state : int or None
@@ -135,7 +136,7 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         if self.penalty not in ("l2", None):
             raise ArgumentError(f"penalty must be 'l2' or None: the loss must be smooth. Got {self.penalty!r}.")
         check_positive("C", self.C)
-        sums = job_sums()
+        sums = fit_sums()
         if isinstance(X, str | Path):
             found = self._read(sums, X, y, sample_weight)
             own = np.unique(np.concatenate([rows.targets for rows in found.pieces.values()]))
@@ -149,15 +150,17 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
             }
         else:
 
-            def check() -> tuple[Any, NDArray[Any], Array]:
-                features, labels = self._features(X, y=y, reset=True)
-                check_classification_targets(labels)
-                return features, labels, checked_weights(sample_weight, len(labels))
+            def check() -> tuple[Any, NDArray[Any], NDArray[Any], Array]:
+                features, labels = self._training_data(X, y)
+                return features, labels, _classes(labels), checked_weights(sample_weight, len(labels))
 
-            features, labels, weights = self._checked(sums, check)
-            own = np.unique(labels)
-            self.classes_ = np.unique(np.concatenate(sums.gather(own))) if self.distributed else own
-            numbers = np.searchsorted(self.classes_, labels).astype(np.float64)
+            features, labels, own, weights = self._checked(sums, check)
+            found_classes = [part for part in sums.gather(own) if len(part)] if self.distributed else []
+            self.classes_ = np.unique(np.concatenate(found_classes or [own]))
+            if len(self.classes_) == 2:
+                numbers = vectors.mapped(lambda part: part == self.classes_[1], labels)
+            else:
+                numbers = vectors.mapped(self.classes_.searchsorted, labels)
             pieces = self._pieces(sums, Rows(features, numbers, weights))
             dtype = features.dtype
         n_classes = len(self.classes_)
@@ -172,7 +175,10 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         kind = Softmax.name
         if n_classes == 2:
             kind = Logistic.name
-            pieces = {piece: replace(rows, targets=2.0 * rows.targets - 1.0) for piece, rows in pieces.items()}
+            pieces = {
+                piece: replace(rows, targets=vectors.mapped(lambda part: 2.0 * part - 1.0, rows.targets))
+                for piece, rows in pieces.items()
+            }
         solution = self._solve(sums, pieces, kind, n_classes, 0.0 if self.penalty is None else 1.0 / self.C)
         self.coef_ = solution.coefficients.astype(dtype)
         self.intercept_ = solution.intercepts if self.fit_intercept else np.zeros(len(self.coef_))
@@ -222,6 +228,21 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
             C=strength, fit_intercept=self.fit_intercept, class_weight=self.class_weight
         )
         return with_attributes(model, self)
+
+
+def _classes(labels: NDArray[Any]) -> NDArray[Any]:
+    """Return the different labels in their order, or raise an error if they are no classes."""
+    if not len(labels):
+        return labels
+    if labels.dtype.kind not in "biu" or len(labels) <= vectors.PART_LENGTH:
+        check_classification_targets(labels)
+
+    def of_part(part: slice) -> NDArray[Any]:
+        own = labels[part]
+        others = own[own != own[0]]
+        return np.concatenate([own[:1], others[:1] if (others == others[:1]).all() else np.unique(others)])
+
+    return np.unique(np.concatenate(threads.each(of_part, vectors.parts(len(labels)))))
 
 
 def _labels(values: Array) -> NDArray[Any]:

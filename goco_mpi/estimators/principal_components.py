@@ -11,8 +11,7 @@ from sklearn.base import BaseEstimator, ClassNamePrefixFeaturesOutMixin, Transfo
 from sklearn.utils.validation import check_is_fitted, validate_data
 
 from goco_mpi.errors import ArgumentError
-from goco_mpi.estimators.training_rows import Rows, pieces_of_parts, pieces_of_same
-from goco_mpi.mpi.standby.job_sums import job_sums
+from goco_mpi.estimators.training_rows import Rows, fit_sums, pieces_of_parts, pieces_of_same
 
 Array = NDArray[np.float64]
 
@@ -86,7 +85,7 @@ class PCA(ClassNamePrefixFeaturesOutMixin, TransformerMixin, BaseEstimator):  # 
         ArgumentError
             If the data are not alike on all ranks, or a parameter is invalid.
         """
-        sums = job_sums()
+        sums = fit_sums()
 
         def check() -> Any:
             n_needed = 1 if self.distributed else 2

@@ -3,23 +3,32 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core import threads
+from goco_mpi.core.objectives.features import view_of
 from goco_mpi.data.read_rows import read_features, read_targets
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import keys_of_source, open_source
 from goco_mpi.errors import ArgumentError
-from goco_mpi.mpi.standby.job_sums import JobSums
+from goco_mpi.mpi import launcher
+from goco_mpi.mpi.standby.job_sums import JobSums, job_sums
 
 Array = NDArray[np.float64]
 
-HASHED_ROWS = 1 << 12
-"""Rows whose sums are computed at a time."""
+HASHED_LENGTH = 256
+"""Numbers of a vector that are added up before a checksum is taken."""
+
+
+def fit_sums() -> JobSums:
+    """Return the sums for a fit, which computes on all cores of this rank."""
+    sums = job_sums()
+    threads.use(launcher.rank_threads())
+    return sums
 
 
 @dataclass(frozen=True, eq=False)
@@ -43,7 +52,7 @@ class Rows:
 
     def part(self, index: slice) -> Rows:
         """Return some of the rows as views."""
-        return Rows(self.features[index], self.targets[index], self.weights[index])
+        return Rows(view_of(self.features, index), self.targets[index], self.weights[index])
 
 
 def pieces_of_same(sums: JobSums, rows: Rows, settings: object) -> dict[int, Rows]:
@@ -146,20 +155,23 @@ def pieces_of_file(sums: JobSums, source: str, target: str | None) -> FileRows:
 
 
 def fingerprint(rows: Rows, settings: object) -> int:
-    """Return a number below 2^32 that depends on all values and on the order of the rows."""
-    crc = zlib.crc32(repr((settings, rows.features.shape)).encode())
-    arrays = [rows.targets, rows.weights]
-    if not isinstance(rows.features, np.ndarray):
-        arrays += [rows.features.data, rows.features.indices, rows.features.indptr]
-    for array in arrays:
-        crc = zlib.crc32(np.ascontiguousarray(array).data, crc)
-    if not isinstance(rows.features, np.ndarray):
-        return crc
-    # The sums of the bits of each row take a fraction of the time of a checksum of all values.
-    bits = rows.features.view(f"u{rows.features.itemsize}")
-    for start in range(0, len(bits), HASHED_ROWS):
-        crc = zlib.crc32(bits[start : start + HASHED_ROWS].sum(axis=1, dtype=np.uint64).data, crc)
+    """Return a number below 2^32 that depends on all values, and on the order of the rows and of the columns."""
+    x, crc = rows.features, zlib.crc32(repr((settings, rows.features.shape)).encode())
+    for array in (rows.targets, rows.weights, *([x] if isinstance(x, np.ndarray) else [x.data, x.indices, x.indptr])):
+        for found in threads.each(_checksum, [array[part] for part in threads.parts(len(array), array.nbytes)]):
+            crc = zlib.crc32(found.to_bytes(4), crc)
     return crc
+
+
+def _checksum(array: NDArray[Any]) -> int:
+    """Return a checksum of sums of the bits, which takes a fraction of the time of one of all values."""
+    if array.ndim == 1:
+        whole = len(array) - len(array) % HASHED_LENGTH
+        return zlib.crc32(array[whole:].tobytes(), _checksum(array[:whole].reshape(-1, HASHED_LENGTH)))
+    bits = array.view(f"u{array.itemsize}")
+    # Each column has an odd factor of its own, so that a row's sum changes with any value and with their order.
+    factors = np.random.PCG64(0).random_raw(bits.shape[1]).astype(bits.dtype) | 1
+    return zlib.crc32(np.einsum("ij,j->i", bits, factors).data)
 
 
 def check_same(sums: JobSums, found: int) -> None:
@@ -188,27 +200,3 @@ def check_same(sums: JobSums, found: int) -> None:
     )
     sums.end_job(error)  # a late rank may have passed
     raise error
-
-
-def column_scaling(sums: JobSums, pieces: Mapping[int, Rows], n_features: int) -> tuple[Array, Array]:
-    """Return the mean and the deviation of the features, estimated from some rows of each piece."""
-
-    def moment(centre: Array, power: int) -> Callable[[int], Array]:
-        def term(piece: int) -> Array:
-            features = pieces[piece].features
-            some = np.asarray(features[:: max(1, len(features) // SCALED_ROWS)], dtype=np.float64) - centre
-            return np.append((some**power).sum(axis=0), len(some))
-
-        return term
-
-    total = sums(moment(np.zeros(n_features), 1))
-    mean = total[:-1] / total[-1]
-    total = sums(moment(mean, 2))
-    deviation = np.sqrt(total[:-1] / total[-1])
-    return mean, np.where(deviation > ROUNDING * np.abs(mean), deviation, 1.0)
-
-
-SCALED_ROWS = 256
-"""Rows of each piece from which the scaling is estimated."""
-ROUNDING = 1e-12
-"""Deviation of a constant column, relative to its mean."""

@@ -78,6 +78,8 @@ class Outcome:
         The checkpoint from which the run was resumed.
     preparation : Preparation, optional
         How the samples were prepared, for a built-in model.
+    warning : str, optional
+        The method's doubt about the final parameters, with its cause.
     """
 
     history: TableRows
@@ -96,6 +98,7 @@ class Outcome:
     gradient_dissimilarity: float | None = None
     resumed_from: CompleteCheckpoint | None = None
     preparation: Preparation | None = None
+    warning: str | None = None
 
 
 def needs_more_rounds(stopped_by: str, config: Mapping[str, Any]) -> bool:

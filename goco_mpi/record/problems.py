@@ -33,7 +33,7 @@ def find_problem(config: RunConfig, result: dict[str, Any], out: Path) -> str | 
             "Resume from the last checkpoint with --resume, or run again with a topology.kind of more edges, such as "
             f"'exponential'. {record}"
         )
-    if result["stopped_by"] not in ASKED_TO_STOP and not result["loss"] <= result["loss_start"]:
+    if result["stopped_by"] not in (*ASKED_TO_STOP, "tolerance") and not result["loss"] <= result["loss_start"]:
         advice = divergence_advice(None if has_own_steps(config) else result["step_size"])
         return (
             f"The run did not converge: the loss went from {result['loss_start']:.4g} to {result['loss']:.4g}. "

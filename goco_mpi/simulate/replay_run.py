@@ -17,6 +17,7 @@ from goco_mpi.config.layout import batch, lay_out, step_schedule
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import State, WorkerContext
+from goco_mpi.core.methods.lbfgs import SOLVER_VERSION
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data.problem import Problem, load_problem
@@ -91,6 +92,11 @@ def replay(run: RunRecord) -> Replay:
         raise RunError(f"The events of {str(run.path)!r} were changed after the run: their checksum differs.")
     recorded = read_params(run.path)
     config = parse_config(run.run["config"])
+    if config.method.kind == "lbfgs" and run.run["environment"].get("solver") != SOLVER_VERSION:
+        raise InputError(
+            f"{str(run.path)!r} cannot be replayed: another version of the solver has made it, with other steps. Its "
+            "events are intact, and goco report and goco predict work. Run the experiment again to replay it."
+        )
     if len(tables) != len(recorded):
         raise RunError(f"{str(run.path)!r} has events of {len(tables)} ranks, but parameters of {len(recorded)}.")
     result = run.run["result"]
@@ -134,7 +140,10 @@ def _parameters(
 
         def first_state() -> State:
             found = starts()
-            return layout.method.start(start, contexts[0]) if found is None else max(found, key=_round).state
+            if found is None:
+                return layout.method.start(start, contexts[0])
+            state: State = layout.method.resumed(max(found, key=_round).state, contexts[0])
+            return state
 
         found = replay_sums(layout.method, contexts, first_state(), events)
         return found, replay_sums(layout.method, contexts, first_state(), events, disturbed=True)

@@ -153,13 +153,13 @@ def test_csr_values_that_are_all_one_are_detected(kind, dtype, wide):
     objective, rows, params = make(kind, True, 4, 150, 20, dtype, wide)
     rows.features.data[:] = 1.0
     assert kernels.supports(kind, rows)
-    assert rows.cache["all_ones"]
+    assert rows.matrix.all_ones
     found = results(objective, rows, params)
     almost = rows.features.copy()
     almost.data[-1] = 2.0
     other = dataclasses.replace(rows, features=almost)
     assert kernels.supports(kind, other)
-    assert not other.cache["all_ones"]
+    assert not other.matrix.all_ones
     assert np.abs(results(objective, other, params)[1] - found[1]).max() > 1e-6
     with numpy_alone():
         expected = results(objective, rows, params)
@@ -262,12 +262,11 @@ def test_arrays_of_wrong_length_or_type_are_rejected():
             COMPILED.csr(*good[:place], bad, *good[place + 1 :])
 
 
-def test_numpy_computes_rows_without_a_kernel():
+def test_rows_may_have_any_layout_in_memory():
     objective, rows, params = make("least_squares", False, 3, 20, 6)
     expected = objective.gradient(params, rows)
     for features in (np.asfortranarray(rows.features), rows.features.astype(">f8")):
         other = dataclasses.replace(rows, features=features)
-        assert not kernels.supports("least_squares", other)
         np.testing.assert_allclose(objective.gradient(params, other), expected, rtol=1e-12, atol=1e-14)
     strided = np.repeat(params, 2)[::2]
     np.testing.assert_allclose(objective.gradient(strided, rows), expected, rtol=1e-12, atol=1e-14)
@@ -283,7 +282,7 @@ def test_kernel_memory_does_not_grow_with_the_rows(case):
         objective.gradient(params, rows, out)
         used = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
-    assert used < 4000
+    assert used < 16_000  # a tenth of a vector with one number per row
 
 
 def test_a_kernel_releases_the_interpreter_lock():

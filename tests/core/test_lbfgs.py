@@ -15,10 +15,8 @@ from hessians import hessian
 from goco_mpi import minimize
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core.custom_objective import CustomObjective
 from goco_mpi.core.methods import lbfgs
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.solvers.shard_terms import Terms
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
@@ -81,46 +79,33 @@ def test_the_defaults_converge(name: str) -> None:
     assert (found.stacked_params == found.stacked_params[0]).all()
 
 
-def value_and_gradient(terms: Terms, x: np.ndarray, shard: int, sample_size: int | None = None) -> np.ndarray:
-    out = np.empty(x.size + 1)
-    out[-1] = terms.value_and_gradient(x, shard, out[:-1], sample_size)
-    return out
-
-
-def test_terms_add_up_to_the_loss_and_its_gradient() -> None:
-    simulation = Simulation(parse_config(RAW), 4)
+@pytest.mark.parametrize(
+    ("n_ranks", "n_shards", "name"), [(4, 28, "many rows"), (3, 20, "sparse"), (7, 40, "logistic")]
+)
+def test_both_holders_of_a_shard_compute_the_same_bits(n_ranks: int, n_shards: int, name: str) -> None:
+    simulation = Simulation(parse_config(changed(changed(RAW, **PROBLEMS[name]), data={"shards": n_shards})), n_ranks)
+    method, holders, contexts = simulation.layout.method, PieceHolders(n_shards, n_ranks), simulation.contexts
+    state, stages = method.start(np.zeros(simulation.problem.objective.n_params), contexts[0]), set()
+    while method.end_reason(state) is None:
+        stages.add(state.solver.stage)
+        for shard in range(0, n_shards, 3):
+            one, other = (method.term(state, contexts[rank], shard) for rank in holders.holders(shard))
+            assert one.tobytes() == other.tobytes()
+        advance(method, state, contexts)
+    assert stages == {"columns", "gradient", "hessian", "check"}
     objective, rows = simulation.problem.objective, simulation.problem.pooled_rows()
-    x = np.random.default_rng(0).standard_normal(objective.n_params)
-    holders, contexts = PieceHolders(simulation.layout.placement.n_shards, 4), simulation.contexts
-    found = holders.total(lambda shard: value_and_gradient(contexts[holders.owner(shard)].terms, x, shard))
-    np.testing.assert_allclose(found[:-1], objective.gradient(x, rows), rtol=0, atol=1e-13)
-    assert found[-1] == pytest.approx(objective.loss(x, rows), rel=1e-13)
+    assert method.loss(state) == pytest.approx(objective.loss(state.params, rows), rel=1e-13)
 
 
-@pytest.mark.parametrize(("n_ranks", "n_shards"), [(4, 28), (3, 20), (7, 100)])
-def test_both_holders_of_a_shard_compute_the_same_bits(n_ranks: int, n_shards: int) -> None:
-    simulation = Simulation(parse_config(changed(RAW, data={"shards": n_shards}, model={"l2": 0.1})), n_ranks)
-    holders, contexts = PieceHolders(n_shards, n_ranks), simulation.contexts
-    x = np.random.default_rng(0).standard_normal(simulation.problem.objective.n_params)
-    for shard in range(holders.n_pieces):
-        one, other = (contexts[rank].terms for rank in holders.holders(shard))
-        for size in (None, 5):
-            found, expected = (value_and_gradient(terms, x, shard, size) for terms in (one, other))
-            assert found.tobytes() == expected.tobytes()
-        assert one.newton_system(x, shard, 5).tobytes() == other.newton_system(x, shard, 5).tobytes()
-
-
-def test_a_sample_of_all_rows_needs_two_rounds(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("MIN_ROWS", "MAX_ROWS"):
-        monkeypatch.setattr(lbfgs, name, 10**6)
-    tables = changed(changed(RAW, **LEAST_SQUARES), data={"synthetic": {"condition_number": 1.0}})
+def test_least_squares_needs_one_step() -> None:
+    tables = changed(RAW, **LEAST_SQUARES)
     expected, _ = optimum(tables)
     simulation = Simulation(parse_config(tables), 4)
     method, contexts = simulation.layout.method, simulation.contexts
     state = method.start(np.zeros(len(expected)), contexts[0])
-    advance(method, state, contexts)
-    # The system is solved in single precision.
-    np.testing.assert_allclose(state.trial, expected, rtol=0, atol=1e-5 * np.abs(expected).max())
+    for _ in ("columns", "gradient", "hessian", "gradient"):
+        advance(method, state, contexts)
+    np.testing.assert_allclose(state.params, expected, rtol=0, atol=1e-10 * np.abs(expected).max())
 
 
 def test_points_rotate_with_the_features(tmp_path: Path) -> None:
@@ -137,10 +122,9 @@ def test_points_rotate_with_the_features(tmp_path: Path) -> None:
         points = []
         for _ in range(4):
             advance(method, state, contexts)
-            points.append(state.trial)
+            points.append(state.params)
         ends.append(np.array(points))
-    # The preconditioner is in single precision, and its errors do not rotate.
-    np.testing.assert_allclose(ends[1] @ rotation.T, ends[0], rtol=0, atol=1e-5 * np.abs(ends[0]).max())
+    np.testing.assert_allclose(ends[1] @ rotation.T, ends[0], rtol=0, atol=1e-12 * np.abs(ends[0]).max())
 
 
 SLOW = {"kind": "slow", "ranks": [3], "factor": 10.0, "work_s": 0.1}
@@ -190,8 +174,7 @@ def test_a_loss_that_is_not_finite_ends_the_run() -> None:
     simulation = Simulation(parse_config(tables), 2)
     method = simulation.layout.method
     state = method.start(np.full(simulation.problem.objective.n_params, 1e200), simulation.contexts[0])
-    state.stage = lbfgs.ALL
-    with np.errstate(over="ignore", invalid="ignore"):
+    for _ in ("columns", "gradient"):
         advance(method, state, simulation.contexts)
     assert np.isnan(state.params).all()
 
@@ -202,15 +185,15 @@ def test_ranks_that_decide_differently_notice_it_and_end() -> None:
     holders = contexts[0].holders
     assert holders is not None
     states = [method.start(np.zeros(simulation.problem.objective.n_params), contexts[0]) for _ in range(4)]
-    for round_ in range(6):
-        if round_ == 5:
-            states[2].n_rejected += 1  # as after a trial that only rank 2 has rejected
+    for round_ in range(5):
+        if round_ == 4:
+            states[2].solver.search.n_rejected += 1  # as after a trial that only rank 2 has rejected
         total = holders.total(lambda k: method.term(states[holders.owner(k)], contexts[holders.owner(k)], k))
         before = [state.params for state in states]
         for state in states:
             method.receive(state, np.empty(0), [Received(total, 0)], Mixing(np.empty(0), 0), 0.0)
     assert [method.end_reason(state) for state in states] == ["no_progress"] * 4
-    assert all(state.params is last for state, last in zip(states, before, strict=True))
+    assert all((state.params == last).all() for state, last in zip(states, before, strict=True))
 
 
 def test_ranks_that_round_differently_continue_at_the_same_point() -> None:
@@ -224,9 +207,11 @@ def test_ranks_that_round_differently_continue_at_the_same_point() -> None:
         total = holders.total(lambda k: method.term(states[holders.owner(k)], contexts[holders.owner(k)], k))
         for rank, state in enumerate(states):
             method.receive(state, np.empty(0), [Received(total, 0)], Mixing(np.empty(0), 0), 0.0)
-            state.trial = state.trial * (1.0 + 1e-10 * rank)  # as solving with the Hessian rounds differently
+            search = state.solver.search
+            if search.slope:  # as solving with the Hessian rounds differently
+                search.propose((search.trial - search.point) * (1.0 + 1e-10 * rank))
         n_different.append(len({state.params.tobytes() for state in states}))
-    assert n_different == [1, 4, 1, 1, 1, 1, 1, 1]
+    assert n_different == [1, 1, 1, 4, 1, 1, 1, 1]
 
 
 def test_without_standby_holders_the_result_is_the_same() -> None:
@@ -265,16 +250,6 @@ def test_features_may_have_very_different_scales(l2: float) -> None:
     found = simulate_experiment(parse_config(tables), 4)
     assert found.stopped_by == "tolerance"
     assert found.history[-1]["round"] < 40
-
-
-def test_large_models_and_custom_objectives_use_no_hessian() -> None:
-    for n_features, expected in ((100, True), (lbfgs.MAX_HESSIAN_SIZE + 1, False)):
-        size = {"n_samples": 500, "n_features": n_features}
-        tables = changed(changed(RAW, **LEAST_SQUARES), data={"synthetic": size, "intercept": False})
-        context = Simulation(parse_config(tables), 2).contexts[0]
-        assert lbfgs.uses_hessian(context) == expected
-    custom = CustomObjective(None, 3, [1.0], np.ones(1), np.ones(1))  # type: ignore[arg-type]
-    assert not lbfgs.uses_hessian(dataclasses.replace(context, local=custom))
 
 
 def test_the_default_number_of_shards_depends_on_the_ranks() -> None:

@@ -14,6 +14,7 @@ from sklearn.metrics import r2_score
 
 from goco_mpi.core import objectives
 from goco_mpi.core.objectives import WeightedRows, logistic
+from goco_mpi.core.objectives.passes import moments
 from goco_mpi.errors import InputError
 
 KINDS = st.sampled_from(objectives.KINDS)
@@ -60,11 +61,11 @@ def test_hessian_product_is_the_derivative_of_the_gradient(kind, seed, sparse):
 
 @settings(max_examples=30, deadline=None)
 @given(KINDS, SEEDS, st.booleans())
-def test_hessian_has_the_products_as_columns(kind, seed, sparse):
+def test_curvatures_give_the_diagonal_of_the_hessian(kind, seed, sparse):
     objective, rows, params, _ = make(kind, seed, sparse=sparse)
-    found = objective.hessian(params, rows)
-    assert found.dtype == np.float32
-    np.testing.assert_allclose(found, hessian(objective, params, rows), rtol=0, atol=1e-6)
+    found = moments(objective, params.reshape(objective.n_features, -1), rows)[1].ravel()
+    expected = hessian(objective, params, rows).diagonal() - rows.l2_weight * objective.strengths
+    np.testing.assert_allclose(found, expected, rtol=0, atol=1e-12)
 
 
 def test_losses_follow_their_formulas():
@@ -280,7 +281,7 @@ def test_a_gradient_uses_no_new_memory_after_the_first(kind, dtype):
         tracemalloc.stop()
     # A block has 20000 rows, so a vector with one number per row would take 160 kB. The rest are views, and for softmax
     # numpy's own two buffers of 8192 numbers.
-    assert used < (140_000 if kind == "softmax" else 4000)
+    assert used < (140_000 if kind == "softmax" else 16_000)
 
 
 def test_pickled_objectives_contain_no_buffers():

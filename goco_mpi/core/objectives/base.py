@@ -56,7 +56,7 @@ class Objective(ABC):
     def __init__(self, n_features: int, l2: float | Array) -> None:
         self.n_features = n_features
         per_feature = np.broadcast_to(np.asarray(l2, dtype=np.float64), n_features)
-        self.strengths = np.repeat(per_feature, self.n_params // n_features)
+        self.strengths = per_feature.copy() if self.n_outputs == 1 else np.repeat(per_feature, self.n_outputs)
         self.block_bytes = BLOCK_BYTES
         self._buffers = Buffers()
 
@@ -188,7 +188,9 @@ class Objective(ABC):
         matrix, result = rows.matrix, self.penalty.gradient(direction, rows.l2_weight, np.empty(self.n_params))
         changes = matrix.times(direction.reshape(self.n_features, -1)[matrix.columns])
         constant = self.quadratic or not params.any()
-        outputs = np.zeros_like(changes) if constant else matrix.times(params.reshape(self.n_features, -1)[matrix.columns])
+        outputs = (
+            np.zeros_like(changes) if constant else matrix.times(params.reshape(self.n_features, -1)[matrix.columns])
+        )
 
         def weigh(part: slice) -> None:
             own = self.shaped(changes[part])

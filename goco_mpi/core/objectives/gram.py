@@ -88,3 +88,24 @@ def row_norms(matrix: Matrix, factors: Array) -> Array:
 
     threads.each(compute, matrix.tasks())
     return out
+
+
+def products_along(matrix: Matrix, columns: Index, directions: Array, weights: Array) -> Array:
+    """Return X' diag(weights) Y above Y' diag(weights) Y, where X has some columns, and Y = X directions."""
+    stored, (size, n) = columns[columns < matrix.n_features], directions.shape
+    length = max(MIN_BLOCK_ROWS, min(matrix.block_length(4 * CACHED_BYTES), CACHED_BYTES // n))
+
+    def compute(task: slice) -> Array:
+        out = np.zeros((size + n, n))
+        for start in range(task.start, task.stop, length):
+            rows = slice(start, min(start + length, task.stop))
+            block = matrix.block(rows) if len(stored) == matrix.n_features else matrix.block(rows)[:, stored]
+            outputs = block @ directions[: len(stored)] + directions[len(stored) :].sum(axis=0)
+            outputs[weights[rows] == 0.0] = 0.0
+            weighted = outputs * weights[rows, None]
+            out[: len(stored)] += block.T @ weighted
+            out[len(stored) : size] += weighted.sum(axis=0)
+            out[size:] += outputs.T @ weighted
+        return out
+
+    return np.asarray(threads.added(compute, matrix.tasks(8 * (size + n) * n)))

@@ -68,10 +68,14 @@ def add(
     x, matrix, common = rows.features, rows.matrix, (params, out, with_loss, rows.intercept)
     if not matrix.is_dense:
         stored = x.data, x.indices, x.indptr, matrix.all_ones
-        return float(compiled.csr(number, *stored, block.start, block.stop, x.shape[1], rows.targets, rows.weights, *common))
+        return float(
+            compiled.csr(number, *stored, block.start, block.stop, x.shape[1], rows.targets, rows.weights, *common)
+        )
     if matrix.shift is None and x.flags.c_contiguous and x.flags.aligned and x.dtype in (np.float64, np.float32):
         return float(compiled.dense(number, x[block], rows.targets[block], rows.weights[block], *common))
-    return float(sum(
-        compiled.dense(number, matrix.copied(part), rows.targets[part], rows.weights[part], *common)
-        for part in matrix.blocks(block)
-    ))
+    return float(
+        sum(
+            compiled.dense(number, matrix.copied(part), rows.targets[part], rows.weights[part], *common)
+            for part in matrix.blocks(block)
+        )
+    )

@@ -149,7 +149,7 @@ class Matrix:
     def pull_back(self, values: Array, powers: Sequence[int] = (1,)) -> Array:
         """Return the sums of the columns' entries to some powers from 0 to 2, weighted by each column of ``values``.
 
-        ``values`` has shape (n_rows, k), and the result (n_powers, n_columns, k). The power 0 counts the stored entries.
+        ``values`` has shape (n_rows, k), and the result (n_powers, n_columns, k). The power 0 counts entries.
         """
         values, shape = np.ascontiguousarray(values), (len(powers), self.n_columns, values.shape[1])
         if self.tiles is not None:

@@ -148,8 +148,8 @@ class GradientPass:
 def row_curvatures(objective: Objective, table: Array, rows: WeightedRows, column: int | None = None) -> Array:
     """Return the weighted second derivatives of each row's loss, shape (n_rows, n_outputs).
 
-    They are the diagonal of a row's matrix of second derivatives, or this ``column`` of it. ``table`` has the parameters
-    of ``rows.matrix.columns``.
+    They are the diagonal of a row's matrix of second derivatives, or this ``column`` of it. ``table`` has the
+    parameters of ``rows.matrix.columns``.
     """
     constant = objective.quadratic or not table.any()
     outputs = np.zeros((rows.n_rows, objective.n_outputs)) if constant else rows.matrix.times(table)

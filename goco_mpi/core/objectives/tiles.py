@@ -1,6 +1,6 @@
 """A compact copy of wide sparse rows, with which threads multiply without a vector of full length each.
 
-The rows are cut into *bands*, and the columns into *stripes*, of at most 2^16 each. A *tile* has the entries of one band
+The rows are cut into *bands*, and the columns into *stripes*, of at most 2^16 each. A *tile* has the entries of a band
 in one stripe: 4 bytes for row and column, and the value unless it is 1. The part of a vector for one stripe stays in
 the cache. Columns without entries are left out.
 

@@ -1,152 +1,189 @@
-"""The loss, gradient and Hessian of single shards, or of a sample of their rows.
-
-Methods with exact sums over all shards add them up, such as the default method, `goco_mpi.core.methods.lbfgs`. In the
-formulas F is the loss of all shards, and f_k that of shard k.
-"""
+"""The loss F as a sum over pieces of data, as one rank sees it. A solver needs nothing else."""
 
 from __future__ import annotations
 
-import functools
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from dataclasses import replace
+from functools import cached_property
+from typing import TYPE_CHECKING
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.core import vectors
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.objectives import Objective, WeightedRows
+from goco_mpi.core.objectives.passes import GradientPass
 from goco_mpi.core.random_streams import Purpose, stream
+from goco_mpi.core.standby.terms import SparseTerm
+from goco_mpi.core.vectors import Array
 from goco_mpi.errors import InputError
 
-Array = NDArray[np.float64]
+if TYPE_CHECKING:
+    from goco_mpi.core.solvers.columns import Columns
 
+Term = Array | SparseTerm
 
-@functools.lru_cache(maxsize=1)
-def upper_triangle(size: int) -> NDArray[np.int32]:
-    """Return the places of the upper triangle in the rows of a square matrix, one row after the other."""
-    return np.flatnonzero(np.tri(size, dtype=np.bool_).T).astype(np.int32)
+MAX_SPARSE_FILL = 0.25
+"""Part of the columns up to which the term of a piece is sparse."""
 
 
 class Terms(ABC):
-    """The terms f_k / M of the shards that one worker holds.
-
-    All holders of a shard compute the same bits for it, also from its sample.
+    """The pieces of F that one rank holds. All holders of a piece compute the same bits for it.
 
     Attributes
     ----------
-    n_params : int
-    quadratic : bool
-        Whether the Hessian is constant.
-    n_columns : int
-        Number of columns of the rows, 0 if the shards have no rows to sample.
+    n_pieces : int
+        Number of the pieces of all ranks.
     """
 
-    n_params: int
-    quadratic = False
-    n_columns = 0
+    n_pieces: int
 
     @abstractmethod
-    def value_and_gradient(self, params: Array, shard: int, out: Array, sample_size: int | None = None) -> float:
-        """Return the value of a shard's term, and write its gradient into ``out``.
+    def value_and_gradient(
+        self, point: Array, piece: int, columns: Columns | None, fraction: float, extra: Array
+    ) -> Term:
+        """Return the gradient of a piece's loss, that loss, and ``extra``, in one vector.
 
-        If ``sample_size`` is given, they are estimated from as many random rows of the shard.
+        A built-in model leaves out the penalty. Its point is in terms of ``columns``, and it estimates the result from
+        a ``fraction`` of the rows.
         """
 
-    @abstractmethod
-    def newton_system(self, params: Array, shard: int, sample_size: int) -> NDArray[np.float32]:
-        """Return the upper triangle of the Hessian of a shard's sample, and its gradient, in single precision."""
+
+class Piece:
+    """The rows of a piece, and the places of their columns among those that a solver uses.
+
+    Attributes
+    ----------
+    rows : WeightedRows
+        With the shifts of ``columns``.
+    columns : Columns
+    """
+
+    def __init__(self, rows: WeightedRows, columns: Columns) -> None:
+        self.rows, self.columns = rows, columns
+        own = rows.matrix.columns
+        self._is_whole = rows.matrix.n_columns == len(columns.used) and (
+            isinstance(own, slice) or np.array_equal(own, columns.used)
+        )
+        if not self._is_whole:
+            places = columns.places()[own]
+            self._kept = slice(None) if places.min(initial=0) >= 0 else np.flatnonzero(places >= 0)
+            self._places = places[self._kept].astype(np.intp)
+
+    def own(self, table: Array) -> Array:
+        """Return a table with a row for each column of the solver as one for ``rows.matrix.columns``."""
+        if self._is_whole:
+            return table
+        taken = np.empty((len(self._places), table.shape[1]))
+        vectors.mapped(lambda places: table.take(places, axis=0), self._places, out=taken)
+        if isinstance(self._kept, slice):
+            return taken
+        result = np.zeros((self.rows.matrix.n_columns, table.shape[1]))
+        result[self._kept] = taken
+        return result
+
+    def term(self, vector: Array, width: int) -> Term:
+        """Return the term of a vector with ``width`` numbers for each of ``rows.matrix.columns``, and a rest."""
+        if self._is_whole:
+            return vector
+        end, size = self.rows.matrix.n_columns * width, len(self.columns.used) * width
+        values, rest = vector[:end].reshape(-1, width)[self._kept].reshape(-1), vector[end:]
+        places = self._places if width == 1 else (self._places[:, None] * width + np.arange(width)).reshape(-1)
+        if len(vector) <= MAX_SPARSE_FILL * size:
+            return SparseTerm(np.append(places, size + np.arange(len(rest))), np.append(values, rest), size + len(rest))
+        result = np.zeros(size + len(rest))
+        vectors.each(result.__setitem__, places, values)
+        result[size:] = rest
+        return result
+
+    @cached_property
+    def norms(self) -> Array:
+        """The squared norm of each row, with columns of equal size. A row with a rare column has a large one."""
+        from goco_mpi.core.objectives.gram import row_norms
+
+        factors = np.zeros(self.columns.n_all)
+        factors[self.columns.used] = 1.0 / self.columns.squares
+        with np.errstate(over="ignore"):
+            return np.where(self.rows.weights > 0.0, row_norms(self.rows.matrix, factors), 0.0)
 
 
 class RowTerms(Terms):
-    """The terms of a built-in model.
+    """The pieces of a built-in model. A piece is read and prepared when this rank first computes it.
 
     Parameters
     ----------
     objective : Objective
-    rows : callable (shard) -> WeightedRows
-        Returns the rows of a shard, by its number among all shards, with their weights in F.
-    seed : int
+    rows : callable (piece) -> WeightedRows
+        Returns the rows of a piece with their weights in F.
+    n_pieces, seed : int
     """
 
-    def __init__(self, objective: Objective, rows: Callable[[int], WeightedRows], seed: int) -> None:
-        self.n_params, self.n_columns, self.quadratic = objective.n_params, objective.n_features, objective.quadratic
-        self._objective = objective
-        self._rows = rows
-        self._seed = seed
-        self._samples: dict[int, WeightedRows] = {}
+    def __init__(self, objective: Objective, rows: Callable[[int], WeightedRows], n_pieces: int, seed: int) -> None:
+        self.objective, self.n_pieces = objective, n_pieces
+        self._rows, self._seed = rows, seed
+        self._pieces: dict[tuple[int, float], Piece] = {}
 
-    def value_and_gradient(self, params: Array, shard: int, out: Array, sample_size: int | None = None) -> float:
+    def piece(self, piece: int, columns: Columns, fraction: float = 1.0) -> Piece:
+        """Return a piece, or always the same random ``fraction`` of its rows."""
+        found = self._pieces.get((piece, fraction))
+        if found is not None and found.columns is columns:
+            return found
+        rows = self._rows(piece)
+        if fraction < 1.0:
+            n_all, n = rows.n_rows, math.ceil(fraction * rows.n_rows)
+            rows = rows.chosen(np.sort(self.random(piece).choice(n_all, n, replace=False, shuffle=False)))
+            rows = replace(rows, weights=rows.weights * (n_all / max(n, 1)))
+        if columns.shift is not None:
+            rows.cache.pop("matrix", None)  # its tiles are of no more use
+            rows = replace(rows, shift=columns.shift[: rows.features.shape[1]])
+            if found is not None and found.columns.shift is columns.shift:
+                rows.cache["matrix"] = found.rows.matrix
+        if columns.target_shift:
+            rows = rows.changed(targets=vectors.mapped(lambda targets: targets - columns.target_shift, rows.targets))
+        found = self._pieces[piece, fraction] = Piece(rows, columns)
+        return found
+
+    def random(self, piece: int) -> np.random.Generator:
+        """Return the random numbers of a piece, which are the same for all its holders."""
+        return stream(self._seed, Purpose.SAMPLE, piece)
+
+    def value_and_gradient(
+        self, point: Array, piece: int, columns: Columns | None, fraction: float, extra: Array
+    ) -> Term:
         """See `Terms`."""
-        rows = self._rows(shard) if sample_size is None else self._sample(shard, sample_size)
-        return self._objective.loss_and_gradient(params, rows, out)
-
-    def newton_system(self, params: Array, shard: int, sample_size: int) -> NDArray[np.float32]:
-        """See `Terms`."""
-        rows = self._sample(shard, sample_size)
-        hessian = self._objective.hessian(params, rows)
-        gradient = self._objective.gradient(params, rows).astype(np.float32)
-        return np.concatenate([hessian.ravel()[upper_triangle(params.size)], gradient])
-
-    def _sample(self, shard: int, size: int) -> WeightedRows:
-        rows = self._samples.get(shard)
-        if rows is None:
-            whole = self._rows(shard)
-            n_rows = min(size, whole.n_rows)
-            index = np.arange(n_rows)
-            if n_rows < whole.n_rows:
-                rng = stream(self._seed, Purpose.SAMPLE, shard)
-                index = np.sort(rng.choice(whole.n_rows, n_rows, replace=False, shuffle=False))
-            weights = whole.weights[index] * (whole.n_rows / max(n_rows, 1))
-            rows = WeightedRows(whole.features[index], whole.targets[index], weights, whole.l2_weight)
-            self._samples[shard] = rows
-        return rows
+        assert columns is not None  # they are measured first
+        found, n_outputs = self.piece(piece, columns, fraction), self.objective.n_outputs
+        own = found.own(point.reshape(-1, n_outputs)).reshape(-1)
+        vector = vectors.zeros(len(own) + 1 + len(extra))
+        vector[len(own)] = GradientPass(self.objective, own, found.rows, vector[: len(own)]).run()
+        vector[len(own) + 1 :] = extra
+        return found.term(vector, n_outputs)
 
 
 class CustomTerms(Terms):
-    """The terms of an objective of the user's own.
+    """The pieces of an objective of the user's own.
 
     Parameters
     ----------
     local : LocalObjective
-        With a loss that includes all shards that this worker holds.
-    shards : sequence of int
-        Their numbers among all shards.
+        With a loss that includes all shards that this rank holds.
+    places : dict of int to int
+        For each of these shards, by its number among all, its place among them.
+    n_pieces : int
     """
 
-    def __init__(self, local: LocalObjective, shards: Sequence[int]) -> None:
-        self.n_params, self.quadratic = local.n_params, local.quadratic
-        self._local = local
-        self._place = {shard: place for place, shard in enumerate(shards)}
+    def __init__(self, local: LocalObjective, places: dict[int, int], n_pieces: int) -> None:
+        self._local, self._places, self.n_pieces = local, places, n_pieces
 
-    def value_and_gradient(self, params: Array, shard: int, out: Array, sample_size: int | None = None) -> float:
+    def value_and_gradient(
+        self, point: Array, piece: int, columns: Columns | None, fraction: float, extra: Array
+    ) -> Term:
         """See `Terms`."""
-        return self._local.term(params, self._place[shard], out)
-
-    def newton_system(self, params: Array, shard: int, sample_size: int) -> NDArray[np.float32]:
-        """Raise an error, as there are no rows to sample."""
-        raise NotImplementedError
-
-
-class SumOverShards(Protocol):
-    """F as a sum over shards, as one worker sees it.
-
-    Attributes
-    ----------
-    terms : Terms
-    n_samples : int
-        Number of training samples of all workers, 0 if unknown.
-    n_shards, n_workers : int
-    """
-
-    @property
-    def terms(self) -> Terms: ...  # noqa: D102
-    @property
-    def n_samples(self) -> int: ...  # noqa: D102
-    @property
-    def n_shards(self) -> int: ...  # noqa: D102
-    @property
-    def n_workers(self) -> int: ...  # noqa: D102
+        vector = np.concatenate([np.zeros(len(point) + 1), extra])
+        vector[len(point)] = self._local.term(point, self._places[piece], vector[: len(point)])
+        return vector
 
 
 def terms_of(local: LocalObjective, shards: Sequence[int], n_shards: int, seed: int) -> Terms:
@@ -173,7 +210,7 @@ def terms_of(local: LocalObjective, shards: Sequence[int], n_shards: int, seed: 
             f"method.kind = 'lbfgs' needs the loss of each shard. {type(local).__name__} only has that of all "
             "shards of a rank. Use another method."
         ) from None
+    places = {shard: place for place, shard in enumerate(shards)}
     if isinstance(every, ModelObjective):
-        place = {shard: index for index, shard in enumerate(shards)}
-        return RowTerms(every.objective, lambda shard: every.rows_of(place[shard]), seed)
-    return CustomTerms(every, shards)
+        return RowTerms(every.objective, lambda shard: every.rows_of(places[shard]), n_shards, seed)
+    return CustomTerms(every, places, n_shards)

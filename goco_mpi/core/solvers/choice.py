@@ -1,0 +1,16 @@
+"""Choose the solver for a loss and its penalty. `fit` and ``goco run`` both start here."""
+
+from __future__ import annotations
+
+from goco_mpi.core.solvers.plain_lbfgs import PlainLbfgs
+from goco_mpi.core.solvers.preconditioned_lbfgs import PreconditionedLbfgs
+from goco_mpi.core.solvers.shard_terms import RowTerms, Terms
+from goco_mpi.core.solvers.solver import Solver
+from goco_mpi.core.vectors import Array
+
+
+def solver_for(terms: Terms, params: Array, tolerance: float) -> Solver:
+    """Return a solver that starts at these parameters."""
+    if isinstance(terms, RowTerms):
+        return PreconditionedLbfgs(terms, params, tolerance)
+    return PlainLbfgs(params, tolerance)

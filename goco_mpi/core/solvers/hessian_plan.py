@@ -1,0 +1,91 @@
+"""Choose how much of the Hessian is worth its cost. Work is counted in entries of a pass over the rows."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.core.objectives.gram import MATRIX_SPEED, row_cost
+from goco_mpi.core.solvers.columns import MAX_WHOLE, Columns
+from goco_mpi.core.vectors import Array
+
+ROUND_WORK = 5e5
+"""Work that takes as long as the messages and calls of a round."""
+WORK_PER_PARAMETER = 30
+"""Work of a solver's own arithmetic in a round."""
+MAX_ENTRIES = 1 << 23
+"""Largest number of entries in the Hessians of all classes."""
+MAX_JOINT = 700
+"""Largest number of parameters for which all classes have one Hessian."""
+MIN_HEAD = 512
+HEAD_ROUNDS = 3.0
+"""Rounds whose work the factorisation of the head of wide data may take."""
+SAMPLE_ROUNDS, EXACT_ROUNDS = 2.0, 12.0
+"""Rounds whose work the products of a sample may take, and those of all rows for a quadratic loss."""
+MIN_DENSE_ROWS, MIN_SPARSE_ROWS = 8, 32
+"""Smallest number of sampled rows per column of the head."""
+
+
+@dataclass(frozen=True, eq=False)
+class HessianPlan:
+    """The part of the Hessian that is computed.
+
+    Attributes
+    ----------
+    head : ndarray of int
+        Places of the columns with an exact block: all, or the intercept and those with the most entries.
+    fraction : float
+        Part of the rows from which the block is estimated.
+    is_joint : bool
+        Whether several classes have one block together.
+    is_isotropic : bool
+        Whether the other columns all get the same diagonal. Steps then stay in the span of the rows.
+    product_rounds, factor_rounds : float
+        The work of the block from all rows, and of its factorisation, in rounds.
+    """
+
+    head: NDArray[np.intp]
+    fraction: float = 1.0
+    is_joint: bool = False
+    is_isotropic: bool = False
+    product_rounds: float = 0.0
+    factor_rounds: float = 0.0
+
+    @property
+    def rounds(self) -> float:
+        """The work of a preconditioner, in rounds."""
+        return 1.5 + self.fraction * self.product_rounds + self.factor_rounds
+
+
+def plan_hessian(columns: Columns, l2: Array, n_outputs: int, quadratic: bool) -> HessianPlan:
+    """Return the plan for these columns, with the penalty ``l2`` on each. All ranks find the same."""
+    n_columns, per_row = len(columns.used), columns.n_entries / columns.n_rows
+    round_work = ROUND_WORK + columns.n_entries * math.sqrt(n_outputs) + WORK_PER_PARAMETER * n_columns * n_outputs
+    size = min(n_columns, MAX_WHOLE, math.isqrt(MAX_ENTRIES // n_outputs))
+    if size < n_columns:
+        size = min(size, max(MIN_HEAD, round((HEAD_ROUNDS * round_work * MATRIX_SPEED / n_outputs / 2) ** (1 / 3))))
+    is_joint = n_outputs > 1 and n_columns * n_outputs <= MAX_JOINT
+    n_blocks = n_outputs * (n_outputs + 1) // 2 if is_joint else n_outputs
+    product_rounds = n_blocks * columns.n_rows * row_cost(per_row + 1.0, size) / round_work
+    factor_rounds = 2 * n_outputs ** (3 if is_joint else 1) * size**3 / MATRIX_SPEED / round_work
+    fewest = size * (MIN_DENSE_ROWS if 2 * per_row > n_columns else MIN_SPARSE_ROWS)
+    fraction = max(SAMPLE_ROUNDS / product_rounds, fewest / columns.n_rows)
+    if fraction > 0.5 or (quadratic and product_rounds <= EXACT_ROUNDS):
+        fraction = 1.0
+    return HessianPlan(_heaviest(columns, l2, size), fraction, is_joint, False, product_rounds, factor_rounds)
+
+
+def _heaviest(columns: Columns, l2: Array, size: int) -> NDArray[np.intp]:
+    """Return the columns with the most entries, except those so small that their penalty outweighs them."""
+    if size == len(columns.used):
+        return np.arange(size)
+    data = columns.squares * columns.weight
+    scores = data / (data + l2) * (columns.counts if len(columns.counts) else 1.0)
+    if columns.has_intercept:
+        scores[-1] = math.inf
+    # The order of equal scores in a partition depends on the processor.
+    candidates = np.flatnonzero(scores >= np.partition(scores, -size)[-size])
+    return np.sort(candidates[np.lexsort((data[candidates], scores[candidates]))[-size:]])

@@ -1,0 +1,115 @@
+"""The best point so far and the next one to try. A trial is accepted only after its loss is known.
+
+Ranks with different processors round differently, and their trials would drift apart. Each sum shows whether the trials
+are equal. If they are not, the next sums include them, and all ranks continue with their mean.
+"""
+
+from __future__ import annotations
+
+import math
+
+import numpy as np
+
+from goco_mpi.core import vectors
+from goco_mpi.core.objectives.penalties import Penalty
+from goco_mpi.core.solvers.step_history import StepHistory
+from goco_mpi.core.vectors import Array
+
+NO_CURVATURE = 1e-10
+"""Relative change of the slope along a step up to which it may be a rounding error."""
+
+
+class LineSearch:
+    """The points of a descent.
+
+    Attributes
+    ----------
+    point, trial : ndarray
+    value : float or None
+        F at the point; None before the first sum.
+    gradient : ndarray
+        Its gradient there.
+    history : StepHistory
+    slope : float
+        The derivative of F along the step to the trial.
+    n_rejected : int
+        Number of trials that were not accepted. It is part of each sum, so that ranks notice if they disagree.
+    disagrees : bool
+        Whether one rank has accepted a trial that another one has rejected. Only rounding causes that.
+    """
+
+    def __init__(self, point: Array, n_entries: int) -> None:
+        self.history = StepHistory(len(point), n_entries)
+        self.n_rejected = 0
+        self.disagrees = False
+        self._sends_trial = False
+        self.restart(point)
+
+    def restart(self, point: Array) -> None:
+        """Forget all values, and try this point next."""
+        self.point = self.trial = point
+        self.value: float | None = None
+        self.gradient = self._step = np.empty(0)
+        self.slope = 0.0
+        self._checksum = vectors.checksum(point)
+        self._shortest = 1.0
+        self.history.clear()
+
+    def propose(self, step: Array) -> None:
+        """Try this step from the point next."""
+        self.trial, self._step = np.empty_like(step), step
+
+        def move(point: Array, step: Array, trial: Array, gradient: Array) -> Array:
+            np.add(point, step, out=trial)
+            return np.array([gradient @ step, vectors.checksum(trial)])
+
+        self.slope, checksum = vectors.total(move, self.point, step, self.trial, self.gradient).tolist()
+        self._checksum = round(checksum) % 2**32
+
+    def extra(self, n_pieces: int) -> Array:
+        """Return the numbers that each piece adds behind its gradient and loss."""
+        numbers = np.array([self._checksum, self.n_rejected], dtype=np.float64)
+        return np.append(self.trial / n_pieces, numbers) if self._sends_trial else numbers
+
+    def take_sum(self, total: Array, n_pieces: int, penalty: Penalty | None, noise: float) -> bool:
+        """Accept the trial, or choose a shorter step. Return whether it was accepted.
+
+        ``noise`` is the possible rounding error of F. Within it the slopes at both ends of the step decide.
+        """
+        size = len(self.point)
+        if round(total[-1]) != n_pieces * self.n_rejected:
+            self.disagrees = True
+            return False
+        if self._sends_trial:
+            self.trial = total[size + 1 : -2].copy()
+        else:
+            self._sends_trial = round(total[-2]) != n_pieces * self._checksum
+        value, gradient = float(total[size]), total[:size]
+        if penalty is None:
+            gradient = gradient.copy()
+        else:
+            value, gradient = value + penalty.value(self.trial), penalty.plus_gradient(self.trial, gradient)
+        if self.value is not None:
+            slope, rise = vectors.dot(gradient, self._step), value - self.value
+            if abs(rise) <= noise:
+                rise = 0.5 * (self.slope + slope)
+            if not (rise <= 0.0 and math.isfinite(slope)):
+                self._shorten(rise)
+                return False
+            if slope - self.slope > NO_CURVATURE * abs(self.slope):
+                self.history.add(self._step, self.gradient, gradient, slope - self.slope)
+        self.point, self.value, self.gradient, self._step, self._shortest = (
+            self.trial,
+            value,
+            gradient,
+            np.empty(0),
+            1.0,
+        )
+        return True
+
+    def _shorten(self, rise: float) -> None:
+        """Go to the minimum of the parabola along the step. Each rejection in a row allows a greater reduction."""
+        self.n_rejected += 1
+        self._shortest *= 0.2
+        best = 0.5 * self.slope / (self.slope - rise) if rise > 0.0 > self.slope > -math.inf else 0.0
+        self.propose(self._step * max(best, self._shortest))

@@ -1,0 +1,136 @@
+"""An approximate Hessian P whose inverse is cheap to apply: exact for the *head* columns, diagonal for the others.
+
+    P^-1 = W' W + E D^-1 E'
+
+W is the inverse of a factor of the head's Hessian. E centres the other columns by moving the intercept, and D is the
+diagonal of their Hessian after that. With several classes each class has its own W, or all have one together.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.core import threads, vectors
+from goco_mpi.core.vectors import Array
+
+PANEL = 128
+"""Rows of a matrix in one task."""
+
+
+@dataclass(frozen=True, eq=False)
+class Preconditioner:
+    """The matrix P, for points in terms of `goco_mpi.core.solvers.columns.Columns`.
+
+    Attributes
+    ----------
+    diagonal : ndarray of shape (n_columns, n_outputs)
+        The diagonal of the Hessian, with the penalty.
+    head : ndarray of int
+    factors : list of ndarray
+        W of each output, or one for all. It has fewer rows than columns if columns depend on each other.
+    inverses, means : ndarray like ``diagonal``, or None if the head has all columns
+        1 / D, and the means by which E centres. The first are 0 in the head.
+    """
+
+    diagonal: Array
+    head: NDArray[np.intp]
+    factors: list[Array]
+    inverses: Array | None = None
+    means: Array | None = None
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether P has all entries of the Hessian."""
+        return self.inverses is None and len(self.factors) == 1
+
+    def solve(self, vector: Array) -> Array:
+        """Return P^-1 times a vector."""
+        table = self._table(vector)
+        out, last = np.empty_like(table), table[-1]
+
+        def of_tail(own: Array, means: Array, inverses: Array, out: Array) -> Any:
+            np.multiply(own - means * last, inverses, out=out)
+            return np.einsum("ik,ik->k", means, out)
+
+        moved = 0.0
+        if self.inverses is not None and self.means is not None:
+            moved = vectors.total(of_tail, table, self.means, self.inverses, out)
+        solved = [
+            threads.added(lambda panel, own=own: (panel @ own) @ panel, _panels(factor))  # type: ignore[misc]
+            for factor, own in zip(self.factors, self._of_head(table), strict=True)
+        ]
+        out[self.head] = np.array(solved).T.reshape(-1, table.shape[1])
+        out[-1] -= moved
+        return self._table(out).reshape(-1)
+
+    def squared_norm(self, vector: Array) -> float:
+        """Return v' P^-1 v. For a gradient that is the squared Newton decrement."""
+        table = self._table(vector)
+
+        def of_tail(own: Array, means: Array, inverses: Array) -> Any:
+            centred = own - means * table[-1]
+            return np.vdot(centred * inverses, centred)
+
+        total = 0.0
+        if self.inverses is not None and self.means is not None:
+            total = vectors.total(of_tail, table, self.means, self.inverses)
+        for factor, own in zip(self.factors, self._of_head(table), strict=True):
+            total += threads.added(lambda panel, own=own: np.square(panel @ own).sum(), _panels(factor))  # type: ignore[misc]
+        return float(total)
+
+    def _table(self, vector: Array) -> Array:
+        """Return a vector with a row for each column. The mean of all classes changes nothing, and is removed."""
+        table = vector.reshape(self.diagonal.shape)
+        if table.shape[1] == 1:
+            return table
+        return vectors.mapped(lambda part: part - part.mean(axis=1, keepdims=True), table)
+
+    def _of_head(self, table: Array) -> Array:
+        return np.ascontiguousarray(table[self.head].reshape(-1, len(self.factors)).T)
+
+
+def _panels(matrix: Array) -> list[Array]:
+    return [matrix[part] for part in threads.parts(len(matrix), matrix.nbytes)]
+
+
+def inverse_factor(matrix: Array) -> Array:
+    """Return the inverse of the lower Cholesky factor, in all threads.
+
+    Raises
+    ------
+    numpy.linalg.LinAlgError
+        If the matrix is not positive definite.
+
+    Examples
+    --------
+    >>> inverse_factor(np.diag([4.0, 16.0])).diagonal().tolist()
+    [0.5, 0.25]
+    """
+    half = len(matrix) // 2
+    if half < 32:
+        return np.asarray(np.linalg.inv(np.linalg.cholesky(matrix).T).T, dtype=np.float64)
+    result = np.zeros(matrix.shape)
+    result[:half, :half] = first = inverse_factor(matrix[:half, :half])
+    beside = _lower_times(first, matrix[:half, half:])
+    result[half:, half:] = second = inverse_factor(matrix[half:, half:] - _product(beside.T, beside))
+    np.negative(_lower_times(second, _product(beside.T, first)), out=result[half:, :half])
+    return result
+
+
+def _lower_times(lower: Array, right: Array) -> Array:
+    return _product(lower, right, is_lower=True)
+
+
+def _product(left: Array, right: Array, is_lower: bool = False) -> Array:
+    out = np.empty((len(left), right.shape[1]))
+
+    def multiply(start: int) -> None:
+        rows, inner = slice(start, start + PANEL), slice(start + PANEL if is_lower else None)
+        np.matmul(left[rows, inner], right[inner], out=out[rows])
+
+    threads.each(multiply, range(0, len(left), PANEL))
+    return out
