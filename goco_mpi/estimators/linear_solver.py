@@ -87,7 +87,7 @@ def solve(sums: JobSums, pieces: Mapping[int, Rows], task: Task) -> Solution:
     terms = RowTerms(objective, rows, sums.holders.n_pieces, task.seed)
     solver = solver_for(terms, np.zeros(objective.n_params), task.tolerance)
     while solver.end_reason is None and solver.n_passes <= task.max_rounds:
-        solver.take_sum(terms, sums(partial(solver.term, terms)))
+        solver.take_sum(terms, sums(partial(solver.term, terms), copy=False))
     if solver.error is not None:
         raise ArgumentError(solver.error)
     warning = solver.warning
