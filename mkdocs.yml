@@ -73,7 +73,6 @@ nav:
       - Continue after failures: failures.md
       - Reading a report: reading-a-report.md
       - Plan a run: plan.md
-      - Deadline and replication: choosing.md
       - Sweeps: sweeps.md
       - Scaling studies: scaling-studies.md
       - Examples: gallery.md
