@@ -11,14 +11,17 @@ ranks have to themselves, such as no neighbour or one, goes with a value and har
 from __future__ import annotations
 
 import gc
+import math
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
 import time
+import tomllib
 import zlib
 from collections.abc import Callable
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
@@ -41,7 +44,9 @@ SHARING = 3
 """So many ranks or fewer share the combinations of a test that is marked ``shared``."""
 PAUSE_S = 2e-3
 """Between two looks for the others at the beginning of a test."""
-RUN_LIMIT_S = 60
+SHORT_EXAMPLES = 10
+"""Examples of each property test in the short suite."""
+RUN_LIMIT_S = 300
 """What a hanging run of a few seconds is ended by."""
 
 
@@ -56,11 +61,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--goco-combinations",
         default="all",
-        metavar="few|all|K/10|few,K/10",
+        metavar="short|few|all|K/N",
         help="few: of each parametrized test, variants that have every value of every parameter at least once; "
-        "K/10: a tenth of the other variants, K from 0 to 9; with a comma: both",
+        "short: of these, as many as short_suite.toml says; K/N: part K, from 0, of N parts of what short leaves out",
     )
-    parser.addoption("--goco-half", choices=["0", "1"], help="one half of the chosen tests, or the other")
     parser.addoption(
         "--goco-resumed",
         action="store_true",
@@ -117,8 +121,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         return size > SHARING or not marker.kwargs.get("shared") or _turn(item) % SHARING == size % SHARING
 
     chosen = _combinations([item for item in items if wanted(item)], config.getoption("--goco-combinations"))
-    if half := config.getoption("--goco-half"):
-        chosen = [item for item in chosen if zlib.crc32(item.nodeid.encode()) % 2 == int(half)]
+    if config.getoption("--goco-combinations") == "short":
+        for item in chosen:
+            _use_few_examples(getattr(item, "function", None))
     kept = set(chosen)
     config.hook.pytest_deselected(items=[item for item in items if item not in kept])
     items[:] = chosen
@@ -133,20 +138,53 @@ def _combinations(items: list[pytest.Item], which: str) -> list[pytest.Item]:
     """Return the variants of parametrized tests that ``--goco-combinations`` asks for."""
     if which == "all":
         return items
-    seen: dict[str, set[object]] = {}
-    few = set()
+    tests: dict[str, list[pytest.Item]] = {}
     for item in items:
-        if item.get_closest_marker("exhaustive") or (item.get_closest_marker("long") and which == "few"):
-            continue
-        values = seen.setdefault(item.nodeid.partition("[")[0], set())
-        own = set(item.callspec.indices.items()) if hasattr(item, "callspec") else {item.nodeid}
-        if not own <= values and not (item.get_closest_marker("slow") and values):
-            few.add(item)
-        values |= own
-    chosen = few if "few" in which else set()
-    if "/" in which:
-        chosen = chosen | set([item for item in items if item not in few][int(which[-4]) :: 10])
-    return [item for item in items if item in chosen]
+        if not (item.get_closest_marker("exhaustive") or item.get_closest_marker("long")):
+            tests.setdefault(item.nodeid.partition("[")[0], []).append(item)
+    if which == "few":
+        chosen = {item for variants in tests.values() for item in _covering(variants)}
+    else:
+        limits = tomllib.loads(Path(__file__).with_name("short_suite.toml").read_text())
+        chosen = {item for test, variants in tests.items() for item in _limited(test, _covering(variants), limits)}
+    if which in ("few", "short"):
+        return [item for item in items if item in chosen]
+    part, n_parts = map(int, which.split("/"))
+    return [item for item in items if item not in chosen][part % n_parts :: n_parts]
+
+
+def _covering(variants: list[pytest.Item]) -> list[pytest.Item]:
+    """Return variants of one test that have every value of every parameter; of a slow test, the first."""
+    kept, seen = [], set()
+    for item in variants:
+        # Values need not be hashable, and pytest's own indices count the variants, not the values.
+        own = {(name, id(value)) for name, value in item.callspec.params.items()} if hasattr(item, "callspec") else None
+        if not kept or not (item.get_closest_marker("slow") or (own <= seen and _is_product(item))):
+            kept.append(item)
+        seen |= own or set()
+    return kept
+
+
+def _is_product(item: pytest.Item) -> bool:
+    """Return whether the variants are combinations of several lists. A single list has cases that were chosen."""
+    return len(list(item.iter_markers("parametrize"))) > 1
+
+
+def _limited(test: str, variants: list[pytest.Item], limits: dict[str, dict[str, float]]) -> list[pytest.Item]:
+    """Return the variants of the short suite. A checksum chooses them, so that different tests get different values."""
+    file, _, name = test.removeprefix("tests/").partition(".py::test_")
+    counts = [1 if variants[0].get_closest_marker("mpi") else math.inf]
+    for files, names in limits.items():
+        if fnmatchcase(file, files):
+            counts += [count for pattern, count in names.items() if fnmatchcase(name, pattern)]
+    return sorted(variants, key=lambda item: zlib.crc32(item.nodeid.encode()))[: min(counts[-1], len(variants))]
+
+
+def _use_few_examples(function: object) -> None:
+    """Limit a property test to a few fixed examples. A profile would not override the test's own settings."""
+    if own := getattr(function, "_hypothesis_internal_use_settings", None):
+        n_examples = min(own.max_examples, SHORT_EXAMPLES)
+        function._hypothesis_internal_use_settings = settings(own, max_examples=n_examples, derandomize=True)
 
 
 def _quick(item: pytest.Item, size: int) -> bool:

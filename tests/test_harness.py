@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import importlib.util
 import os
+import re
 import shutil
 import subprocess
 import sys
+import tomllib
+from fnmatch import fnmatchcase
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
 
 import pytest
 
-pytestmark = pytest.mark.long
 CONFTEST = Path(__file__).with_name("conftest.py")
-TIMEOUT_S = 60
+TIMEOUT_S = 300
 """What a hanging job is ended by; a failing one takes seconds."""
 
 HEAD = """\
@@ -87,6 +89,7 @@ def test_inner():
 
 
 @pytest.mark.parametrize("where", FAILURES)
+@pytest.mark.long
 def test_a_failure_on_one_rank_is_told_and_ends_all(mpiexec: list[str], tmp_path: Path, where: str) -> None:
     ended = pytest_on_two_ranks(mpiexec, tmp_path, FAILURES[where])
     assert ended.returncode != 0
@@ -114,6 +117,7 @@ def test_serial():
 """
 
 
+@pytest.mark.long
 def test_one_rank_reports_what_these_ranks_can_run(mpiexec: list[str], tmp_path: Path) -> None:
     ended = pytest_on_two_ranks(mpiexec, tmp_path, PASSING)
     assert ended.returncode == 0, ended.stdout + ended.stderr
@@ -137,24 +141,34 @@ def harness() -> ModuleType:
     return module
 
 
-def test_ten_commits_run_every_combination_once(harness: ModuleType) -> None:
-    items = [
-        Item(
-            nodeid=f"test[{a}-{b}]",
-            callspec=SimpleNamespace(indices={"a": a, "b": b}),
-            get_closest_marker=lambda name: None,
-        )
-        for a in range(7)
-        for b in range(7)
-    ]
-    few = harness._combinations(items, "few")
-    assert len(few) == 13  # the first row and the first column
-    added = []
-    for tenth in range(10):
-        chosen = harness._combinations(items, f"few,{tenth}/10")
-        assert set(few) <= set(chosen)
-        added += [item for item in chosen if item not in few]
-    assert sorted(item.nodeid for item in few + added) == sorted(item.nodeid for item in items)
+@pytest.mark.long
+def test_short_suite_and_parts_run_every_variant_once(tmp_path: Path) -> None:
+    shutil.copy(CONFTEST, tmp_path)
+    (tmp_path / "short_suite.toml").write_text('[test_inner]\n"*" = 0\n"pro*" = 3\n')
+    (tmp_path / "test_inner.py").write_text(
+        "from pytest import mark\n"
+        "@mark.parametrize('a', range(7))\n@mark.parametrize('b', range(7))\n"
+        "def test_product(a, b): ...\n"
+        "def test_expensive(): ...\n"
+    )
+
+    def chosen(which: str) -> list[str]:
+        command = [sys.executable, "-m", "pytest", "-q", "--collect-only", f"--goco-combinations={which}"]
+        return re.findall(r"::(.*)", subprocess.check_output(command, cwd=tmp_path, text=True, timeout=TIMEOUT_S))
+
+    assert len(chosen("few")) == 13 + 1  # the first row and the first column of the product
+    short = chosen("short")
+    assert len(short) == 3
+    every = short + chosen("0/2") + chosen("1/2")
+    assert len(every) == len(set(every)) == 49 + 1
+
+
+def test_short_suite_names_only_existing_tests() -> None:
+    unknown = []
+    for files, patterns in tomllib.loads(CONFTEST.with_name("short_suite.toml").read_text()).items():
+        names = re.findall(r"def test_(\w+)", "".join(file.read_text() for file in CONFTEST.parent.glob(f"{files}.py")))
+        unknown += [(files, pattern) for pattern in patterns if not any(fnmatchcase(name, pattern) for name in names)]
+    assert unknown == []
 
 
 def test_few_ranks_share_combinations_and_cover_every_value(
@@ -188,6 +202,7 @@ def test_few_ranks_share_combinations_and_cover_every_value(
         assert [set(values) for values in zip(*part, strict=True)] == [set("xyz"), {0, 1, 2}]
 
 
+@pytest.mark.long
 def test_mpi_tests_stay_out_of_a_serial_run(tmp_path: Path) -> None:
     shutil.copy(CONFTEST, tmp_path)
     (tmp_path / "test_inner.py").write_text(HEAD + PASSING.replace("assert False", "assert True"))

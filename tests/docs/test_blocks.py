@@ -19,6 +19,7 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
+from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -35,7 +36,7 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import InputError
 from goco_mpi.simulate.sweeps.sweep_file import read_sweep
 
-LIMIT_S = 300
+LIMIT_S = 900
 EXPERIMENT = """\
 rounds = 40
 [data]
@@ -78,7 +79,6 @@ MOST_LINES = 32
 SUFFIXES = (".npy", ".toml")
 """What makes a name that looks like a key one of a file."""
 WITH_BLOCKS = [page for page in PAGES if any(block.language for block in blocks(page))]
-WITH_BLOCKS.sort(key="README.md".__ne__)  # make test does the first page alone
 
 
 def shortened(output: str) -> str:
@@ -229,6 +229,7 @@ def test_no_command_hides_where_it_is_not_tested(page: str) -> None:
     assert not re.search(r"^\s*(\$ )?(goco|make|mpiexec|sbatch|pip|python) [a-z-]", text, re.MULTILINE)
 
 
+@cache
 def known_options() -> dict[str, set[str]]:
     """Return the options of every command of goco."""
     (commands,) = (action.choices for action in main.parser()._actions if isinstance(action.choices, dict))

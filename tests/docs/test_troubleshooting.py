@@ -25,10 +25,12 @@ def messages() -> list[str]:
     return found
 
 
+@cache
 def pattern(text: str) -> re.Pattern[str]:
     return re.compile(re.escape(text).replace("…", ".*"), re.DOTALL)
 
 
+@cache
 def sentences() -> list[str]:
     """Return the first sentences of all messages that have several words of their own."""
     first = [re.split(r"(?<=\.)\s", message)[0] for message in messages()]
