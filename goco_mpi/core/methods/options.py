@@ -46,6 +46,7 @@ class MethodOptions(Table, frozen=True):
     weights = "coverage"
     rates = cast("str | None", "stated")
     solver = cast("str | None", None)
+    preconditioned = False
 
 
 class DescentOptions(MethodOptions, frozen=True):
