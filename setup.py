@@ -1,5 +1,7 @@
 """The compiled kernels, which may be missing: without a compiler numpy computes. All else is in setup.cfg."""
 
+from pathlib import Path
+
 from setuptools import Extension, setup
 
 FOLDER = "goco_mpi/core/objectives/"
@@ -9,11 +11,18 @@ setup(
         Extension(
             "goco_mpi.core.objectives._kernels",
             [FOLDER + "_kernels.c"],
-            depends=[FOLDER + "_kernels_dense.h", FOLDER + "_kernels_csr.h"],
+            depends=sorted(map(str, Path(FOLDER).glob("_kernels_*.h"))),
             extra_compile_args=["-O3", "-g0"],
             py_limited_api=True,
             optional=True,
-        )
+        ),
+        Extension(
+            "goco_mpi.data._text",
+            ["goco_mpi/data/_text.c"],
+            extra_compile_args=["-O3", "-g0"],
+            py_limited_api=True,
+            optional=True,
+        ),
     ],
     options={"bdist_wheel": {"py_limited_api": "cp311"}},
 )

@@ -92,8 +92,8 @@ def csv(directory, features, targets):
 DENSE = (npy, npy_fortran_order, npz, hdf5, hdf5_chunked, parquet, csv)
 SPARSE = (npz_csr, hdf5_csr, svmlight)
 FORMATS = DENSE + SPARSE
-READ_BY_ALL = (npy, npy_fortran_order, hdf5, hdf5_chunked, hdf5_csr, parquet)
-"""Formats of which each rank reads its own rows, except for small Parquet files."""
+READ_BY_ALL = (npy, npy_fortran_order, hdf5, hdf5_chunked, hdf5_csr, parquet, csv, svmlight)
+"""Formats of which each rank reads its own rows, except for small Parquet and text files."""
 
 
 def path_of(keys):

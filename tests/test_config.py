@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from goco_mpi.config import schema
+from goco_mpi.config.data_keys import TABLE_KEYS
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.keys import keys_of, value_of
 from goco_mpi.config.layout import lay_out
@@ -44,8 +45,8 @@ def refusal(raw):
     return str(refused.value)
 
 
-def test_there_are_at_most_50_keys_besides_those_of_methods():
-    assert len(keys_of(MethodOptions).keys() - {"method.kind"}) <= 50
+def test_at_most_50_keys_besides_methods_and_tables():
+    assert len(keys_of(MethodOptions).keys() - {"method.kind", *(f"data.{key}" for key in TABLE_KEYS)}) <= 50
 
 
 def test_an_empty_experiment_is_all_defaults():

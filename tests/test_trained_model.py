@@ -131,7 +131,6 @@ BAD = {
     "no such file": ("nothing.csv", "run", "There is no file 'nothing.csv'"),
     "a missing column": ({"sepal": [1.0]}, "run", "must have the columns of the training data. It has no 'petal'"),
     "a word": ({"sepal": [1.0, 2.0], "petal": [1.0, "x"]}, "run", "column 'petal' must hold real numbers"),
-    "a missing value": ({"sepal": ["", 2.0], "petal": [1.0, 2.0]}, "run", "column 'sepal' has 1 missing value"),
     "another number of features": (np.ones((2, 3)), "run", "must have 2 features, as the training data. Got 3"),
 }
 

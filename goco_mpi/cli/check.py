@@ -7,6 +7,7 @@ import argparse
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.survival_odds import loss_probability, tolerated_failures
 from goco_mpi.errors import check_range
+from goco_mpi.mpi import launcher
 
 MIB = 2**20
 FAILURE_RATE = 0.01
@@ -24,16 +25,17 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.data.readers import open_source
 
     check_range("--ranks", options.ranks, 1, 2**31)
+    launcher.limit_threads(launcher.inspect())
     given = read_config(options.experiment, options.set)
     layout = lay_out(given, options.ranks)
     config = layout.config
-    with open_source(config.data, config.seed) as source:
+    with open_source(config.data, config.seed, streaming=True) as source:
         samples = prepare(config, source, ReaderGroup())
         n_train, n_test = samples.split.n_train, samples.split.n_test
         data_mib = source.row_bytes * n_train / MIB
         small = source.on_root
     chosen = default_method_of(options.experiment, options.set)
-    l2 = default_l2(config.model.kind, n_train) if config.model.l2 is None else config.model.l2
+    l2 = default_l2(config.model.kind, samples.total_weight) if config.model.l2 is None else config.model.l2
     copies = int(layout.placement.replication.max())
     labels = "" if samples.labels is None else f", {len(samples.labels.values)} labels"
     reason = f", as {default_copies(options.ranks)[1]}" if chooses_copies(given, options.ranks) else ""

@@ -5,40 +5,101 @@ from __future__ import annotations
 import argparse
 import json
 import sys
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from goco_mpi.data.tasks import notify
+from goco_mpi.mpi import launcher
+
+if TYPE_CHECKING:
+    from goco_mpi.data.first_look import FirstLook
+    from goco_mpi.data.tables.encoding import Encoding
 
 MODELS = {
-    "least_squares": "linear regression",
-    "logistic": "classification with two labels",
-    "softmax": "classification with several labels",
+    "least_squares": "the target is a number",
+    "logistic": "the target is one of two classes",
+    "softmax": "the target is one of several classes",
+}
+REASONS = {
+    "target": "to predict, from the other columns",
+    "ignore": "no features, such as identifiers of rows",
+    "skip_unlabelled": "some rows have no target",
+    "test_fraction": "kept for the score that is printed at the end",
 }
 SHOWN_LABELS = 5
+SHOWN_COLUMNS = 30
 
 
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
+    launcher.limit_threads(launcher.inspect())
+    from goco_mpi.config.reading import data_keys, flat, parse_config
     from goco_mpi.data.first_look import look_at
+    from goco_mpi.data.readers import keys_of_source
 
-    found = look_at(options.data, options.target)
-    for name in found.identifiers:
-        print(
-            f"goco: column {name!r} is used as a feature. If it only identifies the rows, remove it from the file.",
-            file=sys.stderr,
-        )
-    shown = ", ".join(found.classes[:SHOWN_LABELS]) + (", ..." if len(found.classes) > SHOWN_LABELS else "")
-    print(f"# {found.n_samples} samples, {found.n_features} features" + (f", labels {shown}" if shown else ""))
-    print("# Check it:  goco check EXPERIMENT.toml --ranks 8")
-    print("# Train:     mpiexec -n 8 goco run EXPERIMENT.toml")
-    print("\n[data]")
-    print(f"source = {json.dumps(options.data, ensure_ascii=False)}")
-    if found.target is not None:
-        print(f"target = {json.dumps(found.target, ensure_ascii=False)}  # to predict, from the other columns")
-    reason = "the features have very different sizes" if found.scales_differ else "the features have similar sizes"
-    print(f"standardize = {str(found.scales_differ).lower()}  # {reason}")
-    if not found.has_test:
-        print("test_fraction = 0.2  # kept for the score that is printed at the end")
-    print("\n[model]")
-    print(f'kind = "{found.model}"  # {MODELS[found.model]}')
-    print("# l2 = 0.001  # strength of the regularisation; default: as in scikit-learn")
-    print("\n[checkpoint]")
-    print("every = 10  # rounds; after a failure continue with goco run --resume")
+    given = data_keys(options.set, "init")
+    if options.model is not None:
+        parse_config({"model": {"kind": options.model}})
+    found = look_at(keys_of_source(options.data, options.target, **given), options.model)
+    for name in found.config.ignore[len(given.get("ignore", ())) :]:
+        notify(f"column {name!r} is left out, as it identifies rows or holds no single values. See data.ignore.")
+    for doubt in found.doubts:
+        notify(doubt)
+    for line in _lines(found, flat(given)):
+        print(_escaped(line))
     return 0
+
+
+def _lines(found: FirstLook, given: dict[str, Any]) -> Iterator[str]:
+    from goco_mpi.core.objectives import is_regression
+
+    labels = "" if is_regression(found.model) else ", labels " + _some(list(found.labels), SHOWN_LABELS)
+    part = f"In {100 * (1 - found.left_out):.2g} % of the data: " if found.left_out else ""
+    yield f"# {part}{found.n_samples} samples, {found.n_features} features{labels}"
+    yield from _columns(found.encoding) if found.encoding else ()
+    yield from (f"# Not certain: {doubt}" for doubt in found.doubts)
+    yield "# Check it:  goco check EXPERIMENT.toml --ranks 8"
+    yield "# Train:     mpiexec -n 8 goco run EXPERIMENT.toml"
+    yield from ("", "[data]")
+    chosen = {key: value for key in ("source", *REASONS) if (value := getattr(found.config, key))}
+    if found.has_test:
+        chosen.pop("test_fraction", None)
+    for key, value in (chosen | given | chosen).items():
+        yield f"{key} = {json.dumps(value, ensure_ascii=False)}" + (f"  # {REASONS[key]}" if key in REASONS else "")
+    yield from ("", "[model]")
+    yield f'kind = "{found.model}"' + (f"  # {MODELS[found.model]}" if found.model in MODELS else "")
+    yield "# l2 = 0.001  # strength of the regularisation; default: as in scikit-learn"
+    yield from ("", "[checkpoint]", "every = 10  # rounds; after a failure continue with goco run --resume")
+
+
+def _columns(encoding: Encoding) -> Iterator[str]:
+    """Yield comments on the encoding of each column."""
+    groups: dict[str, list[str]] = {}
+    for column in encoding.columns:
+        title, name = "Numbers", column.name
+        if column.n_hashes:
+            title = f"Categories, hashed into {column.n_hashes} features each"
+        elif column.words:
+            title, name = "Categories, one feature per value", f"{name} ({len(column.words)})"
+        elif column.kind == "date":
+            title = f"Dates ({column.date_format}), as days since 1970"
+        groups.setdefault(title, []).append(name)
+    groups["Gaps get the mean and an indicator"] = [column.name for column in encoding.columns if column.has_gaps]
+    yield from (f"# {title}: {_some(names, SHOWN_COLUMNS)}" for title, names in groups.items() if names)
+    if encoding.decimal == ",":
+        yield "# The numbers have a decimal comma."
+    yield "# To change this, list columns in the keys ignore, numbers, categories or dates."
+
+
+def _some(words: list[str], most: int) -> str:
+    return ", ".join(word[:80] for word in words[:most]) + ", ..." * (len(words) > most)
+
+
+def _escaped(line: str) -> str:
+    """Return a line of TOML with escapes for line breaks, control characters, and what the output cannot encode."""
+    is_utf8 = (sys.stdout.encoding or "utf-8").lower() == "utf-8"
+    line = line.encode(errors="surrogateescape").decode(errors="replace")
+    return "".join(
+        one if one.isprintable() and (is_utf8 or one.isascii()) else f"\\U{ord(one):08x}".replace("U0000", "u")
+        for one in line
+    )

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from goco_mpi import __version__
+from goco_mpi.data import tasks
 from goco_mpi.errors import GocoError
 
 
@@ -21,6 +22,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options.parser = whole
     options.words = words[1:]
     options.ends_process = arguments is None  # this process exits after the command
+    tasks.quiet = getattr(options, "quiet", False)
     try:
         module = importlib.import_module(f"goco_mpi.cli.{options.command.replace('-', '_')}")
         code: int = module.run(options)
@@ -33,6 +35,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except BrokenPipeError:
         sys.stderr.close()  # the reader of the output has closed the pipe: print no error at exit
         return 0
+    finally:
+        tasks.quiet = False
     return code
 
 
@@ -93,6 +97,14 @@ def _add_init(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--target", metavar="NAME", help="column (CSV, Parquet), dataset (HDF5) or file (.npy) to predict"
     )
+    parser.add_argument("--model", metavar="KIND", help="value for model.kind (default: chosen from the target)")
+    _add_data_keys(parser)
+
+
+def _add_data_keys(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--set", action="append", default=[], metavar="KEY=VALUE", help="a key of [data], such as data.header=false"
+    )
 
 
 def _add_check(parser: argparse.ArgumentParser) -> None:
@@ -104,6 +116,15 @@ def _add_check(parser: argparse.ArgumentParser) -> None:
 def _add_predict(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("run", type=Path, metavar="RUN_DIR", help="run directory of the trained model")
     parser.add_argument("data", metavar="DATA", help="file with new samples; it needs no targets")
+    parser.add_argument("--out", type=Path, metavar="FILE", help="write to a .csv or .parquet file instead of printing")
+    parser.add_argument("--force", action="store_true", help="replace an existing file")
+    parser.add_argument("--probabilities", action="store_true", help="add a column with the probability of each class")
+    parser.add_argument("--key", action="append", default=[], metavar="NAME", help="copy this column to the output")
+    parser.add_argument(
+        "--raw", action="store_true", help="put no ' before text that a spreadsheet takes for a formula"
+    )
+    parser.add_argument("--quiet", action="store_true", help="print no notices")
+    _add_data_keys(parser)
 
 
 def _add_run(parser: argparse.ArgumentParser) -> None:

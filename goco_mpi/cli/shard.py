@@ -5,9 +5,8 @@ from __future__ import annotations
 import argparse
 import sys
 import time
-from typing import Any
 
-from goco_mpi.errors import InputError
+from goco_mpi.mpi import launcher
 
 KEYS = ("shards", "partition", "test_fraction", "dtype", "target")
 """Options that are keys of ``[data]``."""
@@ -16,21 +15,16 @@ PROGRESS_PERIOD_S = 10.0
 
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
+    launcher.limit_threads(launcher.inspect())
     import msgspec
 
-    from goco_mpi.config.reading import change_keys, parse_config, parse_override
+    from goco_mpi.config.reading import data_keys, parse_config
     from goco_mpi.data.store_writer import make_store
     from goco_mpi.record.software import software
 
     data = {key: getattr(options, key) for key in KEYS if getattr(options, key) is not None}
-    raw: dict[str, Any] = {"seed": options.seed, "data": {"source": options.source, **data}}
-    for override in options.set:
-        if not override.strip().startswith("data."):
-            raise InputError(
-                f"--set of goco shard takes keys of [data], such as data.synthetic.n_samples=100000. Got {override!r}."
-            )
-        change_keys(raw, dict([parse_override(override)]), "--set ")
-    config = parse_config(raw)
+    data |= data_keys(options.set, "shard")
+    config = parse_config({"seed": options.seed, "data": {"source": options.source, **data}})
     start = last = time.monotonic()
 
     def progress(what: str, row: int, n_rows: int) -> None:

@@ -21,6 +21,14 @@ from goco_mpi.core.table import (
     unit,
 )
 
+TABLE_KEYS = (
+    *("columns", "ignore", "numbers", "categories", "dates", "date_format", "weights", "missing", "skip_unlabelled"),
+    *("max_categories", "separator", "decimal", "encoding", "header", "skip_rows", "quotes"),
+)
+"""Keys that only CSV and Parquet files have."""
+SEPARATOR_NAMES = {"comma": ",", "semicolon": ";", "tab": "\t", "space": " "}
+_SEPARATOR = "|".join([*SEPARATOR_NAMES, r"[\x01-\t\x0e-!#-~]"])
+
 
 class SyntheticConfig(Table, frozen=True):
     """Size and difficulty of synthetic data."""
@@ -45,8 +53,9 @@ class DataConfig(Table, frozen=True):
     """The samples, and how they are divided into shards."""
 
     source: str = "digits"
-    """A file, a shard store made by ``goco shard``, or a built-in data set: digits, breast_cancer, diabetes, synthetic,
-    synthetic_regression, synthetic_classification, synthetic_sparse. ``file.h5:NAME`` is a dataset in an HDF5 file."""
+    """A file, a directory of files, a pattern such as ``logs/*.csv.gz``, a shard store made by ``goco shard``, or a
+    built-in data set: digits, breast_cancer, diabetes, synthetic, synthetic_regression, synthetic_classification,
+    synthetic_sparse. ``file.h5:NAME`` is a dataset in an HDF5 file."""
     target: str | None = None
     """The values to predict. CSV, Parquet: name of the column (default: target). HDF5: name of the dataset (default:
     targets). ``.npy``: the file with the targets."""
@@ -73,6 +82,40 @@ class DataConfig(Table, frozen=True):
     test_fraction: Annotated[Number, msgspec.Meta(ge=0.0, lt=1.0)] = 0.2
     """Fraction of the samples kept for testing."""
     synthetic: Annotated[SyntheticConfig, only_with("data.source", *SYNTHETIC)] = SyntheticConfig()
+    columns: tuple[str, ...] = ()
+    """Tables: the columns to use as features. Default: all but the target and the weights."""
+    ignore: tuple[str, ...] = ()
+    """Tables: columns that are no features."""
+    numbers: tuple[str, ...] = ()
+    """Tables: columns to read as numbers."""
+    categories: tuple[str, ...] = ()
+    """Tables: columns to read as categories, such as postal codes."""
+    dates: tuple[str, ...] = ()
+    """Tables: columns to read as dates."""
+    date_format: str | None = None
+    """Tables: the form of dates as for ``strptime``, such as ``%d/%m/%Y``. Default: found from the first rows."""
+    weights: str | None = None
+    """Tables: the column with the weight of each row in the loss. Rows of weight 0 are left out."""
+    missing: tuple[str, ...] = ()
+    """Tables: further marks for a missing value, such as ``"-999"``."""
+    skip_unlabelled: bool = False
+    """Tables: leave out rows without a target, instead of refusing them."""
+    max_categories: Annotated[Columns, msgspec.Meta(ge=1, le=2**26)] = 2**16
+    """Tables: a column with more categories is hashed into this many features."""
+    separator: Annotated[str, one_of("comma", "semicolon", "tab", "space", "CHARACTER", pattern=_SEPARATOR)] | None = (
+        None
+    )
+    """CSV: the character between cells. Default: found from the first lines."""
+    decimal: Annotated[str, one_of(".", ",", pattern="[.,]")] | None = None
+    """CSV: the decimal mark. Default: found from the first rows."""
+    encoding: str | None = None
+    """CSV: the encoding of the text, such as ``cp1251``. Default: UTF-8, UTF-16 or Windows-1252."""
+    header: bool | None = None
+    """CSV: whether the first line names the columns; otherwise they are ``column_1`` and so on. Default: found."""
+    skip_rows: Annotated[Rows, msgspec.Meta(ge=0, le=2**20)] | None = None
+    """CSV: the number of lines above the table. Default: found."""
+    quotes: bool = True
+    """CSV: whether double quotes enclose cells, instead of being ordinary characters."""
 
     @property
     def n_shards(self) -> int:

@@ -11,6 +11,15 @@ NO_PATHS = (*BUNDLED, *SYNTHETIC)
 """Names for ``data.source`` that are not paths."""
 
 
+def matches(pattern: str) -> list[str]:
+    """Return the paths that a pattern such as ``logs/**/*.csv`` matches; none if it has no wildcard."""
+    if "\0" in pattern or not any(mark in pattern for mark in "*?["):
+        return []
+    import glob
+
+    return glob.glob(pattern, recursive=True)  # noqa: PTH207 - Path takes no absolute pattern
+
+
 def split_source(source: str) -> tuple[str, str | None]:
     """Return the path in ``data.source``, and the name behind it: ``file.h5:NAME`` is a dataset in an HDF5 file.
 

@@ -20,7 +20,7 @@ from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
 import msgspec
 
 from goco_mpi.config.compatibility import has_effect, resolve
-from goco_mpi.config.data_source import NO_PATHS, split_source
+from goco_mpi.config.data_source import NO_PATHS, matches, split_source
 from goco_mpi.config.default_method import default_method
 from goco_mpi.config.keys import Key, allowed, keys_of, value_of
 from goco_mpi.config.renamed_keys import refuse_old_names
@@ -144,6 +144,18 @@ def parse_override(override: str) -> tuple[str, Any]:
         return key.strip(), text.strip()
 
 
+def data_keys(overrides: Sequence[str], command: str) -> dict[str, Any]:
+    """Return the table ``[data]`` of the options ``--set`` of a command that takes no other keys."""
+    raw: dict[str, dict[str, Any]] = {"data": {}}
+    for override in overrides:
+        if not override.strip().startswith("data."):
+            raise InputError(
+                f"--set of goco {command} takes keys of [data], such as data.header=false. Got {override!r}."
+            )
+        change_keys(raw, dict([parse_override(override)]), "--set ")
+    return raw["data"]
+
+
 def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "") -> list[str]:
     """Change keys in the tables of an experiment, and drop those that do not go with the new values.
 
@@ -231,7 +243,8 @@ def resolve_paths(raw: dict[str, Any], base: Path) -> None:
             continue
         path, name = split_source(value) if key == "source" else (value, None)
         # os.path: a name that is too long for a file is no error here.
-        if not os.path.exists(path) and os.path.exists(base / path):  # noqa: PTH110
+        here, there = (os.path.exists(one) or matches(one) for one in (path, str(base / path)))  # noqa: PTH110
+        if there and not here:
             raw[section][key] = str(base / path) + ("" if name is None else f":{name}")
 
 

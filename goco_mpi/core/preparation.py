@@ -23,6 +23,8 @@ class Preparation:
         None if the features have no names.
     first_feature : ndarray of int, shape ()
         Number of the first feature in an svmlight file: 0 or 1.
+    encoding : ndarray of uint8 or None
+        For a table, the bytes of its `goco_mpi.data.tables.encoding.Encoding`. ``feature_names`` are then its columns.
     """
 
     labels: NDArray[Any] | None = None
@@ -30,3 +32,4 @@ class Preparation:
     scale: NDArray[np.float64] | None = None
     feature_names: NDArray[np.str_] | None = None
     first_feature: NDArray[np.int64] | None = None
+    encoding: NDArray[np.uint8] | None = None

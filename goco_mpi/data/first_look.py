@@ -1,26 +1,32 @@
-"""A first look at data for which there is no experiment yet: the target, the kind of model, and the scaling."""
+"""A first look at data for which there is no experiment yet: the target, the columns and the kind of model."""
 
 from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
+from numpy.typing import NDArray
 
-from goco_mpi.config.data_source import NO_PATHS
+from goco_mpi.config.schema import DataConfig, replace
 from goco_mpi.core.objectives import LeastSquares, Logistic, Softmax
-from goco_mpi.data.readers import format_of, keys_of_source, open_source
-from goco_mpi.data.readers.arrow_tables import column_names
+from goco_mpi.data.parsed_source import ParsedSource
+from goco_mpi.data.readers import open_source
+from goco_mpi.data.readers.formats import TABLES, find_files
+from goco_mpi.data.source import Source
+from goco_mpi.errors import InputError
+
+if TYPE_CHECKING:
+    from goco_mpi.data.tables.encoding import Encoding
 
 TARGETS = ("target", "label", "class", "y", "outcome")
 """Names of columns that are taken for the target, in this order; otherwise the last column."""
-IDENTIFIER = re.compile(r"(?i:(.*[_ ])?id|index|unnamed: 0|)|.*[a-z]I[dD]")
-"""Names of columns that probably number the rows, such as ``id``, ``customer_id`` or ``PassengerId``."""
-MAX_CLASSES = 100
-"""Whole numbers with more different values are taken for quantities."""
-SAMPLED_ROWS = 10_000
-SCALE_RATIO = 10.0
-"""Ratio of the sizes of two features from which scaling is recommended."""
+CLASS_NAME = re.compile(r"label|class|categor|type|kind|digit|species|group|cluster|code", re.IGNORECASE)
+QUANTITY_NAME = re.compile(r"(\b|_)(age|counts?|n|num|number|price|amount|years?|days|visits)(\b|_)", re.IGNORECASE)
+FEW_CLASSES, MANY_CLASSES = 10, 100
+"""Whole numbers are taken for classes up to the first count, and up to the second if the name suggests no quantity."""
+SAMPLED_ROWS = 100_000
 
 
 @dataclass(frozen=True)
@@ -29,68 +35,136 @@ class FirstLook:
 
     Attributes
     ----------
-    target : str or None
-        Value for ``data.target``; None if the format needs none.
+    config : DataConfig
+        With the keys that were chosen.
     model : str
         Value for ``model.kind``.
-    classes : tuple of str
-        The different labels; empty for a regression.
+    labels : tuple of str
+        The different targets, if they can be classes.
     n_samples, n_features : int
+    left_out : float
+        The part of the files that was not read.
     has_test : bool
         Whether the source itself has test rows, as a shard store.
-    scales_differ : bool
-        Whether the features have very different sizes.
-    identifiers : tuple of str
-        Features whose names suggest that they only number the rows.
+    encoding : Encoding or None
+        Of a table.
+    doubts : list of str
+        The guesses, each with the option that changes it.
     """
 
-    target: str | None
+    config: DataConfig
     model: str
-    classes: tuple[str, ...]
+    labels: tuple[str, ...]
     n_samples: int
     n_features: int
+    left_out: float
     has_test: bool
-    scales_differ: bool
-    identifiers: tuple[str, ...]
+    encoding: Encoding | None
+    doubts: list[str]
 
 
-def look_at(source: str, target: str | None) -> FirstLook:
-    """Examine the data that ``source`` names.
+def without_identifiers(config: DataConfig, keep_numbers: bool = False) -> DataConfig:
+    """Return keys with which a table is used without identifiers, unusable columns and rows that have no target.
+
+    With ``keep_numbers``, a table that has only numbers keeps all its columns.
+    """
+    kind, files = find_files(config)
+    if kind not in TABLES:
+        return config
+    from goco_mpi.data.readers.tables import Columns
+    from goco_mpi.data.tables.table_files import open_table
+
+    columns = Columns(open_table(kind, config, files))
+    features, identifiers = columns.plan.features, set(columns.identifiers)
+    unused = [column.name for column in features if column.kind == "other" or column.name in identifiers]
+    if len(unused) == len(features) or (keep_numbers and all(one.kind in ("number", "boolean") for one in features)):
+        unused = []
+    return replace(config, ignore=(*config.ignore, *unused), skip_unlabelled=True)
+
+
+def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
+    """Examine some rows of a source, and choose the keys and the model that are not given.
 
     Raises
     ------
     InputError
         If they cannot be read.
     """
-    config = keys_of_source(source, target)
-    kind = None if source in NO_PATHS else format_of(config)
-    if target is None and kind in ("csv", "parquet"):
-        names = column_names(source, kind)
-        by_name = {name.lower(): name for name in names}
-        target = next((by_name[name] for name in TARGETS if name in by_name), names[-1])
-        config = keys_of_source(source, target)
-    with open_source(config, 0) as samples:
-        targets = samples.targets(0, samples.n_samples)
-        values = np.unique(targets)
-        labels = samples.words if samples.words is not None else values
-        is_classification = samples.words is not None or (
-            len(values) <= min(MAX_CLASSES, max(2, samples.n_samples // 10))
-            and bool((values == np.round(values)).all())
-        )
-        some = samples.features(0, min(SAMPLED_ROWS, samples.n_samples))
-        sizes = abs(some).max(axis=0).toarray().ravel() if samples.sparse else some.std(axis=0)
-        sizes = sizes[sizes > 0]
-        model = LeastSquares.name
-        if is_classification:
-            model = Logistic.name if len(labels) == 2 else Softmax.name
-        names = [label if isinstance(label, str) else f"{label:g}" for label in labels.tolist()]
+    doubts: list[str] = []
+    kind, files = find_files(config)
+    if config.target is None and kind in TABLES:
+        from goco_mpi.data.tables.table_files import open_table
+
+        table = open_table(kind, config, files)
+        names, unused = table.names(), {*table.index, *config.ignore, config.weights}
+        target = next((names.all[place] for place in map(names.place, TARGETS) if place is not None), None)
+        if target is None:
+            used = [name for name in table.stored_names(0) if name not in unused and not name.startswith("Unnamed: ")]
+            target = (used or ["target"])[-1]
+            doubts.append(f"the last column, {target!r}, is taken as the target. For another one, add --target NAME.")
+        config = replace(config, target=target)
+    given, config = config, without_identifiers(config)
+    with open_source(config, 0, streaming=True, sample=True) as samples:
+        config = replace(config, skip_unlabelled=given.skip_unlabelled or getattr(samples, "n_unlabelled", 0) > 0)
+        encoding: Encoding | None = getattr(samples, "encoding", None)
+        left_out = samples.content.left_out if isinstance(samples, ParsedSource) else 0.0
+        if samples.words is not None:
+            labels, are_classes = tuple(samples.words.tolist()), True
+            if model is None and len(labels) > max(MANY_CLASSES, samples.n_samples // 2):
+                raise InputError(
+                    f"The target {config.target!r} has {len(labels)} different words in {samples.n_samples} rows, too "
+                    "few rows per class. Choose another --target, or add --model softmax."
+                )
+        else:
+            values, spellings = _different_targets(samples), dict(encoding.spellings if encoding else ())
+            may_be = len(values) <= min(10 * MANY_CLASSES, max(FEW_CLASSES, samples.n_samples // 10))
+            may_be = may_be and bool((values == np.round(values)).all())
+            labels = tuple(spellings.get(value, f"{value:.0f}") for value in values.tolist()) if may_be else ()
+            are_classes = may_be and _are_classes(values, samples.n_samples, config.target if encoding else None)
+            if model is None and len(labels) > 2 and (are_classes or len(labels) <= MANY_CLASSES) and files:
+                taken, other = ("classes", LeastSquares.name) if are_classes else ("a quantity", Softmax.name)
+                doubts.append(
+                    f"the target has {len(labels)} different whole numbers, which are taken as {taken}. "
+                    f"Or add --model {other}."
+                )
+        if len(labels) == 1:
+            doubts.append(
+                f"the target is {labels[0]!r} in all rows that were read. For another one, add --target NAME."
+            )
+        model = model or (LeastSquares.name if not are_classes else Logistic.name if len(labels) == 2 else Softmax.name)
+        doubts += _coded_numbers(encoding, config) if encoding else []
+        has_test = samples.split is not None
         return FirstLook(
-            target,
-            model,
-            tuple(names) if is_classification else (),
-            samples.n_samples,
-            samples.n_features,
-            samples.split is not None,
-            bool(sizes.size and sizes.max() > SCALE_RATIO * sizes.min()),
-            tuple(filter(IDENTIFIER.fullmatch, samples.feature_names or ())),
+            config, model, labels, samples.n_samples, samples.n_features, left_out, has_test, encoding, doubts
         )
+
+
+def _different_targets(samples: Source) -> NDArray[Any]:
+    """Return the different targets in some ranges of rows, from the first row to the last."""
+    if samples.labels is not None:
+        return samples.labels
+    n = samples.n_samples
+    starts = [*range(0, n, max(SAMPLED_ROWS, n // 16)), max(0, n - SAMPLED_ROWS)]
+    return np.unique(np.concatenate([samples.targets(start, min(start + SAMPLED_ROWS, n)) for start in starts]))
+
+
+def _are_classes(values: NDArray[Any], n_rows: int, name: str | None) -> bool:
+    """Return whether whole numbers are more likely classes than quantities."""
+    if len(values) <= 2 or CLASS_NAME.search(name or ""):
+        return True
+    if QUANTITY_NAME.search(name or "") or 10 * len(values) > n_rows:
+        return False
+    is_numbering = values[0] in (0, 1) and values[-1] - values[0] == len(values) - 1
+    is_neutral = name is None or name.lower() in TARGETS or name.startswith("column_")
+    return len(values) <= (MANY_CLASSES if is_numbering and is_neutral else FEW_CLASSES)
+
+
+def _coded_numbers(encoding: Encoding, config: DataConfig) -> list[str]:
+    from goco_mpi.data.tables.columns import IDENTIFIER, listed
+
+    code = re.compile(r"(.*[_ .])?(zip|zipcode|postcode|code)", re.IGNORECASE)
+    names = [
+        column.name for column in encoding.columns if column.kind == "number" and column.name not in config.numbers
+    ]
+    names = [name for name in names if IDENTIFIER.fullmatch(name) or code.fullmatch(name)]
+    return [f"{listed(names)} is used as a number. If it is a code, name it in data.categories."] * bool(names)

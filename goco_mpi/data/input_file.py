@@ -71,11 +71,13 @@ class InputFile(io.FileIO):
 
     def read(self, size: int | None = -1, /) -> bytes:
         """Read bytes through `readinto`, unlike the base class."""
-        return io.RawIOBase.read(self, -1 if size is None else size) or b""
+        left = max(0, self.size - self.tell())
+        buffer = np.empty(left if size is None or size < 0 else min(size, left), np.uint8)
+        return buffer[: self.readinto(buffer)].tobytes()
 
     def readall(self) -> bytes:
         """Read the rest of the file."""
-        return self.read(max(0, self.size - self.tell()))
+        return self.read()
 
     def read_array(self, offset: int, shape: tuple[int, ...], dtype: np.dtype[Any]) -> NDArray[Any]:
         """Read an array that is stored at a byte offset.
@@ -91,11 +93,19 @@ class InputFile(io.FileIO):
             raise self._truncated(self.size)
         return out
 
+    def check_size(self, size: int) -> None:
+        """Check that the file has the size which it had on rank 0."""
+        if self.size != size:
+            raise InputError(
+                f"{self.subject} has {self.size} bytes instead of {size}: it changes while it is read, or is not the "
+                "same on all nodes."
+            )
+
     def _truncated(self, end: int) -> InputError:
         return InputError(f"{self.subject} ends early, at byte {end}: it was truncated, or changes while it is read.")
 
 
-def import_optional(module: str, extra: str, source: str) -> Any:
+def import_optional(module: str, source: str) -> Any:
     """Import a library of an optional extra.
 
     Raises
@@ -107,19 +117,20 @@ def import_optional(module: str, extra: str, source: str) -> Any:
         return importlib.import_module(module)
     except ImportError:
         raise InputError(
-            f"data.source {source!r} needs {module}, which is not installed: pip install 'goco-mpi[{extra}]'."
+            f"data.source {source!r} needs {module}, which is not installed: pip install {module}."
         ) from None
 
 
 @contextmanager
-def as_input_error(subject: str) -> Iterator[None]:
-    """Turn every exception into an `InputError` that begins with ``subject``.
+def as_input_error(subject: str, *passed: type[Exception]) -> Iterator[None]:
+    """Turn every exception into an `InputError` that begins with ``subject``, except ``passed`` ones.
 
     For libraries that parse files: damaged bytes can make them raise exceptions of any type.
     """
+    passed += (InputError,)
     try:
         yield
-    except InputError:
+    except passed:
         raise
     except Exception as error:
         reason = (str(error).strip() or type(error).__name__).splitlines()[0].rstrip(".")

@@ -12,6 +12,8 @@ from goco_mpi.errors import InputError
 
 Array = NDArray[np.float64]
 
+MAX_CLASSES = 1 << 16
+
 
 @dataclass(frozen=True, eq=False)
 class Labels:
@@ -74,7 +76,7 @@ def find(targets: Array, n_samples: int, kind: str, group: ReaderGroup, are_word
     if any(part is None for part in parts):
         return None
     values = _distinct(np.concatenate(parts))
-    if len(values) > max(10, n_samples // 10) and not are_words:
+    if len(values) > min(max(10, n_samples // 10), MAX_CLASSES) and not are_words:
         raise InputError(
             f"model.kind = '{kind}' needs classes as targets. Got {len(values)} different values in "
             f"{n_samples} samples. Use 'least_squares'."

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 Array = NDArray[np.float64]
 
+MAX_PARAMS = 2**31
+
 
 @dataclass(frozen=True, eq=False)
 class Samples:
@@ -47,6 +49,9 @@ class Samples:
     labels : Labels or None
         None for regression.
     objective : Objective
+    total_weight : float
+        Of the training rows; their number if they have no weights.
+    weights : ndarray of shape (n_samples,) or None
     """
 
     config: RunConfig
@@ -54,8 +59,10 @@ class Samples:
     split: Split
     labels: Labels | None
     objective: Objective
+    total_weight: float
+    weights: Array | None
 
-    def read(self, parts: Sequence[Rows]) -> Dataset:
+    def read(self, parts: Sequence[Rows], last_use: bool = False) -> Dataset:
         """Read several selections of rows, one after the other. The features are not scaled yet.
 
         Raises
@@ -63,9 +70,14 @@ class Samples:
         InputError
             If they cannot be read, or a target is not one of the labels.
         """
-        features = read_features(self.source, parts, self.config.data.intercept)
-        targets = read_targets(self.source, parts)  # second: synthetic targets come with the features
-        return Dataset(features, targets if self.labels is None else self.labels.encode(targets))
+        return self._with_targets(read_features(self.source, parts, self.config.data.intercept, None, last_use), parts)
+
+    def _with_targets(self, features: Any, parts: Sequence[Rows]) -> Dataset:
+        targets, weights = read_targets(self.source, parts), None  # second: some sources get them with the features
+        if self.weights is not None:
+            weights = np.concatenate([np.empty(0), *(self.weights[rows] for rows in parts)])
+            weights *= self.split.n_train / self.total_weight
+        return Dataset(features, targets if self.labels is None else self.labels.encode(targets), weights)
 
     def read_some(self, shards: Sequence[int], wanted: slice) -> Dataset:
         """Read several shards, but the features of only some of them. Their rows are next to each other.
@@ -83,9 +95,8 @@ class Samples:
         ends = np.cumsum([0, *map(count, rows)])
         intercept = self.config.data.intercept
         features = np.zeros((ends[-1], self.source.n_features + intercept), self.source.dtype)
-        read_features(self.source, rows[wanted], intercept, features[ends[wanted.start] : ends[wanted.stop]])
-        targets = read_targets(self.source, rows)
-        return Dataset(features, targets if self.labels is None else self.labels.encode(targets))
+        read_features(self.source, rows[wanted], intercept, features[ends[wanted.start] : ends[wanted.stop]], True)
+        return self._with_targets(features, rows)
 
     def read_shard(self, shard: int, prepared: Preparation, out: NDArray[Any]) -> None:
         """Read the features of a shard, and prepare them as the others."""
@@ -117,6 +128,7 @@ class Samples:
             labels,
             feature_names=None if source.feature_names is None else np.array(source.feature_names),
             first_feature=np.array(source.first_feature),
+            encoding=source.stored_encoding,
         )
         if not self.config.data.standardize:
             return prepared
@@ -162,16 +174,23 @@ def prepare(config: RunConfig, source: Source, group: ReaderGroup) -> Samples:
         groups = group.from_root(lambda: source.column(str(config.data.partition_column)))
     found = labels.find(local_targets, n_samples, kind, group, source.words is not None) if is_classification else None
     rows = source.split or split(config.data, n_samples, config.seed, targets, groups)
-    l2 = np.full(source.n_features, default_l2(kind, rows.n_train) if config.model.l2 is None else config.model.l2)
+    weights = source.weights(group)
+    total_weight = rows.n_train if weights is None else float(weights[rows.train].sum())
+    if found is not None and len(found.values) * source.n_features > MAX_PARAMS:
+        raise InputError(
+            f"A model must have at most {MAX_PARAMS} parameters. Got {len(found.values)} classes and "
+            f"{source.n_features} features. Choose another target, or use fewer features."
+        )
+    l2 = np.full(source.n_features, default_l2(kind, total_weight) if config.model.l2 is None else config.model.l2)
     if config.data.intercept:
         l2 = np.append(l2, 0.0)
     n_classes = None if found is None else len(found.values)
     cache = hardware.block_bytes(hardware.cache_bytes(2))
     objective = objectives.build(kind, len(l2), l2, n_classes, cache)
-    return Samples(config, source, rows, found, objective)
+    return Samples(config, source, rows, found, objective, total_weight, weights)
 
 
-def default_l2(kind: str, n_train: int) -> float:
+def default_l2(kind: str, n_train: float) -> float:
     """Return the strength of the regulariser of scikit-learn's LinearRegression, or of its LogisticRegression.
 
     Examples
@@ -214,22 +233,28 @@ def model_objective(
     owned = np.isin(shards, layout.placement.owned_by(worker)).astype(np.float64)
     n_shards, n_workers = len(sizes), layout.n_workers
     l2_weights = encoding_weights * n_workers / n_shards
-    return ModelObjective(
+    local = ModelObjective(
         objective,
         coded=WeightedRows(
             held.features,
             held.targets,
-            np.repeat(encoding_weights * n_workers / n_train, lengths),
+            held.weighted(np.repeat(encoding_weights * n_workers / n_train, lengths)),
             float(l2_weights.sum()),
         ),
         owned=WeightedRows(
-            held.features, held.targets, np.repeat(owned / n_train, lengths), float(owned.sum()) / n_shards
+            held.features,
+            held.targets,
+            held.weighted(np.repeat(owned / n_train, lengths)),
+            float(owned.sum()) / n_shards,
         ),
         sizes=lengths,
         weights=l2_weights,
         test=WeightedRows(test.features, test.targets, np.empty(0), 0.0),
         deferred=deferred,
     )
+    if held.weights is not None:
+        local.row_weights = held.weights * (1.0 / n_train)
+    return local
 
 
 def _variance(targets: Array, group: ReaderGroup) -> float | None:
@@ -278,18 +303,18 @@ def load_share(
     parts: list[Dataset] = []
     own = [place for place, shard in enumerate(held) if shard in layout.placement.owned_by(worker)]
     defer = defer and not source.sparse and bool(own) and own == list(range(own[0], own[0] + len(own)))
-    defer = defer and all(are_close(split.shard_rows(shard)) for shard in held)
+    defer = defer and source.quick_to_read and all(are_close(split.shard_rows(shard)) for shard in held)
 
     def read() -> None:
+        parts.append(samples.read([split.test_rows(test_part)]))
         if defer:
             parts.append(samples.read_some(held, slice(own[0], own[-1] + 1)))
         else:
-            parts.append(samples.read([split.shard_rows(shard) for shard in held]))
-        parts.append(samples.read([split.test_rows(test_part)]))
+            parts.append(samples.read([split.shard_rows(shard) for shard in held], last_use=True))
 
     group.gather_or_raise(read)
     source.forget()
-    train, test = parts
+    test, train = parts
     samples.objective.test_variance = _variance(test.targets, group)
     ends = np.cumsum([split.sizes[shard] for shard in held])
     owned = {
@@ -337,7 +362,7 @@ class Problem:
     def pooled_rows(self) -> WeightedRows:
         """Return all training samples, with weights that make their objective F."""
         n = self.train.n_samples
-        return WeightedRows(self.train.features, self.train.targets, np.full(n, 1.0 / n), 1.0)
+        return WeightedRows(self.train.features, self.train.targets, self.train.weighted(np.full(n, 1.0 / n)), 1.0)
 
     def local_objective(self, layout: Layout, worker: int) -> ModelObjective:
         """Return the data of one worker: the rows of its shards with their weights, and its part of the test rows."""
@@ -356,7 +381,7 @@ class Problem:
         for index in self.shards:
             rows = self.train.rows(index)
             # f_k is M / n times the sum over the rows of shard k, so that F is the mean of the f_k.
-            weights = np.full(len(index), n_shards / n)
+            weights = rows.weighted(np.full(len(index), n_shards / n))
             gradient = self.objective.gradient(start, WeightedRows(rows.features, rows.targets, weights, 1.0))
             mean += gradient / n_shards
             mean_square += float(gradient @ gradient) / n_shards
@@ -378,7 +403,7 @@ def problem_of(config: RunConfig, source: Source) -> Problem:
         If the samples cannot be read, or do not fit the objective or the number of shards.
     """
     samples = prepare(config, source, ReaderGroup())
-    train, test = samples.read([samples.split.train]), samples.read([samples.split.test])
+    test, train = samples.read([samples.split.test]), samples.read([samples.split.train], last_use=True)
     samples.objective.test_variance = _variance(test.targets, ReaderGroup())
     preparation = samples.standardize(train, test, dict(enumerate(samples.split.shards)), ReaderGroup())
     shards = [np.r_[positions] for positions in samples.split.shards]

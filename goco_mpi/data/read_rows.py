@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core import threads
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import Rows, count
+from goco_mpi.data.tasks import in_order
 
 if TYPE_CHECKING:
     import scipy.sparse as sp
@@ -33,7 +36,9 @@ class _Range(NamedTuple):
     """Positions of the wanted rows in the result."""
 
 
-def read_features(source: Source, parts: Sequence[Rows], intercept: bool, out: NDArray[Any] | None = None) -> Any:
+def read_features(
+    source: Source, parts: Sequence[Rows], intercept: bool, out: NDArray[Any] | None = None, last_use: bool = False
+) -> Any:
     """Read the features of several selections of rows, one after the other.
 
     Parameters
@@ -44,6 +49,8 @@ def read_features(source: Source, parts: Sequence[Rows], intercept: bool, out: N
         Whether to append a column of ones.
     out : ndarray, optional
         Receives dense features.
+    last_use : bool
+        Whether the source may free these rows.
 
     Returns
     -------
@@ -55,14 +62,36 @@ def read_features(source: Source, parts: Sequence[Rows], intercept: bool, out: N
         If they cannot be read or are not finite.
     """
     if source.sparse:
-        return _read_sparse(source, parts, intercept)
+        return _read_sparse(source, parts, intercept, last_use)
     n_features = source.n_features
     if out is None:
         out = np.empty((sum(map(count, parts)), n_features + intercept), source.dtype)
-    for part in _ranges(parts, source.block_bytes, source.row_bytes):
-        out[part.positions, :n_features] = source.features(part.start, part.stop)[part.wanted]
-    out[:, n_features:] = 1.0
+    if source.cuts is None and threads.count() > 1:  # otherwise the threads write the rows themselves
+        for start, stop in itertools.pairwise(np.cumsum([0, *map(count, parts)])):
+            threads.touch(out[start:stop])
+
+    def store(part: _Range, block: Any) -> None:
+        out[part.positions, :n_features] = block
+        out[part.positions, n_features:] = 1.0
+
+    for _ in _each_range(source, parts, last_use, store):
+        pass
     return out
+
+
+def _each_range(
+    source: Source, parts: Sequence[Rows], last_use: bool, use: Callable[[_Range, Any], Any]
+) -> Iterator[Any]:
+    """Yield the results of a function for the wanted features of each range; on all cores if the source allows it."""
+
+    def task(part: _Range, read: Callable[[], Any]) -> Any:
+        return use(part, read() if isinstance(part.wanted, slice) else read()[part.wanted])
+
+    tasks = (
+        functools.partial(task, part, source.features_task(part.start, part.stop, last_use))
+        for part in _ranges(parts, source.block_bytes, source.row_bytes, source.cuts)
+    )
+    return (one() for one in tasks) if source.cuts is None else in_order(tasks)
 
 
 def read_targets(source: Source, parts: Sequence[Rows]) -> NDArray[np.float64]:
@@ -74,34 +103,43 @@ def read_targets(source: Source, parts: Sequence[Rows]) -> NDArray[np.float64]:
         If they cannot be read or are not finite.
     """
     out = np.empty(sum(map(count, parts)))
-    for part in _ranges(parts, source.block_bytes, out.itemsize):
+    for part in _ranges(parts, source.block_bytes, out.itemsize, source.cuts):
         out[part.positions] = source.targets(part.start, part.stop)[part.wanted]
     return out
 
 
-def _ranges(parts: Sequence[Rows], block_bytes: int, row_bytes: int) -> Iterator[_Range]:
-    """Divide selected rows into ranges of about ``block_bytes``. Rows of an array are read in ascending order."""
+def _ranges(
+    parts: Sequence[Rows], block_bytes: int, row_bytes: int, cuts: NDArray[np.int64] | None
+) -> Iterator[_Range]:
+    """Divide selected rows at the cuts, or into about ``block_bytes``. Rows of an array are read in ascending order."""
     length, gap = max(1, block_bytes // row_bytes), GAP_BYTES // row_bytes
     slices = [rows for rows in parts if isinstance(rows, slice)]
     if len(slices) == len(parts):
         position = 0
-        for part in slices:
-            for start in range(part.start, part.stop, length):
-                stop = min(start + length, part.stop)
+        for part in filter(count, slices):
+            inner = (
+                range(part.start + length, part.stop, length)
+                if cuts is None
+                else cuts[(part.start < cuts) & (cuts < part.stop)].tolist()
+            )
+            for start, stop in itertools.pairwise([part.start, *inner, part.stop]):
                 yield _Range(start, stop, slice(None), slice(position, position + stop - start))
                 position += stop - start
         return
     selected = np.concatenate([np.r_[rows] for rows in parts])
     order = np.argsort(selected, kind="stable")
     selected = selected[order]
-    ends = np.flatnonzero((np.diff(selected) > gap + 1) | (np.diff(selected // length) > 0)) + 1
+    if cuts is not None:
+        ends = np.searchsorted(selected, cuts)
+    else:
+        ends = np.flatnonzero((np.diff(selected) > gap + 1) | (np.diff(selected // length) > 0)) + 1
     for first, end in itertools.pairwise([0, *ends.tolist(), len(selected)]):
         rows = selected[first:end]
         if len(rows):
             yield _Range(int(rows[0]), int(rows[-1]) + 1, rows - rows[0], order[first:end])
 
 
-def _read_sparse(source: Source, parts: Sequence[Rows], intercept: bool) -> sp.csr_array:
+def _read_sparse(source: Source, parts: Sequence[Rows], intercept: bool, last_use: bool) -> sp.csr_array:
     import scipy.sparse as sp
 
     n_rows, n_columns = sum(map(count, parts)), source.n_features + intercept
@@ -109,21 +147,22 @@ def _read_sparse(source: Source, parts: Sequence[Rows], intercept: bool) -> sp.c
     # Extended by `resize` as rows arrive: the system moves large arrays without copying them.
     data, indices = np.empty(0, source.dtype), np.empty(0, np.int32)
     row = stored = 0
-    for part in _ranges(parts, source.block_bytes, source.row_bytes):
-        block = source.features(part.start, part.stop)
-        if not isinstance(part.wanted, slice):
-            block = block[part.wanted]
+
+    def extended(part: _Range, block: Any) -> tuple[Any, ...]:
         values, columns = block.data, block.indices
         if intercept:
             values = np.insert(values, block.indptr[1:], 1.0)
             columns = np.insert(columns, block.indptr[1:], n_columns - 1)
+        return part, values, columns, np.diff(block.indptr) + intercept
+
+    for part, values, columns, sizes in _each_range(source, parts, last_use, extended):
         end = stored + len(values)
         if end > len(data):
             for array in (data, indices):
                 array.resize(end + end // 16, refcheck=False)
         data[stored:end], indices[stored:end] = values, columns
-        rows = slice(row, row + block.shape[0])
-        lengths[rows], positions[rows] = np.diff(block.indptr) + intercept, np.r_[part.positions]
+        rows = slice(row, row + len(sizes))
+        lengths[rows], positions[rows] = sizes, np.r_[part.positions]
         row, stored = rows.stop, end
     for array in (data, indices):
         array.resize(stored, refcheck=False)
@@ -131,5 +170,5 @@ def _read_sparse(source: Source, parts: Sequence[Rows], intercept: bool) -> sp.c
     if stored <= np.iinfo(np.int32).max:
         indptr = indptr.astype(np.int32)
     matrix = sp.csr_array((data, indices, indptr), shape=(n_rows, n_columns))
-    in_order = bool((np.diff(positions) == 1).all())
-    return matrix if in_order else matrix[np.argsort(positions)]
+    ascending = bool((np.diff(positions) == 1).all())
+    return matrix if ascending else matrix[np.argsort(positions)]

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, Self
 
@@ -12,27 +11,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.data.input_file import InputFile
+from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.split import Split
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError
-
-
-@dataclass(frozen=True)
-class FeatureColumns:
-    """The columns of the features, which new samples for a trained model must have, too.
-
-    Attributes
-    ----------
-    count : int
-    names : tuple of str, optional
-        Of a table.
-    first : int
-        Number of the first feature in an svmlight file: 0 or 1.
-    """
-
-    count: int
-    names: tuple[str, ...] | None = None
-    first: int = 1
 
 
 class Source(ABC):
@@ -66,7 +48,13 @@ class Source(ABC):
     feature_names : tuple of str or None
         The names of the columns, if they have any.
     first_feature : int
-        See `FeatureColumns`.
+        Number of the first feature in an svmlight file: 0 or 1.
+    stored_encoding : ndarray of uint8 or None
+        For a table, `goco_mpi.core.preparation.Preparation.encoding`.
+    cuts : ndarray or None
+        The first rows of blocks that several threads can read, with `features_task`.
+    quick_to_read : bool
+        Whether rows can be read during the training, when they are first needed.
     """
 
     name: str
@@ -84,6 +72,9 @@ class Source(ABC):
     words: NDArray[np.str_] | None = None
     feature_names: tuple[str, ...] | None = None
     first_feature: int = 1
+    stored_encoding: NDArray[np.uint8] | None = None
+    cuts: NDArray[np.int64] | None = None
+    quick_to_read: bool = True
 
     @abstractmethod
     def features(self, start: int, stop: int) -> Any:
@@ -106,6 +97,17 @@ class Source(ABC):
         InputError
             If they cannot be read or are not finite.
         """
+
+    def features_task(self, start: int, stop: int, last_use: bool) -> Callable[[], Any]:
+        """Return a function that returns `features` of rows between two `cuts`.
+
+        With ``last_use``, earlier rows will hardly be read again.
+        """
+        return lambda: self.features(start, stop)
+
+    def weights(self, group: ReaderGroup) -> NDArray[np.float64] | None:
+        """Return the positive weights of all rows, if they have any. Collective."""
+        return None
 
     def column(self, name: str) -> NDArray[Any]:
         """Return a named column, such as the site of each sample, shape (n_samples,).

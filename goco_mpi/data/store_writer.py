@@ -16,10 +16,12 @@ from numpy.typing import NDArray
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.config.store_manifest import MANIFEST, SCHEMA_VERSION, Manifest, write_manifest
 from goco_mpi.data import store_format
+from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import PARTITIONS_BY_TARGET, split
 from goco_mpi.data.standardize import from_moments
+from goco_mpi.data.tasks import in_order
 from goco_mpi.errors import RunError
 from goco_mpi.record.atomic_files import atomic_directory, check_output
 
@@ -186,6 +188,10 @@ class _Writer:
             for file in self._files.values():
                 file.close()
         small = {store_format.CHUNKS: chunks, store_format.SCALING: scaling}
+        if source.stored_encoding is not None:
+            small[store_format.ENCODING] = source.stored_encoding
+        if (weights := source.weights(ReaderGroup())) is not None:
+            small[store_format.WEIGHTS] = weights[np.argsort(self._owners, kind="stable")]
         for name, array in small.items():
             np.save(self._directory / name, array)
         return msgspec.structs.replace(
@@ -199,10 +205,12 @@ class _Writer:
         """Read the features from beginning to end."""
         source = self._source
         length = max(1, BLOCK_BYTES // source.row_bytes)
-        for start in range(0, source.n_samples, length):
-            rows = slice(start, min(start + length, source.n_samples))
-            yield rows, source.features(rows.start, rows.stop)
-            self._progress(step, rows.stop, source.n_samples)
+        cuts = [*range(0, source.n_samples, length), source.n_samples] if source.cuts is None else source.cuts.tolist()
+        tasks = (source.features_task(start, stop, last_use=True) for start, stop in itertools.pairwise(cuts))
+        blocks = (task() for task in tasks) if source.cuts is None else in_order(tasks)
+        for start, stop in itertools.pairwise(cuts):
+            yield slice(start, stop), next(blocks)
+            self._progress(step, stop, source.n_samples)
 
     def _count_stored(self) -> NDArray[np.int64]:
         """Return the number of CSR values in each shard, and in the test rows."""

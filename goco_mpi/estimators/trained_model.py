@@ -1,22 +1,19 @@
-"""Turn a run directory into a fitted estimator, and predict with it for new samples in files."""
+"""Turn a run directory into a fitted estimator."""
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.preparation import Preparation
-from goco_mpi.data.readers import open_unlabelled
-from goco_mpi.data.source import FeatureColumns
 from goco_mpi.errors import InputError
 from goco_mpi.estimators.linear_regression import LinearRegression
 from goco_mpi.estimators.logistic_regression import LogisticRegression
+from goco_mpi.estimators.table_input import classes_of, describe_columns
 from goco_mpi.record.run_directory import PREPARATION, read_params, read_run
 
 Model = LogisticRegression | LinearRegression
@@ -26,7 +23,7 @@ def load_model(run: str | Path) -> Model:
     """Return the trained model of a run directory as a fitted estimator.
 
     Its parameters are the mean of all ranks' parameters. It takes features as they are in the data source: a scaling by
-    ``data.standardize`` is part of its coefficients.
+    ``data.standardize`` is part of its coefficients, and the columns of a frame are encoded as those of the table.
 
     Parameters
     ----------
@@ -45,40 +42,12 @@ def load_model(run: str | Path) -> Model:
     directory = Path(run)
     config = parse_config(read_run(directory).run["config"])
     return fitted(
-        config.model.kind, read_params(directory).mean(axis=0), _preparation(directory), config.data.intercept
+        config.model.kind, read_params(directory).mean(axis=0), read_preparation(directory), config.data.intercept
     )
 
 
-def predict_file(run: Path, source: str) -> Iterator[NDArray[Any]]:
-    """Yield the predictions of a run's model for the samples in a file, block by block.
-
-    Parameters
-    ----------
-    run : Path
-    source : str
-        In any format that training reads. It needs no targets.
-
-    Raises
-    ------
-    InputError
-        If the file cannot be read, or has other features than the training data.
-    """
-    model, prepared = load_model(run), _preparation(run)
-    names = prepared.feature_names
-    wanted = FeatureColumns(
-        model.n_features_in_,
-        None if names is None else tuple(names.tolist()),
-        1 if prepared.first_feature is None else int(prepared.first_feature),
-    )
-    if hasattr(model, "feature_names_in_"):  # the columns are found by their names
-        del model.feature_names_in_
-    with open_unlabelled(source, wanted) as samples:
-        length = max(1, samples.block_bytes // max(1, samples.row_bytes))
-        for start in range(0, samples.n_samples, length):
-            yield model.predict(samples.features(start, min(start + length, samples.n_samples)))
-
-
-def _preparation(directory: Path) -> Preparation:
+def read_preparation(directory: Path) -> Preparation:
+    """Return the labels, the encoding and the scaling of a run."""
     if not (directory / PREPARATION).exists():
         raise InputError(
             f"The run directory {str(directory)!r} has no {PREPARATION}: only runs of built-in models write it."
@@ -108,9 +77,7 @@ def fitted(kind: str, params: NDArray[np.float64], preparation: Preparation, int
     else:
         model = LogisticRegression()
         model.coef_, model.intercept_ = coefficients.T.copy(), constants
-        whole = labels.dtype.kind == "f" and (labels == np.round(labels)).all()
-        model.classes_ = labels.astype(np.int64) if whole else labels
-    model.n_features_in_ = len(coefficients)
-    if preparation.feature_names is not None:
-        model.feature_names_in_ = preparation.feature_names.astype(object)
+    describe_columns(model, len(coefficients), preparation.feature_names, preparation.encoding)
+    if labels is not None:
+        model.classes_ = classes_of(model, labels)
     return model

@@ -44,8 +44,9 @@ def name_of(value):
 
 
 all_formats = pytest.mark.parametrize("write", FORMATS, ids=name_of)
-formats_in_ranges = pytest.mark.parametrize("write", [*READ_BY_ALL, svmlight], ids=name_of)
-"""Formats whose rows can be read after the file was opened; svmlight is opened with ``streaming``."""
+formats_in_ranges = pytest.mark.parametrize("write", READ_BY_ALL, ids=name_of)
+"""Formats whose rows can be read after the file was opened; they are opened with ``streaming``."""
+array_formats = pytest.mark.parametrize("write", READ_BY_ALL[:5], ids=name_of)
 
 
 def opened(streaming=False, **data):
@@ -65,8 +66,9 @@ def refusal(**data):
 def test_features_that_are_not_finite_are_refused(tmp_path, write):
     features = FEATURES.copy()
     features[23, 1], features[30] = np.nan, [np.inf, -np.inf, np.nan]
+    row = 30 if write in (csv, parquet) else 23  # NaN in a table is a gap
     message = refusal(**write(tmp_path, features, TARGETS))
-    assert " in row 23 (counted from 0)" in message
+    assert f" in row {row} (counted from 0)" in message
     assert "Remove or impute such rows" in message
 
 
@@ -77,7 +79,7 @@ def test_finite_numbers_whose_sum_overflows_are_accepted(tmp_path, write):
         np.testing.assert_array_equal(read_all(source)[0], large)
 
 
-@formats_in_ranges
+@array_formats
 def test_errors_in_a_range_name_the_row_in_the_file(tmp_path, write):
     features = FEATURES.copy()
     features[23, 1] = np.nan
@@ -337,11 +339,6 @@ def write_table(path, columns):
         ({"a": [1.0, 2.0], "label": [0, 1]}, {}, "data.target = 'target'"),
         ({"a": [1.0, 2.0], "label": [0, 1]}, {"target": "b"}, "It has a, label."),
         (
-            {"a": [1.0, 2.0], "site": ["north", "south"], "target": [0, 1]},
-            {},
-            "column 'site' must hold real numbers. Got words, such as",
-        ),
-        (
             {"a": [1.0, 2.0], "target": [date(2024, 1, 1), date(2024, 1, 2)]},
             {},
             "column 'target' must hold numbers or words",
@@ -355,12 +352,7 @@ def test_unusable_table_columns_are_named(tmp_path, suffix, columns, options, me
     assert message in refusal(source=str(tmp_path / f"data{suffix}"), **options)
 
 
-def test_missing_table_values_are_refused(tmp_path):
-    columns = {"a": pa.array([1.0, None, 3.0]), "n": pa.array([1, 2, 3]), "target": [0, 1, 2]}
-    pa.parquet.write_table(pa.table(columns), tmp_path / "data.parquet")
-    assert "column 'a' has 1 missing value in 3 rows, the first in row 1" in refusal(
-        source=str(tmp_path / "data.parquet")
-    )
+def test_missing_targets_in_a_table_are_refused(tmp_path):
     (tmp_path / "data.csv").write_text("a,target\n1,2\n3,\n")
     assert "column 'target' has 1 missing value in 2 rows, the first in row 1" in refusal(
         source=str(tmp_path / "data.csv")
@@ -372,10 +364,10 @@ def test_missing_table_values_are_refused(tmp_path):
     [
         ("", "is empty"),
         ("a,target\n", "is empty"),
-        ("1.0,2.0\n3.0,4.0\n", "must name its columns in the first line. Got 1.0, 2.0."),
+        ("1.0,2.0\n3.0,4.0\n", "must name its columns in the first line, or data.target must be"),
         ("a,target\n1,2\n3\n", "Expected 2 columns, got 1"),
         ("a,a,target\n1,2,3\n", "must have columns of different names. Several are called 'a'"),
-        ("a,target\n1,2\nx,4\n", "column 'a' must hold real numbers. Got words, such as"),
+        ("a,target\n1,2\nx,4\n", "column 'a' must hold real numbers. Got 'x' in row 1"),
     ],
     ids=["empty", "only-names", "no-names", "ragged", "repeated-name", "text"],
 )
@@ -403,7 +395,7 @@ def test_wrong_svmlight_lines_are_named(tmp_path, line):
     path.write_text("0 1:1\n" * 300 + line + "0 1:1\n" * 300)
     message = refusal(source=str(path))
     assert f"data.source {str(path)!r} is not an svmlight file" in message
-    assert f"in {line!r} at byte 1800" in message
+    assert f"in {line!r} in row 300 " in message
 
 
 @pytest.mark.parametrize(
@@ -429,17 +421,13 @@ def test_unusable_partition_columns_are_refused(tmp_path, column, message):
     assert message in str(refused.value)
 
 
-@pytest.mark.parametrize(
-    ("module", "extra", "name"), [("h5py", "hdf5", "data.h5"), ("pyarrow.parquet", "parquet", "data.parquet")]
-)
-def test_missing_libraries_are_named_with_their_extra(tmp_path, monkeypatch, module, extra, name):
-    (tmp_path / name).write_bytes(b"")
-    monkeypatch.setitem(sys.modules, module, None)
-    message = refusal(source=str(tmp_path / name))
-    assert f"needs {module}, which is not installed: pip install 'goco-mpi[{extra}]'." in message
+def test_a_missing_library_is_named(tmp_path, monkeypatch):
+    (tmp_path / "data.h5").write_bytes(b"")
+    monkeypatch.setitem(sys.modules, "h5py", None)
+    assert "needs h5py, which is not installed: pip install h5py." in refusal(source=str(tmp_path / "data.h5"))
 
 
-@pytest.mark.parametrize("write", READ_BY_ALL, ids=name_of)
+@array_formats
 def test_an_error_on_one_rank_is_raised_on_all(tmp_path, write, monkeypatch):
     monkeypatch.setattr(readers, "SMALL_BYTES", 0)
     options = write(tmp_path, FEATURES, TARGETS)

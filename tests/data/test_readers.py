@@ -16,8 +16,8 @@ from sklearn.datasets import dump_svmlight_file
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data import read_rows, readers
+from goco_mpi.data.files import text_files
 from goco_mpi.data.readers import open_source
-from goco_mpi.data.readers import svmlight as svmlight_reader
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
 
@@ -33,7 +33,7 @@ def name_of(write):
 def small_blocks(monkeypatch):
     """Several reads even for a few rows."""
     monkeypatch.setattr(readers, "SMALL_BYTES", 0)
-    monkeypatch.setattr(svmlight_reader, "BLOCK_BYTES", 100)
+    monkeypatch.setattr(text_files, "BLOCK_BYTES", 100)
     monkeypatch.setattr(Source, "block_bytes", 200)
     monkeypatch.setattr(read_rows, "GAP_BYTES", 40)
 
@@ -105,7 +105,7 @@ def test_svmlight_numbering_is_found_in_any_block(tmp_path, first, streaming):
 @pytest.mark.parametrize("streaming", [False, True])
 @pytest.mark.parametrize("block", [1, 7, 20, 1000])
 def test_svmlight_comments_and_blank_lines_are_skipped(tmp_path, monkeypatch, block, streaming):
-    monkeypatch.setattr(svmlight_reader, "BLOCK_BYTES", block)
+    monkeypatch.setattr(text_files, "BLOCK_BYTES", block)
     (tmp_path / "data.svm").write_bytes(
         b"# a comment\n\n  1 1:2 2:3 # behind\n\t\r\n   # indented\n-1 qid:7 2:0.5\r\n2\n\n+3e0 3:1\n#\n  \n4 1:1 # x"
     )

@@ -10,7 +10,8 @@ from sample_files import FORMATS, dense
 from sklearn.datasets import dump_svmlight_file
 
 from goco_mpi.config.data_source import NO_PATHS
-from goco_mpi.data.readers import FILE_OPENERS, OPENERS, SUFFIXES, open_source
+from goco_mpi.data.readers import FILE_OPENERS, OPENERS, open_source
+from goco_mpi.data.readers.formats import SUFFIXES
 from goco_mpi.data.readers.synthetic import synthetic_least_squares
 from goco_mpi.errors import InputError
 
@@ -144,12 +145,12 @@ def test_a_directory_of_parquet_files_is_one_table(tmp_path):
 
 
 def test_directories_that_are_not_stores_are_refused(tmp_path):
-    assert "is a directory without Parquet files, and not a shard store" in refusal(tmp_path)
+    assert "is a directory without Parquet, CSV or svmlight files, and not a shard store" in refusal(tmp_path)
 
 
 def test_files_of_unknown_formats_are_refused(tmp_path):
-    (tmp_path / "data.tsv").write_text("1\t2\n")
-    message = refusal(tmp_path / "data.tsv")
+    (tmp_path / "data.bin").write_text("1\0\n")
+    message = refusal(tmp_path / "data.bin")
     assert "has no known suffix" in message
     assert "svmlight, npz, npy, hdf5, parquet and csv" in message
 

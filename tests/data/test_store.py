@@ -19,7 +19,8 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.core.objectives.weighted_rows import nbytes
 from goco_mpi.data import store_format, store_writer
-from goco_mpi.data.readers import open_source, shared_bytes, svmlight
+from goco_mpi.data.files import text_files
+from goco_mpi.data.readers import open_source, shared_bytes
 from goco_mpi.data.split import split
 from goco_mpi.data.store_writer import make_store
 from goco_mpi.errors import InputError, RunError
@@ -230,7 +231,7 @@ def test_a_large_csr_shard_needs_no_more_memory(tmp_path, monkeypatch):
 
 
 def test_an_svmlight_file_is_never_completely_in_memory(tmp_path, monkeypatch):
-    monkeypatch.setattr(svmlight, "BLOCK_BYTES", 1 << 13)
+    monkeypatch.setattr(text_files, "BLOCK_BYTES", 1 << 13)
     monkeypatch.setattr(store_writer, "BLOCK_BYTES", 1 << 13)
     monkeypatch.setattr(store_format, "CHUNK_BYTES", 1 << 13)
     n, values = 2000, " ".join(f"{column}:1.5" for column in range(20))

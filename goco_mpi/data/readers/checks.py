@@ -8,6 +8,9 @@ import numpy as np
 
 from goco_mpi.errors import InputError
 
+MAX_FEATURES = 2**28
+"""More features of a table or an svmlight file are an error in it: the solver's vectors would fill the memory."""
+
 
 def as_finite(values: Any, dtype: np.dtype[Any], subject: str, what: str, first_row: int) -> Any:
     """Return values converted to ``dtype``, if they are finite then.

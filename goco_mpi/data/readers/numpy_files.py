@@ -16,7 +16,6 @@ from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.input_file import InputFile, as_input_error
 from goco_mpi.data.readers.array_source import ArraySource
 from goco_mpi.data.readers.csr_arrays import CsrArrays
-from goco_mpi.data.source import FeatureColumns
 from goco_mpi.errors import InputError
 
 CSR_ARRAYS = ("data", "indices", "indptr", "shape")
@@ -57,9 +56,9 @@ class NpyFile:
         return np.stack([self._file.read_array(start, (n_rows,), self.dtype) for start in starts], axis=1)
 
 
-def open_npy(config: DataConfig, wanted: FeatureColumns | None = None) -> ArraySource:
+def open_npy(config: DataConfig, labelled: bool = True) -> ArraySource:
     """Open a file of features, and the file ``config.target`` with their targets unless only features are wanted."""
-    if wanted is not None:
+    if not labelled:
         with ExitStack() as stack:
             file = stack.enter_context(InputFile(config.source))
             source = ArraySource(config.source, NpyFile(file), None, config.dtype, [file])
@@ -83,7 +82,7 @@ def open_npy(config: DataConfig, wanted: FeatureColumns | None = None) -> ArrayS
         return source
 
 
-def read_npz(config: DataConfig, wanted: FeatureColumns | None = None) -> ArraySource:
+def read_npz(config: DataConfig, labelled: bool = True) -> ArraySource:
     """Read an archive with the arrays ``features`` and ``targets``, or ``targets`` and those of a CSR matrix.
 
     If only features are wanted, it needs no targets.
@@ -98,7 +97,7 @@ def read_npz(config: DataConfig, wanted: FeatureColumns | None = None) -> ArrayS
         names, subject = archive.files, file.subject
         arrays = {name: archive[name] for name in names if name in ("features", "targets", "format", *CSR_ARRAYS)}
     sparse = "features" not in names and set(CSR_ARRAYS) <= set(names)
-    if not (sparse or "features" in names) or (wanted is None and "targets" not in names):
+    if not (sparse or "features" in names) or (labelled and "targets" not in names):
         raise InputError(
             f"{subject} must hold the arrays 'features' and 'targets', or 'targets' and those of a CSR matrix, "
             f"{', '.join(map(repr, CSR_ARRAYS))}. It holds {', '.join(names) or 'none'}."
@@ -106,5 +105,5 @@ def read_npz(config: DataConfig, wanted: FeatureColumns | None = None) -> ArrayS
     features = arrays.get("features")
     if sparse:
         features = CsrArrays(subject, arrays, arrays["shape"], config.dtype, stored_as=arrays.get("format"))
-    targets = arrays["targets"] if wanted is None else None
+    targets = arrays["targets"] if labelled else None
     return ArraySource(config.source, features, targets, config.dtype, [file])

@@ -31,11 +31,14 @@ class StoreIndex:
     manifest : Manifest
     chunks : ndarray of `goco_mpi.data.store_format.CHUNK`
     scaling : ndarray of shape (2, n_features)
+    encoding, weights : ndarray or None
     """
 
     manifest: Manifest
     chunks: NDArray[Any]
     scaling: NDArray[np.float64]
+    encoding: NDArray[np.uint8] | None = None
+    weights: NDArray[np.float64] | None = None
 
 
 def open_store(config: DataConfig, group: ReaderGroup) -> ShardStore:
@@ -68,8 +71,11 @@ def read_index(config: DataConfig) -> StoreIndex:
             raise damaged(directory, f"{name}: {error.strerror}") from None
         if found != size:
             raise damaged(directory, f"{name} has {found} bytes instead of {size}")
-    arrays = []
-    for name in (store_format.CHUNKS, store_format.SCALING):
+    arrays: list[Any] = []
+    for name in (store_format.CHUNKS, store_format.SCALING, store_format.ENCODING, store_format.WEIGHTS):
+        if name not in manifest.checksums:
+            arrays.append(None)
+            continue
         try:
             arrays.append(np.load(Path(directory) / name, allow_pickle=False))
         except (OSError, ValueError, EOFError) as error:
@@ -91,7 +97,7 @@ class ShardStore(BlockSource):
         self._index, self._ends = index, np.cumsum(manifest.sizes)
         shards = tuple(slice(int(end) - size, int(end)) for end, size in zip(self._ends, manifest.sizes, strict=True))
         self.split = Split(slice(0, manifest.n_train), slice(manifest.n_train, self.n_samples), shards)
-        self.scaling = Scaling(*index.scaling)
+        self.scaling, self.stored_encoding = Scaling(*index.scaling), index.encoding
         if manifest.labels is not None:
             self.labels = np.array(manifest.labels)
         if manifest.words is not None:
@@ -130,6 +136,10 @@ class ShardStore(BlockSource):
         targets = self._read(store_format.TARGETS, *self.bounds[block : block + 2].tolist())
         self._verify(block, "targets", store_format.TARGETS, targets)
         return targets
+
+    def weights(self, group: ReaderGroup) -> NDArray[np.float64] | None:
+        """See `Source`."""
+        return self._index.weights
 
     def _read(self, name: str, start: int, stop: int) -> NDArray[Any]:
         """Read some rows of an array. The numbers are the end of the file, so that its header need not be read."""

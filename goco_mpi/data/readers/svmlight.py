@@ -3,134 +3,152 @@
 from __future__ import annotations
 
 import io
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.data.block_source import BlockSource
-from goco_mpi.data.input_file import InputFile
-from goco_mpi.data.readers.checks import as_finite, check_shapes
-from goco_mpi.data.source import FeatureColumns
+from goco_mpi.data.compiled_text import compiled
+from goco_mpi.data.files.block_files import Block
+from goco_mpi.data.files.listing import DataFile
+from goco_mpi.data.files.text_files import TextFiles
+from goco_mpi.data.parsed_source import CellError, Parsed, ParsedSource, returnable
+from goco_mpi.data.reader_group import ReaderGroup
+from goco_mpi.data.readers.checks import MAX_FEATURES, check_shapes
 from goco_mpi.errors import InputError
 
-BLOCK_BYTES = 4 << 20
-"""Text that is parsed at a time."""
-MAX_FEATURES = 2**31 - 1
-"""A larger feature number is treated as an error in the file: the parameters would fill the memory."""
+
+@dataclass(eq=False)
+class Lines(Parsed):
+    """The rows of a block, as the arrays of a CSR matrix with the feature numbers of the file."""
+
+    values: NDArray[Any]
+    indices: NDArray[np.int32]
+    indptr: NDArray[np.int32]
+
+    def __post_init__(self) -> None:
+        self.smallest, self.largest = int(self.indices.min(initial=MAX_FEATURES)), int(self.indices.max(initial=-1))
+
+    def matrix(self, first: int, n_features: int) -> Any:
+        """Return the features from number ``first`` on. Those behind ``n_features`` are left out."""
+        import scipy.sparse as sp
+
+        if self.smallest < first:
+            raise CellError(" has a feature 0", self.row_of(self.indices == 0), ", unlike the training data.")
+        width = max(n_features, self.largest + 1 - first)
+        found = sp.csr_array((self.values, self.indices - first, self.indptr), shape=(self.n_rows, width))
+        return found if width == n_features else found[:, :n_features]
+
+    def row_of(self, marked: NDArray[np.bool_]) -> int:
+        """Return the row of the first marked value."""
+        return int(np.searchsorted(self.indptr, marked.argmax(), side="right")) - 1
 
 
-class SvmlightSource(BlockSource):
-    """Samples in lines ``label index:value ...``.
+def parse_lines(text: bytes, dtype: np.dtype[Any]) -> Lines:
+    """Parse lines ``label index:value ...``.
 
-    All lines are parsed when the file is opened. Features are numbered from 0 if any line has a feature 0, otherwise
-    from 1, unless the numbering is given.
-
-    Parameters
-    ----------
-    config : DataConfig
-    streaming : bool
-        Whether to parse the features again when they are requested, instead of keeping them in memory.
-    wanted : FeatureColumns, optional
-        The number of features, and how they are numbered. The last features may be zero in all lines.
+    Raises
+    ------
+    CellError
+        For the first wrong line.
     """
+    try:
+        lines = _parse(text, dtype)
+    except Exception as error:  # damaged text can raise anything
+        raise _line_error(text, dtype, str(error)[:200].rstrip(".")) from None
+    for what, numbers in (("feature", lines.values), ("target", lines.targets)):
+        if (bad := ~np.isfinite(numbers)).any():
+            raise CellError(
+                f" must hold finite numbers. A {what}",
+                lines.row_of(bad) if what == "feature" else int(bad.argmax()),
+                f" is {numbers[bad][0]} as {numbers.dtype}. Remove or impute such rows first.",
+            )
+    return lines
+
+
+def _parse(text: bytes, dtype: np.dtype[Any]) -> Lines:
+    if compiled is not None:
+        characters = np.frombuffer(text, np.uint8)
+        most, n_values = np.count_nonzero(characters <= ord("\r")) + 1, int(np.count_nonzero(characters == ord(":")))
+        labels, indptr = np.empty(most), np.empty(most + 1, np.int32)
+        values, indices = returnable((n_values,), np.float64), returnable((n_values,), np.int32)
+        n_rows = compiled.svmlight(text, labels, indptr, values, indices)
+        if n_rows >= 0:
+            end = indptr[n_rows]
+            with np.errstate(over="ignore"):
+                values = values[:end].astype(dtype, copy=False)
+            return Lines(n_rows, 0, labels[:n_rows].copy(), values, indices[:end], indptr[: n_rows + 1].copy())
+    from sklearn.datasets import load_svmlight_file
+
+    stream = io.BytesIO(text.replace(b"\r", b"\n"))
+    found, labels = load_svmlight_file(stream, n_features=2**31 - 1, dtype=dtype, zero_based=True)
+    return Lines(len(labels), 0, labels, found.data, found.indices.astype(np.int32), found.indptr.astype(np.int32))
+
+
+def _line_error(text: bytes, dtype: np.dtype[Any], reason: str) -> CellError:
+    """Return the error for text that cannot be parsed, with its first wrong line."""
+    lines, row = text.splitlines(keepends=True), 0
+    while len(lines) > 1:
+        half = lines[: len(lines) // 2]
+        try:
+            row += _parse(b"".join(half), dtype).n_rows
+        except Exception:
+            lines = half
+        else:
+            lines = lines[len(half) :]
+    line = lines[0][:40].decode(errors="replace")
+    return CellError(f" is not an svmlight file (lines 'label index:value ...'): {reason} in {line!r}", row, ".")
+
+
+@dataclass
+class _Numbering:
+    smallest: int = MAX_FEATURES
+    largest: int = -1
+    n_stored: int = 0
+
+    def add(self, block: Block, parsed: Lines) -> None:
+        self.smallest, self.largest = min(self.smallest, parsed.smallest), max(self.largest, parsed.largest)
+        self.n_stored += len(parsed.values)
+
+
+class SvmlightSource(ParsedSource[Lines]):
+    """Samples in svmlight files. Features are numbered from 0 if any line has a feature 0, otherwise from 1."""
 
     sparse = True
 
-    def __init__(self, config: DataConfig, streaming: bool = False, wanted: FeatureColumns | None = None) -> None:
-        file = InputFile(config.source)
-        self.name, self.dtype, self.files = config.source, np.dtype(config.dtype), [file]
-        self._subject, self._lines = file.subject, io.BufferedReader(file)
-        self._offsets: list[int] = []  # of each block in the file
-        self._parsed: list[Any] = []  # features of each block, or None
-        targets, smallest, largest = [np.empty(0)], MAX_FEATURES, -1
-        try:
-            for offset in range(0, file.size, BLOCK_BYTES):
-                features, labels = self._parse_block(offset)
-                if len(labels):
-                    targets.append(labels)
-                    self._offsets.append(offset)
-                    self._parsed.append(None if streaming else features.copy())  # half as large as the original
-                if features.nnz:
-                    smallest = min(smallest, int(features.indices.min()))
-                    largest = max(largest, int(features.indices.max()))
-                    self.n_stored += features.nnz
-            self.first_feature = int(0 < smallest <= largest) if wanted is None else wanted.first
-            self._targets = as_finite(np.concatenate(targets), np.dtype(np.float64), self._subject, "target", 0)
-            self.bounds = np.cumsum([len(labels) for labels in targets])
-            self.n_samples, self.n_features = len(self._targets), max(1, largest + 1 - self.first_feature)
-            if wanted is not None:
-                self.n_features = max(self.n_features, wanted.count)
-            if smallest < self.first_feature:
-                raise InputError(f"{self._subject} has a feature 0, unlike the training data. Number them from 1.")
-            check_shapes(self._subject, (self.n_samples, self.n_features), self._targets.shape)
-        except BaseException:
-            file.close()
-            raise
+    def __init__(
+        self, config: DataConfig, files: Sequence[DataFile], group: ReaderGroup, streaming: bool, sample: bool
+    ) -> None:
+        self.name, self.dtype = config.source, np.dtype(config.dtype)
+        super().__init__(TextFiles(files), group, streaming, sample)
+        parts = self.survey(_Numbering)
+        smallest, largest = min(part.smallest for part in parts), max(part.largest for part in parts)
+        self.first_feature = int(0 < smallest <= largest)
+        self.n_features = max(1, largest + 1 - self.first_feature)
+        self.n_stored = sum(part.n_stored for part in parts)
+        check_shapes(f"data.source {self.name!r}", (self.n_samples, self.n_features), (self.n_samples,))
 
-    def block_features(self, block: int) -> Any:
-        """See `BlockSource`."""
-        import scipy.sparse as sp
+    def parse(self, block: Block, content: bytes, features: bool = True) -> Lines:
+        """See `ParsedSource`."""
+        lines = parse_lines(content, self.dtype)
+        if lines.largest > MAX_FEATURES:
+            raise CellError(
+                f" must have feature numbers of at most {MAX_FEATURES}. Got {lines.largest}",
+                lines.row_of(lines.indices == lines.largest),
+                ". Number the features without gaps.",
+            )
+        return lines
 
-        start, stop = self.bounds[block : block + 2].tolist()
-        features = self._parsed[block]
-        if features is None:
-            features, _ = self._parse_block(self._offsets[block])
-            if (
-                features.shape[0] != stop - start
-                or features.indices.max(initial=0) >= self.first_feature + self.n_features
-            ):
-                raise InputError(f"{self._subject} changes while it is read.")
-        features = sp.csr_array(
-            (features.data, features.indices - self.first_feature, features.indptr),
-            shape=(stop - start, self.n_features),
-        )
-        return as_finite(features, self.dtype, self._subject, "feature", start)
+    def encode(self, parsed: Lines) -> Any:
+        """See `ParsedSource`."""
+        if parsed.smallest < self.first_feature or parsed.largest >= self.first_feature + self.n_features:
+            raise InputError(f"data.source {self.name!r} changes while it is read.")
+        return parsed.matrix(self.first_feature, self.n_features)
 
     def block_targets(self, block: int) -> NDArray[np.float64]:
         """See `BlockSource`."""
-        found: NDArray[np.float64] = self._targets[self.bounds[block] : self.bounds[block + 1]]
+        found: NDArray[np.float64] = self.parsed_targets(block)
         return found
-
-    def _parse_block(self, offset: int) -> tuple[Any, NDArray[np.float64]]:
-        """Parse the lines that begin in a block.
-
-        `load_svmlight_file` has parameters for this too, but returns a line twice if the block ends in a comment.
-        """
-        self._lines.seek(max(0, offset - 1))
-        if offset:
-            self._lines.readline()
-        start = self._lines.tell()
-        text = self._lines.read(max(0, offset + BLOCK_BYTES - start))
-        if text and not text.endswith(b"\n"):
-            text += self._lines.readline()
-        try:
-            return self._parse(text)
-        except Exception as error:  # damaged text can raise anything
-            raise self._line_error(text, start, str(error).rstrip(".")) from None
-
-    def _parse(self, text: bytes) -> tuple[Any, NDArray[np.float64]]:
-        from sklearn.datasets import load_svmlight_file
-
-        features, labels = load_svmlight_file(
-            io.BytesIO(text), n_features=MAX_FEATURES, dtype=self.dtype, zero_based=True
-        )
-        return features, labels
-
-    def _line_error(self, text: bytes, start: int, reason: str) -> InputError:
-        """Return the error for text that cannot be parsed, with its first wrong line."""
-        lines = io.BytesIO(text).readlines()
-        while len(lines) > 1:
-            half = lines[: len(lines) // 2]
-            try:
-                self._parse(b"".join(half))
-            except Exception:
-                lines = half
-            else:
-                start += sum(map(len, half))
-                lines = lines[len(half) :]
-        return InputError(
-            f"{self._subject} is not an svmlight file (lines 'label index:value ...'): {reason} in "
-            f"{lines[0][:40].decode(errors='replace')!r} at byte {start}."
-        )

@@ -16,6 +16,7 @@ from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_source, shared_bytes
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
+from goco_mpi.mpi import large_messages
 from goco_mpi.mpi.session import Session
 
 MEMORY_FOR_DATA = 0.75
@@ -90,7 +91,7 @@ def load(session: Session, layout: Layout, stack: ExitStack) -> tuple[ModelObjec
 def _reader_group(session: Session) -> ReaderGroup:
     def gather(part: object) -> list[Any]:
         session.barrier()  # wait without using the core, as some ranks read more than others
-        return session.comm.allgather(part)
+        return large_messages.all_values(session.comm, part)
 
     return ReaderGroup(session.rank, session.size, gather)
 
@@ -100,8 +101,8 @@ def _distribute(session: Session, layout: Layout, source: Source) -> tuple[Model
     problem = session.on_all_ranks(lambda: problem_of(layout.config, source) if session.rank == 0 else None)
     sizes: list[int] = session.comm.bcast(None if problem is None else problem.sizes)
     if problem is None:
-        local: ModelObjective = session.comm.recv(source=0)
+        local: ModelObjective = large_messages.receive(session.comm, 0)
         return local, sizes, None
     for dest in range(1, session.size):
-        session.comm.send(problem.local_objective(layout, dest), dest)
+        large_messages.send(session.comm, problem.local_objective(layout, dest), dest)
     return problem.local_objective(layout, 0), sizes, problem

@@ -1,0 +1,127 @@
+/* Parsing of svmlight text and hashing of words, without the interpreter's lock. Both are optional. */
+
+#define Py_LIMITED_API 0x030B0000
+#define PY_SSIZE_T_CLEAN
+#include <Python.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+
+static const double POWERS[] = {1e0,  1e1,  1e2,  1e3,  1e4,  1e5,  1e6,  1e7,  1e8,  1e9,  1e10, 1e11,
+                                1e12, 1e13, 1e14, 1e15, 1e16, 1e17, 1e18, 1e19, 1e20, 1e21, 1e22};
+
+static inline int is_digit(char c) { return c >= '0' && c <= '9'; }
+static inline int is_blank(char c) { return c == ' ' || c == '\t'; }
+static inline int ends_row(char c) { return c == '\n' || c == '\r' || c == '#'; }
+
+/* Read a decimal number, and return the place behind it, or NULL. The text ends with a zero byte.
+   A quotient of two exact doubles is correctly rounded (Clinger, 1990); strtod reads the other numbers. */
+static inline const char *number(const char *start, const char *end, double *out) {
+    const char *at = start + (*start == '-' || *start == '+');
+    uint64_t digits = 0;
+    Py_ssize_t n = 0, decimals = 0;
+    for (; is_digit(*at); at++, n++) digits = 10 * digits + (uint64_t)(*at - '0');
+    if (*at == '.')
+        for (at++; is_digit(*at); at++, n++, decimals++) digits = 10 * digits + (uint64_t)(*at - '0');
+    if (!n) return NULL;
+    if (*at == 'e' || *at == 'E' || n > 19 || digits > (uint64_t)1 << 53) {
+        char *stop;
+        *out = strtod(start, &stop);
+        if (stop < at || *at == ',') return NULL; /* a locale with a decimal comma */
+        at = stop;
+    } else {
+        double size = (double)digits / POWERS[decimals];
+        *out = *start == '-' ? -size : size;
+    }
+    return at == end || is_blank(*at) || ends_row(*at) ? at : NULL;
+}
+
+/* Return the number of rows, or -1 for text that is wrong or unusual. */
+static Py_ssize_t rows(const char *at, const char *end, double *labels, int32_t *indptr, Py_ssize_t max_rows,
+                       double *values, int32_t *indices, Py_ssize_t max_values) {
+    Py_ssize_t n_rows = 0, n_values = 0;
+    indptr[0] = 0;
+    while (at < end) {
+        if (*at == '#') {
+            while (at < end && *at != '\n' && *at != '\r') at++;
+            continue;
+        }
+        if (is_blank(*at) || ends_row(*at)) {
+            at++;
+            continue;
+        }
+        if (n_rows == max_rows || !(at = number(at, end, labels + n_rows))) return -1;
+        while (is_blank(*at)) at++;
+        if (end - at > 4 && !memcmp(at, "qid:", 4)) {
+            double query;
+            if (!(at = number(at + 4, end, &query))) return -1;
+        }
+        for (int64_t last = -1;;) {
+            while (is_blank(*at)) at++;
+            if (at == end || ends_row(*at)) break;
+            if (!is_digit(*at)) return -1;
+            int64_t index = 0;
+            for (; is_digit(*at) && index < INT32_MAX; at++) index = 10 * index + (*at - '0');
+            if (*at != ':' || index <= last || index >= INT32_MAX || n_values == max_values) return -1;
+            if (!(at = number(at + 1, end, values + n_values))) return -1;
+            indices[n_values++] = (int32_t)(last = index);
+        }
+        indptr[++n_rows] = (int32_t)n_values;
+    }
+    return n_rows;
+}
+
+static PyObject *svmlight(PyObject *self, PyObject *arguments) {
+    PyObject *bytes;
+    Py_buffer labels, indptr, values, indices;
+    if (!PyArg_ParseTuple(arguments, "Sw*w*w*w*", &bytes, &labels, &indptr, &values, &indices)) return NULL;
+    const char *text = PyBytes_AsString(bytes);
+    Py_ssize_t size = PyBytes_Size(bytes), n_rows = -1;
+    if (size < INT32_MAX && indptr.len / 4 > labels.len / 8 && indices.len / 4 >= values.len / 8) {
+        Py_BEGIN_ALLOW_THREADS
+        n_rows = rows(text, text + size, labels.buf, indptr.buf, labels.len / 8, values.buf, indices.buf,
+                      values.len / 8);
+        Py_END_ALLOW_THREADS
+    }
+    PyBuffer_Release(&labels), PyBuffer_Release(&indptr), PyBuffer_Release(&values), PyBuffer_Release(&indices);
+    return PyLong_FromSsize_t(n_rows);
+}
+
+static inline uint32_t rotated(uint32_t x, int bits) { return x << bits | x >> (32 - bits); }
+
+/* Appleby's MurmurHash3 of 32 bits with seed 0, which scikit-learn's FeatureHasher uses. */
+static uint32_t hash_of(const uint8_t *word, int64_t size) {
+    uint32_t hash = 0;
+    for (int64_t at = 0; at < size; at += 4) {
+        uint32_t part = 0;
+        for (int k = 0; k < 4 && at + k < size; k++) part |= (uint32_t)word[at + k] << 8 * k;
+        hash ^= rotated(part * 0xcc9e2d51u, 15) * 0x1b873593u;
+        if (at + 4 <= size) hash = rotated(hash, 13) * 5 + 0xe6546b64u;
+    }
+    hash ^= (uint32_t)size;
+    hash = (hash ^ hash >> 16) * 0x85ebca6bu;
+    hash = (hash ^ hash >> 13) * 0xc2b2ae35u;
+    return hash ^ hash >> 16;
+}
+
+static PyObject *hashes(PyObject *self, PyObject *arguments) {
+    Py_buffer text, offsets, out;
+    if (!PyArg_ParseTuple(arguments, "y*y*w*", &text, &offsets, &out)) return NULL;
+    const int32_t *ends = offsets.buf;
+    Py_ssize_t n = out.len / 4, k = 0;
+    Py_BEGIN_ALLOW_THREADS
+    for (; k < n && k + 1 < offsets.len / 4 && 0 <= ends[k] && ends[k] <= ends[k + 1] && ends[k + 1] <= text.len; k++)
+        ((uint32_t *)out.buf)[k] = hash_of((const uint8_t *)text.buf + ends[k], ends[k + 1] - ends[k]);
+    Py_END_ALLOW_THREADS
+    PyBuffer_Release(&text), PyBuffer_Release(&offsets), PyBuffer_Release(&out);
+    return k == n ? Py_BuildValue("") : PyErr_Format(PyExc_ValueError, "word %zd is outside the text", k);
+}
+
+static PyMethodDef METHODS[] = {
+    {"svmlight", svmlight, METH_VARARGS, "Fill labels, indptr, values and indices; return the rows, or -1."},
+    {"hashes", hashes, METH_VARARGS, "Write the hash of each word between two offsets."},
+    {NULL, NULL, 0, NULL},
+};
+static struct PyModuleDef MODULE = {PyModuleDef_HEAD_INIT, "_text", NULL, 0, METHODS};
+
+PyMODINIT_FUNC PyInit__text(void) { return PyModule_Create(&MODULE); }

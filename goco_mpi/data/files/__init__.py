@@ -1,0 +1,1 @@
+"""Files that are divided into blocks, which ranks and threads read independently."""

@@ -1,0 +1,123 @@
+"""The division of files into blocks, and of the blocks among ranks."""
+
+from __future__ import annotations
+
+import itertools
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from goco_mpi.data.files.listing import DataFile
+from goco_mpi.data.input_file import InputFile
+from goco_mpi.data.reader_group import ReaderGroup
+
+SAMPLED_BLOCKS = 8
+UNSAMPLED_BYTES = 16 << 20
+
+
+class Block(NamedTuple):
+    """Whole rows of one file. The blocks depend on neither the ranks nor the threads."""
+
+    file: int
+    number: int
+
+
+class WrongCutError(Exception):
+    """A block of text ends within quotes, so that the files must be divided from their beginning."""
+
+
+class BlockFiles(ABC):
+    """Files of which single blocks are read. A file is only open while it is read.
+
+    Attributes
+    ----------
+    files : sequence of DataFile
+    from_beginning : bool
+        Whether the ends of blocks of text are found by reading each file from its beginning.
+    counts : list of int
+        The bytes of each read.
+    left_out : float
+        The part of the bytes that `sample` has left out.
+    """
+
+    from_beginning = False
+    left_out = 0.0
+
+    def __init__(self, files: Sequence[DataFile]) -> None:
+        self.files = files
+        self._starts = [0, *itertools.accumulate(max(1, file.size) for file in files)]
+        self.counts: list[int] = []
+
+    @abstractmethod
+    def positions(self, file: int) -> Iterator[int]:
+        """Yield about where each block of a file begins, in bytes."""
+
+    @abstractmethod
+    def fetch(self, block: Block) -> Callable[[], Any]:
+        """Return a function that returns the content of a block in any thread. Ascending blocks are the fastest."""
+
+    def is_stream(self, file: int) -> bool:
+        """Return whether a block can only be reached through those before it."""
+        return False
+
+    def share(self, group: ReaderGroup) -> Iterator[tuple[Block, float]]:
+        """Yield the blocks that begin in a rank's equal part of all bytes, and how much of the part is before each."""
+        own = group.local_slice(self._starts[-1])
+        for file, (start, stop) in enumerate(itertools.pairwise(self._starts)):
+            if start < own.stop and own.start < stop:
+                for number, position in enumerate(self.positions(file)):
+                    at = min(start + position, stop - 1)
+                    if at >= own.stop:
+                        break
+                    if at >= own.start:
+                        yield Block(file, number), (at - own.start) / (own.stop - own.start)
+
+    def sample(self) -> Iterator[tuple[Block, float]]:
+        """Yield a few blocks from the beginning to the end, as `share`; of a stream the first ones."""
+        is_small = self._starts[-1] <= UNSAMPLED_BYTES
+        files, covered = _spread(len(self.files), len(self.files) if is_small else SAMPLED_BLOCKS), 0
+        most = SAMPLED_BLOCKS if is_small else SAMPLED_BLOCKS // len(files)
+        for file in files:
+            size = max(1, self.files[file].size)
+            if self.is_stream(file):
+                for number, position in enumerate(self.positions(file)):
+                    if number == most:
+                        size = min(position, size - 1)
+                        break
+                    yield Block(file, number), 0.0
+                covered += size
+                continue
+            starts = list(self.positions(file))
+            ends, n_blocks = [0, *starts[1:], size], len(starts)
+            for number in _spread(n_blocks, n_blocks if is_small else most):
+                covered += ends[number + 1] - ends[number]
+                yield Block(file, number), 0.0
+            covered += 0 if n_blocks else size
+        self.left_out = 1.0 - covered / self._starts[-1]
+
+    def subject(self, file: int) -> str:
+        """Return the beginning of an error message about a file."""
+        return f"data.source {self.files[file].path!r}"
+
+    @contextmanager
+    def opened(self, file: int) -> Iterator[InputFile]:
+        """Open a file, which must have the size that rank 0 has seen."""
+        with InputFile(self.files[file].path) as opened:
+            try:
+                opened.check_size(self.files[file].size)
+                yield opened
+            finally:
+                self.counts.append(opened.bytes_read)
+
+    @property
+    def bytes_read(self) -> int:
+        """Number of bytes that this process has read."""
+        return sum(self.counts)
+
+    def close(self) -> None:  # noqa: B027 - only streams stay open
+        """Close what is open. More blocks can still be read."""
+
+
+def _spread(n: int, most: int) -> list[int]:
+    return list(range(n)) if n <= most else [(n - 1) * place // max(1, most - 1) for place in range(most)]

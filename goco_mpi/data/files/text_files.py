@@ -1,0 +1,235 @@
+"""Text files in blocks of whole lines: plain files by position, compressed ones as streams."""
+
+from __future__ import annotations
+
+import codecs
+import importlib
+import re
+from collections.abc import Callable, Generator, Iterator, Sequence
+from typing import Any
+
+from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError
+from goco_mpi.data.files.listing import DataFile
+from goco_mpi.data.input_file import InputFile, as_input_error
+from goco_mpi.errors import InputError
+
+BLOCK_BYTES = 4 << 20
+"""Text that is parsed at a time."""
+WINDOW_BYTES = 16 << 10
+"""Text before the end of a block that shows whether this place is within quotes."""
+MAX_LINE_BYTES = 64 << 20
+
+_COMPRESSIONS = {
+    rb"\x1f\x8b": "gzip",
+    rb"BZh[1-9][1\x17]": "bz2",
+    rb"\xfd7zXZ": "lzma",
+    rb"\(\xb5/\xfd|P\*M\x18": "zstd",
+}
+_WIDE_ENCODINGS = {
+    rb"\xff\xfe\0\0|\0\0\xfe\xff": "utf-32",
+    rb"\xff\xfe|\xfe\xff": "utf-16",
+    rb"([^\0]\0){4}": "utf-16-le",
+    rb"(\0[^\0]){4}": "utf-16-be",
+}
+_LINE_END = re.compile(rb"\r\n?|\n")
+
+
+def within_quotes(text: bytes, start: int, stop: int, separators: bytes, at_start: bool = False) -> bool:
+    """Return whether a quoted cell is open at ``stop``, given whether one is open ``at_start`` of a line.
+
+    Pairs of quotes change nothing. No cell is open behind a single quote that does not follow a separator: it closes a
+    cell, or is an ordinary character. The search therefore goes backwards, and mostly ends at the first quote.
+
+    Examples
+    --------
+    >>> [within_quotes(text, 0, len(text), b",") for text in (b'1,"a', b'1,"a,"', b'1,5" nail', b'"a""b')]
+    [True, False, False, True]
+    """
+    is_open = False
+    while separators and (stop := text.rfind(b'"', start, stop)) >= 0:
+        before = text[stop - 1 : stop] if stop > start else b"\n"
+        if before == b'"':
+            text = text[start : stop + 1].replace(b'""', b"")
+            start, stop = 0, len(text)
+        elif before in separators + b"\r\n":
+            is_open = not is_open
+        else:
+            return is_open
+    return is_open != at_start
+
+
+def line_end(text: bytes, start: int, least: int, separators: bytes) -> int | None:
+    """Return the place behind the first line break from ``least`` on that is not quoted. A line begins at ``start``."""
+    is_open = False
+    while least >= 0 and (found := _LINE_END.search(text, least)):
+        is_open = within_quotes(text, start, found.start(), separators, is_open)
+        if not is_open:
+            return found.end()
+        start, least = found.end(), text.find(b'"', found.end())
+    return None
+
+
+class TextFiles(BlockFiles):
+    """Text files, whose blocks are whole lines. UTF-16 and UTF-32 become UTF-8.
+
+    The end of a block in a plain file is found from the text near it. This fails within a very long quoted cell, and
+    the reader of that block then raises `WrongCutError`. If no reader does, all blocks are right.
+
+    Attributes
+    ----------
+    separators : bytes
+        Characters behind which a quote opens a cell. Empty if quotes have no meaning.
+    block_bytes : int
+    """
+
+    separators = b""
+
+    def __init__(self, files: Sequence[DataFile]) -> None:
+        super().__init__(files)
+        self.block_bytes = BLOCK_BYTES
+        self._first_bytes: dict[int, bytes] = {}
+        self._stream: Generator[tuple[Block, int, bytes], None, None] | None = None
+        self._newest: tuple[Block, int, bytes] | None = None
+
+    def first_row(self, file: int) -> int:
+        """Return the number of bytes of text before the first row."""
+        return len(codecs.BOM_UTF8) * self.beginning(file, 3).startswith(codecs.BOM_UTF8)
+
+    def beginning(self, file: int, size: int) -> bytes:
+        """Return the first bytes of the text."""
+        text = bytearray()
+        for _, chunk in self._chunks(file, min(max(size, 8), 1 << 20)):
+            text += chunk
+            if len(text) >= size:
+                break
+        return bytes(text[:size])
+
+    def first_text_part(self, size: int) -> tuple[bytes, float]:
+        """Return at least ``size`` bytes of the first file, if it has them, and about their part of all files."""
+        text, position = bytearray(), 0
+        for position, chunk in self._chunks(0, 1 << 18):  # noqa: B007
+            if len(text) >= size:
+                break
+            text += chunk
+        else:
+            position = self.files[0].size
+        return bytes(text), max(1, position) / self._starts[-1]
+
+    def is_stream(self, file: int) -> bool:
+        """See `BlockFiles`."""
+        if file not in self._first_bytes:
+            with self.opened(file) as opened:
+                self._first_bytes[file] = opened.read(8)
+        return self.from_beginning or bool(_recognise(self._first_bytes[file], _COMPRESSIONS | _WIDE_ENCODINGS))
+
+    def positions(self, file: int) -> Iterator[int]:
+        """See `BlockFiles`."""
+        if not self.is_stream(file):
+            yield from range(self.first_row(file), self.files[file].size, self.block_bytes)
+            return
+        number = 0
+        while found := self._advance(Block(file, number)):
+            yield found[1]
+            number += 1
+
+    def fetch(self, block: Block) -> Callable[[], bytes]:
+        """See `BlockFiles`."""
+        if not self.is_stream(block.file):
+            first = self.first_row(block.file)
+            return lambda: self._read(block, first)
+        found = self._advance(block)
+        if found is None:
+            raise InputError(f"{self.subject(block.file)} changes while it is read.")
+        return lambda: found[2]
+
+    def close(self) -> None:
+        """See `BlockFiles`."""
+        if self._stream is not None:
+            self._stream.close()
+        self._stream = self._newest = None
+
+    def too_long(self, file: int) -> InputError:
+        """Return the error for a line without an end."""
+        return InputError(
+            f"{self.subject(file)} must have lines of at most {MAX_LINE_BYTES >> 20} MiB. It has a longer one, or a "
+            "quote that is never closed."
+        )
+
+    def _read(self, block: Block, first: int) -> bytes:
+        with self.opened(block.file) as opened:
+            start, stop = (self._cut(opened, first, number) for number in (block.number, block.number + 1))
+            opened.seek(start)
+            text = opened.read(max(0, stop - start))
+        if stop < start or within_quotes(text, 0, len(text), self.separators):
+            raise WrongCutError
+        return text
+
+    def _cut(self, opened: InputFile, first: int, number: int) -> int:
+        """Return where a block begins."""
+        at, ahead = first + number * self.block_bytes, WINDOW_BYTES
+        if number == 0 or at >= opened.size:
+            return min(at, opened.size)
+        start = opened.seek(max(first, at - WINDOW_BYTES))
+        text = opened.read(at - start)
+        # The beginning of the window may be anywhere in a cell, so that its first quotes show nothing.
+        known = len(text) - len(text.lstrip(b'"')) if start > first else 0
+        while more := opened.read(ahead):
+            text, ahead = text + more, min(2 * ahead, MAX_LINE_BYTES // 4)
+            if (end := line_end(text, known, at - start, self.separators)) is not None:
+                return start + end
+            if len(text) > MAX_LINE_BYTES:
+                raise WrongCutError
+        return opened.size
+
+    def _advance(self, block: Block) -> tuple[Block, int, bytes] | None:
+        """Read a stream up to a block; return the block, its position and its text, or None behind the end."""
+        if self._stream is None or not self._newest or self._newest[0].file != block.file or self._newest[0] > block:
+            self.close()
+            self._stream = self._blocks(block.file)
+            self._newest = next(self._stream, None)
+        while self._newest and self._newest[0] < block:
+            self._newest = next(self._stream, None)
+        return self._newest
+
+    def _blocks(self, file: int) -> Generator[tuple[Block, int, bytes], None, None]:
+        text, skip, number, begun = b"", self.first_row(file), 0, 0
+        for position, chunk in self._chunks(file, max(8, self.block_bytes)):
+            text, skip = text + chunk[skip:], max(0, skip - len(chunk))
+            while (end := line_end(text, 0, self.block_bytes, self.separators)) is not None:
+                yield Block(file, number), begun, text[:end]
+                text, number, begun = text[end:], number + 1, position
+            if len(text) > self.block_bytes + MAX_LINE_BYTES:
+                raise self.too_long(file)
+        if within_quotes(text, 0, len(text), self.separators):
+            raise InputError(
+                f"{self.subject(file)} has a quote that is never closed. If its quotes are ordinary characters, set "
+                "data.quotes = false."
+            )
+        if text:
+            yield Block(file, number), begun, text
+
+    def _chunks(self, file: int, size: int) -> Iterator[tuple[int, bytes]]:
+        """Yield the text of a file in chunks, each with about its position in the file."""
+        with self.opened(file) as opened, as_input_error(f"{opened.subject} is damaged"), _unpacked(opened) as stream:
+            position, chunk = 0, stream.read(size)
+            wide = _recognise(chunk, _WIDE_ENCODINGS)
+            decoder = codecs.getincrementaldecoder(wide)() if wide else None
+            while chunk:
+                yield position, decoder.decode(chunk).encode() if decoder else chunk
+                position, chunk = opened.tell(), stream.read(size)
+            if decoder:
+                decoder.decode(b"", final=True)
+
+
+def _recognise(start: bytes, names: dict[bytes, str]) -> str | None:
+    return next((name for pattern, name in names.items() if re.match(pattern, start)), None)
+
+
+def _unpacked(file: InputFile) -> Any:
+    compression = _recognise(file.read(8), _COMPRESSIONS)
+    file.seek(0)
+    if compression != "zstd":
+        return importlib.import_module(compression).open(file) if compression else file
+    import pyarrow as pa
+
+    return pa.CompressedInputStream(file, compression)

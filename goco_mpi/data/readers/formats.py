@@ -1,0 +1,119 @@
+"""The format of ``data.source``, and its files."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from goco_mpi.config.data_keys import TABLE_KEYS, DataConfig
+from goco_mpi.config.data_source import NO_PATHS, split_source
+from goco_mpi.config.store_manifest import MANIFEST, is_store
+from goco_mpi.errors import InputError
+
+if TYPE_CHECKING:
+    from goco_mpi.data.files.listing import DataFile
+
+STORE = "store"
+
+SUFFIXES = {
+    ".svm": "svmlight",
+    ".libsvm": "svmlight",
+    ".svmlight": "svmlight",
+    ".npz": "npz",
+    ".npy": "npy",
+    ".h5": "hdf5",
+    ".hdf5": "hdf5",
+    ".parquet": "parquet",
+    ".parq": "parquet",
+    ".pq": "parquet",
+    ".csv": "csv",
+    ".tsv": "csv",
+}
+
+MAGIC = {b"\x89HDF": "hdf5", b"\x93NUMPY": "npy", b"PK\x03\x04": "npz", b"PAR1": "parquet"}
+"""The first bytes of files in a format."""
+WITH_TARGET = ("npy", "hdf5", "parquet", "csv")
+"""Formats for which ``data.target`` names the targets."""
+TABLES = ("parquet", "csv")
+PARSED = (*TABLES, "svmlight")
+"""Formats of which a source may have many files."""
+
+
+def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
+    """Return the format of a source, `STORE` or the name of a built-in one; and its files.
+
+    Raises
+    ------
+    InputError
+        If there is no such file, its format is unknown, or a key does not apply to it.
+    """
+    source = config.source
+    kind, files = (source, []) if source in NO_PATHS else (STORE, []) if is_store(source) else _listed(source)
+    for key in (*TABLE_KEYS, *["target"] * bool(files)):
+        formats = WITH_TARGET if key == "target" else TABLES
+        if kind not in formats and getattr(config, key) != getattr(DataConfig(), key):
+            raise InputError(
+                f"data.{key} is only for the formats {', '.join(formats)}. Got {getattr(config, key)!r} with "
+                f"{source!r}, whose format is {kind}. Leave it out."
+            )
+    return kind, files
+
+
+def _listed(source: str) -> tuple[str, list[DataFile]]:
+    from goco_mpi.data.files.listing import list_files, suffix_of
+
+    path, name = split_source(source)
+    files = list_files(path)
+    if os.path.isdir(path):  # noqa: PTH112 - Path raises an error if the name is too long
+        files = _data_files(source, files)
+    if not files:
+        raise InputError(
+            f"data.source must be one of {', '.join(NO_PATHS)}, or a file. "
+            f"There is no file {source!r} seen from {Path.cwd()}."
+        )
+    kind = SUFFIXES.get(suffix_of(files[0].path)) or _format_of_content(files[0])
+    if name is not None and kind != "hdf5":
+        raise InputError(f"data.source = 'FILE:NAME' is for HDF5 files. Got {source!r}, whose format is {kind}.")
+    if kind not in PARSED and files[0].path != path:
+        raise InputError(f"data.source must name one file if its format is {kind}. Got {source!r}.")
+    return kind, files
+
+
+def _data_files(source: str, files: list[DataFile]) -> list[DataFile]:
+    """Return the files of a directory that hold its rows: those of one format, or else numbered parts."""
+    from goco_mpi.data.files.listing import suffix_of
+
+    for kind in PARSED:
+        if found := [file for file in files if SUFFIXES.get(suffix_of(file.path)) == kind]:
+            return found
+    plain = [file for file in files if re.fullmatch(r"|\.(txt|dat|data|c?\d+)", suffix_of(file.path))]
+    if found := [file for file in plain if not Path(file.path).name.upper().startswith(("README", "LICEN"))]:
+        return found
+    raise InputError(
+        f"data.source {source!r} is a directory without Parquet, CSV or svmlight files, and not a shard store (it has "
+        f"no {MANIFEST}). Name a file, a pattern, or a directory made by goco shard."
+    )
+
+
+def _format_of_content(file: DataFile) -> str:
+    """Return the format of a file with an unknown suffix, by its first lines."""
+    from goco_mpi.data.files.text_files import TextFiles
+
+    start = TextFiles([file]).beginning(0, 1 << 16)
+    for magic, kind in MAGIC.items():
+        if start.startswith(magic):
+            return kind
+    lines = [
+        words for line in start.decode("utf-8-sig", "replace").splitlines() if (words := line.split("#")[0].split())
+    ]
+    pairs = [word for words in lines[:20] for word in words[1:20]]
+    if pairs and all(re.fullmatch(r"(\d+|qid):[^,;:]*", word) for word in pairs[: max(1, len(pairs) - 1)]):
+        return "svmlight"
+    if b"\0" not in start and (re.search(rb"[,;|\t]", start) or len(lines) > 1):
+        return "csv"
+    raise InputError(
+        f"data.source {file.path!r} has no known suffix, and its content is in none of the formats svmlight, npz, npy, "
+        "hdf5, parquet and csv."
+    )

@@ -1,0 +1,1 @@
+"""Tables with named columns: their files, the kinds of their columns, and their encoding as features."""

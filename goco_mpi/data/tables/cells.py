@@ -1,0 +1,191 @@
+"""The cells of a column as words, numbers or dates, whether the file has text or typed values."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import functools
+import unicodedata
+from typing import Any, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from numpy.typing import NDArray
+
+from goco_mpi.data.tables.arrays import is_text, take, texts, to_numpy, whole
+
+Array = NDArray[np.float64]
+
+NO_LABEL = (
+    *("", "NA", "N/A", "n/a", "#N/A", "#N/A N/A", "#NA", "<NA>", "NULL", "null", "\\N", "NaN", "nan", "-NaN", "-nan"),
+    *("1.#IND", "-1.#IND", "1.#QNAN", "-1.#QNAN"),
+)
+"""Marks for a missing label."""
+NO_WORD = (*NO_LABEL, "None")
+"""Marks for a missing category. pandas has them too, so that a frame gets the same features as its file."""
+NO_NUMBER = (
+    *NO_WORD,
+    *("?", "-", "--", ".", "..", "\N{EN DASH}", "\N{EM DASH}", "na", "n.a.", "N.A.", "NAN", "NaT", "Null", "none"),
+    *("missing", "#DIV/0!", "#VALUE!", "#NUM!", "#REF!", "#NAME?", "#NULL!"),
+)
+"""Marks for a missing number or date."""
+TRUE, FALSE = ("True", "true", "TRUE"), ("False", "false", "FALSE")
+ISO = "ISO8601"
+WHOLE_WITH_POINT = r"^(-?\d+)\.0$"
+"""A code such as 7 becomes 7.0 if pandas has read its column with gaps."""
+DAY_S = 86400.0
+
+_SPACES = " '\N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}"
+THOUSANDS = {".": f"[,{_SPACES}]", ",": f"[.{_SPACES}]"}
+"""By the decimal mark: the characters between groups of three digits."""
+NUMBER = {
+    mark: rf"^[-+\x{{2212}}]?(((\d+|[1-9]\d?\d?({gap}\d{{3}})+)([{mark}]\d*)?|[{mark}]\d+)"
+    r"([eE][-+]?\d+)?|(?i:inf(inity)?))$"
+    for mark, gap in THOUSANDS.items()
+}
+_PER_SECOND = {"s": 1.0, "ms": 1e3, "us": 1e6, "ns": 1e9}
+_word_set = functools.lru_cache(maxsize=64)(texts)
+
+
+class Words(NamedTuple):
+    """A column as positions in a list of words. The list may repeat a word. A missing value is the empty word."""
+
+    codes: NDArray[np.int32]
+    words: Any
+
+    def counts(self) -> NDArray[np.intp]:
+        """Return the number of rows of each word."""
+        return np.bincount(self.codes, minlength=len(self.words))
+
+    def used(self) -> Any:
+        """Return the words that occur."""
+        counts = self.counts()
+        return self.words if counts.all() else take(self.words, np.flatnonzero(counts))
+
+
+def among(words: Any, marks: tuple[str, ...]) -> NDArray[np.bool_]:
+    """Return which words are one of the marks."""
+    return to_numpy(pc.is_in(words, value_set=_word_set(marks)), bool)
+
+
+def matching(words: Any, pattern: str) -> NDArray[np.bool_]:
+    """Return which words match a regular expression."""
+    return to_numpy(pc.match_substring_regex(words, pattern), bool)
+
+
+def words_of(column: Any, missing: tuple[str, ...] = ()) -> Words:
+    """Return a column as words without spaces around them, and with accents composed."""
+    array = whole(column)
+    if pa.types.is_null(array.type) or not len(array):
+        return Words(np.zeros(len(array), np.int32), _word_set(("",)))
+    if not pa.types.is_dictionary(array.type):
+        array = array.dictionary_encode()
+    words = array.dictionary
+    if pa.types.is_floating(words.type) or pa.types.is_boolean(words.type) or pa.types.is_string_view(words.type):
+        words = texts("" if value is None or value != value else str(value) for value in words.to_pylist())
+    elif words.type != pa.string():
+        words = words.cast(pa.string())
+    codes, empty = to_numpy(array.indices, np.int32, len(words)), _word_set(("",))
+    if array.null_count or words.null_count:
+        words = pa.concat_arrays([pc.coalesce(words, empty[0]), empty])
+    characters = _characters(words)
+    if characters.max(initial=0) > 127:
+        words = texts(unicodedata.normalize("NFC", word).strip() for word in words.to_pylist())
+    elif characters.min(initial=127) <= ord(" "):
+        words = pc.utf8_trim_whitespace(words)
+    if marks := tuple(filter(None, missing)):
+        marked = pc.is_in(words, value_set=_word_set(marks))
+        if marked.true_count:
+            words = pc.if_else(marked, empty[0], words)
+    return Words(codes, words)
+
+
+def categories_of(column: Any, missing: tuple[str, ...]) -> Words:
+    """Return a column as the names of categories."""
+    codes, words = words_of(column, NO_WORD + missing)
+    if (_characters(words) == ord(".")).any() and pc.ends_with(words, ".0").true_count:
+        words = pc.replace_substring_regex(words, WHOLE_WITH_POINT, r"\1")
+    return Words(codes, words)
+
+
+def _characters(words: Any) -> NDArray[np.uint8]:
+    return np.frombuffer(words.buffers()[2] or b"", np.uint8)
+
+
+def read_numbers(words: Any, decimal: str) -> Array:
+    """Return the numbers that words stand for, and NaN for other words.
+
+    Examples
+    --------
+    >>> read_numbers(texts(["1.234,5", "true", "1.5", ""]), ",").tolist()
+    [1234.5, 1.0, nan, nan]
+    """
+    values = np.full(len(words), np.nan)
+    rows = np.flatnonzero(to_numpy(pc.binary_length(words), np.int32))
+    if decimal == ".":
+        with contextlib.suppress(pa.ArrowInvalid):
+            take(words, rows[:16]).cast(pa.float64())  # a cast takes long for many wrong words
+            values[rows] = to_numpy(take(words, rows).cast(pa.float64()), np.float64)
+            return values
+    rows = np.flatnonzero(matching(words, NUMBER[decimal]))
+    if len(rows):
+        plain = pc.replace_substring_regex(take(words, rows), rf"{THOUSANDS[decimal]}|^\+", "")
+        plain = pc.replace_substring(pc.replace_substring(plain, ",", "."), "\N{MINUS SIGN}", "-")
+        values[rows] = to_numpy(plain.cast(pa.float64()), np.float64)
+    values[among(words, TRUE)], values[among(words, FALSE)] = 1.0, 0.0
+    return values
+
+
+def read_dates(words: Any, form: str) -> Array:
+    """Return the days since 1970 that words stand for, in this form or as in ISO 8601, and NaN for other words.
+
+    Examples
+    --------
+    >>> read_dates(texts(["03.01.1970", "1970-01-01T13:00+01:00", "30.02.1970"]), "%d.%m.%Y").tolist()
+    [2.0, 0.5, nan]
+    """
+    values, is_iso = np.full(len(words), np.nan), matching(words, r"^\d{4}-\d\d-\d\d") & (not form.startswith("%Y-%d"))
+    for zone in (None, "UTC"):
+        with contextlib.suppress(pa.ArrowInvalid):
+            some, kind = take(words, np.flatnonzero(is_iso)), pa.timestamp("us", zone)
+            some[:16].cast(kind)
+            values[is_iso] = typed_numbers(some.cast(kind))
+            break
+    rows = np.flatnonzero(np.isnan(values) & (is_iso | (form != ISO)))
+    for row, word in zip(rows, take(words, rows).to_pylist(), strict=True):
+        with contextlib.suppress(ValueError, OverflowError):
+            if is_iso[row] and not form.startswith("%Y-"):
+                time = datetime.datetime.fromisoformat(word.removesuffix(" UTC"))
+            else:
+                time = datetime.datetime.strptime(word, form)
+            values[row] = time.replace(tzinfo=time.tzinfo or datetime.UTC).timestamp() / DAY_S
+    return values
+
+
+def typed_kind(kind: Any) -> str | None:
+    """Return the kind of column that an Arrow type fixes: ``other`` if it cannot be used, None if the cells decide."""
+    types = pa.types
+    if types.is_floating(kind) or types.is_integer(kind) or types.is_decimal(kind):
+        return "number"
+    if types.is_boolean(kind):
+        return "boolean"
+    if types.is_timestamp(kind) or types.is_date(kind):
+        return "date"
+    if types.is_duration(kind):
+        return "duration"
+    if types.is_dictionary(kind) or types.is_time(kind):
+        return "category"
+    return None if is_text(kind) or types.is_null(kind) or types.is_binary(kind) else "other"
+
+
+def typed_numbers(array: Any) -> Array:
+    """Return typed values as numbers, with NaN for missing ones. Dates and durations become days."""
+    if pa.types.is_date(array.type):
+        array = array.cast(pa.timestamp("ms"))
+    if pa.types.is_temporal(array.type):
+        ticks: Array = to_numpy(array.view(pa.int64()), np.float64, np.nan)
+        return ticks / _PER_SECOND[array.type.unit] / DAY_S
+    if pa.types.is_decimal(array.type):  # the direct cast is not correctly rounded
+        array = array.cast(pa.string())
+    return to_numpy(array, np.float64, np.nan)

@@ -1,0 +1,212 @@
+"""CSV files, of which pyarrow parses blocks of lines."""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import dataclasses
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.csv
+
+from goco_mpi.config.schema import DataConfig, replace
+from goco_mpi.data.files import text_files
+from goco_mpi.data.files.block_files import Block
+from goco_mpi.data.files.listing import DataFile
+from goco_mpi.data.input_file import as_input_error
+from goco_mpi.data.parsed_source import CellError
+from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.columns import listed
+from goco_mpi.data.tables.csv_layout import Layout, decoded, find_layout
+from goco_mpi.data.tables.encoding import Encoding
+from goco_mpi.data.tables.table_files import TableFiles
+from goco_mpi.errors import InputError
+
+FIRST_BYTES = 1 << 20
+"""Text from which the kinds of the columns follow."""
+COLUMNS_PER_BLOCK = 256
+"""Wider tables get larger blocks, up to 32 times, as each column of a block has a fixed cost."""
+
+_TOTAL = re.compile(rb'[\r\n][\t;,| "]*((grand )?totals?|sum|summe|gesamt):?"?[\t;,|][^\r\n]*[\s;,|]*\Z', re.IGNORECASE)
+
+
+class CsvFiles(text_files.TextFiles, TableFiles):
+    """The CSV files of a table; those of new rows with the encoding of the ``trained`` model."""
+
+    def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
+        super().__init__(files)
+        self.config, self.notices = config, []
+        try:
+            decoded(b"a", config.encoding)
+        except (LookupError, ValueError):
+            raise InputError(f"data.encoding must be a name such as 'cp1251'. Got {config.encoding!r}.") from None
+        known = [column.name for column in trained.columns] if trained else [config.target or "target"]
+        first = self._find(0, config, known)
+        if trained and not first.has_header and len(first.names) == len(trained.unnamed):
+            first = dataclasses.replace(first, names=list(trained.unnamed))
+        self._layouts, self.has_header = {0: first}, first.has_header
+        self.separators = first.separator.encode() * config.quotes
+        self.block_bytes *= min(32, 1 + len(first.names) // COLUMNS_PER_BLOCK)
+        if first.titles:
+            self.notices.append(f"skipped above the table: {listed(first.titles, 3)}. Or set data.skip_rows.")
+        if not first.has_header and config.header is None:
+            self.notices.append(
+                "the first line is read as data, and the columns are called column_1, column_2 and so on. If it names "
+                "the columns, set data.header = true."
+            )
+        if len(first.names) == 1 and not trained and " " in first.names[0].strip():
+            raise InputError(
+                f"{self.subject(0)} must separate its columns by comma, semicolon, tab or |. Got the line "
+                f"{listed(first.names)}. Set data.separator."
+            )
+        text = self._first_text(0)
+        if config.encoding is None and decoded(text, None).encode() != text:
+            self.notices.append("the text is not UTF-8, and is read as Windows-1252. Or set data.encoding.")
+        self.decimal = config.decimal or self._find_decimal(text, trained)
+        self._notice_total()
+
+    def _find(self, file: int, config: DataConfig, known: Sequence[str]) -> Layout:
+        size = 1 << 15
+        while True:
+            text = self.beginning(file, size)
+            with as_input_error(f"{self.subject(file)} is not a CSV file"):
+                if re.match(rb"PK\x03\x04|\xd0\xcf\x11\xe0", text):
+                    raise ValueError("it is a zip archive or a workbook. Unpack it, or save it as CSV")
+                if size > text_files.MAX_LINE_BYTES <= len(text) and not re.search(rb"[\r\n]", text):
+                    raise self.too_long(file)
+                found = find_layout(self.subject(file), text, len(text) < size, config, known)
+            if found is not None:
+                return found
+            if size > text_files.MAX_LINE_BYTES:
+                raise self.too_long(file)
+            size = min(4 * size, 3 * text_files.MAX_LINE_BYTES)
+
+    def _layout(self, file: int) -> Layout:
+        """Return the layout of a file. Parts without a header have the columns of the first file."""
+        if file not in self._layouts:
+            first = self._layouts[0]
+            if len(start := self.beginning(file, 64)) < 64 and not start.removeprefix(codecs.BOM_UTF8).strip():
+                return dataclasses.replace(first, first_row=len(start))
+            config = replace(self.config, separator=first.separator, header=first.has_header)
+            found = self._find(file, config, [name for name in first.names if not name.startswith("Unnamed: ")])
+            names = self.names()
+            if first.has_header and 2 * sum(names.place(name) is not None for name in found.names) < len(found.names):
+                found = self._find(file, replace(config, header=None), ())
+            if not found.has_header and len(found.names) == len(first.names):
+                found = dataclasses.replace(found, names=first.names)
+            if found.titles and not found.has_header:  # more likely the rest of a row, which must not go unnoticed
+                found = dataclasses.replace(found, first_row=super().first_row(file))
+            self._layouts[file] = found
+        return self._layouts[file]
+
+    def first_row(self, file: int) -> int:
+        """See `TextFiles`."""
+        return self._layout(file).first_row
+
+    def stored_names(self, file: int) -> list[str]:
+        """See `TableFiles`."""
+        return self._layout(file).names
+
+    def _first_text(self, file: int) -> bytes:
+        """Return the first rows of a file."""
+        start, size = self.first_row(file), FIRST_BYTES + text_files.WINDOW_BYTES
+        while size < 4 * text_files.MAX_LINE_BYTES:
+            text = self.beginning(file, start + size)[start:]
+            if (end := text_files.line_end(text, 0, FIRST_BYTES, self.separators)) or len(text) < size:
+                return text[:end]
+            size *= 4
+        raise self.too_long(file)
+
+    def first_rows(self, names: Sequence[str]) -> dict[str, Any]:
+        """See `TableFiles`."""
+        try:
+            found = self.columns(Block(0, 0), self._first_text(0), dict.fromkeys(names, False))
+        except CellError as error:
+            raise error.located(self.subject(0), 0) from None
+        return {name: values.cast(pa.string()) for name, values in found.items()}
+
+    def _find_decimal(self, text: bytes, trained: Encoding | None) -> str:
+        """Return the decimal mark with which more columns are numbers."""
+        usual = trained.decimal if trained else "."
+        if usual == "." and not re.search(rb'"[^",]*\d,\d' if self.separators == b"," else rb",\d", text):
+            return "."
+        unused = {self.names().place(name) for name in (*self.config.ignore, *self.config.categories)}
+        names = [name for place, name in enumerate(self.stored_names(0)) if place not in unused]
+        if trained:
+            names = [column.name for column in trained.columns if column.kind == "number"]
+        votes, unclear = {".": 0, ",": 0}, None
+        for name, values in self.first_rows(names[:1000]).items():
+            words = cells.words_of(values, cells.NO_NUMBER + self.config.missing).words
+            point, comma = (cells.matching(words, cells.NUMBER[mark] + "|^$") for mark in votes)
+            if (point | comma).mean() > 0.5:
+                votes["."] += int((point & ~comma).sum())
+                votes[","] += int((comma & ~point).sum())
+                if (both := point & comma & cells.matching(words, ",")).any():
+                    unclear = name, words[int(both.argmax())].as_py()
+        if unclear and not any(votes.values()) and not trained:
+            raise InputError(
+                f"{self.subject(0)}: column {unclear[0]!r} has numbers such as {unclear[1]!r}, whose comma may be the "
+                "decimal mark or separate thousands. Set data.decimal = ',' or '.'."
+            )
+        return usual if votes["."] == votes[","] else max(votes, key=votes.__getitem__)
+
+    def _notice_total(self) -> None:
+        if not self.is_stream(0):
+            with self.opened(0) as opened:
+                opened.seek(max(0, opened.size - text_files.WINDOW_BYTES))
+                text = opened.read()
+            if (found := _TOTAL.search(text.rstrip(b"\r\n\t ;,|"))) and text.count(found[1]) == 1:
+                self.notices.append(f"the last row begins with {found[1].decode()!r}. If it holds totals, remove it.")
+
+    def stored_columns(self, block: Block, content: bytes, places: Mapping[int, bool]) -> tuple[int, list[Any]]:
+        """See `TableFiles`. If pyarrow cannot read a number, all columns are text."""
+        layout, table = self._layout(block.file), None
+        with as_input_error(f"{self.subject(block.file)} is not a CSV file"):
+            text = content if content.isascii() else decoded(content, self.config.encoding).encode()
+            if any(places.values()):
+                with contextlib.suppress(pa.ArrowInvalid):
+                    table = self._parse(text, layout, places, [])
+            wrong: list[Any] = []
+            try:
+                table = self._parse(text, layout, dict.fromkeys(places, False), wrong) if table is None else table
+            except pa.ArrowInvalid:
+                if not wrong:
+                    raise
+        if table is None:
+            row = wrong[0]
+            found = f"Expected {row.expected_columns} columns, got {row.actual_columns}"
+            advice = f"Correct the line, or set data.separator (now {layout.separator!r}) or data.skip_rows."
+            raise CellError(f" is not a CSV file: {found}", (row.number or 1) - 1, f": {row.text[:60]!r}. {advice}")
+        return table.num_rows, table.columns
+
+    def _parse(self, text: bytes, layout: Layout, places: Mapping[int, bool], wrong: list[Any]) -> Any:
+        def on_other_length(row: Any) -> str:
+            if not row.text.replace(layout.separator, "").strip().strip("\x1a"):
+                return "skip"
+            wrong.append(row)
+            return "error"
+
+        words = pa.dictionary(pa.int32(), pa.string())
+        types = {str(place): pa.float64() if is_number else words for place, is_number in places.items()}
+        return pyarrow.csv.read_csv(
+            pa.BufferReader(text or b"\n"),
+            pyarrow.csv.ReadOptions(
+                use_threads=False, block_size=len(text) + 2, column_names=list(map(str, range(len(layout.names))))
+            ),
+            pyarrow.csv.ParseOptions(
+                delimiter=layout.separator,
+                quote_char=self.config.quotes and '"',
+                newlines_in_values=True,
+                invalid_row_handler=on_other_length,
+            ),
+            pyarrow.csv.ConvertOptions(
+                check_utf8=False,
+                column_types=types,
+                include_columns=list(types),
+                null_values=cells.NO_NUMBER + self.config.missing,
+                decimal_point=self.decimal,
+            ),
+        )

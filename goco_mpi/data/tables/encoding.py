@@ -1,0 +1,180 @@
+"""The encoding of a table's columns as features, which is part of a trained model."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Any
+
+import msgspec
+import numpy as np
+import pyarrow.compute as pc
+from numpy.typing import NDArray
+
+from goco_mpi.data.compiled_text import compiled
+from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.arrays import texts, to_numpy
+from goco_mpi.data.tables.columns import Column, Plan
+from goco_mpi.data.tables.table_rows import TableRows
+
+
+class Encoding(msgspec.Struct, frozen=True, dict=True):
+    """The features of a table: its numbers and dates, then the indicators of their gaps, then the categories.
+
+    A missing number becomes the mean of its column. A category that training has not seen sets no feature, unless its
+    column is hashed.
+
+    Attributes
+    ----------
+    columns : tuple of Column
+    decimal : str
+    missing : tuple of str
+        Further marks for missing values.
+    spellings : tuple of (float, str)
+        The text of labels that are numbers or booleans.
+    unnamed : tuple of str
+        If the training file had no header: the names of all its columns but the target.
+    """
+
+    columns: tuple[Column, ...]
+    decimal: str = "."
+    missing: tuple[str, ...] = ()
+    spellings: tuple[tuple[float, str], ...] = ()
+    unnamed: tuple[str, ...] = ()
+
+    def __repr__(self) -> str:
+        return f"Encoding({len(self.columns)} columns, {self.n_features} features)"
+
+    def to_array(self) -> NDArray[np.uint8]:
+        """Return the bytes of a JSON document, for a run directory or a shard store."""
+        return np.frombuffer(msgspec.json.encode(self), np.uint8)
+
+    @staticmethod
+    def from_array(array: NDArray[np.uint8]) -> Encoding:
+        """Return the encoding that `to_array` has stored."""
+        return msgspec.json.decode(array.tobytes(), type=Encoding)
+
+    @property
+    def plan(self) -> Plan:
+        """The columns to read of new rows."""
+        return Plan(self.columns, decimal=self.decimal, missing=self.missing)
+
+    @cached_property
+    def numeric(self) -> list[Column]:
+        """The columns that become one number."""
+        return [column for column in self.columns if column.kind != "category"]
+
+    @cached_property
+    def categorical(self) -> list[Column]:
+        """The columns that become one feature per category."""
+        return [column for column in self.columns if column.kind == "category"]
+
+    @cached_property
+    def _gaps(self) -> list[int]:
+        return [place for place, column in enumerate(self.numeric) if column.has_gaps]
+
+    @cached_property
+    def _starts(self) -> list[int]:
+        """The first feature of each categorical column, and the number of features."""
+        widths = (column.n_hashes or len(column.words) for column in self.categorical)
+        return [int(start) for start in np.cumsum([len(self.numeric) + len(self._gaps), *widths])]
+
+    @property
+    def n_features(self) -> int:
+        """Number of features."""
+        return self._starts[-1]
+
+    @property
+    def sparse(self) -> bool:
+        """Whether the features are CSR, as that takes less memory."""
+        return 2 * self.n_features > 3 * (len(self.columns) + len(self._gaps))
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the features are the columns themselves."""
+        return all(column.kind in ("number", "boolean") and not column.has_gaps for column in self.columns)
+
+    def feature_names(self) -> list[str]:
+        """Return a name for each feature, in the order of a model's coefficients."""
+        names = [column.name for column in self.numeric]
+        names += [f"{names[place]} is missing" for place in self._gaps]
+        for column in self.categorical:
+            names += [f"{column.name}={word}" if word else f"{column.name} is missing" for word in column.words]
+            names += [f"{column.name}#{number}" for number in range(column.n_hashes)]
+        return names
+
+    def typed_labels(self, labels: NDArray[Any]) -> NDArray[Any]:
+        """Return labels as booleans if the file had these."""
+        are_booleans = self.spellings and all(word in cells.TRUE + cells.FALSE for _, word in self.spellings)
+        return labels.astype(bool) if are_booleans else labels
+
+    @cached_property
+    def _lookups(self) -> list[tuple[Any, NDArray[np.int32]]]:
+        """For each categorical column its known words, and their positions followed by -1."""
+        found = []
+        for column in self.categorical:
+            places = {word: place for place, word in enumerate(column.words)}
+            places |= {other: places[word] for other, word in other_spellings(column).items()}
+            found.append((texts(places), np.array([*places.values(), -1], np.int32)))
+        return found
+
+    def positions(self, rows: TableRows) -> NDArray[np.int32]:
+        """Return the position of each cell's category among those of its column, -1 for unseen ones."""
+        found = np.empty((len(self.categorical), rows.n_rows), np.int32)
+        for place, (column, (codes, words)) in enumerate(zip(self.categorical, rows.categories, strict=True)):
+            known, positions = self._lookups[place]
+            if column.n_hashes:
+                found[place] = (np.abs(_hashes(words).astype(np.int64)) % column.n_hashes)[codes]
+            else:
+                found[place] = positions[to_numpy(pc.index_in(words, value_set=known), np.int32, -1)][codes]
+        return found
+
+    def features(self, rows: TableRows, positions: NDArray[np.int32] | None = None) -> Any:
+        """Return the features of rows, given their `positions` if these are known: ndarray or csr_array."""
+        numbers, n_numeric, n_dense = rows.numbers, len(self.numeric), self._starts[0]
+        if self.n_features == n_numeric and (rows.counts == rows.n_rows).all():
+            return numbers.T
+        width, gaps = n_dense + len(self.categorical), np.isnan(numbers)
+        values = np.empty((rows.n_rows, width), numbers.dtype)
+        values[:, :n_numeric] = np.where(gaps, np.array([column.mean for column in self.numeric])[:, None], numbers).T
+        values[:, n_numeric:n_dense] = gaps[self._gaps].T
+        if not self.categorical:
+            return values
+        import scipy.sparse as sp
+
+        positions = self.positions(rows) if positions is None else positions
+        indices = np.empty(values.shape, np.int32)
+        indices[:, :n_dense] = np.arange(n_dense, dtype=np.int32)
+        indices[:, n_dense:] = (np.maximum(positions, 0) + np.array(self._starts[:-1], np.int32)[:, None]).T
+        values[:, n_dense:] = 1.0 if positions.min(initial=0) >= 0 else (positions >= 0).T
+        indptr = np.arange(0, values.size + 1, width, dtype=np.int32 if values.size < 2**31 else np.int64)
+        matrix = sp.csr_array((values.ravel(), indices.ravel(), indptr), shape=(rows.n_rows, self.n_features))
+        matrix.eliminate_zeros()
+        return matrix if self.sparse else matrix.toarray()
+
+
+def other_spellings(column: Column) -> dict[str, str]:
+    """Return the categories by the text that they have after pandas has read them as numbers or booleans.
+
+    Examples
+    --------
+    >>> other_spellings(Column("code", "category", words=("007", "01", "1", "1.50", "TRUE")))
+    {'7': '007', '1.5': '1.50', 'True': 'TRUE'}
+    """
+    found, known = {}, set(column.words)
+    for word in column.words:
+        if word in cells.TRUE or word in cells.FALSE:
+            found[word.capitalize()] = word
+        elif len(word) < 16 and word.isascii() and word.removeprefix("-").replace(".", "", 1).isdigit():
+            found[str(float(word)).removesuffix(".0")] = word
+    return {other: word for other, word in found.items() if other not in known}
+
+
+def _hashes(words: Any) -> NDArray[np.int32]:
+    if compiled is None:
+        from sklearn.utils import murmurhash3_32
+
+        return np.array([murmurhash3_32(word) for word in words.to_pylist()], np.int32)
+    _, offsets, text = words.buffers()
+    found = np.empty(len(words), np.int32)
+    compiled.hashes(text or b"", np.frombuffer(offsets, np.int32, len(words) + 1, 4 * words.offset), found)
+    return found

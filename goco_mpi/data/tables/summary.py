@@ -1,0 +1,127 @@
+"""The means and the vocabularies of all rows, with the same bits for any number of ranks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+from msgspec.structs import replace
+
+from goco_mpi.data.files.block_files import Block
+from goco_mpi.data.labels import MAX_CLASSES
+from goco_mpi.data.tables.arrays import texts
+from goco_mpi.data.tables.cells import Words
+from goco_mpi.data.tables.columns import Plan
+from goco_mpi.data.tables.encoding import Encoding
+from goco_mpi.data.tables.table_rows import MAX_SPELLINGS, TableRows
+
+_UNIT_BITS = 1127
+"""Every float is a whole multiple of 2 to the minus this power, so that sums of them are exact as integers."""
+
+
+class Vocabulary:
+    """The different words of a column, unless they are more than a limit."""
+
+    def __init__(self, limit: int) -> None:
+        self._limit, self._size = limit, 0
+        self._parts: list[Any] | None = [texts([])]
+
+    def add(self, words: Any | None) -> None:
+        """Include an Arrow array of words; None stands for too many."""
+        if words is None or self._parts is None:
+            self._parts = None
+            return
+        self._parts.append(words)
+        self._size += len(words)
+        if self._size > 4 * len(self._parts[0]) + 1024:
+            self.distinct()
+
+    def distinct(self) -> Any | None:
+        """Return the different words; None if they are too many."""
+        if self._parts is not None and len(self._parts) > 1:
+            words = pa.chunked_array(self._parts).unique()
+            self._parts, self._size = [words] if len(words) <= self._limit else None, len(words)
+        return None if self._parts is None else self._parts[0]
+
+    def ascending(self) -> tuple[str, ...] | None:
+        """Return the different words in order; None if they are too many."""
+        words = self.distinct()
+        return None if words is None else tuple(sorted(words.to_pylist()))
+
+    def __getstate__(self) -> dict[str, Any]:
+        self.distinct()  # so that ranks send each word once
+        return vars(self)
+
+
+class TableSummary:
+    """Facts about the rows of some blocks.
+
+    Attributes
+    ----------
+    n_rows, n_unlabelled : int
+    first_unlabelled : tuple (block, row, mark) or None
+    labels : Vocabulary
+        Of a target that has words.
+    """
+
+    def __init__(self, plan: Plan, max_categories: int) -> None:
+        self._limit = max_categories
+        self._words = [Vocabulary(max_categories) for column in plan.features if column.kind == "category"]
+        n_numeric = len(plan.features) - len(self._words)
+        self._sums, self._counts = np.zeros(n_numeric, object), np.zeros(n_numeric, np.int64)
+        self._spellings: dict[float, str] = {}
+        self.n_rows = self.n_unlabelled = 0
+        self.first_unlabelled: tuple[Block, int, str] | None = None
+        self.labels = Vocabulary(MAX_CLASSES)
+
+    def add(self, block: Block, parsed: TableRows) -> None:
+        """Include the rows of a block."""
+        fractions, powers = np.frexp(np.nan_to_num(parsed.sums))
+        self._sums += np.ldexp(fractions, 53).astype(np.int64).astype(object) << (powers + _UNIT_BITS - 53).astype(
+            object
+        )
+        self._counts += parsed.counts
+        self.n_rows += parsed.n_rows
+        for vocabulary, words in zip(self._words, parsed.used_words, strict=True):
+            vocabulary.add(words)
+        parsed.used_words = []
+        if isinstance(parsed.targets.values, Words):
+            self.labels.add(parsed.targets.values.used())
+        self._spell(parsed.spellings)
+        if parsed.unlabelled:
+            self.n_unlabelled += parsed.unlabelled[0]
+            self.first_unlabelled = self.first_unlabelled or (block, *parsed.unlabelled[1:])
+
+    def include(self, parts: Sequence[TableSummary]) -> TableSummary:
+        """Include the summaries of the ranks, and return this one."""
+        for part in parts:
+            self._sums += part._sums
+            self._counts += part._counts
+            self.n_rows += part.n_rows
+            self.n_unlabelled += part.n_unlabelled
+            self.first_unlabelled = self.first_unlabelled or part.first_unlabelled
+            self._spell(part._spellings)
+            for own, other in zip([self.labels, *self._words], [part.labels, *part._words], strict=True):
+                own.add(other.distinct())
+        return self
+
+    def _spell(self, spellings: dict[float, str]) -> None:
+        if len(self._spellings) < MAX_SPELLINGS:
+            self._spellings = spellings | self._spellings
+
+    def encoding(self, plan: Plan) -> Encoding:
+        """Return the encoding for these rows."""
+        numeric, vocabularies = zip(self._sums, self._counts.tolist(), strict=True), iter(self._words)
+        columns = []
+        for column in plan.features:
+            if column.kind == "category":
+                words = next(vocabularies).ascending()
+                columns.append(replace(column, n_hashes=self._limit) if words is None else replace(column, words=words))
+                continue
+            total, count = next(numeric)
+            if count:
+                columns.append(replace(column, mean=total / (count << _UNIT_BITS), has_gaps=count < self.n_rows))
+        spellings = tuple(sorted(self._spellings.items())) if len(self._spellings) < MAX_SPELLINGS else ()
+        return Encoding(tuple(columns), plan.decimal, plan.missing, spellings)

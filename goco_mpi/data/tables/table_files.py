@@ -1,0 +1,94 @@
+"""The interface of files with named columns."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import pyarrow as pa
+
+from goco_mpi.config.schema import DataConfig
+from goco_mpi.data.files.block_files import Block, BlockFiles
+from goco_mpi.data.files.listing import DataFile
+from goco_mpi.data.tables.arrays import texts
+from goco_mpi.data.tables.columns import Names, folded, listed
+from goco_mpi.data.tables.encoding import Encoding
+from goco_mpi.errors import InputError
+
+
+class TableFiles(BlockFiles):
+    """Files of one table. Their columns are found by name.
+
+    Attributes
+    ----------
+    config : DataConfig
+    is_typed, has_header : bool
+    index : sequence of str
+        Columns that hold the row index of pandas.
+    decimal : str
+    notices : list of str
+        Guesses about the form of the files that the user should know.
+    """
+
+    config: DataConfig
+    is_typed = False
+    has_header = True
+    index: Sequence[str] = ()
+    decimal = "."
+    notices: list[str]
+
+    @abstractmethod
+    def stored_names(self, file: int) -> list[str]:
+        """Return the names of the columns within a file."""
+
+    @abstractmethod
+    def stored_columns(self, block: Block, content: Any, places: Mapping[int, bool]) -> tuple[int, list[Any]]:
+        """Return the number of rows and some Arrow columns. ``places`` says for each whether numbers are expected."""
+
+    @abstractmethod
+    def first_rows(self, names: Sequence[str]) -> dict[str, Any]:
+        """Return some values of columns, from which their kinds follow. Typed numbers may come without rows."""
+
+    def names(self, file: int = 0) -> Names:
+        """Return the names of the columns of a file, with those in the names of its directories."""
+        stored = self.stored_names(file)
+        return Names(
+            self.subject(file), [*stored, *(key for key, _ in self.files[file].constants if key not in stored)]
+        )
+
+    def columns(self, block: Block, content: Any, wanted: Mapping[str, bool]) -> dict[str, Any]:
+        """Return Arrow columns of a block by their names, in any thread; see `Plan.wanted`."""
+        names, n_stored = self.names(block.file), len(self.stored_names(block.file))
+        places = dict(zip(wanted, names.places(wanted), strict=True))
+        stored = {place: wanted[name] for name, place in places.items() if place < n_stored}
+        n_rows, columns = self.stored_columns(block, content, stored or {0: False})
+        found, constants = dict(zip(stored, columns, strict=False)), dict(self.files[block.file].constants)
+        return {
+            name: found[place] if place in found else pa.repeat(texts([constants[names.all[place]]])[0], n_rows)
+            for name, place in places.items()
+        }
+
+    def check_names(self, file: int) -> None:
+        """Check that a file has the same columns as the first, apart from unused ones."""
+        if self.config.columns:
+            return
+        first, own = ({folded(name): name for name in self.names(one).all} for one in (0, file))
+        unused = {folded(name) for name in (*self.config.ignore, *self.index)}
+        differing = sorted((first.keys() ^ own.keys()) - unused)
+        if differing := [name for name in differing if not name.startswith(("__index_level_", "unnamed: "))]:
+            raise InputError(
+                f"{self.subject(file)} must have the same columns as {self.files[0].path!r}. Only one of them has "
+                f"{listed((first | own)[name] for name in differing)}. Name the common ones in data.columns."
+            )
+
+
+def open_table(kind: str, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> TableFiles:
+    """Open the files of a table in the format csv or parquet; those of new rows with the encoding of the model."""
+    if kind == "parquet":
+        from goco_mpi.data.tables.parquet_files import ParquetFiles
+
+        return ParquetFiles(config, files)
+    from goco_mpi.data.tables.csv_files import CsvFiles
+
+    return CsvFiles(config, files, trained)

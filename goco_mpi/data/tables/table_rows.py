@@ -1,0 +1,184 @@
+"""The rows of one block of a table as numbers and words, before their encoding is known."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+from numpy.typing import NDArray
+
+from goco_mpi.data.parsed_source import CellError, Parsed, returnable
+from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.arrays import take, texts, whole
+from goco_mpi.data.tables.cells import Array, Words
+from goco_mpi.data.tables.columns import Column, Plan
+
+MAX_SPELLINGS = 4096
+"""Numbers as labels are printed as they were written if there are at most so many."""
+
+
+class Targets(NamedTuple):
+    """The targets of a block, and their weights."""
+
+    values: Array | Words | None = None
+    weights: Array | None = None
+
+
+@dataclass(eq=False)
+class TableRows(Parsed):
+    """The used rows of a block.
+
+    Attributes
+    ----------
+    numbers : ndarray of shape (n_columns, n_rows)
+        The features that are no categories, with NaN for missing values.
+    categories : list of Words
+    sums, counts : ndarray of shape (n_columns,)
+        Of the numbers that are not missing.
+    used_words : list of pyarrow.Array
+        The words that occur in each category.
+    kept : ndarray or None
+        The positions of these rows in the block, if some were skipped.
+    unlabelled : tuple (count, row, mark) or None
+        The rows that were skipped for lack of a target, and the first of them.
+    spellings : dict of float to str
+        The text of targets that are few whole numbers.
+    """
+
+    numbers: NDArray[Any]
+    categories: list[Words]
+    sums: Array
+    counts: NDArray[np.int64]
+    used_words: list[Any]
+    kept: NDArray[np.intp] | None = None
+    unlabelled: tuple[int, int, str] | None = None
+    spellings: dict[float, str] = field(default_factory=dict)
+
+
+def convert(table: Mapping[str, Any], plan: Plan, dtype: Any) -> TableRows:
+    """Convert Arrow columns. Rows without a target or with weight 0 are skipped.
+
+    Raises
+    ------
+    CellError
+        If a cell does not fit the kind of its column. The column is a fourth argument then.
+    """
+    n_lines = len(next(iter(table.values())))
+    targets, kept, unlabelled, spellings = _targets(table, plan)
+    rows, n_rows = (slice(None), n_lines) if kept is None else (kept, len(kept))
+    numeric = [column for column in plan.features if column.kind != "category"]
+    numbers = returnable((len(numeric), n_rows), dtype)
+    with np.errstate(over="ignore", invalid="ignore"):
+        for place, column in enumerate(numeric):
+            numbers[place] = numbers_of(table[column.name], column, plan)[rows]
+        sums, counts = numbers.sum(axis=1, dtype=np.float64), np.full(len(numeric), n_rows)
+        for place in np.flatnonzero(~np.isfinite(sums)).tolist():
+            _check_finite(numbers[place], numeric[place], kept)
+            gaps = np.isnan(numbers[place])
+            sums[place] = np.where(gaps, 0, numbers[place]).sum(dtype=np.float64)
+            counts[place] -= np.count_nonzero(gaps)
+    codes, categories = returnable((len(plan.features) - len(numeric), n_rows), np.int32), []
+    for place, column in enumerate(column for column in plan.features if column.kind == "category"):
+        found = cells.categories_of(table[column.name], plan.missing)
+        codes[place] = found.codes[rows]
+        categories.append(Words(codes[place], found.words))
+    used = [words.used() for words in categories]
+    return TableRows(
+        n_rows, n_lines - n_rows, targets, numbers, categories, sums, counts, used, kept, unlabelled, spellings
+    )
+
+
+def numbers_of(values: Any, column: Column, plan: Plan) -> Array:
+    """Return a column that is no category as numbers, with NaN for missing values."""
+    array = whole(values)
+    kind = cells.typed_kind(array.type)
+    if kind == column.kind or {kind, column.kind} == {"number", "boolean"}:
+        numbers = cells.typed_numbers(array)
+    else:
+        codes, words = cells.words_of(array, cells.NO_NUMBER + plan.missing)
+        if column.kind == "date":
+            numbers = cells.read_dates(words, column.date_format)
+        elif column.kind in ("number", "boolean"):
+            numbers = cells.read_numbers(words, plan.decimal)
+        else:
+            numbers = np.full(len(words), np.nan)
+        if (wrong := (np.isnan(numbers) & ~cells.among(words, ("",)))[codes]).any():
+            row = int(wrong.argmax())
+            raise _wrong_word(column, row, words[int(codes[row])].as_py())
+        numbers = numbers[codes]
+    if plan.missing and column.kind == "number":
+        return np.where(np.isin(numbers, cells.read_numbers(texts(plan.missing), plan.decimal)), np.nan, numbers)
+    return numbers
+
+
+def _wrong_word(column: Column, row: int, word: str) -> CellError:
+    what, advice = "real numbers", " For another decimal mark, set data.decimal." * any(mark in word for mark in ".,")
+    if column.kind == "date":
+        what, advice = f"dates ({column.date_format})", " For other dates, set data.date_format."
+    return CellError(
+        f": column {column.name!r} must hold {'durations' if column.kind == 'duration' else what}. Got {word[:60]!r}",
+        row,
+        f". Correct it, or name this text in data.missing, or the column in data.categories or data.ignore.{advice}",
+        column,
+    )
+
+
+def _check_finite(numbers: NDArray[Any], column: Column, kept: NDArray[np.intp] | None = None) -> None:
+    if (wrong := np.isinf(numbers)).any():
+        row = int(wrong.argmax())
+        raise CellError(
+            f" must hold finite numbers. Column {column.name!r}",
+            row if kept is None else int(kept[row]),
+            f" is {numbers[row]} as {numbers.dtype}. Remove or impute such rows, or name the value in data.missing.",
+        )
+
+
+def blank_rows(table: Mapping[str, Any], rows: NDArray[np.intp]) -> NDArray[np.intp]:
+    """Return those of some rows that have no value in any column."""
+    for values in table.values():
+        if len(rows):
+            codes, words = cells.words_of(take(values, rows))
+            rows = rows[cells.among(words, ("",))[codes]]
+    return rows
+
+
+def _targets(
+    table: Mapping[str, Any], plan: Plan
+) -> tuple[Targets, NDArray[np.intp] | None, tuple[int, int, str] | None, dict[float, str]]:
+    """Return the attributes ``targets``, ``kept``, ``unlabelled`` and ``spellings`` of `TableRows`."""
+    if plan.target is None:
+        return Targets(), None, None, {}
+    array, spellings, unlabelled, weights = whole(table[plan.target.name]), {}, None, None
+    values: Array | Words
+    if plan.target.kind == "category":
+        values = cells.words_of(array, plan.no_label + plan.missing)
+        skipped = cells.among(values.words, ("",))[values.codes]
+    else:
+        values = numbers_of(array, plan.target, plan)
+        _check_finite(values, plan.target)
+        skipped = np.isnan(values)
+        if cells.typed_kind(array.type) != "number" and (skipped | (values == np.round(values))).all():
+            words = cells.words_of(array).words[:MAX_SPELLINGS]
+            pairs = zip(cells.read_numbers(words, plan.decimal).tolist(), words.to_pylist(), strict=True)
+            spellings = {number: word for number, word in reversed(list(pairs)) if number == number}
+    if skipped.any():
+        lacking = skipped.copy()
+        lacking[blank_rows(table, np.flatnonzero(skipped))] = False
+        if lacking.any():
+            row = int(lacking.argmax())
+            mark = None if pa.types.is_null(array.type) else array[row].as_py()
+            unlabelled = int(lacking.sum()), row, "" if mark is None else str(mark)
+    if plan.weights is not None:
+        weights = numbers_of(table[plan.weights.name], plan.weights, plan)
+        if (wrong := ~(skipped | (np.isfinite(weights) & (weights >= 0.0)))).any():
+            rule = f": the weights in column {plan.weights.name!r} must be finite numbers that are not negative"
+            raise CellError(f"{rule}. Got {weights[wrong][0]}", int(wrong.argmax()), ".")
+        skipped |= weights == 0.0
+    if not skipped.any():
+        return Targets(values, weights), None, None, spellings
+    kept = np.flatnonzero(~skipped)
+    values = Words(values.codes[kept], values.words) if isinstance(values, Words) else values[kept]
+    return Targets(values, None if weights is None else weights[kept]), kept, unlabelled, spellings

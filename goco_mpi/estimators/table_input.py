@@ -1,0 +1,151 @@
+"""Files and data frames as the input of an estimator, with the encoding of their columns in ``encoding_``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.config.schema import DataConfig
+from goco_mpi.data.read_rows import read_features, read_targets
+from goco_mpi.data.reader_group import ReaderGroup
+from goco_mpi.data.readers import keys_of_source, open_source
+from goco_mpi.data.tasks import notify
+from goco_mpi.errors import ArgumentError, InputError
+from goco_mpi.estimators.training_rows import FileRows, Rows
+from goco_mpi.mpi.standby.job_sums import JobSums
+
+KEYS_OF_RUNS = ("partition", "shards", "standardize", "intercept", "test_fraction")
+
+
+def is_source(features: Any) -> bool:
+    """Return whether the argument of ``fit`` is a path, or the keys of ``[data]``."""
+    return isinstance(features, str | Path) or (isinstance(features, dict) and "source" in list(features))
+
+
+def read_source(model: Any, sums: JobSums, source: str | Path | Mapping[str, Any], target: str | None) -> FileRows:
+    """Read the pieces that this rank holds from files or a shard store, and describe the model's columns. Collective.
+
+    A table is read as ``goco init`` would choose. The test rows of a shard store are left out.
+
+    Raises
+    ------
+    InputError
+        If the source cannot be read; on all ranks.
+    """
+    group, n_pieces = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather), sums.holders.n_pieces
+    with open_source(group.from_root(lambda: _keys(source, target)), 0, group) as samples:
+        weights = samples.weights(ReaderGroup() if samples.on_root else group)
+        read: dict[int, Rows] = {}
+
+        def read_pieces() -> Any:
+            if samples.on_root and sums.rank > 0:
+                return None
+            n_rows = samples.n_samples if samples.split is None else samples.split.n_train
+            for piece in range(n_pieces) if samples.on_root else sums.holders.held(sums.rank):
+                part = slice(n_rows * piece // n_pieces, n_rows * (piece + 1) // n_pieces)
+                features, targets = read_features(samples, [part], False, last_use=True), read_targets(samples, [part])
+                read[piece] = Rows(
+                    features, targets, np.ones(len(targets)) if weights is None else weights[part].copy()
+                )
+            return (
+                None
+                if sums.rank
+                else (samples.n_features, samples.feature_names, samples.stored_encoding, samples.words)
+            )
+
+        n_features, names, encoding, words = group.gather_or_raise(read_pieces)[0]
+        describe_columns(model, n_features, names, encoding)
+        return FileRows(sums.send_copies(read) if samples.on_root else read, n_features, names, words)
+
+
+def _keys(source: str | Path | Mapping[str, Any], target: str | None) -> DataConfig:
+    from goco_mpi.data.first_look import without_identifiers
+
+    if isinstance(source, Mapping):
+        if other := [key for key in KEYS_OF_RUNS if key in source]:
+            raise ArgumentError(f"The key {other[0]} is only for goco run. Leave it out.")
+        return keys_of_source("", target, **{**source, "source": str(source["source"])})
+    config = without_identifiers(keys_of_source(str(source), target), keep_numbers=True)
+    if config.ignore:
+        notify(f"not used as features: {', '.join(map(repr, config.ignore))}.")
+    return config
+
+
+def describe_columns(model: Any, n_features: int, names: Any, encoding: NDArray[np.uint8] | None) -> None:
+    """Set ``n_features_in_``, ``feature_names_in_`` and ``encoding_`` of a model, or remove those that are None."""
+    for name in ("feature_names_in_", "encoding_"):
+        vars(model).pop(name, None)
+    model.n_features_in_ = n_features if names is None else len(names)
+    if names is not None:
+        model.feature_names_in_ = np.array(names, dtype=object)
+    if encoding is not None:
+        from goco_mpi.data.tables.encoding import Encoding
+
+        model.encoding_ = Encoding.from_array(encoding)
+
+
+def classes_of(model: Any, labels: NDArray[Any]) -> NDArray[Any]:
+    """Return the labels of a file as ``classes_``: words, whole numbers or booleans."""
+    if labels.dtype.kind == "f" and (labels == np.round(labels)).all():
+        labels = labels.astype(np.int64)
+    return np.asarray(model.encoding_.typed_labels(labels)) if hasattr(model, "encoding_") else labels
+
+
+def learn_encoding(model: Any, sums: JobSums, features: Any) -> None:
+    """Give a model the encoding of a frame that has more than numbers, or none. Collective if it is distributed."""
+    vars(model).pop("encoding_", None)
+    group = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather) if model.distributed else ReaderGroup()
+    if not any(group.gather(_is_frame(features) and not all(map(_holds_numbers, _types(features))))):
+        return
+    from goco_mpi.data.tables.frames import encoding_of
+
+    try:
+        encoding = encoding_of(features, group)
+    except InputError as error:
+        raise ArgumentError(str(error)) from None
+    if any(column.kind not in ("number", "boolean") or column.has_gaps for column in encoding.columns):
+        describe_columns(model, 0, [column.name for column in encoding.columns], encoding.to_array())
+
+
+def encoded(model: Any, features: Any) -> Any | None:
+    """Return the features that the model's encoding gives for a frame; None if the argument needs no encoding."""
+    encoding = getattr(model, "encoding_", None)
+    if encoding is None:
+        return None
+    if encoding.is_plain and not (_is_frame(features) and all(isinstance(name, str) for name in features.columns)):
+        return None
+    from goco_mpi.data.tables.frames import features_of
+
+    try:
+        return features_of(features, encoding)
+    except InputError as error:
+        raise ArgumentError(str(error)) from None
+
+
+def with_encoding(plain: Any) -> Any:
+    """Return a scikit-learn model that has got the attributes of ours, behind the encoding of its columns if any."""
+    encoding = vars(plain).pop("encoding_", None)
+    if encoding is None or encoding.is_plain:
+        return plain
+    from goco_mpi.estimators.table_pipeline import pipeline
+
+    describe_columns(plain, encoding.n_features, None, None)
+    return pipeline(encoding, plain)
+
+
+def _is_frame(features: Any) -> bool:
+    return hasattr(features, "columns") and hasattr(features, "shape")
+
+
+def _types(frame: Any) -> Any:
+    return frame.dtypes if hasattr(frame, "dtypes") else frame.schema.types
+
+
+def _holds_numbers(kind: Any) -> bool:
+    return str(kind).lower().startswith(
+        ("float", "double", "int", "uint", "bool", "sparse", "complex")
+    ) and "interval" not in str(kind)

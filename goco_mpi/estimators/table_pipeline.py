@@ -1,0 +1,98 @@
+"""The encoding of a table as a scikit-learn pipeline for pandas frames, whose pickle does not refer to this package."""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Callable
+from operator import attrgetter, methodcaller
+from typing import Any
+
+import numpy as np
+from sklearn.compose import ColumnTransformer
+from sklearn.feature_extraction import FeatureHasher
+from sklearn.impute import MissingIndicator, SimpleImputer
+from sklearn.pipeline import Pipeline, make_pipeline
+from sklearn.preprocessing import FunctionTransformer, OneHotEncoder
+
+from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.arrays import texts
+from goco_mpi.data.tables.columns import Column
+from goco_mpi.data.tables.encoding import Encoding, other_spellings
+from goco_mpi.errors import InputError
+
+try:
+    import pandas as pd
+except ImportError:
+    raise InputError("to_sklearn needs pandas for a model that encodes columns: pip install pandas.") from None
+
+Steps = list[Callable[[Any], Any]]
+
+
+def pipeline(encoding: Encoding, model: Any) -> Pipeline:
+    """Return a fitted pipeline of the steps ``columns`` and ``model``, given the model of the encoded features."""
+    parts: list[tuple[Column, Steps, Any]] = []
+    for column in encoding.numeric:
+        imputer = SimpleImputer(strategy="constant", fill_value=column.mean, keep_empty_features=True)
+        parts.append((column, _to_numbers(column, encoding), imputer))
+    parts += [(column, steps, MissingIndicator(features="all")) for column, steps, _ in parts if column.has_gaps]
+    for column in encoding.categorical:
+        encoder = OneHotEncoder(categories=[list(column.words)], handle_unknown="ignore")
+        if column.n_hashes:
+            encoder = FeatureHasher(column.n_hashes, input_type="string", alternate_sign=False)
+        parts.append((column, _to_words(column, encoding), encoder))
+    as_column = methodcaller("reshape", -1, 1)
+    transformers = [
+        (f"part{place}", make_pipeline(*map(FunctionTransformer, [*steps, as_column]), last), column.name)
+        for place, (column, steps, last) in enumerate(parts)
+    ]
+    columns = ColumnTransformer(transformers, sparse_threshold=1.0)
+    columns.fit(pd.DataFrame({column.name: [None] for column in encoding.columns}))  # all parameters are given
+    return Pipeline([("columns", columns), ("model", model)])
+
+
+def _on_text(method: str, *arguments: Any, **options: Any) -> Steps:
+    return [attrgetter("str"), methodcaller(method, *arguments, **options)]
+
+
+def _cleaned(marks: tuple[str, ...]) -> Steps:
+    """Return the steps from any column to text, which is empty for a missing value."""
+    pattern = f"^(?:{'|'.join(map(re.escape, marks))})$"
+    return [
+        methodcaller("astype", "string"),
+        methodcaller("fillna", ""),
+        *_on_text("strip"),
+        *_on_text("replace", pattern, "", regex=True),
+    ]
+
+
+def _to_words(column: Column, encoding: Encoding) -> Steps:
+    steps = [*_cleaned(cells.NO_WORD + encoding.missing), *_on_text("normalize", "NFC")]
+    steps += _on_text("replace", cells.WHOLE_WITH_POINT, r"\1", regex=True)
+    if spellings := other_spellings(column):
+        steps.append(methodcaller("replace", spellings))
+    return [*steps, methodcaller("to_numpy", object)]
+
+
+def _to_numbers(column: Column, encoding: Encoding) -> Steps:
+    marks, days = cells.NO_NUMBER + encoding.missing, methodcaller("div", pd.Timedelta(days=1))
+    steps: Steps
+    if column.kind == "date":
+        form = column.date_format
+        steps = [methodcaller("astype", object), methodcaller("replace", dict.fromkeys(marks))]
+        steps += [
+            functools.partial(pd.to_datetime, format=form, utc=True),
+            methodcaller("sub", pd.Timestamp(0, unit="s", tz="UTC")),
+            days,
+        ]
+    elif column.kind == "duration":
+        steps = [pd.to_timedelta, days]
+    elif column.kind == "boolean":
+        steps = [*_cleaned(marks), *_on_text("lower"), methodcaller("replace", {"true": "1", "false": "0", "": None})]
+    else:
+        steps = [methodcaller("replace", dict.fromkeys(marks)), pd.to_numeric] if column.has_gaps else []
+        if encoding.missing:
+            steps.append(
+                methodcaller("replace", cells.read_numbers(texts(encoding.missing), encoding.decimal).tolist(), np.nan)
+            )
+    return [*steps, methodcaller("astype", "Float64"), methodcaller("to_numpy", np.float64, na_value=np.nan)]
