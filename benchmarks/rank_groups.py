@@ -32,8 +32,7 @@ FIRST_ROUNDS, ROUNDS = 2, 8
 
 def measure(setup: Setup) -> Iterator[Row]:
     """Yield rows about real ranks, and then about simulated ones."""
-    many = replace(setup, n_ranks=MANY)
-    paces = [undisturbed / disturbed for undisturbed, disturbed in (many.call(disturb) for _ in range(setup.repeats))]
+    paces = replace(setup, n_ranks=MANY).call(paces_of, repeats=setup.repeats)
     yield figure(f"{MANY} ranks: pace with two slow ranks and one frozen for 3 s", paces, at_least=0.9)
     ratios = [setup.call(rounds_s, n_groups=4) / setup.call(rounds_s, n_groups=1) for _ in range(setup.repeats)]
     yield figure("8 ranks: time of a sum in 4 groups / in one", ratios, at_most=1.1)
@@ -43,6 +42,11 @@ def measure(setup: Setup) -> Iterator[Row]:
         yield figure(f"1,024 simulated ranks, slow: {name}: messages of a rank in a round", [n_messages], at_most=70.0)
     case = "1,024 simulated ranks, gradients of 9.5 to 10.5 ms: round beyond the slowest gradient"
     yield figure(case, simulated_uneven(1024), "ms", 0.3)
+
+
+def paces_of(session: Session, repeats: int) -> list[float]:
+    """Return the pace of disturbed sums, relative to that of the sums before them, several times."""
+    return [undisturbed / disturbed for undisturbed, disturbed in (disturb(session) for _ in range(repeats))]
 
 
 def disturb(session: Session) -> tuple[float, float]:

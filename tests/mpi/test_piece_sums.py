@@ -191,7 +191,7 @@ def test_long_sparse_and_short_sums_follow_each_other(session, monkeypatch, copi
 def test_messages_arrive_while_a_piece_is_computed(session):
     def term(piece):
         end = time.monotonic() + LIMIT_S
-        while session.rank == 0 and sums._protocol.needs(piece):
+        while session.rank == 0 and sums.needs(piece):
             assert time.monotonic() < end, "the piece of the standby holder has not arrived"
             time.sleep(0.002)
         return np.ones(50_000)

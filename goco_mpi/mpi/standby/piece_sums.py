@@ -98,6 +98,10 @@ class PieceSums:
         """Bytes that this rank has sent."""
         return self._protocol.counts.bytes_sent
 
+    def needs(self, piece: int) -> bool:
+        """Return whether a piece of the sum in progress is still missing."""
+        return self._protocol.needs(piece)
+
     def __call__(self, *arguments: Any, copy: bool = True) -> Array:
         """Return the sum of ``function(piece, *arguments)`` over all pieces, with the same bits on every rank.
 

@@ -40,7 +40,8 @@ class Patience:
         Time at which a short message of an equally fast rank has arrived.
     """
 
-    def __init__(self, latency_s: float) -> None:
+    def __init__(self, latency_s: float, bytes_per_s: float | None = None) -> None:
+        self._bytes_per_s = bytes_per_s or BYTES_PER_LATENCY / latency_s
         self.latency_s = latency_s
         self.work_s = self.transfer_s = self.end_of_own_s = 0.0
         self._earlier_work_s = float("inf")
@@ -64,7 +65,7 @@ class Patience:
         self.end_of_own_s = now_s + self.latency_s
         self._magnitude = n_bytes.bit_length()
         delay_s = min(self._delays_s.get(self._magnitude, (0.0,)))
-        self.transfer_s = max(self.latency_s * n_bytes / BYTES_PER_LATENCY, DELAY_MARGIN * delay_s)
+        self.transfer_s = max(n_bytes / self._bytes_per_s, DELAY_MARGIN * delay_s)
 
     def due_s(self, n_before: int, last_sum_s: float) -> float:
         """Return when to compute a piece that ``n_before`` other holders come first for.

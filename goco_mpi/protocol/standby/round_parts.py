@@ -107,10 +107,6 @@ class RoundParts:
         self.last_arrival_s = now_s
         if kind != Kind.TOTAL:
             self._divide(message.n_parts, message.shape, value.nbytes)
-        if (kind, number) in ((Kind.TOTAL, 0), (Kind.GROUP, self._group), (Kind.PART, self.part)):
-            self.missing.clear()
-            self._unsent.clear()
-            self.has_missed = True
         if kind in (Kind.PIECE, Kind.SPARSE_PIECE):
             self._pieces[number] = value if kind == Kind.PIECE else SparseTerm.unpacked(value)
             self.missing.discard(number)
@@ -124,10 +120,15 @@ class RoundParts:
             self.missing.difference_update(range(own.start, number + 1))
             if number == own[-1]:
                 self.arrivals_s.setdefault(owner, now_s)
-        elif kind == Kind.TOTAL:
-            self._total = value
         else:
-            (self._group_sums if kind == Kind.GROUP else self._totals)[number] = value
+            if kind == Kind.TOTAL:
+                self._total = value
+            else:
+                (self._group_sums if kind == Kind.GROUP else self._totals)[number] = value
+            if kind == Kind.TOTAL or number == (self._group if kind == Kind.GROUP else self.part):
+                self.missing.clear()
+                self._unsent.clear()
+                self.has_missed = True
 
     def add_computed(self, piece: int, value: Term) -> None:
         """Take in a piece that this rank has computed. The caller may change the value afterwards."""

@@ -60,6 +60,8 @@ class StandbySum:
         Time in seconds; never decreases.
     latency_s : float
         Time that a message usually takes at most.
+    bytes_per_s : float, optional
+        Bandwidth of the rank, if it is known.
 
     Attributes
     ----------
@@ -88,7 +90,12 @@ class StandbySum:
     """
 
     def __init__(
-        self, rank: int, holders: PieceHolders, clock: Callable[[], float], latency_s: float = LATENCY_S
+        self,
+        rank: int,
+        holders: PieceHolders,
+        clock: Callable[[], float],
+        latency_s: float = LATENCY_S,
+        bytes_per_s: float | None = None,
     ) -> None:
         self._rank = rank
         self._holders = holders
@@ -102,7 +109,7 @@ class StandbySum:
         self._totals: dict[int, Array] = {}
         self._round_of = dict.fromkeys(holders.groups.partners(rank), 0)
         self._last_sent_round = 0
-        self._patience = Patience(latency_s)
+        self._patience = Patience(latency_s, bytes_per_s)
         self._compute_action = ComputePiece(self.needs)
         self._wait_action = Wait()
         self.round = 0
@@ -288,7 +295,7 @@ class StandbySum:
 
     def _compute(self, now: RoundParts, piece: int) -> Iterator[ComputePiece | Wait]:
         """Compute a piece unless another rank has."""
-        if piece in now.missing:
+        if piece in now.missing and max(self._round_of.values(), default=0) > self.round:
             yield from self._take_total(now)
         if piece not in now.missing:
             return
@@ -326,8 +333,10 @@ class StandbySum:
             self._send_to_teams(message, others)
         return now.is_complete
 
-    def _send_to_teams(self, message: Message, teams: Iterable[range]) -> None:
+    def _send_to_teams(self, message: Message, teams: list[range]) -> None:
         """Send a message to those ranks of other teams that expect it from this one, or from a late one before it."""
+        if not teams:
+            return
         own = self._groups.team(self._group, self._groups.part_of(self._rank, message.n_parts), message.n_parts)
         places = served_places(self._rank, own, self.late)
         for team in teams:

@@ -153,7 +153,7 @@ class Network:
                 exchange: Any = TimedAllreduceExchange(len(contexts), message_size, self._reduce)
             elif method.exchange == "standby":
                 assert context.holders is not None  # every context of a layout has them
-                sums = StandbySum(context.worker, context.holders, clock, cost.latency_s + LATENCY_S)
+                sums = StandbySum(context.worker, context.holders, clock, cost.latency_s + LATENCY_S, cost.bytes_per_s)
                 transmit = partial(self._transmit_piece, context.worker)
                 exchange = TimedStandbyExchange(
                     sums, context.shards, cost.overhead_s, transmit, lambda: self._queue.now
