@@ -76,6 +76,27 @@ class Snapshots(Observer):
         self.costs.append(rank.cost())
 
 
+class KnownLosses(Observer):
+    """The losses that a method on exact sums has computed, so that the history needs no further pass over the data.
+
+    Attributes
+    ----------
+    by_round : dict of int to float
+        F at the parameters after so many rounds; NaN if it is unknown.
+    """
+
+    def __init__(self) -> None:
+        self.by_round: dict[int, float] = {}
+
+    def start(self, rank: RankRounds) -> None:
+        """Note the loss of a resumed run."""
+        self.after_round(rank)
+
+    def after_round(self, rank: RankRounds) -> None:
+        """Note the loss."""
+        self.by_round[rank.round] = rank.total_loss()
+
+
 class EventRecorder(Observer):
     """Records which gradient and which messages each local step used, so that the run can be computed again.
 

@@ -28,7 +28,7 @@ STATUS = {
     "lost_shard": (8, "Ranks failed that held the last copies of shards."),
     "disconnected": (9, "Ranks failed, and the others are no connected graph."),
     "tolerance": (10, "Converged: the gradient is 0 within method.tolerance, which a convex loss has at its optimum."),
-    "no_progress": (11, "The loss no longer falls, but the gradient is not 0. Compare the gradient with the loss."),
+    "no_progress": (11, "The loss no longer falls, but the gradient is not 0."),
 }
 """Status and message of a `Result`, for each reason for which a run can end."""
 
@@ -92,6 +92,8 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
     from goco_mpi.record.run_directory import ASKED_TO_STOP
 
     status, message = STATUS[outcome.stopped_by]
+    if outcome.warning or outcome.stopped_by == "no_progress":
+        message += f" {outcome.warning or 'Compare the gradient with the loss.'}"
     has_tolerance = "tolerance" in config.method.__struct_fields__
     has_goal = has_tolerance or config.stop.target_loss is not None or config.stop.gradient_norm is not None
     reached = outcome.stopped_by in ("target_loss", "gradient_norm", "callback", "tolerance")
@@ -109,7 +111,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         success=(reached or not has_goal)
         and outcome.stopped_by not in ASKED_TO_STOP
         and outcome.lost is None
-        and loss <= loss_start,
+        and (loss <= loss_start or outcome.stopped_by == "tolerance"),
         status=status,
         message=message,
         wall_s=outcome.wall_s or 0.0,

@@ -149,6 +149,8 @@ def write_run(
         "resumed_from": None if resumed is None else {"checkpoint": resumed.path.name, "rounds": resumed.rounds},
         "events_sha256": None if outcome.events is None else events_checksum(outcome.events),
     }
+    if outcome.warning:
+        result["warning"] = outcome.warning
     if outcome.failures:
         result |= {"failed_ranks": [failure.as_dict() for failure in outcome.failures], "lost": outcome.lost}
     document = {
@@ -272,6 +274,7 @@ def read_outcome(run: RunRecord) -> Outcome:
         wall_s=result["wall_s"],
         loss_optimum=result["loss_optimum"],
         stopped_by=result["stopped_by"],
+        warning=result.get("warning"),
         lost=result.get("lost"),
         loss_start=result["loss_start"],
     )

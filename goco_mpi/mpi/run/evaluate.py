@@ -20,11 +20,15 @@ CHUNK_BYTES = 16 << 20
 
 
 def history(
-    session: Session, local: LocalObjective, snapshots: Snapshots, last_loss: float | None = None, equal: bool = False
+    session: Session,
+    local: LocalObjective,
+    snapshots: Snapshots,
+    losses: dict[int, float] | None = None,
+    equal: bool = False,
 ) -> list[dict[str, Any]]:
     """Evaluate the mean of the parameters at every recorded round. Collective.
 
-    If this rank's part of the last loss is known, it is not computed.
+    Known ``losses`` by round, the same on every rank, are not computed again.
 
     A rank without a snapshot of that round counts with its newest older one, and with its costs until then. With a
     method that keeps the parameters of all ranks ``equal`` in each round, such a rank was late, and only the parameters
@@ -57,7 +61,7 @@ def history(
         comm.Allreduce(params, mean)
         mean /= n_counted[rows, None]
         deviation = (params - mean) * counts[rows, None]
-        known = [last_loss if start + row == len(rounds) - 1 else None for row in range(len(mean))]
+        known = [(losses or {}).get(round_, np.nan) / size for round_ in rounds[rows]]
         parts = [_part(local, *row) for row in zip(mean, deviation, known, strict=True)]
         totals[rows, :4] = parts
     comm.Allreduce(MPI.IN_PLACE, totals)
@@ -92,9 +96,7 @@ def gradient_dissimilarity(session: Session, local: ModelObjective, n_shards: in
     return metrics.gradient_dissimilarity(n_shards * float(totals[-1]), totals[:-1])
 
 
-def _part(
-    local: LocalObjective, mean: Array, deviation: Array, loss: float | None
-) -> tuple[float, float, float, float]:
+def _part(local: LocalObjective, mean: Array, deviation: Array, loss: float) -> tuple[float, float, float, float]:
     """Return this rank's part of the loss, its squared distance, and the sum and number of its test scores."""
-    loss = local.loss(mean) if loss is None else loss
+    loss = local.loss(mean) if np.isnan(loss) else loss
     return (loss, float(deviation @ deviation), *(local.test_scores(mean) or (0.0, 0)))

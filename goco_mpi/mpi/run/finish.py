@@ -13,7 +13,7 @@ from goco_mpi.config.compatibility import has_own_steps
 from goco_mpi.config.schema import to_dict
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
-from goco_mpi.errors import divergence
+from goco_mpi.errors import RunError, divergence
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
 from goco_mpi.mpi.memory import peak_mib
 from goco_mpi.mpi.run import evaluate
@@ -26,10 +26,11 @@ from goco_mpi.record.outcome import Outcome, RankFailure, needs_more_rounds
 Array = NDArray[np.float64]
 
 
-def evaluate_run(session: Session, run: Run, scratch: Path | None = None) -> Outcome | None:
+def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: Path | None) -> Outcome | None:
     """Return the outcome of a run on `Session.root`, and None on the other ranks. Collective.
 
-    If a rank fails meanwhile the call can be repeated. ``scratch`` is a directory for large temporary files.
+    If a rank fails meanwhile the call can be repeated. ``losses`` has F by round as far as this rank knows it, and
+    ``scratch`` is a directory for large temporary files.
 
     Raises
     ------
@@ -39,8 +40,11 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None = None) -> Out
     problem, rank, recorders = run.problem, run.rank, run.recorders
     layout, config = problem.layout, problem.layout.config
     _check_divergence(session, run)
-    if layout.method.exchange == "standby":
-        _adopt_newest(session, run)
+    equal = layout.method.exchange == "standby"
+    newest = int(np.argmax(session.comm.allgather(rank.round)))
+    losses, warning = session.comm.bcast((losses, rank.warning()), newest)
+    if equal:
+        rank.adopt(broadcast(session.comm, rank.params, newest))
     stopped_by, last_round = _end(session, rank.stop_reason, rank.round, config.rounds)
     if recorders.checkpoints is not None:
         unfinished = stopped_by in STOPPED_EARLY or needs_more_rounds(stopped_by, to_dict(config))
@@ -54,10 +58,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None = None) -> Out
     local = problem.local
     if recorders.failures is not None and survivors is not None:
         local = recorders.failures.with_new_owners(session.rank, survivors)
-    equal = layout.method.exchange == "standby"
-    together = equal and len(set(session.comm.allgather(rank.round))) == 1
-    last_loss = rank.loss_part() if together and not failed else None
-    history = evaluate.history(session, local, recorders.snapshots, last_loss, equal)
+    history = evaluate.history(session, local, recorders.snapshots, {} if failed else losses, equal)
     stacked_params = stack(session, rank.params, equal, scratch)
     ranks = session.comm.gather(_counts(session, run))
     if recorders.checkpoints is not None and session.root:
@@ -85,6 +86,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None = None) -> Out
         wall_s=max(row["wall_s"] for row in ranks),
         loss_optimum=loss_optimum,
         stopped_by=stopped_by,
+        warning=warning,
         # Without the events of every rank the run cannot be replayed.
         events=None if recorders.events is None or failed else events,
         timeline=None if recorders.timeline is None or failed else times,
@@ -102,14 +104,10 @@ def _check_divergence(session: Session, run: Run) -> None:
     diverged_in = session.comm.allgather(rank.round if rank.diverged else None)
     rounds = [round_ for round_ in diverged_in if round_ is not None]
     if rounds:
+        if reason := next(filter(None, session.comm.allgather(rank.warning())), None):
+            raise session.agreed(RunError(reason))
         step_size = None if has_own_steps(run.problem.layout.config) else rank.worker.step_size(rank.round)
         raise session.agreed(divergence(min(rounds), step_size))
-
-
-def _adopt_newest(session: Session, run: Run) -> None:
-    """Give all ranks the parameters of the rank that has completed the most rounds. Collective."""
-    newest = int(np.argmax(session.comm.allgather(run.rank.round)))
-    run.rank.adopt(broadcast(session.comm, run.rank.params, newest))
 
 
 def _end(session: Session, reason: str | None, round_: int, n_rounds: int) -> tuple[str, int]:

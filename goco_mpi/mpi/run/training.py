@@ -23,6 +23,7 @@ from goco_mpi.mpi.shrink import retry_without_failed_ranks, shrink
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.record.outcome import Outcome
+from goco_mpi.record.recorders import KnownLosses
 
 
 def train_experiment(
@@ -56,7 +57,7 @@ def train_experiment(
     with contextlib.ExitStack() as stack:
         local, loading = load(session, layout, stack)
         dissimilarity = None
-        if layout.method.exchange != "standby":  # whose set-up does not wait for slow ranks
+        if layout.method.exchange != "standby" and not config.method.preconditioned:  # these wait for no slow rank
             dissimilarity = evaluate.gradient_dissimilarity(session, local, layout.placement.n_shards)
         warm = None if warm_start is None else resume.warm_start(session, warm_start, local.n_params)
         start = np.zeros(local.n_params) if warm is None else warm
@@ -71,6 +72,9 @@ def minimize_problem(session: Session, problem: Problem, control: Control) -> Ou
 
     Results and errors are those of `train_experiment`.
     """
+    losses = KnownLosses()
+    if problem.layout.method.exchange == "standby":
+        control = dataclasses.replace(control, observers=[*control.observers, losses])
     run = set_up(session, problem, control)
     config = problem.layout.config
     thread = None
@@ -86,7 +90,9 @@ def minimize_problem(session: Session, problem: Problem, control: Control) -> Ou
     if session.fault_tolerant:
         shrink(session, config.stop.shutdown_s)
     scratch = None if control.resume_point is None else control.resume_point.directory.parent
-    return retry_without_failed_ranks(session, lambda: evaluate_run(session, run, scratch), config.stop.shutdown_s)
+    return retry_without_failed_ranks(
+        session, lambda: evaluate_run(session, run, losses.by_round, scratch), config.stop.shutdown_s
+    )
 
 
 def _cancel_if_requested(session: Session, rank: RankRounds, requests: StopRequests | None) -> None:
