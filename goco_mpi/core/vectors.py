@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core import threads
+from goco_mpi.core import spare_memory, threads
 
 Array = NDArray[np.float64]
 
@@ -43,7 +43,7 @@ def dot(one: Array, other: Array) -> float:
 
 def mapped(function: Callable[..., Any], *vectors: NDArray[Any], out: Array | None = None) -> Array:
     """Return a function of each element of vectors, in ``out`` if given."""
-    result = np.empty(vectors[0].shape) if out is None else out
+    result = empty(*vectors[0].shape) if out is None else out
     each(lambda own, *parts: np.copyto(own, function(*parts)), result, *vectors)
     return result
 
@@ -56,10 +56,15 @@ def each(function: Callable[..., object], *vectors: NDArray[Any]) -> None:
     threads.each(lambda part: function(*(vector[part] for vector in vectors)), parts(len(vectors[0])))
 
 
+def empty(*shape: int) -> Array:
+    """Return an array with undefined values."""
+    return spare_memory.empty(shape, np.float64)
+
+
 def zeros(length: int) -> Array:
     """Return a vector of zeros."""
-    result = np.empty(length)
-    threads.touch(result)
+    result = empty(length)
+    each(lambda part: part.fill(0.0), result)
     return result
 
 

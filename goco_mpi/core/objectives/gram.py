@@ -24,7 +24,7 @@ def row_cost(n_entries: float, size: int) -> float:
     return min(float(n_entries) ** 2, size * (4.0 + size / MATRIX_SPEED))
 
 
-def gram(matrix: Matrix, columns: Index, rows: Index, weights: Array) -> Array:
+def gram(matrix: Matrix, columns: Index, rows: Index, weights: Array, single: bool = False) -> Array:
     """Return X' diag(weights) X, where X has some rows and columns of a matrix.
 
     Parameters
@@ -35,18 +35,20 @@ def gram(matrix: Matrix, columns: Index, rows: Index, weights: Array) -> Array:
     rows : ndarray of int
     weights : ndarray like ``rows``
         Not negative.
+    single : bool
+        Whether dense products may be taken in single precision.
     """
     x, size = matrix.features, len(columns)
     stored = columns[columns < matrix.n_features]
     shift = np.zeros(size)
     if matrix.shift is not None:
         shift[: len(stored)] = matrix.shift[stored]
-    cost = row_cost(np.inf, size)
+    cost, dtype = row_cost(np.inf, size), np.float32 if single else np.float64
 
     def of_dense(task: slice) -> Array:
         length = max(MIN_BLOCK_ROWS, CACHED_BYTES // (8 * size))
-        out, product = np.zeros((size, size)), np.empty((size, size))
-        room = np.empty((min(length, task.stop - task.start), size))
+        out, product = np.zeros((size, size)), np.empty((size, size), dtype)
+        room = np.empty((min(length, task.stop - task.start), size), dtype)
         for start in range(task.start, task.stop, length):
             part = slice(start, min(start + length, task.stop))
             own = x[part] if len(rows) == matrix.n_rows else x[rows[part]]

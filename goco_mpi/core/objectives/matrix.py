@@ -14,9 +14,9 @@ from goco_mpi.core.objectives import kernels
 from goco_mpi.core.objectives.features import Array, Buffers, Features, nbytes, view_of
 from goco_mpi.core.objectives.tiles import Tiles
 
-CACHED_BYTES = 1 << 19
+CACHED_BYTES = 3 << 17
 """Size of a block of rows that stays in the cache beside a copy of it."""
-MIN_TILED_COLUMNS, MIN_TILED_ENTRIES = 1 << 15, 1 << 15
+MIN_TILED_COLUMNS, MIN_TILED_ENTRIES = 1 << 11, 1 << 16
 """Size from which sparse rows are multiplied as `Tiles`."""
 
 _buffers = Buffers()

@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from goco_mpi.core import threads
+from goco_mpi.core import threads, vectors
 from goco_mpi.core.objectives import kernels
 from goco_mpi.core.objectives.features import Array, Buffers
+from goco_mpi.core.objectives.matrix import CACHED_BYTES
 from goco_mpi.core.objectives.tiles import Tiles, Wave
 from goco_mpi.core.objectives.weighted_rows import WeightedRows
 
@@ -80,6 +81,8 @@ class GradientPass:
             add = partial(kernels.add, kernels.KINDS[objective.name], self._params, rows)
             # A row with several outputs takes longer. Smaller blocks keep the time between two blocks the same.
             block_bytes = kernels.BLOCK_FACTOR * block_bytes // objective.n_outputs
+        elif matrix.is_dense:
+            block_bytes = min(block_bytes, CACHED_BYTES)
         tasks = matrix.tasks(0 if out is None else out.nbytes)
         sums, losses = {0: out}, [0.0] * len(tasks)
         longest = max(-(-matrix.n_rows // len(tasks)), 1)
@@ -127,7 +130,7 @@ class GradientPass:
         out = whole
         if len(table) != matrix.n_columns or not out.flags.c_contiguous:
             table, out = table.take(matrix.columns, axis=0), np.zeros((matrix.n_columns, n_outputs))
-        outputs = np.empty((matrix.n_rows, n_outputs))
+        outputs = vectors.empty(matrix.n_rows, n_outputs)
         sums: dict[int, tuple[float, Array]] = {}
 
         def weigh(rows: slice) -> None:

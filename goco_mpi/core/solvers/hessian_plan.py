@@ -21,11 +21,13 @@ MAX_ENTRIES = 1 << 23
 MAX_JOINT = 700
 """Largest number of parameters for which all classes have one Hessian."""
 MIN_HEAD = 512
+MIN_SINGLE = 256
+"""Size of a block from which single precision saves time."""
 HEAD_ROUNDS = 3.0
 """Rounds whose work the factorisation of the head of wide data may take."""
 SAMPLE_ROUNDS, EXACT_ROUNDS = 2.0, 12.0
 """Rounds whose work the products of a sample may take, and those of all rows for a quadratic loss."""
-MIN_DENSE_ROWS, MIN_SPARSE_ROWS = 8, 32
+MIN_DENSE_ROWS, MIN_SPARSE_ROWS = 12, 32
 """Smallest number of sampled rows per column of the head."""
 
 
@@ -45,6 +47,8 @@ class HessianPlan:
         Whether the other columns all get the same diagonal. Steps then stay in the span of the rows.
     product_rounds, factor_rounds : float
         The work of the block from all rows, and of its factorisation, in rounds.
+    is_single : bool
+        Whether the products of a sample are taken in single precision.
     """
 
     head: NDArray[np.intp]
@@ -53,6 +57,7 @@ class HessianPlan:
     is_isotropic: bool = False
     product_rounds: float = 0.0
     factor_rounds: float = 0.0
+    is_single: bool = False
 
     @property
     def rounds(self) -> float:
@@ -71,11 +76,13 @@ def plan_hessian(columns: Columns, l2: Array, n_outputs: int, quadratic: bool) -
     n_blocks = n_outputs * (n_outputs + 1) // 2 if is_joint else n_outputs
     product_rounds = n_blocks * columns.n_rows * row_cost(per_row + 1.0, size) / round_work
     factor_rounds = 2 * n_outputs ** (3 if is_joint else 1) * size**3 / MATRIX_SPEED / round_work
-    fewest = size * (MIN_DENSE_ROWS if 2 * per_row > n_columns else MIN_SPARSE_ROWS)
+    is_dense = 2 * per_row > n_columns
+    fewest = size * (MIN_DENSE_ROWS if is_dense else MIN_SPARSE_ROWS)
     fraction = max(SAMPLE_ROUNDS / product_rounds, fewest / columns.n_rows)
     if fraction > 0.5 or (quadratic and product_rounds <= EXACT_ROUNDS):
         fraction = 1.0
-    return HessianPlan(_heaviest(columns, l2, size), fraction, is_joint, False, product_rounds, factor_rounds)
+    is_single = fraction < 1.0 and is_dense and size >= MIN_SINGLE
+    return HessianPlan(_heaviest(columns, l2, size), fraction, is_joint, False, product_rounds, factor_rounds, is_single)
 
 
 def _heaviest(columns: Columns, l2: Array, size: int) -> NDArray[np.intp]:

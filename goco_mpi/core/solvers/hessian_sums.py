@@ -22,9 +22,10 @@ from goco_mpi.core.vectors import Array
 if TYPE_CHECKING:
     from goco_mpi.core.solvers.weak_directions import WeakDirections
 
-MAX_INFLATION = 1e9
+MAX_INFLATION, MAX_INFLATION_OF_SINGLE = 1e9, 2e4
 """Largest entry of the inverse of a Hessian with a diagonal of ones for which a Cholesky factor is exact enough."""
 MAX_WEAK_SUMS = 10
+TAIL_FACTOR = 1.0
 TINY = 1e-300
 
 
@@ -76,7 +77,7 @@ class HessianSums:
         choose = self._sampler(found, terms.random(piece))
 
         def block(rows: NDArray[np.intp], weights: Array) -> Array:
-            return gram(matrix, head, rows, weights)[_triangle(len(head))]
+            return gram(matrix, head, rows, weights, self._is_single)[_triangle(len(head))]
 
         if self.plan.is_joint:
             # The blocks of a class add up to 0, so that those between different classes give all.
@@ -95,6 +96,10 @@ class HessianSums:
     @property
     def _is_sampled(self) -> bool:
         return self.plan.fraction < 1.0 and self._fraction == 1.0
+
+    @property
+    def _is_single(self) -> bool:
+        return self._is_sampled and self.plan.is_single
 
     @property
     def _needs_moments(self) -> bool:
@@ -146,16 +151,19 @@ class HessianSums:
         n_moments = 2 * self._table.size * self._needs_moments
         n_blocks = n_outputs * (n_outputs - 1) // 2 if self.plan.is_joint else n_outputs
         blocks = [_symmetric(part, len(head)) for part in np.split(total[n_moments:], n_blocks)]
-        l2 = self._l2[head]
+        l2, limit = self._l2[head], MAX_INFLATION_OF_SINGLE if self._is_single else MAX_INFLATION
         if self.plan.is_joint:
             joint, squares = _joined(blocks, n_outputs)
-            factors = [_factor(joint, np.repeat(l2, n_outputs))]
+            factors = [_factor(joint, np.repeat(l2, n_outputs), limit)]
         else:
             squares = np.array([block.diagonal() for block in blocks]).T
-            factors = threads.each(lambda block: _factor(block, l2), blocks)
+            factors = threads.each(lambda block: _factor(block, l2, limit), blocks)
         failed = [k for k, factor in enumerate(factors) if factor is None]
         if failed and self._fraction < 1.0:
             self.is_done = True
+            return False
+        if failed and self._is_single:
+            self.plan = replace(self.plan, is_single=False)
             return False
         if failed and (self._is_sampled or self.plan.is_joint):
             self.plan = replace(self.plan, fraction=1.0, is_joint=self.plan.is_joint and self._is_sampled)
@@ -178,7 +186,7 @@ class HessianSums:
         means = vectors.mapped(lambda own: own * per_weight, sums)
 
         def inverse(squares: Array, sums: Array, means: Array, l2: Array) -> Array:
-            return np.asarray(1.0 / (np.maximum(squares - sums * means, 1e-8 * squares) + (l2[:, None] + TINY)))
+            return np.asarray(1.0 / (TAIL_FACTOR * np.maximum(squares - sums * means, 1e-8 * squares) + (l2[:, None] + TINY)))
 
         inverses = vectors.mapped(inverse, squares, sums, means, self._l2)
         if self.plan.is_isotropic:
@@ -226,7 +234,7 @@ def _joined(between: list[Array], n_classes: int) -> tuple[Array, Array]:
     return matrix, diagonal
 
 
-def _factor(products: Array, l2: Array) -> Array | None:
+def _factor(products: Array, l2: Array, max_inflation: float = MAX_INFLATION) -> Array | None:
     """Return the inverse Cholesky factor of a Hessian; None if its columns depend too much on each other."""
     hessian = products.copy()
     hessian.reshape(-1)[:: len(l2) + 1] += l2
@@ -235,4 +243,4 @@ def _factor(products: Array, l2: Array) -> Array | None:
     except np.linalg.LinAlgError:
         return None
     inflation = np.einsum("ij,ij->j", factor, factor) * hessian.diagonal()
-    return factor if inflation.max(initial=0.0) <= MAX_INFLATION else None
+    return factor if inflation.max(initial=0.0) <= max_inflation else None

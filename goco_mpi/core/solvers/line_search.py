@@ -57,7 +57,7 @@ class LineSearch:
 
     def propose(self, step: Array) -> None:
         """Try this step from the point next."""
-        self.trial, self._step = np.empty_like(step), step
+        self.trial, self._step = vectors.empty(len(step)), step
 
         def move(point: Array, step: Array, trial: Array, gradient: Array) -> Array:
             np.add(point, step, out=trial)

@@ -50,7 +50,7 @@ class Preconditioner:
     def solve(self, vector: Array) -> Array:
         """Return P^-1 times a vector."""
         table = self._table(vector)
-        out, last = np.empty_like(table), table[-1]
+        out, last = vectors.empty(*table.shape), table[-1]
 
         def of_tail(own: Array, means: Array, inverses: Array, out: Array) -> Any:
             np.multiply(own - means * last, inverses, out=out)

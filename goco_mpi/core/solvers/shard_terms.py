@@ -76,8 +76,8 @@ class Piece:
         """Return a table with a row for each column of the solver as one for ``rows.matrix.columns``."""
         if self._is_whole:
             return table
-        taken = np.empty((len(self._places), table.shape[1]))
-        vectors.mapped(lambda places: table.take(places, axis=0), self._places, out=taken)
+        taken = vectors.empty(len(self._places), table.shape[1])
+        vectors.each(lambda places, out: table.take(places, 0, out, "clip"), self._places, taken)
         if isinstance(self._kept, slice):
             return taken
         result = np.zeros((self.rows.matrix.n_columns, table.shape[1]))
@@ -93,7 +93,7 @@ class Piece:
         places = self._places if width == 1 else (self._places[:, None] * width + np.arange(width)).reshape(-1)
         if len(vector) <= MAX_SPARSE_FILL * size:
             return SparseTerm(np.append(places, size + np.arange(len(rest))), np.append(values, rest), size + len(rest))
-        result = np.zeros(size + len(rest))
+        result = vectors.zeros(size + len(rest))
         vectors.each(result.__setitem__, places, values)
         result[size:] = rest
         return result
