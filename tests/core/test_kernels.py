@@ -18,7 +18,7 @@ if kernels.compiled is None:
     pytest.skip("the compiled kernels were not built: no compiler", allow_module_level=True)
 
 COMPILED = kernels.compiled
-CASES = [("least_squares", False), ("logistic", False), *((kind, True) for kind in objectives.KINDS)]
+CASES = [("least_squares", False), ("logistic", False), *((kind, True) for kind in kernels.KINDS)]
 
 
 @contextlib.contextmanager
@@ -146,7 +146,7 @@ def test_targets_that_are_no_class_are_handled_as_with_numpy():
         np.testing.assert_allclose(one, other, rtol=1e-12)
 
 
-@pytest.mark.parametrize("kind", objectives.KINDS)
+@pytest.mark.parametrize("kind", kernels.KINDS)
 @pytest.mark.parametrize("dtype", [np.float64, np.float32])
 @pytest.mark.parametrize("wide", [False, True])
 def test_csr_values_that_are_all_one_are_detected(kind, dtype, wide):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from operator import call
@@ -9,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core import threads
+from goco_mpi.core import threads, vectors
 from goco_mpi.core.objectives import kernels
 from goco_mpi.core.objectives.features import Array, Buffers, Features, nbytes, view_of
 from goco_mpi.core.objectives.tiles import Tiles
@@ -153,7 +154,7 @@ class Matrix:
         """
         values, shape = np.ascontiguousarray(values), (len(powers), self.n_columns, values.shape[1])
         if self.tiles is not None:
-            out = np.zeros(shape)
+            out = vectors.zeros(math.prod(shape)).reshape(shape)
             for power, own in zip(powers, out, strict=True):
                 for wave in self.tiles.pull_back(values, own, power):
                     threads.each(call, wave)

@@ -190,6 +190,6 @@ def moments(objective: Objective, table: Array, rows: WeightedRows) -> Array:
 
 
 def _ignore_weightless(outputs: Array, weights: Array) -> None:
-    """Set the outputs of rows of weight 0 to 0. Their features may be fill values, with which a loss overflows."""
+    """Set the outputs of rows of weight 0 to 1. Their features may be fill values, with which a loss overflows."""
     if np.count_nonzero(weights) < len(weights):
-        outputs[weights == 0.0] = 0.0
+        outputs[weights == 0.0] = 1.0

@@ -23,7 +23,7 @@ MAX_JOINT = 700
 MIN_HEAD = 512
 MIN_SINGLE = 256
 """Size of a block from which single precision saves time."""
-HEAD_ROUNDS = 3.0
+HEAD_ROUNDS = 1.0
 """Rounds whose work the factorisation of the head of wide data may take."""
 SAMPLE_ROUNDS, EXACT_ROUNDS = 2.0, 12.0
 """Rounds whose work the products of a sample may take, and those of all rows for a quadratic loss."""
@@ -82,7 +82,9 @@ def plan_hessian(columns: Columns, l2: Array, n_outputs: int, quadratic: bool) -
     if fraction > 0.5 or (quadratic and product_rounds <= EXACT_ROUNDS):
         fraction = 1.0
     is_single = fraction < 1.0 and is_dense and size >= MIN_SINGLE
-    return HessianPlan(_heaviest(columns, l2, size), fraction, is_joint, False, product_rounds, factor_rounds, is_single)
+    return HessianPlan(
+        _heaviest(columns, l2, size), fraction, is_joint, False, product_rounds, factor_rounds, is_single
+    )
 
 
 def _heaviest(columns: Columns, l2: Array, size: int) -> NDArray[np.intp]:

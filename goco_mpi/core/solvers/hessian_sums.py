@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 MAX_INFLATION, MAX_INFLATION_OF_SINGLE = 1e9, 2e4
 """Largest entry of the inverse of a Hessian with a diagonal of ones for which a Cholesky factor is exact enough."""
 MAX_WEAK_SUMS = 10
-TAIL_FACTOR = 1.0
+TAIL_FACTOR = 2.0
+"""Factor on the diagonal outside the head. Rare columns of one row move together, and their curvatures add up."""
 TINY = 1e-300
 
 
@@ -77,7 +78,7 @@ class HessianSums:
         choose = self._sampler(found, terms.random(piece))
 
         def block(rows: NDArray[np.intp], weights: Array) -> Array:
-            return gram(matrix, head, rows, weights, self._is_single)[_triangle(len(head))]
+            return gram(matrix, head, rows, weights, self._is_single)[triangle(len(head))]
 
         if self.plan.is_joint:
             # The blocks of a class add up to 0, so that those between different classes give all.
@@ -91,7 +92,11 @@ class HessianSums:
         if not self._needs_moments:
             return np.concatenate(blocks)
         sums = matrix.pull_back(curvatures, (1, 2))
-        return found.term(np.concatenate([np.hstack(list(sums)).reshape(-1), *blocks]), 2 * n_outputs)
+        vector = vectors.empty(sums.size + sum(map(len, blocks)))
+        by_column = vector[: sums.size].reshape(-1, 2 * n_outputs)
+        vectors.each(lambda out, *parts: np.concatenate(parts, axis=1, out=out), by_column, *sums)
+        np.concatenate([*blocks, []], out=vector[sums.size :])
+        return found.term(vector, 2 * n_outputs)
 
     @property
     def _is_sampled(self) -> bool:
@@ -150,7 +155,7 @@ class HessianSums:
         (n_columns, n_outputs), head = self._table.shape, self.plan.head
         n_moments = 2 * self._table.size * self._needs_moments
         n_blocks = n_outputs * (n_outputs - 1) // 2 if self.plan.is_joint else n_outputs
-        blocks = [_symmetric(part, len(head)) for part in np.split(total[n_moments:], n_blocks)]
+        blocks = [symmetric(part, len(head)) for part in np.split(total[n_moments:], n_blocks)]
         l2, limit = self._l2[head], MAX_INFLATION_OF_SINGLE if self._is_single else MAX_INFLATION
         if self.plan.is_joint:
             joint, squares = _joined(blocks, n_outputs)
@@ -186,7 +191,9 @@ class HessianSums:
         means = vectors.mapped(lambda own: own * per_weight, sums)
 
         def inverse(squares: Array, sums: Array, means: Array, l2: Array) -> Array:
-            return np.asarray(1.0 / (TAIL_FACTOR * np.maximum(squares - sums * means, 1e-8 * squares) + (l2[:, None] + TINY)))
+            return np.asarray(
+                1.0 / (TAIL_FACTOR * np.maximum(squares - sums * means, 1e-8 * squares) + (l2[:, None] + TINY))
+            )
 
         inverses = vectors.mapped(inverse, squares, sums, means, self._l2)
         if self.plan.is_isotropic:
@@ -206,13 +213,15 @@ class HessianSums:
 
 
 @functools.lru_cache(maxsize=1)
-def _triangle(size: int) -> NDArray[np.bool_]:
+def triangle(size: int) -> NDArray[np.bool_]:
+    """Return the mask of the entries of a symmetric matrix that are sent."""
     return np.tri(size, dtype=np.bool_)
 
 
-def _symmetric(triangle: Array, size: int) -> Array:
+def symmetric(entries: Array, size: int) -> Array:
+    """Return the symmetric matrix with these entries in its `triangle`."""
     matrix = np.empty((size, size))
-    matrix[_triangle(size)] = matrix.T[_triangle(size)] = triangle
+    matrix[triangle(size)] = matrix.T[triangle(size)] = entries
     return matrix
 
 

@@ -235,7 +235,8 @@ class PreconditionedLbfgs(Solver):
         self._decrement = abs(search.slope)
         if self._first_decrement == math.inf and self._start is None:
             self._first_decrement = self._decrement
-        self._size = math.sqrt(vectors.total(lambda h, x: (h * x) @ x, matrix.diagonal.reshape(-1), search.point))
+        if matrix.is_whole or self._age % 8 == 1:
+            self._size = math.sqrt(vectors.total(lambda h, x: (h * x) @ x, matrix.diagonal.reshape(-1), search.point))
         if self._age:
             self._progress.observe(search.value, self._noise, self._decrement)
         is_slow = self._decrement > SLOW * before
