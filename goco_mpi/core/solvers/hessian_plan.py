@@ -79,7 +79,8 @@ def plan_hessian(columns: Columns, l2: Array, n_outputs: int, quadratic: bool) -
     is_dense = 2 * per_row > n_columns
     fewest = size * (MIN_DENSE_ROWS if is_dense else MIN_SPARSE_ROWS)
     fraction = max(SAMPLE_ROUNDS / product_rounds, fewest / columns.n_rows)
-    if fraction > 0.5 or (quadratic and product_rounds <= EXACT_ROUNDS):
+    needs_rank = size == n_columns and not l2.any()  # which only all rows show
+    if fraction > 0.5 or (quadratic and (needs_rank or product_rounds <= EXACT_ROUNDS)):
         fraction = 1.0
     is_single = fraction < 1.0 and is_dense and size >= MIN_SINGLE
     return HessianPlan(

@@ -24,7 +24,7 @@ import numpy as np
 from goco_mpi.core import vectors
 from goco_mpi.core.objectives.passes import moments
 from goco_mpi.core.solvers import doubts
-from goco_mpi.core.solvers.columns import EPSILON, ColumnSums
+from goco_mpi.core.solvers.columns import EPSILON, Columns, ColumnSums
 from goco_mpi.core.solvers.hessian_plan import HessianPlan, plan_hessian
 from goco_mpi.core.solvers.hessian_sums import HessianSums
 from goco_mpi.core.solvers.line_search import LineSearch
@@ -65,9 +65,12 @@ class PreconditionedLbfgs(Solver):
     stage : str
         The kind of the next sum.
     search : LineSearch
+    known_hessian : Preconditioner or None
+        May be set to the `exact_hessian` of a solver for the same rows and penalty with other targets.
     """
 
     search: LineSearch
+    known_hessian: Preconditioner | None = None
 
     def __init__(self, terms: RowTerms, params: Array, tolerance: float) -> None:
         objective = terms.objective
@@ -85,9 +88,18 @@ class PreconditionedLbfgs(Solver):
         self._age = self._n_sample_steps = self._n_failed_checks = 0
         self._is_from_sample = False
 
+    @property
+    def columns(self) -> Columns:
+        """The columns that are used."""
+        return self._statistics.columns
+
+    def exact_hessian(self) -> Preconditioner | None:
+        """Return P if it is the Hessian everywhere."""
+        return self._preconditioner if self._preconditioner is not None and self._is_exact else None
+
     def params(self) -> Array:
         """See `Solver`."""
-        columns = self._statistics.columns
+        columns = self.columns
         if self.stage != COLUMNS:
             return columns.params(self.search.point, self._n_outputs)
         return np.zeros(columns.n_all * self._n_outputs) if self._start is None else self._start
@@ -102,7 +114,7 @@ class PreconditionedLbfgs(Solver):
 
     def _term(self, terms: Terms, piece: int) -> Term:
         assert isinstance(terms, RowTerms)
-        columns = self._statistics.columns
+        columns = self.columns
         if self.stage == COLUMNS:
             return self._statistics.term(terms, piece)
         if self._hessian is not None:
@@ -130,7 +142,7 @@ class PreconditionedLbfgs(Solver):
             self._take_gradient(total, terms.n_pieces)
 
     def _begin(self, terms: RowTerms) -> None:
-        columns, self.error = self._statistics.columns, self._statistics.error
+        columns, self.error = self.columns, self._statistics.error
         if self.error is not None or not len(columns.used):
             self._start = None
             self._end(converged=self.error is None)
@@ -150,7 +162,7 @@ class PreconditionedLbfgs(Solver):
 
     def _first_point(self) -> Array:
         if self._start is not None:
-            table = self._statistics.columns.point(self._start).reshape(-1, self._n_outputs)
+            table = self.columns.point(self._start).reshape(-1, self._n_outputs)
             return (table - table.mean(axis=1, keepdims=True) if self._n_outputs > 1 else table).reshape(-1)
         point = np.zeros(len(self._penalty.l2))
         point[-1] = self._first_intercept
@@ -169,7 +181,7 @@ class PreconditionedLbfgs(Solver):
     def _noise(self) -> float:
         """The possible rounding error of F. It grows with the products that cancel in an output."""
         value, of_outputs = abs(self.search.value or 0.0), 4.0 * EPSILON * self._size
-        of_logarithms = EPSILON * self._statistics.columns.weight * (self._n_outputs > 1)
+        of_logarithms = EPSILON * self.columns.weight * (self._n_outputs > 1)
         return ROUNDING * value + of_outputs * (math.sqrt(value) + of_outputs) + of_logarithms
 
     def _take_gradient(self, total: Array, n_pieces: int) -> None:
@@ -209,8 +221,12 @@ class PreconditionedLbfgs(Solver):
         self.search.restart(point)
 
     def _renew(self) -> None:
+        if self.known_hessian is not None and self._preconditioner is None and self._is_exact:
+            self._preconditioner, self._age = self.known_hessian, 0
+            self._step()
+            return
         self.stage, self._preconditioner = HESSIAN, None
-        self._hessian = HessianSums(self._statistics.columns, self._l2, self._plan, self.search.point, self._fraction)
+        self._hessian = HessianSums(self.columns, self._l2, self._plan, self.search.point, self._fraction)
 
     def _take_preconditioner(self, sums: HessianSums) -> None:
         self.stage, self._hessian, self._plan, self._preconditioner = GRADIENT, None, sums.plan, sums.result
@@ -296,7 +312,7 @@ class PreconditionedLbfgs(Solver):
             else:
                 self._leave_sample(self.search.point)
         elif self._plan.is_isotropic and not self._is_converged:
-            self._plan = plan_hessian(self._statistics.columns, self._l2, 1, quadratic=True)
+            self._plan = plan_hessian(self.columns, self._l2, 1, quadratic=True)
             self._progress = Progress()
             self._renew()
         elif self._age and not self._is_exact and not self._is_converged and self._n_failed_checks < MAX_FAILED_CHECKS:
@@ -319,8 +335,8 @@ class PreconditionedLbfgs(Solver):
         if ratios.max() <= (MAX_OVERESTIMATE if is_sharp else MAX_OVERESTIMATE_OF_PART):
             self._finish()
         elif self._n_failed_checks >= MAX_FAILED_CHECKS:
-            column = int(self._statistics.columns.used[ratios.argmax() // self._n_outputs])
-            self._end(self._is_converged, doubts.unbounded(column, self._statistics.columns))
+            column = int(self.columns.used[ratios.argmax() // self._n_outputs])
+            self._end(self._is_converged, doubts.unbounded(column, self.columns))
         else:
             self._n_failed_checks += 1
             self._progress = Progress()
@@ -328,7 +344,7 @@ class PreconditionedLbfgs(Solver):
 
     def _finish(self) -> None:
         assert self._preconditioner is not None
-        columns, matrix = self._statistics.columns, self._preconditioner
+        columns, matrix = self.columns, self._preconditioner
         if not self._is_converged:
             is_separated = self._classifies and (self.search.value or 0.0) <= math.sqrt(SEPARATED) * self._first_value
             self._end(False, doubts.SEPARABLE if is_separated else doubts.stalled(columns, matrix))

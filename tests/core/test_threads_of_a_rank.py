@@ -1,0 +1,118 @@
+"""Passes and solvers use all threads, and their bits do not depend on the number of threads."""
+
+import threading
+import tracemalloc
+
+import numpy as np
+import pytest
+import scipy.sparse as sp
+from scipy.special import expit
+from threadpoolctl import threadpool_limits
+
+from goco_mpi.core import objectives, threads
+from goco_mpi.core.objectives import WeightedRows, kernels
+from goco_mpi.core.objectives.gram import gram
+from goco_mpi.core.solvers.choice import solver_for
+from goco_mpi.core.solvers.shard_terms import RowTerms
+from goco_mpi.core.standby.terms import added
+from goco_mpi.record.flatten import flatten, restore
+
+
+@pytest.fixture(autouse=True)
+def small_tasks(monkeypatch):
+    monkeypatch.setattr(threads, "MIN_TASK_BYTES", 1 << 15)
+    monkeypatch.setattr(threads, "_n_threads", 1)
+    with threadpool_limits(1):
+        yield
+
+
+def make(kind, shape, n_rows=6000):
+    rng = np.random.default_rng(0)
+    if shape == "dense":
+        x = rng.normal(size=(n_rows, 12))
+    else:
+        columns = ((200_000 if shape == "wide" else 40) * rng.random(12 * n_rows) ** 3).astype(int)
+        x = sp.csr_array((rng.choice([1.0, 0.3], len(columns)), columns, np.arange(n_rows + 1) * 12))
+    n_classes = 3 if kind == "softmax" else 2
+    targets = rng.choice([0.0, 1.0, 2.0] if kind == "softmax" else [-1.0, 1.0], n_rows)
+    objective = objectives.build(kind, x.shape[1] + 1, np.append(np.ones(x.shape[1]), 0.0), n_classes, 1 << 12)
+    return objective, WeightedRows(x, targets, rng.random(n_rows), intercept=True)
+
+
+def solved(objective, rows, n_pieces=1, n_sums=100, between=lambda solver: solver):
+    ends = np.linspace(0, rows.n_rows, n_pieces + 1).astype(int).tolist()
+    terms = RowTerms(objective, lambda piece: rows.part(slice(*ends[piece : piece + 2]), 0.0), n_pieces, 0)
+    solver = solver_for(terms, np.zeros(objective.n_params), 1e-9)
+    for _ in range(n_sums):
+        if solver.end_reason is None:
+            solver.take_sum(terms, added(solver.term(terms, piece) for piece in range(n_pieces)))
+            solver = between(solver)
+    return solver.params()
+
+
+def test_tasks_run_at_the_same_time():
+    threads.use(4)
+    all_there = threading.Barrier(4)
+    assert sorted(threads.each(lambda _: all_there.wait(60), range(4))) == [0, 1, 2, 3]
+
+
+def test_an_error_of_a_task_reaches_the_caller():
+    threads.use(3)
+    with pytest.raises(IndexError):
+        threads.each([0, 1, 2].__getitem__, range(6))
+    assert threads.each(lambda n: sum(threads.each(abs, range(n))), range(5)) == [0, 0, 1, 3, 6]
+
+
+@pytest.mark.parametrize("shape", ["dense", "sparse", "wide"])
+@pytest.mark.parametrize("kind", ["least_squares", "logistic", "softmax"])
+def test_bits_do_not_depend_on_the_number_of_threads(kind, shape):
+    found = set()
+    for n_threads in (1, 5):
+        threads.use(n_threads)
+        objective, rows = make(kind, shape)
+        params, whole, in_steps = solved(objective, rows, n_sums=7), *np.empty((2, objective.n_params))
+        objective.loss_and_gradient(params, rows, whole)
+        assert len(list(objective.gradient_blocks(params, rows, in_steps))) > 1
+        assert params.any()
+        found |= {params.tobytes() + whole.tobytes(), params.tobytes() + in_steps.tobytes()}
+    assert len(found) == 1
+
+
+@pytest.mark.parametrize("compiled", [kernels.compiled, None])
+def test_wide_products_are_those_of_scipy(compiled, monkeypatch):
+    monkeypatch.setattr(kernels, "compiled", compiled)
+    objective, rows = make("logistic", "wide")
+    x = sp.csr_array(sp.hstack([rows.features, np.ones((rows.n_rows, 1))]))
+    params, head = np.random.default_rng(1).normal(size=x.shape[1]), np.r_[:30, x.shape[1] - 1]
+    expected = x.T @ (-rows.weights * rows.targets * expit(-rows.targets * (x @ params)))
+    np.testing.assert_allclose(objective.gradient(params, rows), expected, atol=1e-10)
+    block = x[:, head].toarray()
+    found = gram(rows.matrix, head, np.arange(rows.n_rows), rows.weights)
+    np.testing.assert_allclose(found, block.T @ (rows.weights[:, None] * block), atol=1e-9)
+
+
+def test_sparse_terms_of_pieces_give_the_same_model(monkeypatch):
+    monkeypatch.setattr("goco_mpi.core.objectives.matrix.MIN_TILED_ENTRIES", 1)
+    objective, rows = make("logistic", "wide", 400)
+    np.testing.assert_allclose(solved(objective, rows, n_pieces=7), solved(objective, rows), atol=1e-7)
+
+
+def test_a_solver_continues_from_a_checkpoint_after_any_sum():
+    objective, rows = make("logistic", "dense", 300)
+    rows.features[:, 0], rows.features[:, 1], rows.features[:, 2] = (
+        7.0,
+        1e9 * rows.features[:, 3],
+        1e9 * rows.features[:, 3],
+    )
+    restored = solved(objective, rows, between=lambda solver: restore(*flatten(solver)))
+    assert restored.tobytes() == solved(objective, rows).tobytes()
+
+
+def test_centring_needs_no_copy_of_the_rows():
+    rng = np.random.default_rng(0)
+    rows = WeightedRows(1e6 + rng.random((40_000, 100)), rng.random(40_000), np.ones(40_000), intercept=True)
+    tracemalloc.start()
+    solved(objectives.build("least_squares", 101, 0.0, None), rows)
+    peak = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+    assert peak < 0.15 * rows.features.nbytes
