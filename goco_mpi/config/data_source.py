@@ -9,6 +9,8 @@ GENERATED = ("synthetic_regression", "synthetic_classification", "synthetic_spar
 SYNTHETIC = ("synthetic", *GENERATED)
 NO_PATHS = (*BUNDLED, *SYNTHETIC)
 """Names for ``data.source`` that are not paths."""
+NO_TARGET = "\0"
+"""Stands in ``data.target`` when an estimator reads only features."""
 
 
 def matches(pattern: str) -> list[str]:

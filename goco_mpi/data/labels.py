@@ -43,7 +43,10 @@ class Labels:
         InputError
             If a target is not one of the labels.
         """
-        classes = np.minimum(np.searchsorted(self.values, targets), len(self.values) - 1)
+        if len(self.values) == 2:
+            classes = (targets == self.values[1]).astype(np.intp)
+        else:
+            classes = np.minimum(np.searchsorted(self.values, targets), len(self.values) - 1)
         unknown = targets[self.values[classes] != targets]
         if unknown.size:
             known = ", ".join(f"{value:g}" for value in self.values[:10])

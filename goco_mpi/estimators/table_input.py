@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.read_rows import read_features, read_targets
 from goco_mpi.data.reader_group import ReaderGroup
@@ -30,6 +31,7 @@ def read_source(model: Any, sums: JobSums, source: str | Path | Mapping[str, Any
     """Read the pieces that this rank holds from files or a shard store, and describe the model's columns. Collective.
 
     A table is read as ``goco init`` would choose. The test rows of a shard store are left out.
+    With an empty ``target`` the source needs none.
 
     Raises
     ------
@@ -37,7 +39,9 @@ def read_source(model: Any, sums: JobSums, source: str | Path | Mapping[str, Any
         If the source cannot be read; on all ranks.
     """
     group, n_pieces = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather), sums.holders.n_pieces
-    with open_source(group.from_root(lambda: _keys(source, target)), 0, group) as samples:
+    with open_source(
+        group.from_root(lambda: _keys(source, NO_TARGET if target == "" else target)), 0, group
+    ) as samples:
         weights = samples.weights(ReaderGroup() if samples.on_root else group)
         read: dict[int, Rows] = {}
 

@@ -115,6 +115,8 @@ def test_parts_are_read_in_the_order_of_their_numbers(tmp_path, pattern):
     [
         ("0,1,2\n" + "0.5,4,1\n" * 9, 9, "0"),
         ("land,2019,2020\n" + "a,4,1\nb,4,2\n" * 9, 18, "land"),
+        ("land,2019,2020,2021\na,4,1,0\nb,4,2,0\n", 2, "land"),
+        (",400,450\n0,4,1\n1,4,2\n", 2, "Unnamed: 0"),
         ("1,,\n,,2\n" + "3,4,1\n" * 9, 11, "column_1"),
         ("a,x\nb,y\n" * 9, 18, "column_1"),
         ("kind,side\n" + "a,x\nb,y\n" * 9, 18, "kind"),

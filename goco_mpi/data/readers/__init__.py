@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import numpy as np
 
-from goco_mpi.config.data_source import BUNDLED, GENERATED
+from goco_mpi.config.data_source import BUNDLED, GENERATED, NO_TARGET
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.config.store_manifest import read_manifest
@@ -105,6 +105,8 @@ def open_source(
             return None
         if kind in PARSED:
             source = _reader(FILE_OPENERS[kind])(config, files, ReaderGroup(), streaming, sample)
+        elif config.target == NO_TARGET and kind in FILE_OPENERS:
+            source = open_unlabelled(kind, config)
         else:
             source = _reader(OPENERS[kind])(config, seed) if kind in OPENERS else _reader(FILE_OPENERS[kind])(config)
         return source.n_samples, source.n_features

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from goco_mpi.config.data_keys import TABLE_KEYS, DataConfig
-from goco_mpi.config.data_source import NO_PATHS, split_source
+from goco_mpi.config.data_source import NO_PATHS, NO_TARGET, split_source
 from goco_mpi.config.store_manifest import MANIFEST, is_store
 from goco_mpi.errors import InputError
 
@@ -51,7 +51,7 @@ def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
     """
     source = config.source
     kind, files = (source, []) if source in NO_PATHS else (STORE, []) if is_store(source) else _listed(source)
-    for key in (*TABLE_KEYS, *["target"] * bool(files)):
+    for key in (*TABLE_KEYS, *["target"] * (bool(files) and config.target != NO_TARGET)):
         formats = WITH_TARGET if key == "target" else TABLES
         if kind not in formats and getattr(config, key) != getattr(DataConfig(), key):
             raise InputError(

@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile
@@ -31,6 +32,9 @@ from goco_mpi.data.tables.table_rows import TableRows, convert
 from goco_mpi.data.tasks import in_order, notify
 from goco_mpi.errors import InputError
 
+COMPARED_WORDS = 2000
+"""Categories of a column among which a notice names two that hardly differ."""
+
 
 class Columns:
     """The used columns of a table and their kinds, from its first rows.
@@ -38,6 +42,7 @@ class Columns:
     Attributes
     ----------
     table : TableFiles
+    target : str
     plan : Plan
     identifiers : list of str
         Features that seem to only identify the rows.
@@ -45,19 +50,22 @@ class Columns:
 
     def __init__(self, table: TableFiles) -> None:
         self.table, config = table, table.config
-        if not table.has_header and table.names().place(config.target or "target") is None:
+        labelled = config.target != NO_TARGET
+        if labelled and not table.has_header and table.names().place(config.target or "target") is None:
             raise InputError(
                 f"{table.subject(0)} must name its columns in the first line, or data.target must be one of column_1 "
                 f"to column_{len(table.stored_names(0))}. If that line holds the names, set data.header = true."
             )
-        names, self._target, weights, self._fixed = choose(config, table.names(), table.index)
-        first = table.first_rows([*names, self._target])
+        names, self.target, weights, self._fixed = choose(config, table.names(), table.index)
+        if weights and not labelled:
+            raise InputError("data.weights needs a target. Leave it out.")
+        first = table.first_rows(names + [self.target] * labelled)
         with as_input_error(f"{table.subject(0)} cannot be read"):
             features = tuple(self.infer(name, first[name], table.notices.append) for name in names)
-            target = self.infer(self._target, first[self._target], table.notices.append)
+            target = self.infer(self.target, first[self.target], table.notices.append) if labelled else None
             free = [column for column in features if column.name not in self._fixed and not config.columns]
             self.identifiers = [column.name for column in free if is_identifier(column, first[column.name])]
-        if target.kind in ("date", "other"):
+        if target and target.kind in ("date", "other"):
             raise InputError(
                 f"{table.subject(0)}: column {target.name!r} must hold numbers or words. Got "
                 f"{'dates' if target.kind == 'date' else first[target.name].type}. Choose another target."
@@ -75,9 +83,9 @@ class Columns:
         """Return the kind of a column from some values."""
         is_typed = self.table.is_typed and name not in dict(self.table.files[0].constants)
         fixed = self._fixed.get(name)
-        if name == self._target and is_typed and cells.typed_kind(values.type) is None and values.type != pa.null():
+        if name == self.target and is_typed and cells.typed_kind(values.type) is None and values.type != pa.null():
             fixed = fixed or "category"
-        elif name == self._target and not fixed and cells.typed_kind(values.type) is None:
+        elif name == self.target and not fixed and cells.typed_kind(values.type) is None:
             words = cells.words_of(values, cells.NO_LABEL + self.table.config.missing).used()
             if cells.among(words, cells.NO_NUMBER).all() and (~cells.among(words, ("",))).sum() > 1:
                 fixed = "category"  # such as "none" and "missing"
@@ -133,8 +141,7 @@ class TableSource(ParsedSource[TableRows]):
         return self._columns.plan
 
     def _use_targets(self, summary: TableSummary) -> None:
-        assert self._plan.target is not None
-        name, n = self._plan.target.name, summary.n_unlabelled
+        name, n = self._columns.target, summary.n_unlabelled
         if summary.first_unlabelled:
             block, row, mark = summary.first_unlabelled
             found = f"column {name!r} has {n} missing value{'s' * (n > 1)} in {n + self.n_samples} rows"
@@ -146,7 +153,7 @@ class TableSource(ParsedSource[TableRows]):
         if not self.n_samples:
             cause = "no row with a weight above 0" if self._plan.weights else "no line after the names of the columns"
             raise InputError(f"{self._subject} is empty: it has {cause}.")
-        if self._plan.target.kind == "category":
+        if self._plan.target and self._plan.target.kind == "category":
             words = summary.labels.ascending()
             if words is None or len(words) * max(map(len, words)) > 1 << 26:
                 raise InputError(
@@ -157,10 +164,9 @@ class TableSource(ParsedSource[TableRows]):
             self._notice_similar(name, words, "classes")
 
     def _use_features(self, summary: TableSummary) -> None:
-        assert self._plan.target is not None
         encoding = summary.encoding(self._plan)
         if not self._table.has_header:
-            unnamed = tuple(name for name in self._table.stored_names(0) if name != self._plan.target.name)
+            unnamed = tuple(name for name in self._table.stored_names(0) if name != self._columns.target)
             encoding = replace(encoding, unnamed=unnamed)
         self.encoding, self.stored_encoding = encoding, encoding.to_array()
         self.feature_names = tuple(column.name for column in encoding.columns)
@@ -180,8 +186,8 @@ class TableSource(ParsedSource[TableRows]):
             notices.append(f"no values in {listed(empty)}, so that it is not used.")
         if found := self._columns.identifiers:
             notices.append(f"{listed(found)} is used as a feature. If it only identifies rows, name it in data.ignore.")
-        for column in encoding.categorical if self._sample else ():
-            self._notice_similar(column.name, column.words, "categories")
+        for column in encoding.categorical if self._group.rank == 0 else ():
+            self._notice_similar(column.name, column.words[:COMPARED_WORDS], "categories")
 
     def _notice_similar(self, name: str, words: Iterable[str], what: str) -> None:
         seen: dict[str, str] = {}
@@ -211,14 +217,13 @@ class TableSource(ParsedSource[TableRows]):
     def adapt(self, error: CellError) -> bool:
         """See `ParsedSource`."""
         revised, plan = error.args[3] if error.args[3:] else {}, self._plan
-        assert plan.target is not None
         for column in (*plan.features, plan.target):
-            if column.name in revised and column.kind != "empty":
+            if column and column.name in revised and column.kind != "empty":
                 self._table.notices.append(
                     f"column {column.name!r} begins with {column.kind}s, but is read as categories, as words follow."
                 )
         features = tuple(revised.get(column.name, column) for column in plan.features)
-        self._columns.plan = replace(plan, features=features, target=revised.get(plan.target.name, plan.target))
+        self._columns.plan = replace(plan, features=features, target=revised.get(self._columns.target, plan.target))
         return bool(revised)
 
     def encode(self, parsed: TableRows) -> Any:
@@ -230,6 +235,8 @@ class TableSource(ParsedSource[TableRows]):
 
     def block_targets(self, block: int) -> NDArray[np.float64]:
         """See `BlockSource`."""
+        if self._plan.target is None:
+            return np.zeros(self._size(block))
         values = self.parsed_targets(block).values
         if isinstance(values, cells.Words):
             values = to_numpy(pc.index_in(values.words, value_set=self._words), np.float64, -1)[values.codes]

@@ -11,12 +11,15 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take
 from goco_mpi.errors import InputError
 
 MAX_COLUMNS = 1 << 21
+MAX_MISTAKES = 3
+"""Different words among numbers or dates that are taken for mistakes."""
 MAX_CODES = 12
 """Numbers beside words are the names of categories (1, 2, "more") if there are at most so many different ones."""
 IDENTIFIER = re.compile(r"(?i:(.*[_ .])?(id|uuid)|index|row[_ .]?(names?|number)|unnamed: 0(\.\d)?)|.*[a-z]I[dD]")
@@ -145,7 +148,7 @@ class Names:
 
 def choose(config: DataConfig, names: Names, index: Sequence[str]) -> tuple[list[str], str, str | None, dict[str, str]]:
     """Return the features, the target, the weights, and the kinds that keys have fixed. ``index`` is that of pandas."""
-    target = names.of_key("target", config.target or "target")
+    target = NO_TARGET if config.target == NO_TARGET else names.of_key("target", config.target or "target")
     weights = None if config.weights is None else names.of_key("weights", config.weights)
     if weights == target:
         raise InputError(f"data.weights must name another column than data.target. Got {weights!r} for both.")
@@ -206,11 +209,18 @@ def infer(
             return Column(name, "category")
         return Column(name, "boolean" if cells.among(words, cells.TRUE + cells.FALSE).any() else "number")
     if (form := _date_format(name, words, config.date_format)) or fixed:
-        return Column(name, "date", form or cells.ISO)
+        others = np.flatnonzero(np.isnan(cells.read_dates(words[:2000], form or cells.ISO)))
+        if fixed or len(others) <= MAX_MISTAKES:
+            return Column(name, "date", form or cells.ISO)
+        notice(
+            f"column {name!r} is read as categories, as {words[int(others[0])].as_py()[:60]!r} is not a date "
+            f"in the form {form}."
+        )
+        return Column(name, "category")
     is_like = is_number | cells.matching(words, _LIKE_NUMBER)
     n_like, n_words = int(is_like.sum()), int((~is_like).sum())
     one_mistake = counts[~is_number].sum() == 1 and is_number.any()
-    if one_mistake or (n_like > MAX_CODES and n_words <= max(3, n_like // 20)):
+    if one_mistake or (n_like > MAX_CODES and n_words <= max(MAX_MISTAKES, n_like // 20)):
         return Column(name, "number")
     if 2 * counts[is_like].sum() > counts.sum():
         notice(

@@ -209,9 +209,9 @@ def _first_line(lines: Sequence[_Line], width: int, known: set[str], no_titles: 
     few = [at for at in filled if at not in numeric and 4 * len({row[at] for row in rest}) <= len(rest)]
     is_known = bool(known) and known <= set(map(folded, lines[first].cells))
     is_new = bool(few) and all(top[at] not in NO_NUMBER and not repeated[at] for at in few)
-    return first, (is_known and (len(known) > 1 or not all(map(_is_value, known)))) or (
-        is_new and len(set(top)) == len(top)
-    )
+    has_index = not top[0] and len({row[0] for row in rest if row[0].isdigit()}) == len(rest) > 1
+    is_position = all(len(name) < 3 and name.isdigit() for name in known)
+    return first, len(set(top)) == len(top) and (is_new or has_index or (is_known and not is_position))
 
 
 def _is_value(cell: str) -> bool:
@@ -219,6 +219,7 @@ def _is_value(cell: str) -> bool:
 
 
 def _counts_up(cells: Sequence[str]) -> bool:
-    """Return whether cells are 0, 1, 2 and so on, as pandas names the columns of an array."""
+    """Return whether cells are 0, 1, 2 and so on, as pandas names the columns of an array, or successive years."""
     names = [cell for cell in cells[:EXAMINED_COLUMNS] if _is_value(cell)]
-    return len(names) > 1 and names == [str(number) for number in range(len(names))]
+    first = int(names[0]) if len(names) > 2 and re.fullmatch(r"[12][0-9]{3}", names[0]) else 0
+    return len(names) > 1 and names == [str(first + number) for number in range(len(names))]
