@@ -10,7 +10,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -74,8 +74,10 @@ def variables() -> dict[str, str]:
     return inherited | threads
 
 
-def environment(path: Path) -> Path:
+def environment(path: Path, packages: Sequence[str] = REQUIREMENTS, bare: Sequence[str] = WITHOUT_DEPENDENCIES) -> Path:
     """Return the Python of the peers' environment, which is made if it is missing or has other packages.
+
+    ``bare`` packages are installed without their dependencies.
 
     Raises
     ------
@@ -83,19 +85,20 @@ def environment(path: Path) -> Path:
         If it cannot be made.
     """
     python, mark = path / "bin" / "python", path / MARK
-    contents = json.dumps({"python": sys.version.split()[0], "packages": [*REQUIREMENTS, *WITHOUT_DEPENDENCIES]})
+    contents = json.dumps({"python": sys.version.split()[0], "packages": [*packages, *bare]})
     if python.exists() and mark.exists() and mark.read_text() == contents:
         return python
     print(f"making the peers' environment in {path} ...", file=sys.stderr, flush=True)
     install = (str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
     try:
         subprocess.run((sys.executable, "-m", "venv", str(path)), check=True)
-        subprocess.run((*install, *REQUIREMENTS), check=True)
-        subprocess.run((*install, "--no-deps", *WITHOUT_DEPENDENCIES), check=True)
+        subprocess.run((*install, *packages), check=True)
+        if bare:
+            subprocess.run((*install, "--no-deps", *bare), check=True)
         mark.write_text(contents)
     except (OSError, subprocess.CalledProcessError) as error:
         raise InputError(
             f"The peers' environment cannot be made in {str(path)!r}: {error}. Name a directory to write to with "
-            "--peers-dir, and let pip reach a registry with torch and disropt."
+            "--peers-dir, and let pip reach a registry with their packages."
         ) from None
     return python
