@@ -119,7 +119,8 @@ def main(name: str, tool: str, solver: str, lowest: float, limit_s: float) -> No
     warnings.simplefilter("ignore")
     x, y = load(name)
     prepare = {"Spark ML": in_spark, "dask-ml": in_dask}.get(tool, in_one_process)
-    prepare(tool, solver, x[::100, :50].copy(), y[::100].copy())(1e-2)
+    few = np.argsort(np.ravel(x[::100].sum(axis=0)))[-10:]
+    prepare(tool, solver, x[::100][:, few].copy(), y[::100].copy())(1e-2)
     fit, tolerance, start = prepare(tool, solver, x, y), 3e-2, math.log(y.max() + 1)
     comm = import_module("mpi4py.MPI").COMM_WORLD if tool == "goco" else None
     Path("/proc/self/clear_refs").write_text("5")

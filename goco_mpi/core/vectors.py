@@ -13,7 +13,7 @@ from goco_mpi.core import spare_memory, threads
 
 Array = NDArray[np.float64]
 
-PART_LENGTH = 1 << 15
+PART_LENGTH = 1 << 16
 """Numbers of each vector in a task. The temporary arrays of a task then stay in the cache."""
 
 

@@ -24,6 +24,7 @@
 #include "_kernels_buffers.h"
 #include "_kernels_logistic.h"
 #include "_kernels_sparse.h"
+#include "_kernels_vectors.h"
 
 /* The last two are no losses. They add the weighted values of the columns to out, and the weighted squares to squares:
  * with the given weights, or with these times the second derivatives of the logistic loss. */
@@ -196,10 +197,10 @@ static void choose(void)
     __builtin_cpu_init();
     if (__builtin_cpu_supports("avx512f")) {
         dense_double = dense_double_avx512, dense_float = dense_float_avx512, processor = "AVX-512";
-        logistic = logistic_avx512;
+        logistic = logistic_avx512, combine_range = combine_avx2;
     } else if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("fma")) {
         dense_double = dense_double_avx2, dense_float = dense_float_avx2, processor = "AVX2";
-        logistic = logistic_avx2;
+        logistic = logistic_avx2, combine_range = combine_avx2;
     }
 #endif
 }
@@ -361,6 +362,7 @@ static PyMethodDef methods[] = {
     {"fill_tiles", fill_tiles, METH_VARARGS, "Sort the entries of a band into its tiles."},
     {"tile_product", tile_product, METH_VARARGS, "Multiply some tiles, or their transposes, with vectors."},
     {"half_gram", half_gram, METH_VARARGS, "Add one half of the weighted products of some CSR columns to a matrix."},
+    {"combine", combine, METH_VARARGS, "Compute sums of products of vectors in a range."},
     {NULL, NULL, 0, NULL},
 };
 

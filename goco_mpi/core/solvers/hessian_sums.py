@@ -199,7 +199,7 @@ class HessianSums:
         if self.plan.is_isotropic:
             inverses.fill(1.0 / np.mean(1.0 / inverses))
         inverses[self.plan.head] = 0.0
-        return inverses, means
+        return np.asfortranarray(inverses), np.asfortranarray(means)
 
     def _take_weak(self, total: Array, n_pieces: int) -> None:
         self._n_weak_sums += 1

@@ -11,6 +11,7 @@ import math
 import numpy as np
 
 from goco_mpi.core import vectors
+from goco_mpi.core.objectives.fused import sweep
 from goco_mpi.core.objectives.penalties import Penalty
 from goco_mpi.core.solvers.step_history import StepHistory
 from goco_mpi.core.vectors import Array
@@ -58,13 +59,10 @@ class LineSearch:
     def propose(self, step: Array) -> None:
         """Try this step from the point next."""
         self.trial, self._step = vectors.empty(len(step)), step
-
-        def move(point: Array, step: Array, trial: Array, gradient: Array) -> Array:
-            np.add(point, step, out=trial)
-            return np.array([gradient @ step, vectors.checksum(trial)])
-
-        self.slope, checksum = vectors.total(move, self.point, step, self.trial, self.gradient).tolist()
-        self._checksum = round(checksum) % 2**32
+        (self.slope,) = sweep(
+            (self.trial, [(1.0, self.point), (1.0, step)]), totals=[(1.0, self.gradient, step)]
+        ).tolist()
+        self._checksum = vectors.checksum(self.trial)
 
     def extra(self, n_pieces: int) -> Array:
         """Return the numbers that each piece adds behind its gradient and loss."""
@@ -84,13 +82,13 @@ class LineSearch:
             self.trial = total[size + 1 : -2].copy()
         else:
             self._sends_trial = round(total[-2]) != n_pieces * self._checksum
-        value, gradient = float(total[size]), total[:size]
-        if penalty is None:
-            gradient = gradient.copy()
-        else:
-            value, gradient = value + penalty.value(self.trial), penalty.plus_gradient(self.trial, gradient)
+        gradient, of_penalty = vectors.empty(size), [] if penalty is None else [(1.0, penalty.l2, self.trial)]
+        step = self.trial if self.value is None else self._step
+        totals = [(1.0, gradient, step), *((*one, self.trial) for one in of_penalty)]
+        slope, *squares = sweep((gradient, [(1.0, total[:size]), *of_penalty]), totals=totals).tolist()
+        value = float(total[size]) + 0.5 * sum(squares)
         if self.value is not None:
-            slope, rise = vectors.dot(gradient, self._step), value - self.value
+            rise = value - self.value
             if abs(rise) <= noise:
                 rise = 0.5 * (self.slope + slope)
             if not (rise <= 0.0 and math.isfinite(slope)):

@@ -8,13 +8,14 @@ diagonal of their Hessian after that. With several classes each class has its ow
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core import threads, vectors
+from goco_mpi.core.objectives.fused import sweep
 from goco_mpi.core.vectors import Array
 
 PANEL = 128
@@ -50,15 +51,11 @@ class Preconditioner:
     def solve(self, vector: Array) -> Array:
         """Return P^-1 times a vector."""
         table = self._table(vector)
-        out, last = vectors.empty(*table.shape), table[-1]
-
-        def of_tail(own: Array, means: Array, inverses: Array, out: Array) -> Any:
-            np.multiply(own - means * last, inverses, out=out)
-            return np.einsum("ik,ik->k", means, out)
-
-        moved = 0.0
-        if self.inverses is not None and self.means is not None:
-            moved = vectors.total(of_tail, table, self.means, self.inverses, out)
+        out, moved = vectors.empty(*table.shape[::-1]), np.zeros(table.shape[1])
+        for k, (own, means, inverses) in enumerate(self._of_tail(table)):
+            centred = [(1.0, inverses, own), (-own[-1], inverses, means)]
+            (moved[k],) = sweep((out[k], centred), totals=[(1.0, means, out[k])])
+        out = out.T
         solved = [
             threads.added(lambda panel, own=own: (panel @ own) @ panel, _panels(factor))  # type: ignore[misc]
             for factor, own in zip(self.factors, self._of_head(table), strict=True)
@@ -70,24 +67,26 @@ class Preconditioner:
     def squared_norm(self, vector: Array) -> float:
         """Return v' P^-1 v. For a gradient that is the squared Newton decrement."""
         table = self._table(vector)
-
-        def of_tail(own: Array, means: Array, inverses: Array) -> Any:
-            centred = own - means * table[-1]
-            return np.vdot(centred * inverses, centred)
-
         total = 0.0
-        if self.inverses is not None and self.means is not None:
-            total = vectors.total(of_tail, table, self.means, self.inverses)
+        for own, means, inverses in self._of_tail(table):
+            square = [(1.0, own, own), (-2.0 * own[-1], own, means), (own[-1] ** 2, means, means)]
+            total += sweep(totals=[(*one, inverses) for one in square]).sum()
         for factor, own in zip(self.factors, self._of_head(table), strict=True):
             total += threads.added(lambda panel, own=own: np.square(panel @ own).sum(), _panels(factor))  # type: ignore[misc]
         return float(total)
 
     def _table(self, vector: Array) -> Array:
         """Return a vector with a row for each column. The mean of all classes changes nothing, and is removed."""
-        table = vector.reshape(self.diagonal.shape)
+        table: Array = vector.reshape(self.diagonal.shape)
         if table.shape[1] == 1:
             return table
         return vectors.mapped(lambda part: part - part.mean(axis=1, keepdims=True), table)
+
+    def _of_tail(self, table: Array) -> Iterator[tuple[Array, ...]]:
+        """Yield the vector, the means and the inverses of each output, unless the head has all columns."""
+        if self.inverses is not None and self.means is not None:
+            for k in range(table.shape[1]):
+                yield tuple(np.ascontiguousarray(one[:, k]) for one in (table, self.means, self.inverses))
 
     def _of_head(self, table: Array) -> Array:
         return np.ascontiguousarray(table[self.head].reshape(-1, len(self.factors)).T)

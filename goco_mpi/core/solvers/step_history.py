@@ -12,6 +12,7 @@ from collections.abc import Callable
 import numpy as np
 
 from goco_mpi.core import vectors
+from goco_mpi.core.objectives.fused import sweep
 from goco_mpi.core.vectors import Array
 
 MIN_PAIRS, MAX_PAIRS = 4, 30
@@ -38,8 +39,7 @@ class StepHistory:
         """Add a step, with the gradients before and after it, and s'y. The last `direction` was that of ``before``."""
         place = self._order.pop(0) if len(self._order) == len(self._steps) else len(self._order)
         self._order.append(place)
-        vectors.each(np.copyto, self._steps[place], step)
-        vectors.each(np.subtract, after, before, self._changes[place])
+        sweep((self._steps[place], [(1.0, step)]), (self._changes[place], [(1.0, after), (-1.0, before)]))
         self._products[place, place], self._is_new = curvature, True
 
     def direction(self, gradient: Array, solve: Callable[[Array], Array], norm: Callable[[Array], float]) -> Array:
@@ -54,15 +54,19 @@ class StepHistory:
         order, n = np.array(self._order), len(self._order)
         if not n:
             return -solve(gradient)
-        steps, changes, newest = self._steps[:n].T, self._changes[:n].T, order[-1]
-        slopes = vectors.total(np.matmul, gradient, steps)
+        steps, changes, newest = list(self._steps[:n]), list(self._changes[:n]), order[-1]
+        slopes = sweep(totals=[(1.0, step, gradient) for step in steps])
         if self._is_new:
             self._products[order[:-1], newest] = (slopes - self._slopes[:n])[order[:-1]]
         self._slopes[:n], self._is_new = slopes, False
         inverse = np.empty((n, n))
         inverse[order[:, None], order] = np.linalg.inv(np.triu(self._products[order[:, None], order]))
         first = inverse @ slopes
-        solved = solve(vectors.mapped(lambda own, changes: own - changes @ first, gradient, changes))
-        scale = self._products[newest, newest] / norm(self._changes[newest])
-        second = (scale * vectors.total(np.matmul, solved, changes) - self._products.diagonal()[:n] * first) @ inverse
-        return vectors.mapped(lambda own, steps: steps @ second - scale * own, solved, steps, out=solved)
+        result = vectors.empty(len(gradient))
+        sweep((result, [(1.0, gradient), *zip(-first, changes, strict=True)]))
+        result = solve(result)
+        scale = self._products[newest, newest] / norm(changes[newest])
+        along = sweep(totals=[(scale, change, result) for change in changes])
+        second = (along - self._products.diagonal()[:n] * first) @ inverse
+        sweep((result, [(-scale, result), *zip(second, steps, strict=True)]))
+        return result
