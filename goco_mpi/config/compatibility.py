@@ -39,6 +39,8 @@ def resolve(config: RunConfig) -> RunConfig:
     _check_deadlines(config)
     _check_rates(config)
     _check_method(config)
+    if config.model.l1 and config.model.l2 is None:
+        config = replace(config, model=replace(config.model, l2=0.0))
     changes: dict[str, Any] = {}
     if options.rates is None:
         changes["rates"] = _default_rates(config)
@@ -180,6 +182,9 @@ def _check_rates(config: RunConfig) -> None:
 def _check_method(config: RunConfig) -> None:
     """Refuse what the method cannot do with keys of other tables."""
     method, kind = method_class(config.method.kind), f"method.kind = '{config.method.kind}'"
+    if (config.model.l1 or config.model.positive) and method.exchange != "standby":
+        given = f"model.l1 = {config.model.l1:g}" if config.model.l1 else "model.positive = true"
+        raise InputError(f"{kind} needs a smooth penalty. Got {given}. Use method.kind = 'lbfgs', or only model.l2.")
     if method.exact and config.placement.kind not in codes.KINDS:
         raise InputError(
             f"{kind} needs placement.kind = 'cyclic' or 'fractional_repetition', which have an exact code. Got "
@@ -190,8 +195,10 @@ def _check_method(config: RunConfig) -> None:
             f"checkpoint.every_s does not go with {kind}, whose ranks must be saved in the same round. Got "
             f"{config.checkpoint.every_s:g}. Use checkpoint.every, in rounds."
         )
-    if config.stop.gradient_norm is not None and (not method.steps_along_gradient or has_own_steps(config)):
+    along_gradient = method.steps_along_gradient and not (has_own_steps(config) or config.method.preconditioned)
+    if config.stop.gradient_norm is not None and not along_gradient:
         solver = f" and method.solver = '{config.method.solver}'" if config.method.solver else ""
+        solver += " and method.preconditioned = true" if config.method.preconditioned else ""
         raise InputError(
             f"stop.gradient_norm does not go with {kind}{solver}: it is estimated from steps along the gradient, and "
             f"these are not. Got {config.stop.gradient_norm:g}. Use stop.target_loss."

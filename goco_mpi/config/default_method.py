@@ -25,6 +25,9 @@ def default_method(tables: dict[str, Any]) -> tuple[str, str]:
     >>> default_method({"method": {"learning_rate": 0.1}})
     ('goco', 'the experiment has method.learning_rate')
     """
+    for name in ("l1", "positive"):
+        if isinstance(tables.get("model"), dict) and tables["model"].get(name):
+            return EXACT, f"the experiment has model.{name}"
     options = tables.get("method", {})
     known = method_class(EXACT).options.__struct_fields__
     found = [f"method.{name}" for name in options if name not in known]

@@ -40,10 +40,24 @@ class ModelConfig(Table, frozen=True):
 
     kind: Annotated[str, one_of(*objectives.KINDS)] = "softmax"
     """``least_squares``: linear regression. ``logistic``: classification with two labels. ``softmax``: with any
-    number."""
+    number. ``poisson``: counts. ``gamma``: amounts above 0. ``tweedie``: amounts that are often 0. The last three
+    predict the exponential of a linear function, and their loss is half the deviance."""
     l2: Annotated[Number, NOT_NEGATIVE] | None = None
     """Strength of the L2 regularisation: l2 / 2 times the sum of the squared parameters, without the intercept, is
-    added to the mean loss. Default: 1 / number of training samples, as C = 1 in scikit-learn; ``least_squares``: 0."""
+    added to the mean loss. Default: 1 / number of training samples, as C = 1 in scikit-learn; 0 for a regression,
+    or with ``l1``."""
+    l1: Annotated[Number, NOT_NEGATIVE] = 0.0
+    """Strength of the L1 penalty, which sets coefficients to exactly 0: l1 times the sum of their absolute values is
+    added to the mean loss. It needs the method ``lbfgs``."""
+    positive: bool = False
+    """Allow no coefficient below 0, except the intercept. It needs the method ``lbfgs``."""
+    power: Annotated[Number, msgspec.Meta(ge=1.0, le=10.0), only_with("model.kind", "tweedie")] = 1.5
+    """The variance of a target grows with this power of its mean. From 2 on, targets must be above 0."""
+
+    @property
+    def options(self) -> dict[str, Any]:
+        """The options of the loss, for `goco_mpi.core.objectives.build`."""
+        return {"power": self.power} if self.kind == "tweedie" else {}
 
 
 class TopologyConfig(Table, frozen=True):

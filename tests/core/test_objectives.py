@@ -17,7 +17,9 @@ from goco_mpi.core.objectives import WeightedRows, logistic
 from goco_mpi.core.objectives.passes import moments
 from goco_mpi.errors import InputError
 
-KINDS = st.sampled_from(objectives.KINDS)
+NAMES = ("least_squares", "logistic", "softmax")
+"""The losses without an exponential link. test_tweedie.py has the others."""
+KINDS = st.sampled_from(NAMES)
 SEEDS = st.integers(0, 2**32)
 
 
@@ -85,7 +87,7 @@ def test_losses_follow_their_formulas():
     assert softmax.loss(matrix.ravel(), rows) == pytest.approx(expected)
 
 
-@pytest.mark.parametrize("kind", objectives.KINDS)
+@pytest.mark.parametrize("kind", NAMES)
 @pytest.mark.parametrize("sparse", [False, True])
 def test_results_do_not_depend_on_the_block_size(kind, sparse):
     objective, rows, params, direction = make(kind, 1, n_rows=50, sparse=sparse)
@@ -133,7 +135,7 @@ def test_dense_and_csr_features_give_the_same_results(kind, seed):
         )
 
 
-@pytest.mark.parametrize("kind", objectives.KINDS)
+@pytest.mark.parametrize("kind", NAMES)
 def test_a_gradient_can_be_stopped_and_started_again(kind):
     objective, rows, params, _ = make(kind, 2)
     objective.block_bytes = 1
@@ -151,7 +153,7 @@ def test_a_gradient_can_be_stopped_and_started_again(kind):
         np.testing.assert_array_equal(old, new)
 
 
-@pytest.mark.parametrize("kind", objectives.KINDS)
+@pytest.mark.parametrize("kind", NAMES)
 @pytest.mark.parametrize("sparse", [False, True])
 def test_without_rows_only_the_regulariser_counts(kind, sparse):
     objective, _, params, direction = make(kind, 0)
@@ -171,7 +173,7 @@ def test_power_iteration_gives_a_lower_bound(kind, seed):
     assert found <= largest * (1 + 1e-12)
 
 
-@pytest.mark.parametrize("kind", objectives.KINDS)
+@pytest.mark.parametrize("kind", NAMES)
 def test_power_iteration_is_as_accurate_as_theory_predicts(kind):
     # The start vector is always the same, so the Hessian is rotated at random.
     n_steps, errors = 50, []
@@ -193,7 +195,7 @@ def test_curvature_of_a_vanishing_hessian_is_zero():
     assert objectives.curvature(np.zeros_like, 3) == 0.0
 
 
-@pytest.mark.parametrize("kind", objectives.KINDS)
+@pytest.mark.parametrize("kind", NAMES)
 def test_very_large_parameters_do_not_overflow(kind):
     objective, rows, params, _ = make(kind, 4)
     with warnings.catch_warnings():
@@ -266,7 +268,7 @@ def test_features_in_float32_are_multiplied_in_float64(kind, seed, sparse, block
     np.testing.assert_allclose(objective.gradient(params, single), objective.gradient(params, rows), atol=close)
 
 
-@pytest.mark.parametrize("kind", objectives.KINDS)
+@pytest.mark.parametrize("kind", NAMES)
 @pytest.mark.parametrize("dtype", [np.float64, np.float32])
 def test_a_gradient_uses_no_new_memory_after_the_first(kind, dtype):
     objective, rows, params, _ = make(kind, 5, n_rows=60_000, n_features=20)
@@ -334,7 +336,7 @@ def test_targets_that_do_not_fit_the_objective_are_rejected():
         objectives.build("logistic", 3, 0.1, None)
     with pytest.raises(InputError, match=r"'logistic' needs two classes. Got 3. Use 'softmax'"):
         objectives.build("logistic", 3, 0.1, 3)
-    with pytest.raises(InputError, match=r"model.kind must be one of least_squares, logistic, softmax. Got 'hinge'"):
+    with pytest.raises(InputError, match=r"model.kind must be one of least_squares, logistic, soft.*. Got 'hinge'"):
         objectives.build("hinge", 3, 0.1, 2)
 
 

@@ -12,7 +12,7 @@ def problem(kind, l2=0.01, n=60, d=5):
         "least_squares": rng.standard_normal(n),
         "logistic": rng.choice([-1.0, 1.0], n),
         "softmax": rng.integers(3, size=n).astype(float),
-    }[kind]
+    }.get(kind, np.linspace(0.5, 3.0, n))
     rows = WeightedRows(rng.standard_normal((n, d)), targets, np.full(n, 1.0 / n), 1.0)
     return objectives.build(kind, d, l2, 2 if kind == "logistic" else 3), rows
 

@@ -28,7 +28,7 @@ def make_objectives(kind, sparse=False, seed=0):
             "least_squares": rng.standard_normal(n),
             "logistic": rng.choice([-1.0, 1.0], n),
             "softmax": rng.integers(0, N_CLASSES, n).astype(float),
-        }[kind]
+        }.get(kind, np.linspace(0.5, 3.0, n))
         rows = WeightedRows(
             sp.csr_array(features) if sparse else features,
             targets,

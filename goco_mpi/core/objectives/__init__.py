@@ -1,15 +1,22 @@
-"""Least squares, logistic and softmax regression on weighted rows of data.
+"""The losses and penalties of linear models on weighted rows of data.
 
 Features are dense or CSR, and float64 or float32. `goco_mpi.core.objectives.base` has the code that all models share.
 """
 
 from __future__ import annotations
 
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
 from goco_mpi.core.objectives.base import Objective
 from goco_mpi.core.objectives.curvature import curvature, extreme_curvatures
 from goco_mpi.core.objectives.least_squares import LeastSquares
 from goco_mpi.core.objectives.logistic import Logistic
+from goco_mpi.core.objectives.penalties import Penalty
 from goco_mpi.core.objectives.softmax import Softmax
+from goco_mpi.core.objectives.tweedie import Gamma, Poisson, Tweedie
 from goco_mpi.core.objectives.weighted_rows import BLOCK_BYTES, Array, WeightedRows
 from goco_mpi.errors import InputError, check_one_of
 
@@ -25,9 +32,12 @@ __all__ = [
     "curvature",
     "extreme_curvatures",
     "is_regression",
+    "score_name",
 ]
 
-_CLASSES: dict[str, type[Objective]] = {model.name: model for model in (LeastSquares, Logistic, Softmax)}
+_CLASSES: dict[str, type[Objective]] = {
+    model.name: model for model in (LeastSquares, Logistic, Softmax, Poisson, Gamma, Tweedie)
+}
 KINDS = tuple(_CLASSES)
 
 
@@ -36,8 +46,21 @@ def is_regression(kind: str) -> bool:
     return _CLASSES[kind].is_regression
 
 
+def score_name(kind: str) -> str:
+    """Return the name of the test score of a kind of model."""
+    return _CLASSES[kind].score_name
+
+
 def build(
-    kind: str, n_features: int, l2: float | Array, n_classes: int | None, block_bytes: int | None = None
+    kind: str,
+    n_features: int,
+    l2: float | Array,
+    n_classes: int | None,
+    block_bytes: int | None = None,
+    *,
+    l1: float | Array = 0.0,
+    positive: bool | NDArray[np.bool_] = False,
+    **options: Any,
 ) -> Objective:
     """Build an objective by name.
 
@@ -47,11 +70,15 @@ def build(
         One of `KINDS`.
     n_features : int
     l2 : float or ndarray of shape (n_features,)
-        Strength of the regulariser, for all features or for each of them.
+        Strength of the L2 penalty, for all features or for each of them.
     n_classes : int or None
         Number of classes; None if the targets are real numbers.
     block_bytes : int, optional
         Bytes of features in a block of rows, which should fit into the cache. Default: `BLOCK_BYTES`.
+    l1, positive : like ``l2``
+        Strength of the L1 penalty, and whether a coefficient must be at least 0.
+    **options
+        Of the loss: ``power`` and ``link`` for 'tweedie'.
 
     Raises
     ------
@@ -59,15 +86,18 @@ def build(
         If the kind is unknown, or does not support the number of classes.
     """
     check_one_of("model.kind", kind, KINDS)
-    objective = _build(kind, n_features, l2, n_classes)
+    objective = _build(kind, n_features, l2, n_classes, options)
+    if np.any(l1) or np.any(positive):
+        spread = objective.per_parameter
+        objective.penalty = Penalty(objective.strengths, spread(l1), spread(positive) > 0.0)
     if block_bytes is not None:
         objective.block_bytes = block_bytes
     return objective
 
 
-def _build(kind: str, n_features: int, l2: float | Array, n_classes: int | None) -> Objective:
+def _build(kind: str, n_features: int, l2: float | Array, n_classes: int | None, options: dict[str, Any]) -> Objective:
     if is_regression(kind):
-        return _CLASSES[kind](n_features, l2)
+        return _CLASSES[kind](n_features, l2, **options)
     if n_classes is None:
         raise InputError(
             f"model.kind = '{kind}' needs whole-number class labels as targets, and these are real "
@@ -78,5 +108,5 @@ def _build(kind: str, n_features: int, l2: float | Array, n_classes: int | None)
     if kind == Softmax.name:
         return Softmax(n_features, l2, n_classes)
     if n_classes != 2:
-        raise InputError(f"model.kind = 'logistic' needs two classes. Got {n_classes}. Use 'softmax'.")
-    return Logistic(n_features, l2)
+        raise InputError(f"model.kind = '{kind}' needs two classes. Got {n_classes}. Use 'softmax'.")
+    return _CLASSES[kind](n_features, l2, **options)

@@ -2,13 +2,14 @@
 
 All objectives have the form
 
-    F(x) = sum_s c_s loss(x; row s) + c_reg sum_j (l2_j / 2) x_j^2 ,
+    F(x) = sum_s c_s loss(x; row s) + c_reg penalty(x) ,
 
 where `WeightedRows` contains the row weights c_s and the regularisation weight c_reg. The pooled objective
 has c_s = 1/n and c_reg = 1. The coded objective of a worker has its encoding weights in c_s, so that a coded gradient
 needs one weighted pass over the worker's rows.
 
-An intercept is the coefficient of a last column of ones, with l2_j = 0 as in scikit-learn.
+An intercept is the coefficient of a last column of ones, without a penalty as in scikit-learn. Values include the
+whole `Penalty`, and derivatives only its L2 part.
 
 A loss is a class derived from `Objective`. `goco_mpi.core.objectives.passes` takes it over the rows.
 """
@@ -16,7 +17,8 @@ A loss is a class derived from `Objective`. `goco_mpi.core.objectives.passes` ta
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import Any
 
 import numpy as np
 
@@ -41,8 +43,7 @@ class Objective(ABC):
     ----------
     block_bytes : int
         Bytes of features in a block of rows, which should fit into the cache.
-    strengths : ndarray of shape (n_params,)
-        The strength l2_j of the regulariser for each parameter.
+    penalty : Penalty
     """
 
     name: str
@@ -50,13 +51,14 @@ class Objective(ABC):
     """Whether the targets are numbers, and not classes."""
     quadratic = False
     """Whether the Hessian is constant."""
+    score_name = "accuracy"
+    """The name of the mean of the `scores`."""
     test_variance: float | None = None
-    """The variance of the targets of all test rows, for the scores of a regression."""
+    """Twice the mean loss of a constant prediction on all test rows. For least squares that is the variance."""
 
     def __init__(self, n_features: int, l2: float | Array) -> None:
         self.n_features = n_features
-        per_feature = np.broadcast_to(np.asarray(l2, dtype=np.float64), n_features)
-        self.strengths = per_feature.copy() if self.n_outputs == 1 else np.repeat(per_feature, self.n_outputs)
+        self.penalty = Penalty(self.per_parameter(l2))
         self.block_bytes = BLOCK_BYTES
         self._buffers = Buffers()
 
@@ -71,9 +73,14 @@ class Objective(ABC):
         return self.n_params // self.n_features
 
     @property
-    def penalty(self) -> Penalty:
-        """The regulariser."""
-        return Penalty(self.strengths)
+    def strengths(self) -> Array:
+        """The strength of the L2 penalty for each parameter."""
+        return self.penalty.l2
+
+    def per_parameter(self, values: Any) -> Array:
+        """Return a value for all features, or one for each, as one for each parameter."""
+        per_feature = np.broadcast_to(np.asarray(values, dtype=np.float64), self.n_features)
+        return per_feature.copy() if self.n_outputs == 1 else np.repeat(per_feature, self.n_outputs)
 
     def shaped(self, outputs: Array) -> Array:
         """Return a view of outputs of shape (n_rows, n_outputs) as the methods of the loss take them."""
@@ -100,18 +107,46 @@ class Objective(ABC):
         return self.curvatures(outputs, targets) * directions
 
     def first_intercept(self, mean_target: float) -> float:
-        """Return the intercept with which a solver starts."""
-        return 0.0
+        """Return the intercept with which a solver starts. For a regression it predicts the mean target."""
+        return float(self.link(np.array(mean_target))) if self.is_regression else 0.0
 
-    @abstractmethod
+    def link(self, means: Array) -> Array:
+        """Return the outputs with which a regression predicts these values."""
+        return means
+
+    def inverse_link(self, outputs: Array) -> Array:
+        """Return the predictions of a regression."""
+        return outputs
+
+    def target_error(self, targets: Array) -> str | None:
+        """Return the rule and a value if targets are out of range, such as 'must be above 0. Got -1.'."""
+        return None
+
+    def losses(self, outputs: Array, targets: Array) -> Array:
+        """Return the loss of each row."""
+        losses = np.empty(len(targets))
+        self.residuals(np.array(outputs, dtype=np.float64), targets, losses)
+        return losses
+
+    def prepare_scores(self, targets: Array, gather: Callable[[Any], list[Any]]) -> None:
+        """Set ``test_variance`` from this rank's test targets. ``gather`` returns the values of all ranks."""
+        if not self.is_regression:
+            return
+        own = len(targets), targets.sum(), targets.min(initial=np.inf), targets.max(initial=-np.inf)
+        sizes, sums, lowest, highest = np.array(gather(own)).T
+        if lowest.min() < highest.max():
+            outputs = np.full(len(targets), self.first_intercept(sums.sum() / sizes.sum()))
+            self.test_variance = float(2.0 * sum(gather(self.losses(outputs, targets).sum())) / sizes.sum())
+
     def _scores(self, outputs: Array, targets: Array) -> Array | None:
-        """See `scores`."""
+        """See `scores`. A classification has its own."""
+        return 1.0 - 2.0 * self.losses(outputs, targets) / self.test_variance if self.test_variance else None
 
     def scores(self, params: Array, features: Features, targets: Array) -> Array | None:
         """Return the score of each row; None if there is none.
 
         For a classification it is 1 or 0, and the mean of all test rows is the accuracy. For a regression the mean is
-        R2.
+        the part of the loss that the features explain: R2 for least squares.
         """
         matrix, scores = WeightedRows(features, targets, targets).matrix, np.empty(len(targets))
 

@@ -14,6 +14,7 @@ class LeastSquares(Objective):
     name = "least_squares"
     is_regression = True
     quadratic = True
+    score_name = "R2"
 
     def residuals(self, outputs: Array, targets: Array, losses: Array | None) -> None:
         """See `Objective`."""
@@ -25,6 +26,3 @@ class LeastSquares(Objective):
     def curvatures(self, outputs: Array, targets: Array) -> Array:
         """See `Objective`."""
         return np.ones_like(outputs)
-
-    def _scores(self, outputs: Array, targets: Array) -> Array | None:
-        return np.asarray(1.0 - (outputs - targets) ** 2 / self.test_variance) if self.test_variance else None

@@ -46,7 +46,7 @@ def optimum(session: Session, local: ModelObjective, problem: Problem | None) ->
         return float(total[0]), total[1:].copy()
 
     if session.root:
-        _, loss = minimize_sum(evaluate_on_all, local.n_params)
+        _, loss = minimize_sum(evaluate_on_all, local.n_params, local.objective.penalty)
         request[0] = 0.0
         _bcast(session, request)
         return loss
