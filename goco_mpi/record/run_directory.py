@@ -30,7 +30,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core import metrics
-from goco_mpi.core.objectives import is_regression
+from goco_mpi.core.objectives import is_regression, score_name
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record import atomic_files
 from goco_mpi.record.outcome import Outcome, TableRows
@@ -194,7 +194,8 @@ def score_text(config: Mapping[str, Any], score: float | None) -> str | None:
     """
     if score is None:
         return None
-    return f"R2 {score:.3f}" if is_regression(config["model"]["kind"]) else f"accuracy {100 * score:.1f} %"
+    kind = config["model"]["kind"]
+    return f"{score_name(kind)} {score:.3f}" if is_regression(kind) else f"accuracy {100 * score:.1f} %"
 
 
 def _with_failed_ranks(outcome: Outcome) -> TableRows:
