@@ -58,6 +58,8 @@ class _Predictions:
         spellings = dict(model.encoding_.spellings) if hasattr(model, "encoding_") else {}
         describe_columns(model, model.coef_.shape[-1], None, None)  # it gets encoded rows
         classes = model.classes_.tolist() if hasattr(model, "classes_") else []
+        if not classes and model.coef_.ndim > 1:
+            raise InputError("goco predict needs a model of one target. Use load_model in Python.")
         self._labels = np.array([spellings.get(label, str(label)) for label in classes], object)
         if options.probabilities and not (classes and hasattr(model, "predict_proba")):
             raise InputError(
@@ -65,7 +67,7 @@ class _Predictions:
             )
         config = keys_of_source(options.data, **given)
         kind, files = find_files(config)
-        if kind == "csv":  # what cannot be found from the text is as in the training data
+        if kind == "csv" and (options.run / "run.json").exists():  # the text may not show these keys
             trained = read_run(options.run).run["config"]["data"]
             keys = [key for key in ("encoding", "quotes", "separator") if key in trained and key not in given]
             config = replace(config, **{key: trained[key] for key in keys})

@@ -142,7 +142,7 @@ class NewSamples:
                 )
             if not column.has_gaps:
                 unseen[column.name] = rows.n_rows - int(rows.counts[place])
-        return NewRows(encoding.features(rows, positions), [table[key] for key in keys], unseen)
+        return NewRows(encoding.features(rows), [table[key] for key in keys], unseen)
 
     def _check_width(self, n_features: int) -> None:
         if n_features != self._n_features:

@@ -3,20 +3,31 @@
 from __future__ import annotations
 
 import functools
+import itertools
+import math
 import mmap
+import time
 from abc import abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core import threads
 from goco_mpi.data.block_source import BlockSource
 from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.tasks import Progress, in_order
 from goco_mpi.errors import InputError
+
+TASK_BYTES = 4 << 20
+"""Smallest size of a task per thread, if fast ranks parse for slow ones."""
+MIN_TASKS, MAX_TASKS = 4, 64
+"""Tasks per rank."""
+N_HOLDERS = 4
+"""Number of ranks that may parse a task."""
 
 
 class CellError(Exception):
@@ -68,7 +79,7 @@ def returnable(shape: tuple[int, ...], dtype: Any) -> NDArray[Any]:
 
 
 class ParsedSource(BlockSource, Generic[P]):
-    """Samples in blocks of files. Each rank parses an equal part when they are opened, and other blocks on request.
+    """Samples in blocks of files. Each rank parses a part when they are opened, and other blocks on request.
 
     Parameters
     ----------
@@ -110,10 +121,10 @@ class ParsedSource(BlockSource, Generic[P]):
             On all ranks, for the first wrong block.
         """
         while True:
-            parts = self._group.gather_or_raise(lambda: self._survey_part(new_summary()))
-            sizes = [size for part, _, _ in parts for size in part]
+            parts = self._group.gather_or_raise(functools.partial(self._survey_part, self._part(), new_summary()))
+            sizes = sorted(size for part, _, _ in parts for size in part)
             self._lines = {block: n_rows + n_skipped for block, n_rows, n_skipped in sizes}
-            failure = next((failure for _, _, failure in parts if failure), None)
+            failure = min((failure for _, _, failure in parts if failure), default=None)
             if failure is None:
                 break
             block, error = failure
@@ -129,7 +140,53 @@ class ParsedSource(BlockSource, Generic[P]):
         self._progress = Progress(f"encoding {self.name!r}", self._group.rank)
         return [summary for _, summary, _ in parts]
 
-    def _survey_part(self, summary: S) -> tuple[list[tuple[Block, int, int]], S, tuple[Block, Exception] | None]:
+    def _part(self) -> Iterable[tuple[Block, P | Exception]]:
+        """Return this rank's blocks in order: an equal part, or of large files a part by its speed. Collective."""
+        group, content = self._group, self.content
+        self._kept, self._targets = {}, {}
+        progress = Progress(f"reading {self.name!r}", group.rank)
+        n_each = self._tasks_per_rank()
+        if group.share is None or n_each < MIN_TASKS:
+            return self._parse_all(content.sample() if self._sample else content.share(group), progress)
+        seconds: list[float] = []
+        failed = n_tasks = n_each * group.size
+
+        def do(task: int) -> list[tuple[Block, P | Exception]]:
+            nonlocal failed
+            if task > failed:
+                return []
+            began_s, done = time.perf_counter(), min(len(seconds) / n_each, 1.0)
+            blocks = ((block, done) for block, _ in content.share(ReaderGroup(task, n_tasks)))
+            found = list(self._parse_all(blocks, progress))
+            if found and isinstance(found[-1][1], Exception):
+                failed = task
+            seconds.append(time.perf_counter() - began_s)
+            return found
+
+        n_others = min(N_HOLDERS, group.size) - 1
+        holders = []
+        for task in range(n_tasks):  # the helpers of a rank begin with different tasks
+            steps = [0, *(1 + (task + other) % n_others for other in range(n_others))]
+            holders.append([(task // n_each + step) % group.size for step in steps])
+        results = group.share(holders, do)
+        self.reading_s = group.gather(n_each * sum(seconds) / len(seconds) if seconds else math.inf)
+        return itertools.chain.from_iterable(results.values())
+
+    def _tasks_per_rank(self) -> int:
+        """Return the number of tasks per rank; 0 if the files are read in order. Collective."""
+        group, files = self._group, self.content.files
+        if group.share is None or group.size == 1 or self._streaming or self._sample:
+            return 0
+        if group.from_root(lambda: any(map(self.content.is_stream, range(len(files))))):
+            return 0
+        task_bytes = TASK_BYTES * max(group.gather(threads.count()))
+        return min(MAX_TASKS, sum(file.size for file in files) // (group.size * task_bytes))
+
+    def _parse_all(
+        self, blocks: Iterable[tuple[Block, float]], progress: Progress
+    ) -> Iterator[tuple[Block, P | Exception]]:
+        """Yield blocks with their rows, up to the first one with an error."""
+
         def attempt(block: Block, fetch: Callable[[], Any]) -> tuple[Block, P | Exception]:
             try:
                 return block, self.parse(block, fetch())
@@ -137,15 +194,21 @@ class ParsedSource(BlockSource, Generic[P]):
                 return block, error
 
         def tasks() -> Iterator[Callable[[], tuple[Block, P | Exception]]]:
-            progress = Progress(f"reading {self.name!r}", self._group.rank)
-            for block, done in self.content.sample() if self._sample else self.content.share(self._group):
+            for block, done in blocks:
                 progress.show(f"{100 * done:.0f} %")
                 yield functools.partial(attempt, block, self.content.fetch(block))
 
+        for block, parsed in in_order(tasks()):
+            yield block, parsed
+            if isinstance(parsed, Exception):
+                return
+
+    def _survey_part(
+        self, part: Iterable[tuple[Block, P | Exception]], summary: S
+    ) -> tuple[list[tuple[Block, int, int]], S, tuple[Block, Exception] | None]:
         sizes: list[tuple[Block, int, int]] = []
-        self._kept, self._targets = {}, {}
         try:
-            for block, parsed in in_order(tasks()):
+            for block, parsed in part:
                 if isinstance(parsed, Exception):
                     return sizes, summary, (block, parsed)
                 sizes.append((block, parsed.n_rows, parsed.n_skipped))

@@ -5,7 +5,7 @@ Both use the same steps (labels, split, reading, scaling), so that a worker has 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -298,10 +298,18 @@ def load_share(
         On all ranks if the samples cannot be read on any rank, or do not fit the config.
     """
     samples = prepare(layout.config, source, group)
-    split, held = samples.split, layout.placement.shards_of(worker)
-    test_part = ReaderGroup(worker, layout.n_workers).local_slice(split.n_test)
+    local = read_share(samples, layout, worker, group, layout.placement.owned_by(worker), defer)
+    return local, samples.split.sizes
+
+
+def read_share(
+    samples: Samples, layout: Layout, worker: int, group: ReaderGroup, summed: Container[int], defer: bool = False
+) -> ModelObjective:
+    """Read the shards of a worker as `load_share`; it measures the ``summed`` ones for the scaling. Collective."""
+    source, split, held = samples.source, samples.split, layout.placement.shards_of(worker)
+    test_part = group.local_slice(split.n_test)
     parts: list[Dataset] = []
-    own = [place for place, shard in enumerate(held) if shard in layout.placement.owned_by(worker)]
+    own = [place for place, shard in enumerate(held) if shard in summed]
     defer = defer and not source.sparse and bool(own) and own == list(range(own[0], own[0] + len(own)))
     defer = defer and source.quick_to_read and all(are_close(split.shard_rows(shard)) for shard in held)
 
@@ -320,7 +328,7 @@ def load_share(
     owned = {
         shard: slice(int(end) - split.sizes[shard], int(end))
         for shard, end in zip(held, ends, strict=True)
-        if shard in layout.placement.owned_by(worker)
+        if shard in summed
     }
     starts = [0, *ends.tolist()]
     loaded = slice(starts[own[0]], starts[own[-1] + 1]) if defer else None
@@ -332,7 +340,7 @@ def load_share(
     deferred = DeferredShards(set(range(len(held))) - set(own), read_place) if defer else None
     local = model_objective(samples.objective, layout, worker, train, split.sizes, split.n_train, test, deferred)
     local.preparation = preparation
-    return local, split.sizes
+    return local
 
 
 @dataclass(frozen=True, eq=False)

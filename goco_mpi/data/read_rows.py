@@ -87,10 +87,12 @@ def _each_range(
     def task(part: _Range, read: Callable[[], Any]) -> Any:
         return use(part, read() if isinstance(part.wanted, slice) else read()[part.wanted])
 
-    tasks = (
-        functools.partial(task, part, source.features_task(part.start, part.stop, last_use))
-        for part in _ranges(parts, source.block_bytes, source.row_bytes, source.cuts)
-    )
+    def task_of(part: _Range) -> Callable[[], Any]:
+        if source.before_block is not None:
+            source.before_block()
+        return functools.partial(task, part, source.features_task(part.start, part.stop, last_use))
+
+    tasks = map(task_of, _ranges(parts, source.block_bytes, source.row_bytes, source.cuts))
     return (one() for one in tasks) if source.cuts is None else in_order(tasks)
 
 
@@ -136,7 +138,10 @@ def _ranges(
     for first, end in itertools.pairwise([0, *ends.tolist(), len(selected)]):
         rows = selected[first:end]
         if len(rows):
-            yield _Range(int(rows[0]), int(rows[-1]) + 1, rows - rows[0], order[first:end])
+            start, stop = int(rows[0]), int(rows[-1]) + 1
+            if cuts is not None:  # the whole block is read anyway
+                start, stop = cuts[np.searchsorted(cuts, start, side="right") - 1 :][:2].tolist()
+            yield _Range(start, stop, rows - start, order[first:end])
 
 
 def _read_sparse(source: Source, parts: Sequence[Rows], intercept: bool, last_use: bool) -> sp.csr_array:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -24,6 +24,8 @@ class ReaderGroup:
     rank, size : int
     gather : callable (object) -> list of object
         Return the objects of all ranks, in rank order, on every rank. Collective.
+    share : callable (holders, do) -> dict, optional
+        Divides tasks by the speed of the ranks (`goco_mpi.mpi.shared_tasks.share_tasks`).
 
     Examples
     --------
@@ -34,6 +36,7 @@ class ReaderGroup:
     rank: int = 0
     size: int = 1
     gather: Callable[[object], list[Any]] = _gather_alone
+    share: Callable[[Sequence[Sequence[int]], Callable[[int], Any]], dict[int, Any]] | None = None
 
     def gather_or_raise(self, action: Callable[[], T]) -> list[T]:
         """Run ``action`` on every rank and return all results. Collective.

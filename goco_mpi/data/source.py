@@ -75,6 +75,10 @@ class Source(ABC):
     stored_encoding: NDArray[np.uint8] | None = None
     cuts: NDArray[np.int64] | None = None
     quick_to_read: bool = True
+    reading_s: list[float] | None = None
+    """Seconds that each rank needs to read an equal part, if opening the source has shown that."""
+    before_block: Callable[[], None] | None = None
+    """Called before each block of features. An exception ends the reading."""
 
     @abstractmethod
     def features(self, start: int, stop: int) -> Any:

@@ -94,7 +94,8 @@ def words_of(column: Any, missing: tuple[str, ...] = ()) -> Words:
         words = texts(unicodedata.normalize("NFC", word).strip() for word in words.to_pylist())
     elif characters.min(initial=127) <= ord(" "):
         words = pc.utf8_trim_whitespace(words)
-    if marks := tuple(filter(None, missing)):
+    present = None if len(words) < 1000 else characters.tobytes()  # a search for a character is faster than for words
+    if marks := tuple(mark for mark in missing if mark and _may_occur(mark, present)):
         marked = pc.is_in(words, value_set=_word_set(marks))
         if marked.true_count:
             words = pc.if_else(marked, empty[0], words)
@@ -107,6 +108,10 @@ def categories_of(column: Any, missing: tuple[str, ...]) -> Words:
     if (_characters(words) == ord(".")).any() and pc.ends_with(words, ".0").true_count:
         words = pc.replace_substring_regex(words, WHOLE_WITH_POINT, r"\1")
     return Words(codes, words)
+
+
+def _may_occur(mark: str, text: bytes | None) -> bool:
+    return text is None or not mark.isascii() or ord(max(mark)) in text
 
 
 def _characters(words: Any) -> NDArray[np.uint8]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from functools import cached_property
 from typing import Any
 
@@ -11,10 +12,13 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from goco_mpi.data.compiled_text import compiled
+from goco_mpi.data.parsed_source import returnable
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import texts, to_numpy
 from goco_mpi.data.tables.columns import Column, Plan
 from goco_mpi.data.tables.table_rows import TableRows
+
+_RESPELLED = re.compile(r"-?0[0-9]+|-?[0-9]*\.[0-9]+|true|false|TRUE|FALSE")
 
 
 class Encoding(msgspec.Struct, frozen=True, dict=True):
@@ -119,17 +123,21 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
 
     def positions(self, rows: TableRows) -> NDArray[np.int32]:
         """Return the position of each cell's category among those of its column, -1 for unseen ones."""
-        found = np.empty((len(self.categorical), rows.n_rows), np.int32)
-        for place, (column, (codes, words)) in enumerate(zip(self.categorical, rows.categories, strict=True)):
+        categories = rows.categories  # first, as another thread may replace them
+        if rows.positions is not None:
+            return rows.positions
+        found = returnable((len(self.categorical), rows.n_rows), np.int32)
+        for place, (column, (codes, words)) in enumerate(zip(self.categorical, categories, strict=True)):
             known, positions = self._lookups[place]
             if column.n_hashes:
                 found[place] = (np.abs(_hashes(words).astype(np.int64)) % column.n_hashes)[codes]
             else:
                 found[place] = positions[to_numpy(pc.index_in(words, value_set=known), np.int32, -1)][codes]
+        rows.positions, rows.categories = found, []
         return found
 
-    def features(self, rows: TableRows, positions: NDArray[np.int32] | None = None) -> Any:
-        """Return the features of rows, given their `positions` if these are known: ndarray or csr_array."""
+    def features(self, rows: TableRows) -> Any:
+        """Return the features of rows: ndarray or csr_array."""
         numbers, n_numeric, n_dense = rows.numbers, len(self.numeric), self._starts[0]
         if self.n_features == n_numeric and (rows.counts == rows.n_rows).all():
             return numbers.T
@@ -141,7 +149,7 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
             return values
         import scipy.sparse as sp
 
-        positions = self.positions(rows) if positions is None else positions
+        positions = self.positions(rows)
         indices = np.empty(values.shape, np.int32)
         indices[:, :n_dense] = np.arange(n_dense, dtype=np.int32)
         indices[:, n_dense:] = (np.maximum(positions, 0) + np.array(self._starts[:-1], np.int32)[:, None]).T
@@ -161,10 +169,10 @@ def other_spellings(column: Column) -> dict[str, str]:
     {'7': '007', '1.5': '1.50', 'True': 'TRUE'}
     """
     found, known = {}, set(column.words)
-    for word in column.words:
+    for word in filter(_RESPELLED.fullmatch, column.words):
         if word in cells.TRUE or word in cells.FALSE:
             found[word.capitalize()] = word
-        elif len(word) < 16 and word.isascii() and word.removeprefix("-").replace(".", "", 1).isdigit():
+        elif len(word) < 16:
             found[str(float(word)).removesuffix(".0")] = word
     return {other: word for other, word in found.items() if other not in known}
 

@@ -101,7 +101,7 @@ class TableSummary:
             self._counts += part._counts
             self.n_rows += part.n_rows
             self.n_unlabelled += part.n_unlabelled
-            self.first_unlabelled = self.first_unlabelled or part.first_unlabelled
+            self.first_unlabelled = min(filter(None, (self.first_unlabelled, part.first_unlabelled)), default=None)
             self._spell(part._spellings)
             for own, other in zip([self.labels, *self._words], [part.labels, *part._words], strict=True):
                 own.add(other.distinct())

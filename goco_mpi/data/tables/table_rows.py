@@ -46,6 +46,8 @@ class TableRows(Parsed):
         The rows that were skipped for lack of a target, and the first of them.
     spellings : dict of float to str
         The text of targets that are few whole numbers.
+    positions : ndarray or None
+        Replaces ``categories`` when the rows are first encoded.
     """
 
     numbers: NDArray[Any]
@@ -56,6 +58,7 @@ class TableRows(Parsed):
     kept: NDArray[np.intp] | None = None
     unlabelled: tuple[int, int, str] | None = None
     spellings: dict[float, str] = field(default_factory=dict)
+    positions: NDArray[np.int32] | None = None
 
 
 def convert(table: Mapping[str, Any], plan: Plan, dtype: Any) -> TableRows:
