@@ -40,17 +40,17 @@ def long_rows(setup: Setup) -> Iterator[Row]:
     for n_ranks in (8, 32):
         yield figure(f"2^20 numbers, {n_ranks} ranks: most that a rank sends", [costs(n_ranks)[1]], "vectors", 5.0)
     yield figure("2^24 numbers, 2 ranks: memory of a rank", [costs(2, LONGEST)[2]], "vectors")
-    gains = [costs(1, LONG, GRADIENT_S, 12)[0] / costs(2, LONG, GRADIENT_S, 12)[0] for _ in range(setup.repeats)]
+    gains = [costs(1, LONG, GRADIENT_S, 10)[0] / costs(2, LONG, GRADIENT_S, 20)[0] for _ in range(setup.repeats)]
     yield figure("2^20 numbers, 0.1 s of sleep in all: time on one rank / on two", gains, at_least=1.6)
 
 
 def long_sums(session: Session, length: int, work_s: float, n_sums: int) -> list[float]:
     """Return the seconds and the vectors sent per sum of dense terms, and the memory in vectors: the most of a rank."""
-    from goco_mpi.core.standby.piece_holders import default_n_pieces
     from goco_mpi.mpi.memory import peak_mib
+    from goco_mpi.mpi.standby.job_sums import JobSums
     from goco_mpi.mpi.standby.piece_sums import PieceSums
 
-    value, n_pieces, seconds = np.ones(length), default_n_pieces(session.size), []
+    value, n_pieces, seconds = np.ones(length), JobSums(0, session.size).holders.n_pieces, []
 
     def work(piece: int) -> np.ndarray:
         time.sleep(work_s / n_pieces)
@@ -59,7 +59,7 @@ def long_sums(session: Session, length: int, work_s: float, n_sums: int) -> list
     sums, before_mib = PieceSums(session, work, range(n_pieces), 60.0), peak_mib()
     for _ in range(n_sums):
         began_s = time.perf_counter()
-        sums()
+        sums(copy=False)
         seconds.append(time.perf_counter() - began_s)
     sums.close()
     own = median(seconds), sums.bytes_sent / n_sums / value.nbytes, (peak_mib() - before_mib) * 2**20 / value.nbytes

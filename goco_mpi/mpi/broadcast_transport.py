@@ -161,7 +161,13 @@ class BroadcastTransport:
 
     def _transfer(self) -> bool:
         """Start and complete transfers; return whether a message arrived."""
-        arrived = self._receive()
+        self._send()  # first, so that two ranks copy their long messages at the same time
+        if arrived := self._receive():
+            self._send()
+        return arrived
+
+    def _send(self) -> None:
+        """Start the next message to each rank that has taken the last one."""
         if self._is_over:
             for outbox in self._protocol.outboxes.values():
                 outbox.clear()
@@ -180,7 +186,6 @@ class BroadcastTransport:
                 sends.extend(self._comm.Issend(block, rank, BLOCK_TAG) for block in buffers[1:])
                 self._protocol.counts.messages_sent += 1
                 self._protocol.counts.bytes_sent += n_bytes(message)
-        return arrived
 
     def _receive(self) -> bool:
         """Take in the messages that have arrived; return whether there was one."""

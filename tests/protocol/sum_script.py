@@ -13,7 +13,7 @@ import numpy as np
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.standby.terms import SparseTerm
 from goco_mpi.protocol.actions import Wait
-from goco_mpi.protocol.array_messages import Message, n_bytes
+from goco_mpi.protocol.array_messages import Message, decode, encode, n_bytes
 from goco_mpi.protocol.standby.standby_sum import StandbySum
 
 LATENCY = 1e-4
@@ -150,7 +150,7 @@ class Script:
         rank = self.ranks[number]
         while rank.arrived:
             sender, message = rank.arrived.pop(0)
-            rank.protocol.receive(sender, message)
+            rank.protocol.receive(sender, decode(encode(message)))
             self._at(self.now, lambda sender=sender: self._sent(sender, number))
         if rank.computes:
             rank.protocol.pass_on()

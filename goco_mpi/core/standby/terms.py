@@ -91,14 +91,15 @@ def _floats(value: Any) -> Array:
     return np.asarray(value, dtype=np.float32 if getattr(value, "dtype", None) == np.float32 else np.float64)
 
 
-def add_to(total: Array | None, term: Term) -> Array:
-    """Return a total plus a term, in the memory of the total if it is writeable. None stands for zero.
+def add_to(total: Array | None, term: Term, spare: Array | None = None) -> Array:
+    """Return a total plus a term, in the memory of the total or of ``spare`` if one is writeable. None stands for zero.
 
     Every sum starts at +0, so that it never contains -0. Adding a zero then changes no bit, and may be left out.
     """
     if total is not None and (total.shape != term.shape or total.dtype != term.dtype):
         return np.asarray(total + dense(term))
-    out = total if total is not None and total.flags.writeable else spare_memory.empty(term.shape, term.dtype)
+    free = [array for array in (total, spare) if array is not None and array.flags.writeable]
+    out = free[0] if free else spare_memory.empty(term.shape, term.dtype)
     start = term.dtype.type(0) if total is None else total
     if isinstance(term, SparseTerm):
         if out is not start:

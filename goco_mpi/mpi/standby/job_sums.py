@@ -29,6 +29,8 @@ T = TypeVar("T")
 
 TIME_LIMIT_S = 3600.0
 """Time without a new piece after which a sum fails. Two ranks may do something else for long between two fits."""
+PIECES_OF_TWO_RANKS = 4
+"""Two ranks cannot spread the work of a slow one, and each further piece costs a pass over the vector."""
 
 
 class JobSums:
@@ -44,7 +46,8 @@ class JobSums:
     def __init__(self, rank: int = 0, n_ranks: int = 1, ranks_per_node: int = 1) -> None:
         self.rank = rank
         copies = default_copies(n_ranks)
-        self.holders = PieceHolders(default_n_pieces(n_ranks), n_ranks, copies, ranks_per_node=ranks_per_node)
+        n_pieces = PIECES_OF_TWO_RANKS if n_ranks == 2 else default_n_pieces(n_ranks)
+        self.holders = PieceHolders(n_pieces, n_ranks, copies, ranks_per_node=ranks_per_node)
 
     def __call__(self, term: Term, copy: bool = True) -> NDArray[Any]:
         """Return the sum of ``term(piece)`` over all pieces, with the same bits on every rank.

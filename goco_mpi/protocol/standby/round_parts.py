@@ -196,7 +196,7 @@ class RoundParts:
         if self.part not in self._totals:
             if len(self._group_sums) < len(self._holders.owners):
                 return None
-            self._totals[self.part] = _sum_of_sums(self._group_sums[group] for group in self._holders.owners)
+            self._totals[self.part] = _sum_of_sums(read_only(self._group_sums[group]) for group in self._holders.owners)
         self._passed_on.add(Kind.PART)
         return self._message(Kind.PART, self.part, self._totals[self.part])
 
@@ -250,7 +250,9 @@ class RoundParts:
         if group != self._groups.group_of(rank):
             return None
         if part == self.part and owner in self._sums and piece <= self._sums[owner][0]:
-            return self._message(Kind.SUM, *self._sums[owner])
+            last, value = self._sums[owner]
+            self._sums[owner] = last, read_only(value)
+            return self._message(Kind.SUM, last, value)
         if piece in self._summed or piece in self._computed:
             return self._computed_part(piece, part)
         if part == self.part and piece in self._pieces:
@@ -272,9 +274,12 @@ class RoundParts:
             self._pieces[piece] if piece in self._pieces else cut(self._computed[piece], self.part, self.n_parts)
             for piece in range(last + 1, own.stop)
         )
-        return added(others, None if start is None else read_only(start))
+        return added(others, start)
 
 
 def _sum_of_sums(sums: Iterator[Array]) -> Array:
-    """Return the sum of sums, which stay as they are, with at most one new array."""
-    return added(sums, start=read_only(next(sums)))
+    """Return the sum of sums, in the memory of the first or the second unless both are read-only."""
+    first, second = next(sums), next(sums, None)
+    if second is None:
+        return first
+    return added(sums, start=add_to(first, second, spare=second))
