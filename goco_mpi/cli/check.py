@@ -36,6 +36,7 @@ def run(options: argparse.Namespace) -> int:
         small = source.on_root
     chosen = default_method_of(options.experiment, options.set)
     l2 = default_l2(config.model.kind, samples.total_weight) if config.model.l2 is None else config.model.l2
+    l1 = f", l1 = {config.model.l1:.3g}" if config.model.l1 else ""
     copies = int(layout.placement.replication.max())
     labels = "" if samples.labels is None else f", {len(samples.labels.values)} labels"
     reason = f", as {default_copies(options.ranks)[1]}" if chooses_copies(given, options.ranks) else ""
@@ -43,7 +44,7 @@ def run(options: argparse.Namespace) -> int:
     lines = {
         "data": f"{source.n_samples} samples, {source.n_features} features{labels}",
         "split": f"{n_train} samples for training, {n_test} for the test",
-        "model": f"{config.model.kind}, l2 = {l2:.3g}",
+        "model": f"{config.model.kind}, l2 = {l2:.3g}{l1}" + ", positive" * config.model.positive,
         "method": config.method.kind + ("" if chosen is None else f", as {chosen[1]}"),
         "shards": f"{config.data.n_shards}, each on {copies} rank{'s' * (copies > 1)}{reason}",
         "failures": _failures(layout.placement),

@@ -74,6 +74,11 @@ class Samples:
 
     def _with_targets(self, features: Any, parts: Sequence[Rows]) -> Dataset:
         targets, weights = read_targets(self.source, parts), None  # second: some sources get them with the features
+        if error := self.objective.target_error(targets):
+            raise InputError(
+                f"The targets of model.kind = '{self.objective.name}' {error} Leave out these samples, or use "
+                "'least_squares'."
+            )
         if self.weights is not None:
             weights = np.concatenate([np.empty(0), *(self.weights[rows] for rows in parts)])
             weights *= self.split.n_train / self.total_weight
@@ -186,7 +191,17 @@ def prepare(config: RunConfig, source: Source, group: ReaderGroup) -> Samples:
         l2 = np.append(l2, 0.0)
     n_classes = None if found is None else len(found.values)
     cache = hardware.block_bytes(hardware.cache_bytes(2))
-    objective = objectives.build(kind, len(l2), l2, n_classes, cache)
+    model, penalised = config.model, np.arange(len(l2)) < source.n_features
+    objective = objectives.build(
+        kind,
+        len(l2),
+        l2,
+        n_classes,
+        cache,
+        l1=model.l1 * penalised,
+        positive=model.positive & penalised,
+        **model.options,
+    )
     return Samples(config, source, rows, found, objective, total_weight, weights)
 
 
@@ -257,18 +272,6 @@ def model_objective(
     return local
 
 
-def _variance(targets: Array, group: ReaderGroup) -> float | None:
-    """Return the variance of the targets of all ranks; None if there are none. Collective."""
-    parts = [
-        part for part in group.gather((len(targets), targets.mean(), targets.var()) if len(targets) else None) if part
-    ]
-    if not parts:
-        return None
-    sizes, means, variances = np.array(parts).T
-    mean = sizes @ means / sizes.sum()
-    return float(sizes @ (variances + (means - mean) ** 2) / sizes.sum())
-
-
 def load_share(
     source: Source, layout: Layout, worker: int, group: ReaderGroup, defer: bool = False
 ) -> tuple[ModelObjective, list[int]]:
@@ -323,7 +326,7 @@ def read_share(
     group.gather_or_raise(read)
     source.forget()
     test, train = parts
-    samples.objective.test_variance = _variance(test.targets, group)
+    samples.objective.prepare_scores(test.targets, group.gather)
     ends = np.cumsum([split.sizes[shard] for shard in held])
     owned = {
         shard: slice(int(end) - split.sizes[shard], int(end))
@@ -412,7 +415,7 @@ def problem_of(config: RunConfig, source: Source) -> Problem:
     """
     samples = prepare(config, source, ReaderGroup())
     test, train = samples.read([samples.split.test]), samples.read([samples.split.train], last_use=True)
-    samples.objective.test_variance = _variance(test.targets, ReaderGroup())
+    samples.objective.prepare_scores(test.targets, ReaderGroup().gather)
     preparation = samples.standardize(train, test, dict(enumerate(samples.split.shards)), ReaderGroup())
     shards = [np.r_[positions] for positions in samples.split.shards]
     return Problem(samples.objective, train, test, shards, preparation)
