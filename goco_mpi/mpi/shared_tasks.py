@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
@@ -13,13 +14,15 @@ if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
 TAG = 32002
+MAX_BEGUN = 2 / 3
+"""Part of its tasks from which a rank gets no more help, as it is about to finish."""
 T = TypeVar("T")
 
 
 def share_tasks(session: Session, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
     """Do every task on one of its holders; return the results of this rank by task. Collective.
 
-    A rank does its own tasks from the first, and then those of the others from the last. It announces each task that it
+    A rank does its own tasks from the first, and then those of slow ranks from the last. It announces each task that it
     begins, and skips announced ones. All ranks thus wait for one task of a slow rank, instead of all its tasks. Two
     ranks may begin a task at the same time, but only one of them returns its result.
 
@@ -39,15 +42,19 @@ def share_tasks(session: Session, holders: Sequence[Sequence[int]], do: Callable
     comm, rank = session.comm, session.comm.Get_rank()
     held = [(ranks.index(rank), task) for task, ranks in enumerate(holders) if rank in ranks]
     announced: set[int] = set()
-    n_received = 0
+    n_owned = Counter(holders[task][0] for _, task in held)
+    n_begun: Counter[int] = Counter()
+    n_received, status = 0, MPI.Status()
     requests: list[MPI.Request] = []
     results: dict[int, T] = {}
     errors: dict[int, tuple[type[GocoError], str]] = {}
     for _, task in sorted(held, key=lambda pair: (pair[0], -pair[1] if pair[0] else pair[1])):
         while comm.iprobe(tag=TAG) or comm.iprobe(tag=TAG):  # the first call may only take messages from the network
-            announced.add(comm.recv(tag=TAG))
+            announced.add(begun := comm.recv(tag=TAG, status=status))
+            n_begun[status.source] += status.source == holders[begun][0]
             n_received += 1
-        if task in announced or (errors and task > min(errors)):
+        owner = holders[task][0]
+        if task in announced or n_begun[owner] >= MAX_BEGUN * n_owned[owner] or (errors and task > min(errors)):
             continue
         requests += [comm.isend(task, other, TAG) for other in set(holders[task]) - {rank}]
         try:

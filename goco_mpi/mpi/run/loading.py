@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 import math
 import time
 from contextlib import ExitStack
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, replace
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import RunConfig
@@ -17,7 +17,9 @@ from goco_mpi.data.readers import open_source, shared_bytes
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import large_messages
+from goco_mpi.mpi.run import late_loading
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.shared_tasks import share_tasks
 
 MEMORY_FOR_DATA = 0.75
 """Part of a rank's memory that its shards and copies may take by default."""
@@ -45,12 +47,15 @@ class Loading:
         Duration in seconds.
     problem : Problem or None
         All data, on rank 0 if it has read them and the optimum is to be computed.
+    late : frozenset of int
+        Ranks that read their shards while the others begin the rounds.
     """
 
     sizes: list[int] | None = None
     source: Source | None = None
     load_s: float = 0.0
     problem: Problem | None = None
+    late: frozenset[int] = frozenset()
 
     @property
     def bytes_read(self) -> int:
@@ -75,25 +80,25 @@ def load(session: Session, layout: Layout, stack: ExitStack) -> tuple[ModelObjec
         with ExitStack() as opened:
             source = opened.enter_context(open_source(config.data, config.seed, group))
             problem: Problem | None = None
+            late: frozenset[int] = frozenset()
             if source.on_root:
                 local, sizes, problem = _distribute(session, layout, source)
+            elif late := late_loading.late_ranks(source, layout, group):
+                local, sizes = late_loading.load_without(late, session, source, layout)
+                stack.push(opened.pop_all())
             else:
                 defer = layout.method.exchange == "standby"
                 local, sizes = load_share(source, layout, session.rank, group, defer)
                 if defer:
                     stack.push(opened.pop_all())
             all_data = problem if config.record.optimum else None
-            return local, Loading(sizes, source, time.perf_counter() - start, all_data)
+            return local, Loading(sizes, source, time.perf_counter() - start, all_data, late)
     except InputError as error:  # all ranks raise the same
         raise session.agreed(error) from None
 
 
 def _reader_group(session: Session) -> ReaderGroup:
-    def gather(part: object) -> list[Any]:
-        session.barrier()  # wait without using the core, as some ranks read more than others
-        return large_messages.all_values(session.comm, part)
-
-    return ReaderGroup(session.rank, session.size, gather)
+    return replace(late_loading.reader_group(session.comm), share=functools.partial(share_tasks, session))
 
 
 def _distribute(session: Session, layout: Layout, source: Source) -> tuple[ModelObjective, list[int], Problem | None]:

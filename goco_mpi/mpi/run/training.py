@@ -12,18 +12,23 @@ from mpi4py import MPI
 
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.mpi.run import evaluate
+from goco_mpi.core.late_objective import LateObjective
+from goco_mpi.mpi.run import evaluate, late_loading
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.driver import drive
 from goco_mpi.mpi.run.finish import evaluate_run
 from goco_mpi.mpi.run.loading import load
-from goco_mpi.mpi.run.setup import Control, Problem, set_up
+from goco_mpi.mpi.run.setup import Control, Problem, Run, set_up
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import retry_without_failed_ranks, shrink
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.rounds import RankRounds
+from goco_mpi.protocol.standby.standby_exchange import StandbyExchange
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.recorders import KnownLosses
+
+LISTENING = 0.1
+"""Time in which a late rank takes in messages, relative to that in which it reads."""
 
 
 def train_experiment(
@@ -85,7 +90,10 @@ def minimize_problem(session: Session, problem: Problem, control: Control) -> Ou
     with contextlib.nullcontext() if thread is None else thread:
         session.barrier()
         _cancel_if_requested(session, run.rank, control.requests)
+        _read_if_late(run)
         drive(run.rank, run.transport, thread)
+    if problem.loading.late and not run.rank.exchange.stopped:
+        run.rank.exchange.stop()  # also after the last round, as late ranks may still read
     run.transport.close(run.rank.round, run.rank.counts.rounds, run.rank.diverged, config.stop.shutdown_s)
     if session.fault_tolerant:
         shrink(session, config.stop.shutdown_s)
@@ -93,6 +101,24 @@ def minimize_problem(session: Session, problem: Problem, control: Control) -> Ou
     return retry_without_failed_ranks(
         session, lambda: evaluate_run(session, run, losses.by_round, scratch), config.stop.shutdown_s
     )
+
+
+def _read_if_late(run: Run) -> None:
+    """Read this rank's shards if the others have begun without it."""
+    local, source, exchange = run.problem.local, run.problem.loading.source, run.rank.exchange
+    if isinstance(local, LateObjective) and source is not None and isinstance(exchange, StandbyExchange):
+        last_s = time.perf_counter()
+
+        def has_ended() -> bool:
+            nonlocal last_s
+            # The message about the end may be behind others, each of which leaves when the one before has arrived.
+            until = time.perf_counter() + LISTENING * (time.perf_counter() - last_s)
+            while run.transport.progress(until) and not exchange.sums.ended:
+                pass
+            last_s = time.perf_counter()
+            return exchange.stopped or exchange.sums.ended
+
+        late_loading.read_until(has_ended, local, source)
 
 
 def _cancel_if_requested(session: Session, rank: RankRounds, requests: StopRequests | None) -> None:

@@ -1,0 +1,140 @@
+"""Begin the rounds without ranks that read slowly. They read their shards meanwhile, and join later.
+
+The other holders of their shards compute the scaling and the loss of these, and divide the test rows.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable
+from dataclasses import fields
+from typing import Any, cast
+
+import numpy as np
+from mpi4py import MPI
+
+from goco_mpi.config.layout import Layout
+from goco_mpi.core.late_objective import LateObjective
+from goco_mpi.core.local_objective import ModelObjective
+from goco_mpi.core.preparation import Preparation
+from goco_mpi.core.survivors import ranks_text
+from goco_mpi.data import standardize
+from goco_mpi.data.problem import Samples, model_objective, prepare, read_share
+from goco_mpi.data.read_rows import read_features
+from goco_mpi.data.reader_group import ReaderGroup
+from goco_mpi.data.source import Source
+from goco_mpi.data.tasks import notify
+from goco_mpi.mpi import large_messages
+from goco_mpi.mpi.polling import wait
+from goco_mpi.mpi.session import Session
+
+SLOW_FACTOR, MIN_DELAY_S = 3.0, 2.0
+"""A rank is late if it reads this many times as long as the median rank, and would delay the start by this time."""
+PROBED_PART, MIN_PROBE_BYTES = 1 / 64, 2 << 20
+"""Part of its rows with which a rank measures its speed, and their smallest size."""
+
+
+def late_ranks(source: Source, layout: Layout, group: ReaderGroup) -> frozenset[int]:
+    """Return the slow readers whose shards all have another holder. Collective."""
+    if layout.method.exchange != "standby" or layout.config.record.optimum or group.size == 1:
+        return frozenset()
+    seconds = source.reading_s or group.gather_or_raise(lambda: _probe(source, group))
+    usual = sorted(seconds)[(group.size - 1) // 2]
+    on_time = np.ones(group.size, np.bool_)
+    for rank in np.argsort(seconds, kind="stable")[::-1]:
+        if seconds[rank] > max(SLOW_FACTOR * usual, usual + MIN_DELAY_S):
+            on_time[rank] = False
+            on_time[rank] = not layout.placement.held[on_time].any(axis=0).all()
+    return frozenset(np.flatnonzero(~on_time).tolist())
+
+
+def _probe(source: Source, group: ReaderGroup) -> float:
+    """Estimate the time for this rank's equal part from its first rows; 0 if it is small, or in whole blocks."""
+    part, n_rows = group.local_slice(source.n_samples), int(PROBED_PART * source.n_samples / group.size)
+    if n_rows * source.row_bytes < MIN_PROBE_BYTES or source.cuts is not None:
+        return 0.0
+    began_s = time.perf_counter()
+    read_features(source, [slice(part.start, part.start + n_rows)], intercept=False)
+    return (time.perf_counter() - began_s) / PROBED_PART
+
+
+def load_without(
+    late: frozenset[int], session: Session, source: Source, layout: Layout
+) -> tuple[ModelObjective, list[int]]:
+    """Do as `goco_mpi.data.problem.load_share`, but read nothing on the ``late`` ranks. Collective."""
+    rank, first = session.rank, min(set(range(session.size)) - late)
+    if rank == 0:
+        notify(f"slow to read: {ranks_text(sorted(late))}. The others begin with their copies.")
+    comm = cast("MPI.Intracomm", session.comm.Split(rank in late, rank))
+    try:
+        loaded = session.on_all_ranks(lambda: None if rank in late else _load(late, rank, source, layout, comm))
+    finally:
+        comm.Free()
+    if loaded is None:
+        facts, preparation = large_messages.receive(session.comm, first)
+        samples = Samples(source=source, **facts)
+        return _unread(samples, preparation, layout, rank), samples.split.sizes
+    samples, local = loaded
+    facts = {field.name: getattr(samples, field.name) for field in fields(samples) if field.name != "source"}
+    for other in sorted(late) if rank == first else ():
+        large_messages.send(session.comm, (facts, local.preparation), other)
+    return local, samples.split.sizes
+
+
+def reader_group(comm: MPI.Intracomm) -> ReaderGroup:
+    """Return the ranks of a communicator as readers."""
+
+    def gather(part: object) -> list[Any]:
+        wait(comm.Ibarrier())  # without using the core, as some ranks read more than others
+        return large_messages.all_values(comm, part)
+
+    return ReaderGroup(comm.Get_rank(), comm.Get_size(), gather)
+
+
+def _load(
+    late: frozenset[int], rank: int, source: Source, layout: Layout, comm: MPI.Intracomm
+) -> tuple[Samples, ModelObjective]:
+    """Load the shards of a rank that is on time. Collective over these ranks, which are ``comm``."""
+    group, placement = reader_group(comm), layout.placement
+    samples = prepare(layout.config, source, group)
+    held, own = placement.shards_of(rank), list(placement.owned_by(rank))
+    for shard in (shard for other in late for shard in placement.owned_by(other)):
+        if rank == min(set(np.flatnonzero(placement.held[:, shard]).tolist()) - late):
+            own.append(shard)
+    local = read_share(samples, layout, rank, group, own)
+    return samples, local.owning(np.isin(held, own), placement.n_shards)
+
+
+def _unread(samples: Samples, preparation: Preparation, layout: Layout, rank: int) -> LateObjective:
+    split, held, n_shards = samples.split, layout.placement.shards_of(rank), layout.placement.n_shards
+
+    def read() -> ModelObjective:
+        train = samples.read([split.shard_rows(shard) for shard in held], last_use=True)
+        samples.source.forget()
+        if preparation.shift is not None and preparation.scale is not None:
+            standardize.apply(standardize.Scaling(preparation.shift, preparation.scale), train.features)
+        local = model_objective(samples.objective, layout, rank, train, split.sizes, split.n_train, samples.read([]))
+        return local.owning(np.zeros(len(held), np.bool_), n_shards)
+
+    weights = layout.encoding_weights[rank, held] * layout.n_workers / n_shards
+    local = LateObjective(samples.objective, [split.sizes[shard] for shard in held], weights, read)
+    local.preparation = preparation
+    return local
+
+
+class _RunEndedError(Exception):
+    """The other ranks have ended the run."""
+
+
+def read_until(has_ended: Callable[[], bool], local: LateObjective, source: Source) -> None:
+    """Read the shards of a late rank, unless the run ends before that."""
+
+    def check() -> None:
+        if has_ended():
+            raise _RunEndedError
+
+    source.before_block = check
+    with contextlib.suppress(_RunEndedError):
+        local.read()
+    source.before_block = None
