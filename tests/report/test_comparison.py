@@ -272,5 +272,5 @@ def test_impossible_figure_is_refused(tmp_path: Path, monkeypatch: pytest.Monkey
     with pytest.raises(InputError, match="cannot be written"):
         figures.save_progress([Variant("", histories=[history(FAST)])], tmp_path / "file" / "a.svg")
     monkeypatch.setitem(sys.modules, "matplotlib", None)
-    with pytest.raises(InputError, match=r"goco-mpi\[report\]"):
+    with pytest.raises(InputError, match="pip install matplotlib"):
         figures.save_progress([Variant("", histories=[history(FAST)])], tmp_path / "a.svg")
