@@ -34,10 +34,10 @@ PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-com
 install = $(if $(findstring $(1),$(TOOLS)),,$(PIP) --editable '.[$(1)]')
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large jobscripts soak soak-sums soak-groups soak-means lint type docs package coverage ci bench paper regimes plan faults clean
+.PHONY: help setup run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large test-oldest test-2gib whole-job jobscripts soak soak-sums soak-groups soak-means lint type docs package coverage ci bench paper regimes plan faults clean
 
 help:  ## list the targets
-	@grep -hE '^[a-zA-Z%-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
+	@grep -hE '^[a-z0-9%-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
 
 $(READY): setup.cfg setup.py pyproject.toml $(shell find goco_mpi -name '*.[ch]')
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "goco_mpi needs Python >= 3.11: make PYTHON=/path/to/python3.11" >&2; exit 2; }
@@ -79,7 +79,7 @@ test-mpi: $(READY)  ## some MPI tests on 3 ranks: make test-mpi ARGS="-k ring"
 	$(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q tests/mpi tests/released $(ARGS)
 
 test-%: $(READY)  ## the MPI tests on % ranks, such as make test-4
-	$(LIMIT) $(MPIEXEC) -n $* env $(PYTEST) --only-mpi -q $(CHOICE) tests/mpi tests/released
+	tests/keep_going.sh $(LIMIT) $(MPIEXEC) -n $* env $(PYTEST) --only-mpi -q $(CHOICE) tests/mpi tests/released
 
 # The Python of an environment with the other MPI, for tests that need both.
 GOCO_OTHER_PYTHON ?=
@@ -91,8 +91,17 @@ TORCH ?= torch==2.13.0
 test-torch: $(READY)  ## install PyTorch and test with it: make VENV=.venv-torch TOOLS=test test-torch
 	@$(PIP) '$(TORCH)' lightning
 	$(PYTEST) -q -m "not mpi" $(CHOICE) tests/torch_modules goco_mpi/torch; serial=$$?; \
-	  $(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q $(CHOICE) tests/torch_modules && test $$serial = 0
+	  tests/keep_going.sh $(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q $(CHOICE) tests/torch_modules && test $$serial = 0
 	$(PYTEST) -q --goco-mpiexec='$(MPIEXEC)' tests/docs/test_blocks.py -k 'readers and torch'
+
+test-oldest:  ## install from a git URL with the lowest allowed versions, and test with Debian's Open MPI
+	$(PYTHON) tests/oldest.py
+
+test-2gib:  ## the same with the oldest PyTorch and messages above 2 GiB; needs 20 GB of memory
+	$(PYTHON) tests/oldest.py install torch piece file tensor
+
+whole-job: $(READY)  ## time a Slurm job from CSV to predictions with a slow node; as root (docs/clusters.md)
+	$(BIN)/python tests/cluster/whole_job.py
 
 jobscripts: $(READY)  ## regenerate jobscripts/
 	$(BIN)/python jobscripts/render.py

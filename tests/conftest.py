@@ -57,6 +57,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         default=str(default) if default.exists() else shutil.which("mpiexec") or "",
         help="the launcher that tests of the command line start ranks with",
     )
+    parser.addoption("--goco-failures", type=Path, help="note failed tests in this file, and begin after its last")
     parser.addoption("--goco-large", action="store_true", help="also tests that take minutes")
     parser.addoption(
         "--goco-combinations",
@@ -124,6 +125,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if config.getoption("--goco-combinations") == "short":
         for item in chosen:
             _use_few_examples(getattr(item, "function", None))
+    if (failures := config.getoption("--goco-failures")) and (failed := failures.read_text().splitlines()):
+        chosen = chosen[[item.nodeid for item in chosen].index(failed[-1]) + 1 :]
     kept = set(chosen)
     config.hook.pytest_deselected(items=[item for item in items if item not in kept])
     items[:] = chosen
@@ -230,6 +233,9 @@ def _end_all(config: pytest.Config, what: str, trace: str) -> None:
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]):
     report = (yield).get_result()
     if report.failed and _under_mpi(item.config):
+        if failures := item.config.getoption("--goco-failures"):
+            with failures.open("a") as file:
+                file.write(f"{item.nodeid}\n")
         _end_all(item.config, f"{item.nodeid} ({report.when})", report.longreprtext)
 
 
