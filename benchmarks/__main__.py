@@ -30,12 +30,15 @@ BENCHMARKS = (
     "networks",
     "network_accuracy",
 )
+ON_REQUEST = ("workloads", "cores", "slowed_job")
+"""Benchmarks that need much time or further packages, and only run if they are named."""
 
 
 def main() -> int:
     """Run the command line and return its exit code."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="BENCHMARK", help=f"{', '.join(BENCHMARKS)} (default: all)")
+    known = f"{', '.join(BENCHMARKS)}; only if named: {', '.join(ON_REQUEST)}"
+    parser.add_argument("names", nargs="*", metavar="BENCHMARK", help=known)
     parser.add_argument("--mpiexec", metavar="COMMAND", help="launcher (default: the one beside this Python)")
     parser.add_argument("--ranks", type=int, default=Setup.n_ranks, metavar="N", help="number of ranks (default 8)")
     parser.add_argument("--repeats", type=int, default=Setup.repeats, metavar="N", help="samples of each figure")
@@ -45,8 +48,8 @@ def main() -> int:
     parser.add_argument("--a9a", type=_absolute, metavar="FILE", help="training: also on this data set of LIBSVM")
     parser.add_argument("--peers-dir", type=_absolute, metavar="DIR", help="peers: environment (default: in ~/.cache)")
     options = parser.parse_args()
-    if unknown := set(options.names) - set(BENCHMARKS):
-        parser.error(f"there is no benchmark {min(unknown)!r}. Known: {', '.join(BENCHMARKS)}")
+    if unknown := set(options.names) - {*BENCHMARKS, *ON_REQUEST}:
+        parser.error(f"there is no benchmark {min(unknown)!r}. Known: {known}")
     try:
         setup = Setup(
             mpiexec=tuple(launcher_option.words(options.mpiexec)),
