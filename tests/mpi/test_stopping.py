@@ -64,8 +64,8 @@ class Rank:
     def loss_part(self) -> float:
         return float(self.params.sum())
 
-    def submit_loss(self, round_: int, value: float) -> None:
-        self.submitted.append((round_, value))
+    def submit_loss(self) -> None:
+        self.submitted.append((self.round, self.loss_part()))
 
     def total_loss(self) -> float:
         return self.sum

@@ -243,7 +243,8 @@ kind = "least_squares"
 
 def test_the_command_prints_settings_that_can_be_used(tmp_path, capsys):
     (tmp_path / "e.toml").write_text(EXPERIMENT)
-    assert main(["plan", str(tmp_path / "e.toml"), "--ranks", "4", "--set", "simulate.gradient_s=0.001"]) == 0
+    options = ["--ranks", "4", "--gap", "1e-6", "--set", "simulate.gradient_s=0.001"]
+    assert main(["plan", str(tmp_path / "e.toml"), *options]) == 0
     out = capsys.readouterr().out
     assert "allreduce" in out
     settings = next(line for line in out.splitlines() if line.startswith("settings: ")).split()[2::2]
