@@ -24,7 +24,7 @@ KEYS_OF_RUNS = ("partition", "shards", "standardize", "intercept", "test_fractio
 
 def is_source(features: Any) -> bool:
     """Return whether the argument of ``fit`` is a path, or the keys of ``[data]``."""
-    return isinstance(features, str | Path) or (isinstance(features, dict) and "source" in list(features))
+    return isinstance(features, str | Path) or (type(features) is dict and "source" in features)
 
 
 def read_source(model: Any, sums: JobSums, source: str | Path | Mapping[str, Any], target: str | None) -> FileRows:
