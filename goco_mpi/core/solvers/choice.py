@@ -11,6 +11,10 @@ from goco_mpi.core.vectors import Array
 
 def solver_for(terms: Terms, params: Array, tolerance: float) -> Solver:
     """Return a solver that starts at these parameters."""
+    if isinstance(terms, RowTerms) and not terms.objective.penalty.is_smooth:
+        from goco_mpi.core.solvers.l1_solver import L1Solver
+
+        return L1Solver(terms, params, tolerance)
     if isinstance(terms, RowTerms):
         return PreconditionedLbfgs(terms, params, tolerance)
     return PlainLbfgs(params, tolerance)
