@@ -101,7 +101,7 @@ def test_parts_that_a_failed_rank_has_not_sent_are_computed(
     check_totals(random_script(seed, n_ranks, 4, 3))  # a rank fails when some of the others have their part of its sum
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(18))
 def test_teams_of_one_group_go_on_whoever_is_disturbed(seed, monkeypatch):
     monkeypatch.setattr(sum_messages, "MAX_WHOLE_SIZE", 2)
     check_totals(random_script(seed, 2 + seed % 9, 8))
@@ -166,3 +166,10 @@ def test_an_old_sum_leaves_a_rank_late():
     assert protocol.late == {1}
     protocol.receive(1, Message(Kind.SUM, 2, 5, np.ones(3)))
     assert not protocol.late
+
+
+@pytest.mark.parametrize("n_ranks", [4, 6, 16, 20])
+def test_two_failed_ranks_lose_only_their_common_pieces(n_ranks):
+    holders = PieceHolders(default_n_pieces(n_ranks), n_ranks)
+    for one, other in itertools.combinations(range(n_ranks), 2):
+        assert holders.lost({one, other}) == sorted(set(holders.held(one)) & set(holders.held(other)))

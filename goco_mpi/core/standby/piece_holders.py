@@ -144,24 +144,22 @@ class PieceHolders:
         return 1
 
     def lost(self, failed: set[int]) -> list[int]:
-        """Return the pieces of which all holders have failed, or all ranks of their group that add up one part.
+        """Return the pieces of which all holders have failed, or else those of groups in which a whole team has.
 
         Examples
         --------
         >>> PieceHolders(n_pieces=6, n_ranks=3).lost({1, 2})
         [2, 5]
         """
+        if lost := [piece for piece in range(self.n_pieces) if failed.issuperset(self.holders(piece))]:
+            return lost
         n_teams = self.n_teams
         teams = {
             group: [self.groups.team(group, part, n_teams) for part in range(n_teams)]
             for group in range(self.groups.n_groups)
         }
         ended = {group for group, members in teams.items() if any(failed.issuperset(team) for team in members)}
-        return [
-            piece
-            for piece in range(self.n_pieces)
-            if self.groups.group_of(self.owner(piece)) in ended or failed.issuperset(self.holders(piece))
-        ]
+        return [piece for piece in range(self.n_pieces) if self.groups.group_of(self.owner(piece)) in ended]
 
     def placement(self) -> Placement:
         """Return which rank has the data of which piece, and which one owns it."""
