@@ -1,4 +1,4 @@
-"""Decentralized learning with gradient coding on MPI: training that does not wait for the slowest node.
+"""Train linear models and networks on MPI clusters without waiting for the slowest node.
 
 The public names are imported on first use. Importing the package imports neither MPI nor numpy.
 """
@@ -14,9 +14,11 @@ if TYPE_CHECKING:
     from goco_mpi.config.reading import parse_config, read_config
     from goco_mpi.config.schema import RunConfig
     from goco_mpi.errors import GocoError, InputError, RunError
-    from goco_mpi.estimators.linear_regression import LinearRegression, Ridge
+    from goco_mpi.estimators.generalized_linear import GammaRegressor, PoissonRegressor, TweedieRegressor
+    from goco_mpi.estimators.linear_regression import ElasticNet, Lasso, LinearRegression, Ridge
     from goco_mpi.estimators.logistic_regression import LogisticRegression
     from goco_mpi.estimators.principal_components import PCA
+    from goco_mpi.estimators.standard_scaler import StandardScaler
     from goco_mpi.estimators.trained_model import load_model
     from goco_mpi.record.result import Result
     from goco_mpi.sums import partial_mean, standby_sum
@@ -32,6 +34,12 @@ _MODULES = {
     "LogisticRegression": "estimators.logistic_regression",
     "LinearRegression": "estimators.linear_regression",
     "Ridge": "estimators.linear_regression",
+    "Lasso": "estimators.linear_regression",
+    "ElasticNet": "estimators.linear_regression",
+    "PoissonRegressor": "estimators.generalized_linear",
+    "GammaRegressor": "estimators.generalized_linear",
+    "TweedieRegressor": "estimators.generalized_linear",
+    "StandardScaler": "estimators.standard_scaler",
     "PCA": "estimators.principal_components",
     "load_model": "estimators.trained_model",
     "read_config": "config.reading",
@@ -44,14 +52,20 @@ _MODULES = {
 
 __all__ = [
     "PCA",
+    "ElasticNet",
+    "GammaRegressor",
     "GocoError",
     "InputError",
+    "Lasso",
     "LinearRegression",
     "LogisticRegression",
+    "PoissonRegressor",
     "Result",
     "Ridge",
     "RunConfig",
     "RunError",
+    "StandardScaler",
+    "TweedieRegressor",
     "__version__",
     "load_model",
     "minimize",

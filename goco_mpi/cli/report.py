@@ -10,9 +10,9 @@ from goco_mpi.errors import InputError, check_range
 
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
-    from goco_mpi.record import loop_directory
+    from goco_mpi.record import fit_directory, loop_directory
     from goco_mpi.record.run_directory import read_run
-    from goco_mpi.report import loop_table, round_table, run_report, run_table, timeline
+    from goco_mpi.report import fit_table, loop_table, round_table, run_report, run_table, timeline
     from goco_mpi.report.headline import headline
     from goco_mpi.simulate.sweeps.sweep_file import RESULTS
 
@@ -26,8 +26,15 @@ def run(options: argparse.Namespace) -> int:
         if needs_times or options.html or options.targets or options.best or options.floor or options.round is not None:
             raise InputError("--scaling goes with --figure, --title and --gap only. Run goco report twice.")
         return _compare_sizes(options)
+    needs_runs = needs_times or options.html or options.targets or options.figure or options.best
+    if fits := [path for path in options.runs if fit_directory.is_fit(path)]:
+        if fits != options.runs or needs_runs or options.round is not None:
+            raise InputError(f"{str(fits[0])!r} is the record of a fit. Run goco report on it alone, without options.")
+        for path in fits:
+            fit_table.print_fit(path)
+        return 0
     if loops := [path for path in options.runs if loop_directory.is_loop(path)]:
-        if loops != options.runs or needs_times or options.html or options.targets or options.figure or options.best:
+        if loops != options.runs or needs_runs:
             raise InputError(f"{str(loops[0])!r} is the record of a training loop. Run goco report on it alone.")
         for path in loops:
             loop_table.print_loop(loop_directory.read(path))

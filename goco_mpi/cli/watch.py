@@ -23,7 +23,7 @@ RESULT_TIMEOUT_S = 2.0
 
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code: 1 if the job ended without a result, otherwise 0."""
-    from goco_mpi.record import loop_directory, status_files
+    from goco_mpi.record import fit_directory, loop_directory, status_files
 
     out: Path = options.run
     if not out.exists() and sys.stdout.isatty() and not options.once:
@@ -33,7 +33,7 @@ def run(options: argparse.Namespace) -> int:
             return 0
     status = status_files.read(status_files.directory_of(out))
     if status is None:
-        if not ((out / "run.json").is_file() or loop_directory.is_loop(out)):
+        if not ((out / "run.json").is_file() or loop_directory.is_loop(out) or fit_directory.is_fit(out)):
             raise InputError(
                 f"There is no run in {str(out)!r} yet. If its job has just started, try again in some seconds. "
                 "Otherwise look at the output of the job."
@@ -69,8 +69,10 @@ def _await_start(out: Path) -> None:
 
 def _has_result(out: Path, status: JobStatus) -> bool:
     """Return whether the job has written its record. An earlier record is older than the job."""
-    from goco_mpi.record import loop_directory
+    from goco_mpi.record import fit_directory, loop_directory
 
+    if fit_directory.is_fit(out):
+        return bool(fit_directory.read(out).ranks)
     try:
         name = loop_directory.FILE if loop_directory.is_loop(out) else "run.json"
         return (out / name).stat().st_mtime >= status.begun_s
@@ -80,12 +82,16 @@ def _has_result(out: Path, status: JobStatus) -> bool:
 
 def _print_result(out: Path) -> int:
     from goco_mpi.cli.experiment_commands import print_result
-    from goco_mpi.record import loop_directory
+    from goco_mpi.record import fit_directory, loop_directory
 
     if loop_directory.is_loop(out):
         from goco_mpi.report import loop_table
 
         loop_table.print_loop(loop_directory.read(out))
+    elif fit_directory.is_fit(out):
+        from goco_mpi.report import fit_table
+
+        fit_table.print_fit(out)
     else:
         print_result(out)
     return 0

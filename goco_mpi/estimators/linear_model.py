@@ -1,141 +1,153 @@
-"""The common part of the linear models: checks of the data, and the distribution of the rows."""
+"""The common part of the linear models: from rows to parameters, and from parameters to attributes.
+
+The estimators are dataclasses. A parameter that an older pickle lacks therefore has its default.
+"""
 
 from __future__ import annotations
 
+import copy
 import warnings
-from collections.abc import Callable
-from numbers import Integral
+from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, ClassVar
 
 import numpy as np
-from numpy.typing import ArrayLike, NDArray
+import scipy.sparse as sp
 from sklearn.base import BaseEstimator
 from sklearn.exceptions import ConvergenceWarning
-from sklearn.utils.validation import check_is_fitted, validate_data
+from sklearn.utils.extmath import safe_sparse_dot
+from sklearn.utils.validation import check_is_fitted
 
+from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
+from goco_mpi.estimators.checks import check_positive
+from goco_mpi.estimators.fit_input import FitInput, new_features
+from goco_mpi.estimators.fit_progress import FitProgress
 from goco_mpi.estimators.linear_solver import Solution, Task, solve
-from goco_mpi.estimators.training_rows import FileRows, Rows, pieces_of_file, pieces_of_parts, pieces_of_same
-from goco_mpi.mpi.standby.job_sums import JobSums
-
-if TYPE_CHECKING:
-    from sklearn.utils import Tags
-
-Array = NDArray[np.float64]
-
-T = TypeVar("T")
+from goco_mpi.estimators.table_input import with_encoding
 
 TOLERANCE = 1e-9
 MAX_ITERATIONS = 1000
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class LinearModel(BaseEstimator):  # type: ignore[misc]  # scikit-learn has no types
-    """The common part: checks of the data, and the distribution of the rows."""
+    """The parameters of all linear models.
 
-    fit_intercept: bool
-    max_iter: int | None
-    tol: float
-    random_state: int | None
-    distributed: bool
-    coef_: Array
-    feature_names_in_: NDArray[Any]
-    intercept_: Any
+    Parameters
+    ----------
+    fit_intercept : bool
+    tol : float
+        The fit ends when the estimated remaining error is ``tol``^2 of the loss, in any units of the features.
+    max_iter : int or None
+        Largest number of gradients on all rows. None is 1,000.
+    warm_start : bool
+        Whether to start from ``coef_`` and ``intercept_``.
+    distributed : bool
+        Whether each rank calls ``fit`` with rows of its own, or with none. By default all must have the same rows.
+        Scale such rows with `goco_mpi.StandardScaler`, as scikit-learn's only sees those of one rank.
+    out : path, optional
+        A directory for checkpoints, ``goco watch`` and ``goco report``. The same fit continues where it has stopped.
+    verbose : int
+        Whether rank 0 prints the loss of each iteration.
+    random_state
+        Not used: a fit always takes the same steps.
 
-    def __sklearn_tags__(self) -> Tags:
+    Attributes
+    ----------
+    coef_, intercept_, n_iter_, n_features_in_, feature_names_in_
+        As in scikit-learn.
+    """
+
+    fit_intercept: bool = True
+    tol: float = TOLERANCE
+    max_iter: int | None = MAX_ITERATIONS
+    warm_start: bool = False
+    distributed: bool = False
+    out: str | Path | None = None
+    verbose: int = 0
+    random_state: int | None = None
+
+    _counterpart: ClassVar[str]
+    """The name of the same model in `sklearn.linear_model`."""
+
+    def __sklearn_tags__(self) -> Any:
         tags = super().__sklearn_tags__()
         tags.input_tags.sparse = True
         return tags
 
+    def __sklearn_is_fitted__(self) -> bool:
+        return hasattr(self, "coef_")
+
     def _check_parameters(self) -> None:
-        """Raise an error if a parameter is out of range."""
-        for name in ("tol", "max_iter"):
-            value = getattr(self, name)
-            if not (value is None and name == "max_iter"):
-                check_positive(name, value)
+        """Raise an error if a parameter is out of range, before any rows are read."""
+        check_positive("tol", self.tol, or_zero=True)
+        if self.max_iter is not None:
+            check_positive("max_iter", self.max_iter, or_zero=True)
+        if not isinstance(self.out, str | Path | None) or self.out == "":
+            raise ArgumentError(f"out must be the path of a directory, or None. Got {self.out!r}.")
 
-    def _features(self, features: Any, *, reset: bool = False, **checks: Any) -> Any:
-        """Return checked features, or features and targets."""
-        return validate_data(self, features, reset=reset, accept_sparse="csr", dtype=[np.float64, np.float32], **checks)
+    def _solve(self, data: FitInput, tasks: Sequence[Task]) -> list[Solution]:
+        """Fit the model to the rows, with one task for each target."""
+        n_classes, intercept = tasks[0].n_classes or 0, bool(self.fit_intercept)
+        start = self._start(n_classes if n_classes > 2 else len(tasks), data.first.features.shape[1])
+        max_rounds = MAX_ITERATIONS if self.max_iter is None else self.max_iter
+        progress = FitProgress(data.sums, bool(self.verbose))
+        if self.out is not None:
+            from goco_mpi.estimators.fit_run import FitRun
 
-    def _training_data(self, features: Any, targets: Any, **checks: Any) -> Any:
-        """Return checked features and targets. The solver's first sum finds features that are not finite."""
-        fewest = 0 if self.distributed else 1
-        return self._features(
-            features, y=targets, reset=True, ensure_all_finite=False, ensure_min_samples=fewest, **checks
-        )
-
-    def _read(self, sums: JobSums, source: str | Path, target: Any, sample_weight: ArrayLike | None) -> FileRows:
-        """Return the rows of a file, and store the names of its columns."""
-        if sample_weight is not None or self.distributed:
-            other = "distributed = True" if self.distributed else "sample_weight"
-            raise ArgumentError(f"{other} does not go with the path of a file. Leave it out, or pass arrays.")
-        if not (target is None or isinstance(target, str | Path)):
-            raise ArgumentError("y must be the name of the target column if X is the path of a file, such as 'price'.")
-        found = pieces_of_file(sums, str(source), None if target is None else str(target))
-        self.n_features_in_ = found.n_features
-        if hasattr(self, "feature_names_in_"):
-            del self.feature_names_in_
-        if found.feature_names is not None:
-            self.feature_names_in_ = np.array(found.feature_names, dtype=object)
+            progress = FitRun(self, data, tasks, max_rounds)
+        with progress:
+            found = solve(data, tasks, start, progress, intercept=intercept, tolerance=self.tol, max_rounds=max_rounds)
+            table = np.hstack([solution.table for solution in found])
+            doubts = list(dict.fromkeys(solution.warning for solution in found if solution.warning))
+            self._take_params(table, data.dtype, data.first.targets.ndim)
+            progress.finish(table, doubts)
+        for doubt in doubts:
+            warnings.warn(doubt, ConvergenceWarning, stacklevel=3)
         return found
 
-    def _checked(self, sums: JobSums, check: Callable[[], T]) -> T:
-        """Return the result of a check of the data. If each rank has its own rows, an error on one is one on all."""
-        return sums.agreed(check) if self.distributed else check()
+    def _start(self, n_outputs: int, n_features: int) -> Array | None:
+        """Return the parameters of a warm start, as `_take_params` takes them."""
+        if not self.warm_start or getattr(self, "coef_", None) is None:
+            return None
+        table = np.atleast_2d(self.coef_.toarray() if sp.issparse(self.coef_) else self.coef_)
+        if table.shape != (n_outputs, n_features):
+            raise ArgumentError(
+                f"warm_start needs coef_ of shape {(n_outputs, n_features)} for these data. Got {table.shape}. Set "
+                "warm_start = False."
+            )
+        intercepts = [np.broadcast_to(getattr(self, "intercept_", 0.0), n_outputs)] if self.fit_intercept else []
+        return np.vstack([table.T, *intercepts], dtype=np.float64)
 
-    def _pieces(self, sums: JobSums, rows: Rows) -> dict[int, Rows]:
-        """Return the pieces that this rank holds of the rows that were passed to ``fit``."""
-        names = ("penalty", "C", "alpha", "fit_intercept", "tol", "max_iter")
-        settings = {name: getattr(self, name) for name in names if hasattr(self, name)}
-        by_class = getattr(self, "class_weight", None)
-        settings["class_weight"] = sorted(by_class.items(), key=repr) if isinstance(by_class, dict) else by_class
-        settings["columns"] = getattr(self, "feature_names_in_", np.empty(0)).tolist()
-        return pieces_of_parts(sums, rows, settings) if self.distributed else pieces_of_same(sums, rows, settings)
-
-    def _solve(
-        self, sums: JobSums, pieces: dict[int, Rows], kind: str, n_classes: int | None, penalty: float
-    ) -> Solution:
-        """Fit the model to the rows."""
-        seed = int(self.random_state) if isinstance(self.random_state, Integral) else 0
-        task = Task(kind, n_classes, penalty, self.fit_intercept, self.tol, self.max_iter or MAX_ITERATIONS, seed)
-        solution = solve(sums, pieces, task)
-        if solution.warning is not None:
-            warnings.warn(solution.warning, ConvergenceWarning, stacklevel=3)
-        return solution
+    def _take_params(self, table: Array, dtype: Any, target_ndim: int) -> None:
+        """Set the attributes from a table with a row for each feature and the intercept, and a column per output."""
+        n_features = len(table) - bool(self.fit_intercept)
+        self.coef_: Any = np.array(table[:n_features].T, dtype, order="C")
+        self.intercept_: Any = table[n_features:].sum(axis=0).astype(dtype)
 
     def _outputs(self, features: Any) -> Array:
+        outputs: Array = safe_sparse_dot(new_features(self, features), self.coef_.T, dense_output=True)
+        outputs += self.intercept_
+        return outputs
+
+    def _loss_parameters(self) -> dict[str, Any]:
+        """Return the parameters with which scikit-learn's class minimises the same function."""
+        names = ("alpha", "l1_ratio", "positive", "power", "link")
+        return {name: value for name, value in self.get_params().items() if name in names}
+
+    def to_sklearn(self) -> Any:
+        """Return a fitted model of scikit-learn's own class; in a pipeline, if columns of a table are encoded."""
         check_is_fitted(self)
-        features = self._features(features)
-        return np.asarray(features @ self.coef_.T + self.intercept_)
+        model = self._new_counterpart()
+        for name, value in vars(self).items():
+            if name.endswith("_") and not name.startswith("_"):
+                setattr(model, name, copy.copy(value))
+        return with_encoding(model)
 
+    def _new_counterpart(self) -> Any:
+        import sklearn.linear_model
 
-def check_positive(name: str, value: Any) -> None:
-    """Raise an error if a parameter is no number above 0."""
-    if not isinstance(value, int | float | np.number) or not value > 0:
-        raise ArgumentError(f"{name} must be a number above 0. Got {value!r}.")
-
-
-def checked_weights(sample_weight: ArrayLike | None, n_rows: int) -> Array:
-    """Return the weights of the samples, 1 by default."""
-    if sample_weight is None:
-        return np.ones(n_rows)
-    weights = np.asarray(sample_weight, dtype=np.float64)
-    if weights.ndim == 0:
-        weights = np.full(n_rows, float(weights))
-    if weights.shape != (n_rows,):
-        raise ArgumentError(
-            f"sample_weight must have one number for each of {n_rows} samples. Got shape {weights.shape}."
-        )
-    if not (np.isfinite(weights) & (weights >= 0.0)).all():
-        raise ArgumentError("sample_weight must have finite numbers that are not negative.")
-    return weights
-
-
-def with_attributes(model: Any, fitted: LinearModel) -> Any:
-    """Return the model with the attributes of a fitted one."""
-    check_is_fitted(fitted)
-    for name, value in vars(fitted).items():
-        if name.endswith("_") and not name.startswith("_"):
-            setattr(model, name, value)
-    return model
+        kind = getattr(sklearn.linear_model, self._counterpart)
+        return kind(fit_intercept=self.fit_intercept, **self._loss_parameters())

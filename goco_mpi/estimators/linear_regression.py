@@ -1,168 +1,91 @@
-"""`Ridge` and `LinearRegression` with scikit-learn's parameters, loss and attributes.
-
-Parameters of scikit-learn that only choose a solver, or how it works, are accepted and not used.
-"""
+"""Least squares with scikit-learn's parameters and attributes: `LinearRegression`, `Ridge`, `Lasso`, `ElasticNet`."""
 
 from __future__ import annotations
 
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+import warnings
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Any, ClassVar, Self
 
 import numpy as np
-import sklearn.linear_model
-from numpy.typing import ArrayLike, NDArray
-from sklearn.base import RegressorMixin
+import scipy.sparse as sp
+from numpy.typing import ArrayLike
+from sklearn.base import MultiOutputMixin, RegressorMixin
+from sklearn.utils.metadata_routing import UNUSED
 
+from goco_mpi.core import vectors
 from goco_mpi.core.objectives import LeastSquares
+from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
-from goco_mpi.estimators.linear_model import TOLERANCE, LinearModel, check_positive, checked_weights, with_attributes
-from goco_mpi.estimators.training_rows import Rows, fit_sums
-
-if TYPE_CHECKING:
-    pass
-
-Array = NDArray[np.float64]
-
-T = TypeVar("T")
+from goco_mpi.estimators.checks import checked_ratio, checked_strength
+from goco_mpi.estimators.fit_input import FitInput, fit_input
+from goco_mpi.estimators.linear_model import TOLERANCE, LinearModel
+from goco_mpi.estimators.linear_solver import Solution, Task
 
 
-class _LinearRegressor(RegressorMixin, LinearModel):  # type: ignore[misc]
+class LinearRegressor(RegressorMixin, LinearModel):  # type: ignore[misc]
     """A linear model whose outputs are numbers."""
 
-    positive: bool
+    _keeps_one_column: ClassVar[bool] = False
+    """Whether a target of shape (n, 1) gives predictions of that shape."""
+    _has_float_intercept: ClassVar[bool] = False
+    """Whether a single intercept is a ``float`` for float32 features, too."""
 
-    def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803
-        """Fit the model. Collective: every rank calls it.
-
-        Parameters
-        ----------
-        X : array_like or path
-            Features, or a file or shard store with all data, in any format of ``data.source``.
-        y : array_like or str
-            Targets, or for a file the name of their column, as ``data.target``.
-        sample_weight : array_like, optional
-
-        Raises
-        ------
-        ArgumentError
-            If the data are not alike on all ranks, or a parameter is invalid.
-        """
-        self._check_parameters()
-        penalty = self._penalty()
-        if self.positive:
-            raise ArgumentError("positive = True is not supported. Leave it out.")
-        sums = fit_sums()
-        if isinstance(X, str | Path):
-            found = self._read(sums, X, y, sample_weight)
-            if found.words is not None:
-                raise ArgumentError(f"y must be a column of numbers. Got words, such as {str(found.words[0])!r}.")
-            pieces, dtype = found.pieces, next(iter(found.pieces.values())).features.dtype
-        else:
-
-            def check() -> tuple[Any, Array, Array]:
-                features, targets = self._training_data(X, y, y_numeric=True)
-                return features, targets.astype(np.float64), checked_weights(sample_weight, len(targets))
-
-            features, targets, weights = self._checked(sums, check)
-            pieces, dtype = self._pieces(sums, Rows(features, targets, weights)), features.dtype
-        solution = self._solve(sums, pieces, LeastSquares.name, None, penalty)
-        self.coef_ = solution.coefficients[0].astype(dtype)
-        self.intercept_ = float(solution.intercepts[0]) if self.fit_intercept else 0.0
-        self.n_iter_ = solution.n_rounds
-        return self
-
-    def _penalty(self) -> float:
-        """Return the strength of the L2 penalty."""
-        return 0.0
+    def _take_params(self, table: Array, dtype: Any, target_ndim: int) -> None:
+        super()._take_params(table, dtype, target_ndim)
+        if len(self.coef_) == 1 and not (target_ndim == 2 and self._keeps_one_column):
+            self.coef_ = self.coef_[0]
+        if not self.fit_intercept:
+            self.intercept_ = 0.0
+        elif target_ndim == 1:
+            self.intercept_ = table[-1, 0] if self._has_float_intercept else self.intercept_[0]
 
     def predict(self, X: Any) -> Array:  # noqa: N803
-        """Return the output for each sample."""
+        """Return the prediction for each sample."""
         return self._outputs(X)
 
 
-class Ridge(_LinearRegressor):
-    """Linear regression with an L2 penalty, as `sklearn.linear_model.Ridge`, on all ranks.
+def total_weight(data: FitInput) -> float:
+    """Return the sum of all weights. It turns a penalty on the mean loss into one on the sum of the losses."""
+    return float(data.total(lambda rows: vectors.total(np.sum, rows.weights))[0])
+
+
+@dataclass(eq=False, repr=False, kw_only=True)
+class _LeastSquares(MultiOutputMixin, LinearRegressor):  # type: ignore[misc]
+    positive: bool = False
+    copy_X: bool = True  # noqa: N815
+
+    def _input(self, features: Any, targets: Any, weights: ArrayLike | None) -> tuple[FitInput, int]:
+        """Return the rows and the number of targets."""
+        self._check_parameters()
+        data = fit_input(self, features, targets, weights, "numbers")
+        return data, int(np.prod(data.first.targets.shape[1:]))
+
+    def _task(self, **fields: Any) -> Task:
+        return Task(LeastSquares.name, positive=bool(self.positive), **fields)
+
+
+def _per_target(solutions: list[Solution], name: str) -> Any:
+    values = [getattr(solution, name) for solution in solutions]
+    return values[0] if len(values) == 1 else np.array(values)
+
+
+@dataclass(eq=False, repr=False, kw_only=True)
+class LinearRegression(_LeastSquares):
+    """Least squares, as `sklearn.linear_model.LinearRegression`, on all ranks. See also `LinearModel`.
 
     Parameters
     ----------
-    alpha : float
-        Strength of the penalty. The intercept is not penalised.
-    fit_intercept, tol, max_iter, random_state, distributed
-        As for `LogisticRegression`.
     positive : bool
-        Must be False.
-    solver, copy_X
-        Not used. The features are never changed.
-
-    Attributes
-    ----------
-    coef_ : ndarray of shape (n_features,)
-    intercept_ : float
-    n_iter_ : int
-    n_features_in_ : int
-    feature_names_in_ : ndarray of str
-        Only if the features were a table with names.
-
-    Examples
-    --------
-    >>> Ridge(alpha=1.0).fit([[0.0], [1.0], [2.0]], [0.0, 2.0, 4.0]).coef_.round(6)
-    array([1.333333])
-    """
-
-    def __init__(
-        self,
-        alpha: float = 1.0,
-        *,
-        fit_intercept: bool = True,
-        tol: float = TOLERANCE,
-        max_iter: int | None = None,
-        random_state: int | None = None,
-        distributed: bool = False,
-        positive: bool = False,
-        solver: str | None = None,
-        copy_X: bool = True,  # noqa: N803
-    ) -> None:
-        self.alpha = alpha
-        self.fit_intercept = fit_intercept
-        self.tol = tol
-        self.max_iter = max_iter
-        self.random_state = random_state
-        self.distributed = distributed
-        self.positive = positive
-        self.solver = solver
-        self.copy_X = copy_X
-
-    def _penalty(self) -> float:
-        if self.alpha != 0:
-            check_positive("alpha", self.alpha)
-        return float(self.alpha)
-
-    def to_sklearn(self) -> sklearn.linear_model.Ridge:
-        """Return a fitted model of scikit-learn's own class, for tools that need it."""
-        return with_attributes(sklearn.linear_model.Ridge(self.alpha, fit_intercept=self.fit_intercept), self)
-
-
-class LinearRegression(_LinearRegressor):
-    """Linear regression by least squares, as `sklearn.linear_model.LinearRegression`, on all ranks.
-
-    Parameters
-    ----------
-    fit_intercept, tol, max_iter, random_state, distributed
-        As for `LogisticRegression`.
-    positive : bool
-        Must be False.
+        Whether the coefficients must be at least 0.
     copy_X, n_jobs
         Not used. The features are never changed.
 
     Attributes
     ----------
-    coef_ : ndarray of shape (n_features,)
+    coef_ : ndarray of shape (n_features,) or (n_targets, n_features)
         If many are equally good: the smallest ones.
-    intercept_ : float
-    n_iter_ : int
-    n_features_in_ : int
-    feature_names_in_ : ndarray of str
-        Only if the features were a table with names.
+    rank_, singular_
+        The rank and the singular values of up to 2,047 dense features. The rank does not depend on their units.
 
     Examples
     --------
@@ -170,27 +93,126 @@ class LinearRegression(_LinearRegressor):
     array([7.])
     """
 
-    def __init__(
-        self,
-        *,
-        fit_intercept: bool = True,
-        tol: float = TOLERANCE,
-        max_iter: int | None = None,
-        random_state: int | None = None,
-        distributed: bool = False,
-        positive: bool = False,
-        copy_X: bool = True,  # noqa: N803
-        n_jobs: int | None = None,
-    ) -> None:
-        self.fit_intercept = fit_intercept
-        self.tol = tol
-        self.max_iter = max_iter
-        self.random_state = random_state
-        self.distributed = distributed
-        self.positive = positive
-        self.copy_X = copy_X
-        self.n_jobs = n_jobs
+    max_iter: int | None = None
+    n_jobs: int | None = None
 
-    def to_sklearn(self) -> sklearn.linear_model.LinearRegression:
-        """Return a fitted model of scikit-learn's own class, for tools that need it."""
-        return with_attributes(sklearn.linear_model.LinearRegression(fit_intercept=self.fit_intercept), self)
+    _counterpart = "LinearRegression"
+    _keeps_one_column = _has_float_intercept = True
+
+    def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803
+        """Fit one target or several, with the arguments of `LogisticRegression.fit`."""
+        data, n_targets = self._input(X, y, sample_weight)
+        is_dense = not sp.issparse(data.first.features)
+        solutions = self._solve(data, [self._task(with_singular_values=is_dense and not k) for k in range(n_targets)])
+        self.n_iter_ = _per_target(solutions, "n_rounds")
+        for name in ("rank_", "singular_"):
+            vars(self).pop(name, None)
+        if (values := solutions[0].singular_values) is not None:
+            self.rank_, self.singular_ = int(np.count_nonzero(values)), values.astype(data.dtype)
+            if self.tol > TOLERANCE and (values[: self.rank_] < self.tol * values[0]).any():
+                warnings.warn(
+                    f"tol = {self.tol:g} only ends the fit. Unlike in scikit-learn, it cuts off no small singular "
+                    "values. Use Ridge to damp them.",
+                    stacklevel=2,
+                )
+        return self
+
+
+@dataclass(eq=False, repr=False)
+class Ridge(_LeastSquares):
+    """Least squares with an L2 penalty, as `sklearn.linear_model.Ridge`, on all ranks. See also `LinearModel`.
+
+    Parameters
+    ----------
+    alpha : float or array_like of shape (n_targets,)
+        Strength of the penalty. The intercept is not penalised.
+    positive : bool
+        Whether the coefficients must be at least 0.
+    solver, copy_X
+        Not used. ``solver_`` is always ``'lbfgs'``.
+
+    Examples
+    --------
+    >>> Ridge(alpha=1.0).fit([[0.0], [1.0], [2.0]], [0.0, 2.0, 4.0]).coef_.round(6)
+    array([1.333333])
+    """
+
+    alpha: ArrayLike = 1.0
+    _: KW_ONLY
+    max_iter: int | None = None
+    solver: str | None = None
+
+    _counterpart = "Ridge"
+    _has_float_intercept = True
+
+    def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803
+        """Fit one target or several, with the arguments of `LogisticRegression.fit`."""
+        tasks = [self._task(l2=checked_strength(alpha)) for alpha in np.ravel(self.alpha).tolist()]
+        data, n_targets = self._input(X, y, sample_weight)
+        if len(tasks) not in (1, n_targets):
+            raise ArgumentError(f"alpha must be one number, or one for each of {n_targets} targets. Got {len(tasks)}.")
+        self.n_iter_ = _per_target(self._solve(data, tasks * (n_targets // len(tasks))), "n_rounds")
+        self.solver_ = "lbfgs"
+        return self
+
+
+@dataclass(eq=False, repr=False)
+class ElasticNet(_LeastSquares):
+    """Least squares with L1 and L2 penalties, as `sklearn.linear_model.ElasticNet`. See also `LinearModel`.
+
+    Parameters
+    ----------
+    alpha : float
+        Strength of both penalties together, beside half the mean squared error.
+    l1_ratio : float
+        The part of the L1 penalty, which makes coefficients exactly 0.
+    positive : bool
+        Whether the coefficients must be at least 0.
+    precompute, selection, copy_X
+        Not used.
+
+    Attributes
+    ----------
+    dual_gap_ : float or ndarray of shape (n_targets,)
+        The solver's estimate of the remaining error. It is no bound.
+    """
+
+    alpha: float = 1.0
+    _: KW_ONLY
+    l1_ratio: float = 0.5
+    precompute: Any = False
+    selection: str = "cyclic"
+
+    _counterpart = "ElasticNet"
+    __metadata_request__fit = {"check_input": UNUSED}  # noqa: RUF012
+
+    def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None, check_input: bool = True) -> Self:  # noqa: N803
+        """Fit one target or several, with the arguments of `LogisticRegression.fit`. The input is always checked."""
+        alpha, ratio = checked_strength(self.alpha), checked_ratio(self.l1_ratio)
+        data, n_targets = self._input(X, y, sample_weight)
+        weight = total_weight(data)
+        task = self._task(l2=weight * alpha * (1.0 - ratio), l1=weight * alpha * ratio)
+        solutions = self._solve(data, [task] * n_targets)
+        self.n_iter_ = np.asarray(_per_target(solutions, "n_rounds")).tolist()
+        self.dual_gap_ = _per_target(solutions, "gap") / weight
+        return self
+
+    @property
+    def sparse_coef_(self) -> Any:
+        """The coefficients as a CSR matrix with one row per target."""
+        return sp.csr_matrix(np.atleast_2d(self.coef_))
+
+
+@dataclass(eq=False, repr=False)
+class Lasso(ElasticNet):
+    """Least squares with an L1 penalty, as `sklearn.linear_model.Lasso`: `ElasticNet` with ``l1_ratio = 1``.
+
+    Examples
+    --------
+    >>> Lasso(alpha=0.5).fit([[-1.0, 0.1], [1.0, 0.2]], [0.0, 4.0]).coef_.round(6).tolist()
+    [1.5, 0.0]
+    """
+
+    l1_ratio: float = field(default=1.0, init=False)
+
+    _counterpart = "Lasso"

@@ -1,77 +1,55 @@
-"""`LogisticRegression` with scikit-learn's parameters, loss and attributes.
-
-Parameters of scikit-learn that only choose a solver, or how it works, are accepted and not used.
-"""
+"""`LogisticRegression` with scikit-learn's parameters, loss and attributes."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import replace
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+import warnings
+from dataclasses import KW_ONLY, dataclass, replace
+from typing import Any, Self
 
 import numpy as np
-import sklearn.linear_model
+import scipy.sparse as sp
 from numpy.typing import ArrayLike, NDArray
+from scipy import special
 from sklearn.base import ClassifierMixin
 from sklearn.utils import compute_class_weight
-from sklearn.utils.multiclass import check_classification_targets
+from sklearn.utils.validation import check_is_fitted
 
-from goco_mpi.core import threads, vectors
+from goco_mpi.core import vectors
 from goco_mpi.core.objectives import Logistic, Softmax
-from goco_mpi.core.objectives.logistic import expit
+from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
-from goco_mpi.estimators.linear_model import (
-    MAX_ITERATIONS,
-    TOLERANCE,
-    LinearModel,
-    check_positive,
-    checked_weights,
-    with_attributes,
-)
-from goco_mpi.estimators.training_rows import Rows, fit_sums
-from goco_mpi.mpi.standby.job_sums import JobSums
-
-if TYPE_CHECKING:
-    pass
-
-Array = NDArray[np.float64]
-
-T = TypeVar("T")
+from goco_mpi.estimators.checks import check_positive, checked_ratio
+from goco_mpi.estimators.fit_input import FitInput, fit_input
+from goco_mpi.estimators.linear_model import LinearModel
+from goco_mpi.estimators.linear_solver import Task
 
 
+@dataclass(eq=False, repr=False)
 class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
-    """Logistic regression with two or more classes, as `sklearn.linear_model.LogisticRegression`, on all ranks.
+    """Two or more classes, as `sklearn.linear_model.LogisticRegression`, on all ranks. See also `LinearModel`.
 
     Parameters
     ----------
+    penalty : {'l2', 'l1', 'elasticnet', None}
+        ``'l1'`` means ``l1_ratio = 1``, and None means ``C = inf``. Otherwise ``l1_ratio`` decides.
     C : float
-        Inverse of the strength of the L2 penalty. The intercept is not penalised.
-    penalty : {'l2', None}
-        Whether there is a penalty.
-    fit_intercept : bool
+        Inverse of the strength of the penalty.
+    l1_ratio : float
+        The part of the L1 penalty, which makes coefficients exactly 0. The rest is L2.
     class_weight : dict, 'balanced' or None
-        Weights of the classes, by label. ``'balanced'``: inverse to their frequencies.
-    tol : float
-        The fit ends when the estimated remaining error is ``tol``^2 of the loss, in any units of the features.
-    max_iter : int
-        Largest number of gradients on all rows.
-    random_state : int or None
-        For the sample of rows with which the solver estimates the Hessian. The default is 0.
-    distributed : bool
-        Whether each rank calls `fit` with rows of its own. By default all ranks must have the same rows.
-    solver, n_jobs, verbose, dual, intercept_scaling, warm_start
-        Not used; accepted so that the import is all that changes in a program.
+        Weights of the classes, by label. ``'balanced'``: inverse to their frequencies on all ranks.
+    solver : str or None
+        Only ``'liblinear'`` has an effect: the intercept of two classes is penalised, too.
+    intercept_scaling : float
+        With ``'liblinear'``, the intercept is divided by it for the penalty.
+    n_jobs, dual
+        Not used.
 
     Attributes
     ----------
     classes_ : ndarray of shape (n_classes,)
     coef_ : ndarray of shape (1 or n_classes, n_features)
     intercept_ : ndarray of shape (1 or n_classes,)
-    n_iter_ : ndarray of shape (1,)
-    n_features_in_ : int
-    feature_names_in_ : ndarray of str
-        Only if the features were a table with names.
 
     Examples
     --------
@@ -81,126 +59,93 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
     True
     """
 
-    classes_: NDArray[Any]
+    penalty: str | None = "l2"
+    _: KW_ONLY
+    C: float = 1.0
+    l1_ratio: float | None = 0.0
+    class_weight: dict[Any, float] | str | None = None
+    solver: str | None = None
+    intercept_scaling: float = 1.0
+    n_jobs: int | None = None
+    dual: bool = False
 
-    def __init__(
-        self,
-        penalty: str | None = "l2",
-        *,
-        C: float = 1.0,  # noqa: N803 - scikit-learn's name
-        fit_intercept: bool = True,
-        class_weight: dict[Any, float] | str | None = None,
-        tol: float = TOLERANCE,
-        max_iter: int = MAX_ITERATIONS,
-        random_state: int | None = None,
-        distributed: bool = False,
-        solver: str | None = None,
-        n_jobs: int | None = None,
-        verbose: int = 0,
-        dual: bool = False,
-        intercept_scaling: float = 1.0,
-        warm_start: bool = False,
-    ) -> None:
-        self.dual = dual
-        self.intercept_scaling = intercept_scaling
-        self.warm_start = warm_start
-        self.penalty = penalty
-        self.C = C
-        self.fit_intercept = fit_intercept
-        self.class_weight = class_weight
-        self.tol = tol
-        self.max_iter = max_iter
-        self.random_state = random_state
-        self.distributed = distributed
-        self.solver = solver
-        self.n_jobs = n_jobs
-        self.verbose = verbose
+    _counterpart = "LogisticRegression"
 
     def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803
         """Fit the model. Collective: every rank calls it.
 
         Parameters
         ----------
-        X : array_like or path
-            Features, or a file or shard store with all data, in any format of ``data.source``.
+        X : array_like, sparse matrix, frame, path or dict
+            Features; or a file or shard store with all data, as ``data.source`` or as the keys of ``[data]``.
         y : array_like or str
             Targets, or for a file the name of their column, as ``data.target``.
         sample_weight : array_like, optional
 
         Raises
         ------
-        ArgumentError
+        ValueError
             If the data are not alike on all ranks, or a parameter is invalid.
         """
         self._check_parameters()
-        if self.penalty not in ("l2", None):
-            raise ArgumentError(f"penalty must be 'l2' or None: the loss must be smooth. Got {self.penalty!r}.")
-        check_positive("C", self.C)
-        sums = fit_sums()
-        if isinstance(X, str | Path):
-            found = self._read(sums, X, y, sample_weight)
-            own = np.unique(np.concatenate([rows.targets for rows in found.pieces.values()]))
-            values = np.unique(np.concatenate(sums.gather(own)))
-            check_classification_targets(values)
-            self.classes_ = _labels(values) if found.words is None else found.words[values.astype(np.intp)]
-            pieces, dtype = found.pieces, next(iter(found.pieces.values())).features.dtype
-            pieces = {
-                piece: replace(rows, targets=np.searchsorted(values, rows.targets).astype(np.float64))
-                for piece, rows in pieces.items()
-            }
-        else:
-
-            def check() -> tuple[Any, NDArray[Any], NDArray[Any], Array]:
-                features, labels = self._training_data(X, y)
-                return features, labels, _classes(labels), checked_weights(sample_weight, len(labels))
-
-            features, labels, own, weights = self._checked(sums, check)
-            found_classes = [part for part in sums.gather(own) if len(part)] if self.distributed else []
-            self.classes_ = np.unique(np.concatenate(found_classes or [own]))
-            if len(self.classes_) == 2:
-                numbers = vectors.mapped(lambda part: part == self.classes_[1], labels)
-            else:
-                numbers = vectors.mapped(self.classes_.searchsorted, labels)
-            pieces = self._pieces(sums, Rows(features, numbers, weights))
-            dtype = features.dtype
+        inverse, ratio = self._penalty()
+        data = fit_input(self, X, y, sample_weight, "classes")
         n_classes = len(self.classes_)
         if n_classes < 2:
             raise ArgumentError(f"y must have at least two classes. Got one class: {self.classes_.tolist()}.")
-        if self.class_weight is not None:
-            by_class = self._class_weights(sums, pieces)
-            pieces = {
-                piece: replace(rows, weights=rows.weights * by_class[rows.targets.astype(np.intp)])
-                for piece, rows in pieces.items()
-            }
-        kind = Softmax.name
-        if n_classes == 2:
-            kind = Logistic.name
-            pieces = {
-                piece: replace(rows, targets=vectors.mapped(lambda part: 2.0 * part - 1.0, rows.targets))
-                for piece, rows in pieces.items()
-            }
-        solution = self._solve(sums, pieces, kind, n_classes, 0.0 if self.penalty is None else 1.0 / self.C)
-        self.coef_ = solution.coefficients.astype(dtype)
-        self.intercept_ = solution.intercepts if self.fit_intercept else np.zeros(len(self.coef_))
+        kind = Logistic.name if n_classes == 2 else Softmax.name
+        task = Task(kind, (1.0 - ratio) / inverse, ratio / inverse, n_classes=n_classes)
+        if self.solver == "liblinear" and n_classes > 2:
+            warnings.warn(
+                "solver = 'liblinear' is for two classes, and this fit is multinomial. Leave out solver, or use "
+                "OneVsRestClassifier.",
+                stacklevel=2,
+            )
+        elif self.solver == "liblinear" and self.fit_intercept:
+            check_positive("intercept_scaling", self.intercept_scaling)
+            task = replace(task, intercept_scaling=self.intercept_scaling)
+        (solution,) = self._solve(data if self.class_weight is None else self._weighted(data), [task])
         self.n_iter_ = np.array([solution.n_rounds], dtype=np.int32)
         return self
 
-    def _class_weights(self, sums: JobSums, pieces: Mapping[int, Rows]) -> Array:
-        """Return the weight of each class."""
-        if self.class_weight != "balanced":
-            return np.asarray(compute_class_weight(self.class_weight, classes=self.classes_, y=self.classes_))
+    def _penalty(self) -> tuple[float, float]:
+        """Return ``C`` and ``l1_ratio``, as ``penalty`` changes them."""
+        if self.penalty not in ("l2", "l1", "elasticnet", "deprecated", None):
+            raise ArgumentError(f"penalty must be 'l2', 'l1', 'elasticnet' or None. Got {self.penalty!r}.")
+        check_positive("C", self.C)
+        ratio = checked_ratio(0.0 if self.l1_ratio is None and self.penalty != "elasticnet" else self.l1_ratio)
+        return np.inf if self.penalty is None else float(self.C), 1.0 if self.penalty == "l1" else ratio
 
-        def counts(piece: int) -> Array:
-            rows = pieces[piece]
-            return np.bincount(rows.targets.astype(np.intp), rows.weights, len(self.classes_)).astype(np.float64)
+    def _weighted(self, data: FitInput) -> FitInput:
+        """Return the rows with the weights of their classes."""
 
-        totals = sums(counts)
-        return np.asarray(totals.sum() / (len(totals) * np.maximum(totals, np.finfo(np.float64).tiny)))
+        def classes(targets: Array) -> NDArray[np.intp]:
+            return np.asarray(np.maximum(targets, 0.0), np.intp)
+
+        def counts(targets: Array, weights: Array) -> Any:
+            return np.bincount(classes(targets), weights, len(self.classes_))
+
+        if self.class_weight == "balanced":
+            totals = data.total(lambda rows: vectors.total(counts, rows.targets, rows.weights))
+            factors = totals.mean() / np.where(totals > 0.0, totals, np.inf)
+        else:
+            factors = compute_class_weight(self.class_weight, classes=self.classes_, y=self.classes_)
+            if not (((factors >= 0.0) & (factors < np.inf)).all() and factors.any()):
+                raise ArgumentError(f"class_weight must have finite numbers above 0. Got {self.class_weight}.")
+
+        def weigh(targets: Array, weights: Array) -> Any:
+            return weights * factors[classes(targets)]
+
+        return data.changed(lambda rows: replace(rows, weights=vectors.mapped(weigh, rows.targets, rows.weights)))
+
+    def _take_params(self, table: Array, dtype: Any, target_ndim: int) -> None:
+        """Keep the difference of a softmax of two classes, as scikit-learn does."""
+        super()._take_params(np.diff(table) if table.shape[1] == 2 else table, dtype, target_ndim)
 
     def decision_function(self, X: Any) -> Array:  # noqa: N803
         """Return the output for each class; with two classes only that of the second one."""
         outputs = self._outputs(X)
-        return outputs[:, 0] if outputs.shape[1] == 1 else outputs
+        return outputs[:, 0] if outputs.ndim == 2 and outputs.shape[1] == 1 else outputs
 
     def predict(self, X: Any) -> NDArray[Any]:  # noqa: N803
         """Return the most probable class of each sample."""
@@ -211,40 +156,37 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
 
     def predict_proba(self, X: Any) -> Array:  # noqa: N803
         """Return the probability of each class, shape (n_samples, n_classes)."""
-        outputs = self.decision_function(X)
-        if outputs.ndim == 1:
-            return np.column_stack([expit(-outputs), expit(outputs)])
-        outputs = np.exp(outputs - outputs.max(axis=1, keepdims=True))
-        return np.asarray(outputs / outputs.sum(axis=1, keepdims=True))
+        return self._per_class(X, special.expit, special.softmax)
 
     def predict_log_proba(self, X: Any) -> Array:  # noqa: N803
-        """Return the logarithm of the probability of each class."""
-        return np.asarray(np.log(self.predict_proba(X)))
+        """Return the logarithm of the probability of each class, which does not underflow."""
+        return self._per_class(X, special.log_expit, special.log_softmax)
 
-    def to_sklearn(self) -> sklearn.linear_model.LogisticRegression:
-        """Return a fitted model of scikit-learn's own class, for tools that need it."""
-        strength = np.inf if self.penalty is None else self.C
-        model = sklearn.linear_model.LogisticRegression(
-            C=strength, fit_intercept=self.fit_intercept, class_weight=self.class_weight
-        )
-        return with_attributes(model, self)
+    def _per_class(self, features: Any, of_two: Any, of_many: Any) -> Array:
+        outputs = self.decision_function(features)
+        return np.asarray(of_two(np.column_stack([-outputs, outputs])) if outputs.ndim == 1 else of_many(outputs, 1))
 
+    def sparsify(self) -> Self:
+        """Store ``coef_`` as a CSR matrix."""
+        check_is_fitted(self)
+        self.coef_ = sp.csr_matrix(self.coef_)
+        return self
 
-def _classes(labels: NDArray[Any]) -> NDArray[Any]:
-    """Return the different labels in their order, or raise an error if they are no classes."""
-    if not len(labels):
-        return labels
-    if labels.dtype.kind not in "biu" or len(labels) <= vectors.PART_LENGTH:
-        check_classification_targets(labels)
+    def densify(self) -> Self:
+        """Store ``coef_`` as an array."""
+        check_is_fitted(self)
+        self.coef_ = self.coef_.toarray() if sp.issparse(self.coef_) else self.coef_
+        return self
 
-    def of_part(part: slice) -> NDArray[Any]:
-        own = labels[part]
-        others = own[own != own[0]]
-        return np.concatenate([own[:1], others[:1] if (others == others[:1]).all() else np.unique(others)])
+    def _loss_parameters(self) -> dict[str, Any]:
+        import sklearn.linear_model
 
-    return np.unique(np.concatenate(threads.each(of_part, vectors.parts(len(labels)))))
-
-
-def _labels(values: Array) -> NDArray[Any]:
-    """Return labels that are whole numbers as integers."""
-    return values.astype(np.int64) if (values == np.round(values)).all() else values
+        inverse, ratio = self._penalty()
+        found: dict[str, Any] = {"C": inverse, "class_weight": self.class_weight}
+        if ratio:
+            found |= {"l1_ratio": ratio, "solver": "saga"}
+            if getattr(sklearn.linear_model.LogisticRegression(), "penalty", None) == "l2":  # before version 1.8
+                found["penalty"] = "l1" if ratio == 1.0 else "elasticnet"
+        if self.solver == "liblinear" and len(self.classes_) == 2:
+            found |= {"solver": self.solver, "intercept_scaling": self.intercept_scaling}
+        return found

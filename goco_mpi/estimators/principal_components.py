@@ -1,46 +1,52 @@
-"""`PCA` with the attributes of scikit-learn's, from two sums over all rows."""
+"""`PCA` with the parameters and attributes of scikit-learn's, from sums over all rows."""
 
 from __future__ import annotations
 
-from numbers import Integral
+from dataclasses import KW_ONLY, dataclass
+from numbers import Integral, Real
 from typing import Any, Self
 
 import numpy as np
-from numpy.typing import NDArray
-from sklearn.base import BaseEstimator, ClassNamePrefixFeaturesOutMixin, TransformerMixin
-from sklearn.utils.validation import check_is_fitted, validate_data
+import scipy.sparse as sp
+import sklearn.decomposition
+from sklearn.utils import check_array
+from sklearn.utils.validation import check_is_fitted
 
+from goco_mpi.core.objectives.gram import row_norms
+from goco_mpi.core.objectives.matrix import Matrix
+from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
-from goco_mpi.estimators.training_rows import Rows, fit_sums, pieces_of_parts, pieces_of_same
+from goco_mpi.estimators.checks import check_positive
+from goco_mpi.estimators.covariance import Covariance
+from goco_mpi.estimators.fit_input import fit_input, new_features
 
-Array = NDArray[np.float64]
+TOLERANCE = 1e-9
+FIRST_COMPONENTS = 16
+"""Components with which the search for a part of the variance begins."""
 
 
-class PCA(ClassNamePrefixFeaturesOutMixin, TransformerMixin, BaseEstimator):  # type: ignore[misc]
-    """Principal component analysis, as `sklearn.decomposition.PCA`, on all ranks.
+@dataclass(eq=False, repr=False)
+class PCA(sklearn.decomposition.PCA):  # type: ignore[misc]
+    """Principal components of dense or sparse rows on all ranks, with the attributes of `sklearn.decomposition.PCA`.
 
-    Each rank computes the covariance of its rows, so that there may be any number of rows, but not more than a few
-    thousand features.
+    Few components of more than 1,024 features are found by iteration, without the whole covariance.
 
     Parameters
     ----------
-    n_components : int, float or None
+    n_components : int, float, 'mle' or None
         Default: as many as the data have. A number below 1 is the part of the variance that they explain.
     whiten : bool
         Whether to scale the components to a variance of 1.
     distributed : bool
-        Whether each rank calls `fit` with rows of its own. By default all ranks must have the same rows.
-    copy, svd_solver, tol, random_state
-        Not used; accepted so that the import is all that changes in a program.
-
-    Attributes
-    ----------
-    components_ : ndarray of shape (n_components, n_features)
-    explained_variance_, explained_variance_ratio_, singular_values_ : ndarray of shape (n_components,)
-    mean_ : ndarray of shape (n_features,)
-    n_components_, n_samples_, n_features_in_ : int
-    feature_names_in_ : ndarray of str
-        Only if the features were a table with names.
+        Whether each rank calls `fit` with rows of its own, or with none. By default all must have the same rows.
+    tol : float
+        The relative residual at which the iteration ends. 0 means 1e-9.
+    n_oversamples : int
+        Further directions in the iteration. More make it need fewer sums.
+    svd_solver : str
+        With ``'arpack'``, or ``'auto'`` and sparse rows, the default is one component fewer, as in scikit-learn.
+    copy, iterated_power, power_iteration_normalizer, random_state
+        Not used: the result is the one that scikit-learn's randomized solver approximates.
 
     Examples
     --------
@@ -48,105 +54,130 @@ class PCA(ClassNamePrefixFeaturesOutMixin, TransformerMixin, BaseEstimator):  # 
     array([[0.447, 0.894]])
     """
 
-    components_: Array
-    explained_variance_: Array
-    mean_: Array
-    n_components_: int
-
-    def __init__(
-        self,
-        n_components: float | None = None,
-        *,
-        whiten: bool = False,
-        distributed: bool = False,
-        copy: bool = True,
-        svd_solver: str = "auto",
-        tol: float = 0.0,
-        random_state: int | None = None,
-    ) -> None:
-        self.copy = copy
-        self.svd_solver = svd_solver
-        self.tol = tol
-        self.random_state = random_state
-        self.n_components = n_components
-        self.whiten = whiten
-        self.distributed = distributed
+    n_components: float | str | None = None
+    _: KW_ONLY
+    whiten: bool = False
+    distributed: bool = False
+    copy: bool = True
+    svd_solver: str = "auto"
+    tol: float = 0.0
+    iterated_power: int | str = "auto"
+    n_oversamples: int = 10
+    power_iteration_normalizer: str = "auto"
+    random_state: int | None = None
 
     def __sklearn_tags__(self) -> Any:
         tags = super().__sklearn_tags__()
-        tags.transformer_tags.preserves_dtype = ["float64", "float32"]
+        tags.input_tags.sparse, tags.array_api_support = True, False
         return tags
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        super().__setstate__(state)
+        if "components_" in state and "noise_variance_" not in state:  # a pickle of version 0.1.0
+            values, part = self.explained_variance_, self.explained_variance_ratio_.sum()
+            self._set_noise(values.sum() * (1.0 / part - 1.0) if part else 0.0)
 
     def fit(self, X: Any, y: Any = None) -> Self:  # noqa: N803
         """Find the components. Collective: every rank calls it.
 
+        ``X`` may be a file, as for `LogisticRegression.fit`. If ``y`` names a column, it is left out.
+
         Raises
         ------
-        ArgumentError
+        ValueError
             If the data are not alike on all ranks, or a parameter is invalid.
         """
-        sums = fit_sums()
-
-        def check() -> Any:
-            n_needed = 1 if self.distributed else 2
-            return validate_data(self, X, dtype=[np.float64, np.float32], ensure_min_samples=n_needed)
-
-        features = sums.agreed(check) if self.distributed else check()
-        rows = Rows(features, np.empty(0), np.ones(len(features)))
-        pieces = pieces_of_parts(sums, rows, None) if self.distributed else pieces_of_same(sums, rows, None)
-
-        def columns(piece: int) -> Array:
-            rows = pieces[piece]
-            return np.append(rows.features.sum(axis=0, dtype=np.float64), rows.n_rows)
-
-        total = sums(columns)
-        n_samples = int(total[-1])
-        mean = total[:-1] / n_samples
-
-        def products(piece: int) -> Array:
-            centred = pieces[piece].features - mean
-            return np.asarray(centred.T @ centred)
-
-        covariance = sums(products) / (n_samples - 1)
-        most = min(n_samples, len(mean))
-        n_components = most if self.n_components is None else self.n_components
-        values, vectors = np.linalg.eigh(covariance)
-        values = np.maximum(values[::-1], 0.0)
-        if isinstance(n_components, float) and 0.0 < n_components < 1.0:
-            n_components = int(np.searchsorted(np.cumsum(values) / values.sum(), n_components)) + 1
-        if not (isinstance(n_components, Integral) and 1 <= n_components <= most):
-            raise ArgumentError(
-                f"n_components must be a whole number from 1 to {most}, or above 0 and below 1. Got {n_components!r}."
-            )
-        components = vectors.T[::-1][:n_components]
-        largest = components[np.arange(n_components), np.abs(components).argmax(axis=1)]
-        self.components_ = (components * np.sign(largest)[:, None]).astype(features.dtype)
-        self.explained_variance_ = values[:n_components].astype(features.dtype)
-        self.explained_variance_ratio_ = (values[:n_components] / max(values.sum(), np.finfo(float).tiny)).astype(
-            features.dtype
-        )
-        self.singular_values_ = np.sqrt(values[:n_components] * (n_samples - 1)).astype(features.dtype)
-        self.mean_ = mean.astype(features.dtype)
-        self.n_components_, self.n_samples_ = int(n_components), n_samples
+        check_positive("tol", self.tol, or_zero=True)
+        check_positive("n_oversamples", self.n_oversamples)
+        data = fit_input(self, X, y, None, "none")
+        covariance, dtype = Covariance(data), data.dtype
+        n, values, rows = self._decompose(covariance, sp.issparse(data.first.features))
+        rest = values[n:].sum() if len(values) == covariance.n_features else covariance.trace - values[:n].sum()
+        values, rows = values[:n], rows[:n]
+        signs = np.sign(rows[np.arange(n), np.abs(rows).argmax(axis=1)])
+        self.n_components_, self.n_samples_ = n, covariance.n_rows
+        self.components_: Array = np.ascontiguousarray(rows * signs[:, None], dtype)
+        self.explained_variance_: Array = values.astype(dtype)
+        self.explained_variance_ratio_: Array = (values / (covariance.trace or 1.0)).astype(dtype)
+        self.singular_values_: Array = np.sqrt(values * (covariance.n_rows - 1)).astype(dtype)
+        self.mean_: Array = covariance.means.astype(dtype)
+        self._set_noise(rest)
         return self
+
+    def _set_noise(self, unexplained: float) -> None:
+        n_others = min(self.n_samples_, len(self.mean_)) - self.n_components_
+        self.noise_variance_ = self.mean_.dtype.type(max(unexplained, 0.0) / n_others if n_others else 0.0)
+
+    def _decompose(self, covariance: Covariance, is_sparse: bool) -> tuple[int, Array, Array]:
+        """Return the number of components, and at least as many eigenvalues and vectors."""
+
+        def largest(n: int) -> tuple[Array, Array]:
+            return covariance.eigenvectors(min(max(n, 1), most), int(self.n_oversamples), self.tol or TOLERANCE)
+
+        most = min(covariance.n_rows, covariance.n_features)
+        wanted: Any = self.n_components
+        if wanted is None:
+            wanted = max(most - (self.svd_solver == "arpack" or (is_sparse and self.svd_solver == "auto")), 1)
+        if isinstance(wanted, Integral) and 0 <= int(wanted) <= most:
+            return int(wanted), *largest(int(wanted))
+        if isinstance(wanted, Real) and 0.0 < float(wanted) < 1.0:
+            needed, (values, rows) = float(wanted) * covariance.trace, largest(FIRST_COMPONENTS)
+            while values.sum() <= needed and len(values) < most and values[-1] > 0.0:
+                values, rows = largest(2 * len(values) + int((needed - values.sum()) / values[-1]))
+            return min(int(np.searchsorted(values.cumsum(), needed, "right")) + 1, len(values), most), values, rows
+        if wanted == "mle" and most == covariance.n_features:
+            from sklearn.decomposition._pca import _infer_dimension
+
+            values, rows = largest(most)
+            return int(_infer_dimension(values, covariance.n_rows)), values, rows
+        raise ArgumentError(
+            f"n_components must be a whole number from 0 to {most}, a part above 0 and below 1, or with as many rows "
+            f"as features 'mle'. Got {wanted!r}."
+        )
+
+    def fit_transform(self, X: Any, y: Any = None) -> Array:  # noqa: N803
+        """Call `fit` and `transform`."""
+        return self.fit(X, y).transform(X)
 
     def transform(self, X: Any) -> Array:  # noqa: N803
         """Return the samples in terms of the components, shape (n_samples, n_components)."""
-        check_is_fitted(self)
-        features = validate_data(self, X, dtype=[np.float64, np.float32], reset=False)
-        result = (features - self.mean_) @ self.components_.T
-        if self.whiten:
-            result /= np.sqrt(np.maximum(self.explained_variance_, np.finfo(features.dtype).eps))
-        return np.asarray(result)
+        features = new_features(self, X)
+        scores = self._project(features, self.components_.T / self._divisors())
+        return scores.astype(np.result_type(features.dtype, self.components_.dtype), copy=False)
 
     def inverse_transform(self, X: Any) -> Array:  # noqa: N803
         """Return samples from their components, shape (n_samples, n_features)."""
         check_is_fitted(self)
-        scores = np.asarray(X)
-        if self.whiten:
-            scores = scores * np.sqrt(np.maximum(self.explained_variance_, np.finfo(scores.dtype).eps))
-        return np.asarray(scores @ self.components_ + self.mean_)
+        scores = check_array(X, ensure_2d=False, allow_nd=True, ensure_min_samples=0, ensure_min_features=0)
+        return np.asarray((scores * self._divisors()) @ self.components_ + self.mean_)
 
-    @property
-    def _n_features_out(self) -> int:
-        return self.n_components_
+    def score_samples(self, X: Any) -> Array:  # noqa: N803
+        """Return the log-likelihood of each sample under ``get_covariance()``, which is not computed."""
+        features, noise = new_features(self, X), float(self.noise_variance_)
+        values, mean = self.explained_variance_.astype(np.float64), self.mean_.astype(np.float64)
+        variances = noise + np.maximum(values - noise, 0.0) * (values if self.whiten else 1.0)
+        squares, n_others = self._project(features, self.components_.T) ** 2, len(mean) - len(values)
+        if not variances.all() or (n_others and not noise):
+            return np.full(len(squares), -np.inf)
+        total = squares @ (1.0 / variances) + np.log(variances).sum() + len(mean) * np.log(2.0 * np.pi)
+        if n_others:
+            if sp.issparse(features):
+                norms = features.astype(np.float64).power(2) @ np.ones(len(mean)) - features @ (2 * mean) + mean @ mean
+            else:
+                norms = row_norms(Matrix(features, shift=mean), np.ones(len(mean)))
+            total += np.maximum(norms - squares.sum(axis=1), 0.0) / noise + n_others * np.log(noise)
+        return np.asarray(-0.5 * total, np.result_type(features.dtype, self.components_.dtype))
+
+    def _project(self, features: Any, table: Array) -> Array:
+        table, mean = table.astype(np.float64), self.mean_.astype(np.float64)
+        if not sp.issparse(features):
+            return Matrix(features, shift=mean).times(table)
+        matrix = Matrix(features, intercept=True)
+        return matrix.times(np.vstack([table, -mean @ table])[matrix.columns])
+
+    def _divisors(self) -> Array:
+        """Return the deviations for whitening. Their lower limit falls with the size of the data."""
+        deviations: Array = self.singular_values_ / (self.n_samples_ - 1) ** 0.5
+        if not (self.whiten and deviations.any()):
+            return np.ones_like(deviations)
+        return np.asarray(np.maximum(deviations, np.finfo(deviations.dtype).eps * min(deviations[0], 1)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -11,12 +12,14 @@ from numpy.typing import NDArray
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.errors import InputError
-from goco_mpi.estimators.linear_regression import LinearRegression
+from goco_mpi.estimators.generalized_linear import regressor_for
+from goco_mpi.estimators.linear_regression import LinearRegressor
 from goco_mpi.estimators.logistic_regression import LogisticRegression
 from goco_mpi.estimators.table_input import classes_of, describe_columns
+from goco_mpi.record import fit_directory
 from goco_mpi.record.run_directory import PREPARATION, read_params, read_run
 
-Model = LogisticRegression | LinearRegression
+Model = LogisticRegression | LinearRegressor
 
 
 def load_model(run: str | Path) -> Model:
@@ -28,11 +31,12 @@ def load_model(run: str | Path) -> Model:
     Parameters
     ----------
     run : path
+        Written by ``goco run``, or by an estimator with ``out``.
 
     Returns
     -------
-    LogisticRegression or LinearRegression
-        For a classification and a regression. ``to_sklearn()`` returns the same as a model of scikit-learn's own class.
+    LogisticRegression, LinearRegression, PoissonRegressor, GammaRegressor or TweedieRegressor
+        It depends on the loss. ``to_sklearn()`` returns the same as a model of scikit-learn's own class.
 
     Raises
     ------
@@ -40,10 +44,11 @@ def load_model(run: str | Path) -> Model:
         If there is no run directory, or no built-in model in it.
     """
     directory = Path(run)
-    config = parse_config(read_run(directory).run["config"])
-    return fitted(
-        config.model.kind, read_params(directory).mean(axis=0), read_preparation(directory), config.data.intercept
-    )
+    if fit_directory.is_fit(directory):
+        fit, table = fit_directory.read(directory), fit_directory.read_table(directory)
+        return fitted(fit.kind, table, read_preparation(directory), fit.intercept, **fit.options)
+    config, params = parse_config(read_run(directory).run["config"]), read_params(directory).mean(axis=0)
+    return fitted(config.model.kind, params, read_preparation(directory), config.data.intercept, **config.model.options)
 
 
 def read_preparation(directory: Path) -> Preparation:
@@ -56,28 +61,21 @@ def read_preparation(directory: Path) -> Preparation:
         return Preparation(**{field.name: arrays.get(field.name) for field in dataclasses.fields(Preparation)})
 
 
-def fitted(kind: str, params: NDArray[np.float64], preparation: Preparation, intercept: bool) -> Model:
-    """Return an estimator with the parameters of a model of this kind.
+def fitted(kind: str, params: NDArray[np.float64], preparation: Preparation, intercept: bool, **options: Any) -> Model:
+    """Return an estimator with the parameters of a model of this kind: a vector, or a table with a column per output.
 
-    ``intercept`` says whether the last feature is a column of ones.
+    ``intercept`` says whether the last feature is a column of ones, and ``options`` are those of the loss.
     """
     labels = preparation.labels
     n_outputs = len(labels) if kind == "softmax" and labels is not None else 1
-    table = params.reshape(-1, n_outputs)
-    coefficients, constants = (table[:-1], table[-1]) if intercept else (table, np.zeros(n_outputs))
+    table = params if params.ndim == 2 else params.reshape(-1, n_outputs)
+    table = table.copy() if intercept else np.pad(table, ((0, 1), (0, 0)))
     if preparation.scale is not None and preparation.shift is not None:
-        coefficients = coefficients / preparation.scale[:, None]
-        constants = constants - preparation.shift @ coefficients
-    if n_outputs == 2:  # scikit-learn keeps the difference of two classes
-        coefficients, constants = np.diff(coefficients), np.diff(constants)
-    model: Model
-    if labels is None:
-        model = LinearRegression()
-        model.coef_, model.intercept_ = coefficients[:, 0], float(constants[0])
-    else:
-        model = LogisticRegression()
-        model.coef_, model.intercept_ = coefficients.T.copy(), constants
-    describe_columns(model, len(coefficients), preparation.feature_names, preparation.encoding)
+        table[:-1] /= preparation.scale[:, None]
+        table[-1] -= preparation.shift @ table[:-1]
+    model = regressor_for(kind, **options) if labels is None else LogisticRegression()
+    model._take_params(table, np.float64, target_ndim=min(table.shape[1], 2))
+    describe_columns(model, len(table) - 1, preparation.feature_names, preparation.encoding)
     if labels is not None:
         model.classes_ = classes_of(model, labels)
     return model

@@ -11,17 +11,15 @@ from numpy.typing import NDArray
 
 from goco_mpi.core import threads
 from goco_mpi.core.objectives.features import view_of
-from goco_mpi.data.read_rows import read_features, read_targets
-from goco_mpi.data.reader_group import ReaderGroup
-from goco_mpi.data.readers import keys_of_source, open_source
 from goco_mpi.errors import ArgumentError
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.standby.job_sums import JobSums, job_sums
 
 Array = NDArray[np.float64]
 
-HASHED_LENGTH = 256
-"""Numbers of a vector that are added up before a checksum is taken."""
+HASHED_LENGTH = 2048
+"""Length to which the values are folded by addition before a checksum is taken."""
+HASHED_ROW_STEP = 61
 
 
 def fit_sums() -> JobSums:
@@ -38,7 +36,9 @@ class Rows:
     Attributes
     ----------
     features : ndarray or csr_matrix of shape (n_rows, n_features)
-    targets, weights : ndarray of shape (n_rows,)
+    targets : ndarray of shape (n_rows,) or (n_rows, n_targets)
+        Empty if there are none.
+    weights : ndarray of shape (n_rows,)
     """
 
     features: Any
@@ -77,23 +77,8 @@ def pieces_of_same(sums: JobSums, rows: Rows, settings: object) -> dict[int, Row
     return {piece: rows.part(slice(ends[piece], ends[piece + 1])) for piece in sums.holders.held(sums.rank)}
 
 
-def pieces_of_parts(sums: JobSums, rows: Rows, settings: object) -> dict[int, Rows]:
-    """Return the pieces that this rank holds, of rows of which each rank has a part. Collective.
-
-    Raises
-    ------
-    ArgumentError
-        If the ranks have different settings or columns.
-    """
-    kind = "dense" if isinstance(rows.features, np.ndarray) else "sparse"
-    found = sums.gather((repr(settings), f"{rows.features.shape[1]} {kind} columns"))
-    for rank, other in enumerate(found):
-        if other != found[0]:
-            differing = next((mine, theirs) for mine, theirs in zip(found[0], other, strict=True) if mine != theirs)
-            raise ArgumentError(
-                f"fit must get the same parameters and columns on every rank. Rank 0 has {differing[0]}, rank {rank} "
-                f"has {differing[1]}."
-            )
+def pieces_of_parts(sums: JobSums, rows: Rows) -> dict[int, Rows]:
+    """Return the pieces that this rank holds, of rows of which each rank has a part. Collective."""
     own = sums.holders.own(sums.rank)
     ends = [rows.n_rows * place // len(own) for place in range(len(own) + 1)]
     return sums.send_copies({piece: rows.part(slice(*ends[place : place + 2])) for place, piece in enumerate(own)})
@@ -118,42 +103,6 @@ class FileRows:
     words: NDArray[np.str_] | None
 
 
-def pieces_of_file(sums: JobSums, source: str, target: str | None) -> FileRows:
-    """Read the pieces that this rank holds from a file or a shard store. Collective.
-
-    The test rows of a shard store are left out.
-
-    Parameters
-    ----------
-    sums : JobSums
-    source, target : str
-        As ``data.source`` and ``data.target`` in an experiment file.
-
-    Raises
-    ------
-    ArgumentError
-        If the file cannot be read; on all ranks.
-    """
-    group, n_pieces = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather), sums.holders.n_pieces
-    with open_source(group.from_root(lambda: keys_of_source(source, target)), 0, group) as samples:
-        read: dict[int, Rows] = {}
-
-        def read_pieces() -> FileRows | None:
-            if samples.on_root and sums.rank > 0:
-                return None
-            n_rows = samples.n_samples if samples.split is None else samples.split.n_train
-            for piece in range(n_pieces) if samples.on_root else sums.holders.held(sums.rank):
-                part = [slice(n_rows * piece // n_pieces, n_rows * (piece + 1) // n_pieces)]
-                targets = read_targets(samples, part)
-                read[piece] = Rows(read_features(samples, part, intercept=False), targets, np.ones(len(targets)))
-            return FileRows({}, samples.n_features, samples.feature_names, samples.words)
-
-        found = group.gather_or_raise(read_pieces)[0]
-        assert found is not None  # rank 0 always reads
-        pieces = sums.send_copies(read) if samples.on_root else read
-        return FileRows(pieces, found.n_features, found.feature_names, found.words)
-
-
 def fingerprint(rows: Rows, settings: object) -> int:
     """Return a number below 2^32 that depends on all values, and on the order of the rows and of the columns."""
     x, crc = rows.features, zlib.crc32(repr((settings, rows.features.shape)).encode())
@@ -165,13 +114,12 @@ def fingerprint(rows: Rows, settings: object) -> int:
 
 def _checksum(array: NDArray[Any]) -> int:
     """Return a checksum of sums of the bits, which takes a fraction of the time of one of all values."""
-    if array.ndim == 1:
-        whole = len(array) - len(array) % HASHED_LENGTH
-        return zlib.crc32(array[whole:].tobytes(), _checksum(array[:whole].reshape(-1, HASHED_LENGTH)))
-    bits = array.view(f"u{array.itemsize}")
-    # Each column has an odd factor of its own, so that a row's sum changes with any value and with their order.
-    factors = np.random.PCG64(0).random_raw(bits.shape[1]).astype(bits.dtype) | 1
-    return zlib.crc32(np.einsum("ij,j->i", bits, factors).data)
+    bits = (array if array.ndim == 2 else array[:, None]).view(f"u{array.itemsize}")
+    group = max(7, HASHED_LENGTH // max(bits.shape[1], 1))
+    whole = len(bits) - len(bits) % group
+    sums = bits[:whole].reshape(whole // group, group, bits.shape[1]).sum(axis=0, dtype=bits.dtype)
+    # Two changed signs cancel in such a sum, so that some rows also count as they are.
+    return zlib.crc32(np.ascontiguousarray(np.concatenate([sums, bits[whole:], bits[::HASHED_ROW_STEP]])).data)
 
 
 def check_same(sums: JobSums, found: int) -> None:
@@ -195,8 +143,8 @@ def check_same(sums: JobSums, found: int) -> None:
     others = [sums.holders.owner(int(piece)) for piece in np.flatnonzero(numbers != numbers[0])]
     error = ArgumentError(
         "fit must get the same arrays and parameters on every rank. Those of rank "
-        f"{min(others, default=sums.rank)} are different. Split and shuffle with a fixed random_state. If each rank "
-        "has rows of its own, use distributed=True."
+        f"{min(others, default=sums.rank)} are different. Split and shuffle with a fixed random_state, and keep the "
+        "columns in one order. If each rank has rows of its own, use distributed=True."
     )
     sums.end_job(error)  # a late rank may have passed
     raise error

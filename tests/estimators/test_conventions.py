@@ -7,10 +7,13 @@ from typing import Any
 import pytest
 from sklearn.utils.estimator_checks import parametrize_with_checks
 
-from goco_mpi import PCA, LinearRegression, LogisticRegression, Ridge
+import goco_mpi as goco
+
+ESTIMATORS = [goco.LogisticRegression(), goco.Ridge(), goco.LinearRegression(), goco.PCA()]
+ESTIMATORS += [goco.ElasticNet(), goco.PoissonRegressor(), goco.StandardScaler()]
 
 
 @pytest.mark.filterwarnings("ignore")
-@parametrize_with_checks([LogisticRegression(), Ridge(), LinearRegression(), PCA()])
+@parametrize_with_checks(ESTIMATORS)
 def test_estimators_pass_the_checks_of_scikit_learn(estimator: Any, check: Any) -> None:
     check(estimator)

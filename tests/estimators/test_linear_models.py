@@ -19,7 +19,8 @@ from sklearn.model_selection import GridSearchCV, cross_val_score
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 
-from goco_mpi import LinearRegression, LogisticRegression, Ridge
+from goco_mpi import LinearRegression, LogisticRegression, Ridge, TweedieRegressor
+from goco_mpi.estimators.training_rows import Rows, fingerprint
 
 
 @pytest.mark.parametrize("name", samples.CASES)
@@ -64,10 +65,18 @@ def test_a_fit_that_does_not_converge_says_so() -> None:
 
 X, Y = np.eye(4), np.array([0, 1, 0, 1])
 WRONG = [
-    (LogisticRegression(penalty="l1"), X, Y, None, r"penalty must be 'l2' or None"),
+    (LogisticRegression(penalty="l3"), X, Y, None, r"penalty must be 'l2', 'l1'"),
+    (LogisticRegression(l1_ratio=2), X, Y, None, "l1_ratio must be a number from 0 to 1"),
+    (LogisticRegression(class_weight={0: -1}), X, Y, None, "class_weight must have"),
+    (LogisticRegression(), X, ["a", None, "b", "a"], None, "no missing ones"),
+    (LogisticRegression(), X, [0, np.nan, 1, 0], None, "y contains NaN"),
+    (Ridge(), X, [0, np.inf, 1, 0], None, "y contains infinity"),
+    (Ridge([1, 2]), X, X, None, "one for each of 4 targets"),
+    (TweedieRegressor(power=2), X, Y, None, "y must be above 0"),
+    (TweedieRegressor(link="logit"), X, Y, None, "^link must be"),
     (LogisticRegression(C=0.0), X, Y, None, "C must be a number above 0. Got 0.0"),
     (LogisticRegression(tol=-1.0), X, Y, None, "tol must be a number above 0"),
-    (LogisticRegression(max_iter=0), X, Y, None, "max_iter must be a number above 0"),
+    (LogisticRegression(max_iter=-1), X, Y, None, "max_iter must be a number above 0"),
     (LogisticRegression(), X, [1, 1, 1, 1], None, r"at least two classes. Got one class: \[1\]"),
     (LogisticRegression(), X, [0.5, 0.1, 0.2, 0.3], None, "Unknown label type: continuous"),
     (LogisticRegression(), X, Y[:3], None, "inconsistent numbers of samples"),
@@ -78,7 +87,7 @@ WRONG = [
     (LogisticRegression(), [["a", "b"]] * 4, Y, None, "could not convert string to float"),
     (LogisticRegression(), np.empty((0, 3)), [], None, "0 sample"),
     (Ridge(alpha=-1.0), X, Y, None, "alpha must be a number above 0. Got -1.0"),
-    (LinearRegression(positive=True), X, Y, None, "positive = True is not supported"),
+    (LinearRegression(positive="no"), X, Y, None, "positive must be True or False"),
     (LinearRegression(), X, ["a", "b", "c", "d"], None, "could not convert string"),
 ]
 
@@ -112,3 +121,13 @@ def test_huge_values_are_refused() -> None:
     features[:100] = 1.7e308
     with pytest.raises(ValueError, match="must have smaller values"), np.errstate(all="ignore"):
         LogisticRegression().fit(features, np.arange(2000) % 2)
+
+
+def test_the_fingerprint_sees_any_change_but_not_the_layout():
+    x, y = np.random.default_rng(0).standard_normal((4096, 4)), (-1.0) ** np.arange(4096)
+    changed = x.copy()
+    changed[77, 2] += 1e-15
+    forms = [(np.asfortranarray(x), y), (x, y), (-x, y), (x, -y), (x[::-1], y), (x[:, ::-1], y), (changed, y)]
+    found = [fingerprint(Rows(*form, np.ones(4096)), None) for form in forms]
+    assert found[0] == found[1]
+    assert len(set(found)) == len(forms) - 1

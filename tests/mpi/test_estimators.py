@@ -7,16 +7,25 @@ from pathlib import Path
 
 import model_samples
 import numpy as np
+import pandas as pd
 import pytest
+import scipy.sparse as sp
 import sklearn.decomposition
 import sklearn.linear_model
+import sklearn.preprocessing
 from sklearn.datasets import load_breast_cancer, load_iris
+from sklearn.exceptions import ConvergenceWarning
+from sklearn.pipeline import make_pipeline
 
+import goco_mpi
 from goco_mpi import PCA, LogisticRegression, Ridge
 from goco_mpi.config.schema import DataConfig, replace
 from goco_mpi.core.solvers.shard_terms import RowTerms
 from goco_mpi.data.store_writer import make_store
+from goco_mpi.estimators import training_rows
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.standby.job_sums import RankSums
+from goco_mpi.record import fit_directory
 
 TIMEOUT_S = 60.0
 
@@ -108,3 +117,101 @@ def test_each_rank_reads_its_part_of_a_file(session: Session, tmp_path: Path, ki
     model = LogisticRegression(tol=1e-10).fit(source, None if kind == "store" else target)
     check(session, model.coef_, expected(features, labels))
     session.barrier()
+
+
+NEWTON = {"solver": "newton-cholesky", "tol": 1e-11}
+ESTIMATORS = {
+    "LogisticRegression": {"class_weight": "balanced", **NEWTON},
+    "LinearRegression": {},
+    "Ridge": {},
+    "Lasso": {"alpha": 0.05, "tol": 1e-12},
+    "ElasticNet": {"alpha": 0.05, "tol": 1e-12},
+    "PoissonRegressor": NEWTON,
+    "GammaRegressor": NEWTON,
+    "TweedieRegressor": {"power": 1.5, **NEWTON},
+    "PCA": {"n_components": 2},
+    "StandardScaler": {"with_mean": False},
+}
+ORIGINALS = vars(sklearn.linear_model) | vars(sklearn.decomposition) | vars(sklearn.preprocessing)
+
+
+@pytest.mark.mpi(min_size=2)
+@pytest.mark.parametrize("name", ESTIMATORS)
+def test_ranks_with_few_rows_or_none_train_along(session, name):
+    x, y = load_iris(return_X_y=True)
+    y = np.array(["a", "bb", "ccc"])[y] if name == "LogisticRegression" else y + 1
+    wanted = ORIGINALS[name](**ESTIMATORS[name]).fit(x, y)
+    attribute = {"PCA": "components_", "StandardScaler": "scale_"}.get(name, "coef_")
+    own = {1: slice(3, None), 2: slice(3)}.get(session.size - session.rank, slice(0))  # three rows of one class
+    frame = pd.DataFrame(x, columns=list("abcd"))[own], y[own]
+    for rows in ((x[own], y[own]), (sp.csr_array(x[own]), y[own]), frame if len(y[own]) else ([], [])):
+        model = getattr(goco_mpi, name)(distributed=True, **ESTIMATORS[name]).fit(*rows)
+        check(session, getattr(model, attribute), getattr(wanted, attribute))
+        assert (model.predict if attribute == "coef_" else model.transform)(rows[0]).shape[0] == len(rows[1])
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.parametrize("name", ESTIMATORS)
+def test_columns_in_another_order_are_refused(session, monkeypatch, name):
+    x, y = load_iris(return_X_y=True)
+    ended = []
+    monkeypatch.setattr(RankSums, "end_job", lambda sums, error: ended.append(error))
+    for columns in (list("abcd"), range(4)):
+        table = pd.DataFrame(x, columns=columns).iloc[:, [0, 2, 1, 3] if session.rank == 1 else slice(None)]
+        with pytest.raises(ValueError, match=r"Rank 0 has '[b1]' as column 1, rank 1 has '[c2]'"):
+            getattr(goco_mpi, name)(distributed=True).fit(table, y + 1)
+
+    def check_and_leave(*arguments):  # a rank that passes would be ended by one that does not
+        check_same(*arguments)
+        raise ValueError("ended by another rank")
+
+    check_same = training_rows.check_same
+    monkeypatch.setattr(training_rows, "check_same", check_and_leave)
+    with pytest.raises(ValueError, match=r"columns in one order|another rank"):
+        getattr(goco_mpi, name)().fit(table.to_numpy(), y + 1)
+    assert any(session.comm.allgather(len(ended)))
+
+
+@pytest.mark.mpi(min_size=2)
+def test_a_pipeline_scales_sorted_rows_over_all_ranks(session):
+    x, y = load_iris(return_X_y=True, as_frame=True)
+    own = np.array_split(np.arange(150), session.size)[session.rank]
+    with pytest.warns(UserWarning, match="standardized on each rank alone"):
+        make_pipeline(ORIGINALS["StandardScaler"](), Ridge(distributed=True)).fit(x.iloc[own], y[own])
+    own = np.array_split(np.arange(150), session.size - 1)[session.rank - 1] if session.rank else own[:0]
+    names = "StandardScaler", "PCA", "Ridge"
+    found = make_pipeline(*(getattr(goco_mpi, name)(distributed=True) for name in names)).set_output(transform="pandas")
+    wanted = make_pipeline(*(ORIGINALS[name]() for name in names)).fit(x, y)
+    check(session, found.fit(x.iloc[own], y[own]).predict(x), wanted.predict(x))
+
+
+@pytest.mark.mpi(min_size=2)
+def test_a_rank_without_rows_learns_the_categories(session):
+    table, y = pd.DataFrame({"size": [1.0, 2.0, 4.0, 3.0] * 5, "town": list("aabb") * 5}), np.arange(20.0) % 4
+    model = Ridge(distributed=True).fit(*((table, y) if session.rank == 1 else (pd.DataFrame(), [])))
+    plain = pd.get_dummies(table)
+    check(session, model.predict(table), ORIGINALS["Ridge"]().fit(plain, y).predict(plain))
+
+
+@pytest.mark.mpi(min_size=2)
+def test_wide_components_survive_ranks_that_choose_other_signs(session, monkeypatch):
+    x = np.random.default_rng(0).standard_normal((40, 1100)) / np.arange(1, 1101) + 3.0
+    wanted, eigh = ORIGINALS["PCA"](2, svd_solver="full").fit(x), np.linalg.eigh
+    if session.rank > 1:  # it does not hold the first piece
+        monkeypatch.setattr(np.linalg, "eigh", lambda a: (eigh(a)[0], eigh(a)[1] * (-1.0) ** np.arange(len(a))))
+    found = PCA(2, distributed=True).fit(x[session.rank - 1 :: session.size - 1] if session.rank else x[:0])
+    np.testing.assert_allclose(found.components_, wanted.components_, atol=1e-8)
+
+
+@pytest.mark.mpi(min_size=2)
+def test_ranks_continue_a_fit_and_one_prints(session, tmp_path, capsys):
+    out, rows = Path(session.comm.bcast(str(tmp_path))) / "fit", load_iris(return_X_y=True)
+    with pytest.warns(ConvergenceWarning):
+        LogisticRegression(out=out, max_iter=3).fit(*rows)
+    found = LogisticRegression(out=out, verbose=1).fit(*rows)
+    printed = capsys.readouterr().out
+    assert printed == "" if session.rank else "iteration 5:" in printed and "iteration 2:" not in printed
+    assert len(fit_directory.read(out).ranks) == session.size
+    assert found.coef_.tobytes() == LogisticRegression().fit(*rows).coef_.tobytes()
+    with pytest.raises(ValueError, match="has another fit"):
+        LogisticRegression(out=out, C=2.0).fit(*rows)

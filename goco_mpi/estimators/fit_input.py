@@ -1,0 +1,241 @@
+"""Turn the arguments of ``fit`` into the pieces of rows that a rank holds, in the same way for all estimators."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import cache
+from itertools import zip_longest
+from pathlib import Path
+from typing import Any, Literal
+
+import numpy as np
+import scipy.sparse as sp
+from numpy.typing import NDArray
+from sklearn.utils.validation import check_is_fitted, validate_data
+
+from goco_mpi.core import vectors
+from goco_mpi.core.vectors import Array
+from goco_mpi.data.labels import Labels
+from goco_mpi.errors import ArgumentError
+from goco_mpi.estimators import checks, table_input
+from goco_mpi.estimators.training_rows import Rows, fit_sums, pieces_of_parts, pieces_of_same
+from goco_mpi.mpi.standby.job_sums import JobSums
+
+Targets = Literal["none", "classes", "number", "numbers"]
+
+FREE_PARAMETERS = ("verbose", "n_jobs", "random_state", "copy", "copy_X", "precompute", "selection")
+"""Parameters that change no sum, and may differ between ranks."""
+
+
+@dataclass(frozen=True, eq=False)
+class FitInput:
+    """The rows of all ranks, as one rank sees them.
+
+    Attributes
+    ----------
+    sums : JobSums
+    piece : callable (piece) -> Rows
+        Returns a piece that this rank holds. Classes are numbered as by `Labels`.
+    dtype : dtype
+        The type of the results: float32 if the features of all ranks have it.
+    """
+
+    sums: JobSums
+    piece: Callable[[int], Rows]
+    dtype: np.dtype[Any]
+
+    @property
+    def first(self) -> Rows:
+        """A piece of this rank, perhaps without rows."""
+        return self.piece(self.sums.holders.own(self.sums.rank)[0])
+
+    def total(self, function: Callable[[Rows], Any]) -> Array:
+        """Return the sum of a function over all pieces, with at least one dimension."""
+        return self.sums(lambda piece: np.array(function(self.piece(piece)), np.float64, ndmin=1))
+
+    def changed(self, change: Callable[[Rows], Rows]) -> FitInput:
+        """Return changed rows. A piece is changed when this rank first computes it."""
+        return replace(self, piece=cache(lambda piece: change(self.piece(piece))))
+
+
+def fit_input(
+    model: Any, x: Any, y: Any, weights: Any, kind: Targets, check_range: Callable[[Array], None] | None = None
+) -> FitInput:
+    """Return the rows for a fit, and store the columns and classes in the model. Collective.
+
+    The features are not read: the first sum finds those that are not finite.
+
+    Raises
+    ------
+    ValueError
+        If the input is invalid, or the ranks have different columns or parameters.
+    """
+    checks.check_switches(model.get_params())
+    sums = fit_sums()
+    if table_input.is_source(x):
+        return _of_source(model, sums, x, y, weights, kind, check_range)
+    is_divided = model.distributed and sums.holders.n_ranks > 1
+    if is_divided:
+        x, y = _like_others(sums, x, None if kind == "none" else y)
+    names = [str(name) for name in getattr(x, "column_names", getattr(x, "columns", ()))]
+    names = names if hasattr(x, "shape") and len(names) == x.shape[-1] else []
+    if is_divided:
+        _check_alike(sums, [f"{name!r} as column {place}" for place, name in enumerate(names)], "no such column")
+    if kind == "none":
+        vars(model).pop("encoding_", None)
+    else:
+        table_input.learn_encoding(model, sums, x)
+
+    def check() -> tuple[Rows, Any]:
+        features = _features(model, x, reset=True, ensure_all_finite=False, ensure_min_samples=int(not is_divided))
+        n_rows = features.shape[0]
+        targets = np.empty(0) if kind == "none" else checks.checked_targets(y, n_rows, kind == "numbers")
+        if kind != "classes":
+            targets = checks.finite_numbers(targets)
+        if check_range is not None and n_rows:
+            vectors.each(check_range, targets)
+        rows = Rows(features, targets, checks.checked_weights(weights, n_rows))
+        return rows, checks.classes_in(targets) if kind == "classes" else np.empty(0)
+
+    rows, classes = sums.agreed(check) if is_divided else check()
+    facts, dtype = _facts(model, rows), rows.features.dtype
+    if is_divided:
+        _check_alike(sums, facts, "other ones")
+        dtype, classes = _of_all_ranks(sums, rows, classes)
+    if kind == "classes":
+        model.classes_, rows = classes, _numbered(rows, classes)
+    pieces = pieces_of_parts(sums, rows) if is_divided else pieces_of_same(sums, rows, (facts, names, classes.tolist()))
+    return FitInput(sums, pieces.__getitem__, dtype)
+
+
+def new_features(model: Any, x: Any) -> Any:
+    """Return checked features for a fitted model. With ``distributed`` a rank may have no rows."""
+    check_is_fitted(model)
+    if model.distributed and is_empty(x):
+        return np.empty((0, model.encoding_.n_features if hasattr(model, "encoding_") else model.n_features_in_))
+    return _features(model, x, reset=False)
+
+
+def is_empty(x: Any) -> bool:
+    """Return whether features have no rows."""
+    return not x if isinstance(x, list | tuple) else tuple(getattr(x, "shape", ()))[:1] == (0,)
+
+
+def settings_of(model: Any) -> dict[str, str]:
+    """Return the parameters on which the sums depend, as text."""
+
+    def text(value: Any) -> str:
+        if isinstance(value, dict):
+            return "{" + ", ".join(sorted(f"{text(key)}: {text(item)}" for key, item in value.items())) + "}"
+        return repr(value.tolist() if hasattr(value, "tolist") else value)
+
+    return {name: text(value) for name, value in model.get_params().items() if name not in FREE_PARAMETERS}
+
+
+def _features(model: Any, x: Any, **options: Any) -> Any:
+    if (encoded := table_input.encoded(model, x)) is not None:
+        return encoded
+    return validate_data(model, x, accept_sparse="csr", dtype=[np.float64, np.float32], **options)
+
+
+def _numbered(rows: Rows, classes: NDArray[Any]) -> Rows:
+    return replace(rows, targets=vectors.mapped(Labels(classes, signed=len(classes) == 2).encode, rows.targets))
+
+
+def _of_source(
+    model: Any, sums: JobSums, x: Any, y: Any, weights: Any, kind: Targets, check_range: Callable[[Array], None] | None
+) -> FitInput:
+    if weights is not None or model.distributed:
+        other = "distributed = True" if model.distributed else "sample_weight"
+        raise ArgumentError(f"{other} does not go with the path of a file. Leave it out, or pass arrays.")
+    if not (y is None or isinstance(y, str | Path)):
+        raise ArgumentError("y must be the name of the target column if X is the path of a file, such as 'price'.")
+    found = table_input.read_source(model, sums, x, str(y) if y is not None else "" if kind == "none" else None)
+    own = [found.pieces[piece] for piece in sums.holders.own(sums.rank)]
+    _check_alike(sums, _facts(model, own[0]), "other ones")
+    data = FitInput(sums, found.pieces.__getitem__, own[0].features.dtype)
+    if kind == "classes":
+        values = sums.agreed(lambda: np.concatenate([checks.classes_in(rows.targets) for rows in own]))
+        values = np.unique(np.concatenate(sums.gather(values)))
+        labels = values if found.words is None else found.words[values.astype(np.intp)]
+        model.classes_ = table_input.classes_of(model, labels)
+        return data.changed(lambda rows: _numbered(rows, values))
+    if kind != "none" and found.words is not None:
+        raise ArgumentError(f"y must be a column of numbers. Got words, such as {str(found.words[0])!r}.")
+
+    def check() -> None:
+        for rows in own:
+            if check_range is not None and rows.n_rows:
+                vectors.each(check_range, rows.targets)
+
+    sums.agreed(check)
+    return data
+
+
+def _like_others(sums: JobSums, x: Any, y: Any) -> tuple[Any, Any]:
+    """Give a rank without rows the columns and types of the first rank that has some."""
+    empty = sums.gather(is_empty(x) and (y is None or is_empty(y)))
+    if all(empty):
+        raise ArgumentError("X must have rows on at least one rank. Got 0 samples on all.")
+    if not any(empty):
+        return x, y
+    first = empty.index(False)
+    found = sums.gather(sums.agreed(lambda: (_no_rows(x), _no_rows(y)) if sums.rank == first else (None, None)))
+    return found[first] if empty[sums.rank] else (x, y)
+
+
+def _no_rows(table: Any) -> Any:
+    if sp.issparse(table):
+        return sp.csr_array((0, table.shape[1]), dtype=table.dtype)
+    if isinstance(table, list | tuple):
+        return np.asarray(table[:1])[:0]
+    return None if table is None else getattr(table, "iloc", table)[:0]
+
+
+def _facts(model: Any, rows: Rows) -> list[str]:
+    """Return all that must be the same on every rank."""
+    is_warm = getattr(model, "warm_start", False) and hasattr(model, "coef_")
+    return [
+        type(model).__name__,
+        f"{rows.features.shape[1]} {'sparse' if sp.issparse(rows.features) else 'dense'} columns",
+        "a vector as y" if rows.targets.ndim == 1 else f"{rows.targets.shape[1]} columns in y",
+        *(f"{name} = {value}" for name, value in settings_of(model).items()),
+        "a model to start from" if is_warm else "no model to start from",
+    ]
+
+
+def _check_alike(sums: JobSums, facts: list[str], absent: str) -> None:
+    found = sums.gather(facts)
+    for rank, other in enumerate(found):
+        if other != found[0]:
+            first, own = next(pair for pair in zip_longest(found[0], other, fillvalue=absent) if pair[0] != pair[1])
+            raise ArgumentError(
+                f"fit must get the same parameters and columns on every rank. Rank 0 has {first}, rank {rank} "
+                f"has {own}."
+            )
+
+
+def _of_all_ranks(sums: JobSums, rows: Rows, classes: NDArray[Any]) -> tuple[np.dtype[Any], NDArray[Any]]:
+    """Return the type of the features and the classes of all ranks together."""
+    found = sums.gather((rows.features.dtype, classes, _is_standardized(rows.features)) if rows.n_rows else None)
+    dtypes, labels, standardized = zip(*filter(None, found), strict=True)
+    if len({isinstance(own[0], str) for own in labels if len(own)}) > 1:
+        raise ArgumentError("y must have labels of one type. Got words on some ranks and numbers on others.")
+    if len(standardized) > 1 and all(standardized):
+        warnings.warn(
+            "X seems to be standardized on each rank alone, which gives a wrong model. Use "
+            "goco_mpi.StandardScaler(distributed=True).",
+            stacklevel=4,
+        )
+    return np.result_type(*dtypes), np.unique(np.concatenate(labels))
+
+
+def _is_standardized(features: Any) -> bool:
+    """Return whether the first column has exactly mean 0 and variance 1, and other values than -1 and 1."""
+    if sp.issparse(features) or abs(features[0, 0]) == 1.0:
+        return False
+    with np.errstate(all="ignore"):
+        sums = vectors.total(lambda part: np.array([part, part**2], np.float64).sum(axis=1), features[:, 0])
+    return bool(np.abs(sums / len(features) - [0.0, 1.0]).max() < 1e-6)
