@@ -26,7 +26,7 @@ _FILLING = "goco"
 def companion(out: Path, suffix: str) -> Path:
     """Return the place for the checkpoints or the status of a run directory: beside it, or in it if it is a volume."""
     named = out if out.name else out.absolute()  # "." has no name to append to
-    beside, inside = named.with_name(named.name + suffix), named / suffix
+    beside, inside = Path(f"{named}{suffix}"), named / suffix
     return inside if os.path.lexists(inside) or (_is_fixed(out) and not os.path.lexists(beside)) else beside
 
 
