@@ -77,6 +77,15 @@ def test_more_columns_than_rows_get_the_smallest_coefficients(n_columns, alpha):
     close(Ridge(alpha).fit(x, y).coef_, lapack(x, y))
 
 
+def test_correlated_columns_of_few_rows_converge_soon():
+    x, y, labels, rng = sample(60, 10)
+    x = x @ rng.normal(size=(10, 5000)) + 0.1 * rng.normal(size=(60, 5000))
+    x[:, 0] *= 1e3
+    close(Ridge(max_iter=120).fit(x, y).coef_, sk.Ridge(solver="svd").fit(x, y).coef_)
+    span = np.linalg.qr(x.T)[0]
+    close(LogisticRegression(max_iter=200).fit(x, labels).coef_, newton(x @ span, labels).coef_ @ span.T)
+
+
 def categories(n_rows=12_000):
     rng = np.random.default_rng(1)
     codes = np.column_stack([(float(k) ** rng.random(n_rows)).astype(int) + 2 * k for k in (4, 30, 200, 2e3, 2e4, 5e4)])

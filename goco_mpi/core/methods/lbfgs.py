@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -36,6 +37,16 @@ class SolverState(State):
 
     solver: Solver
     context: WorkerContext
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Leave out the rows of this rank when the state is sent to another one."""
+        return {"params": self.params, "solver": self.solver}
+
+    def __copy__(self) -> SolverState:
+        return SolverState(self.params, self.solver, self.context)
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> SolverState:
+        return SolverState(self.params.copy(), copy.deepcopy(self.solver, memo), self.context)
 
 
 class LbfgsState(State):
@@ -81,7 +92,7 @@ class Lbfgs(Method[SolverState]):
         from goco_mpi.core.solvers.plain_lbfgs import PlainLbfgs
 
         if isinstance(state, SolverState):
-            state.solver.tolerance = self.tolerance
+            state.context, state.solver.tolerance = context, self.tolerance
             return state
         new = self.start(state.params, context)
         if isinstance(new.solver, PlainLbfgs):

@@ -70,6 +70,15 @@ class Columns:
     n_entries: int = 0
     resolution: float = EPSILON
 
+    def __deepcopy__(self, memo: object) -> Columns:
+        """Return the same object, which never changes. Prepared pieces are found by its identity."""
+        return self
+
+    @property
+    def is_dense(self) -> bool:
+        """Whether most entries of these columns are stored."""
+        return 2 * self.n_entries > self.n_rows * len(self.used)
+
     def places(self) -> NDArray[np.int32]:
         """Return the place of each column in ``used``, or -1."""
         places = np.full(self.n_all, -1, np.int32)
@@ -147,7 +156,7 @@ class ColumnSums:
         self.error = _range_error(columns.used, means, squares, l2)
         if self.error is not None:
             return
-        is_last_free = columns.used[-1:].tolist() == [columns.n_all - 1] and not l2[-1]
+        is_last_free = columns.used[-1:].tolist() == [columns.n_all - 1] and objective.penalty.is_free(-1)
         has_intercept = bool(is_last_free and abs(means[-1] - 1.0) + abs(squares[-1] - 1.0) < 1e-9)
         kept = squares > MIN_SQUARE
         if has_intercept and columns.shift is None:

@@ -6,12 +6,7 @@ import numpy as np
 
 from goco_mpi.core.solvers.columns import MAX_WHOLE, Columns
 from goco_mpi.core.solvers.preconditioner import Preconditioner
-from goco_mpi.core.vectors import Array
 
-NEGLIGIBLE_PENALTY = 1e-5
-"""Penalty, relative to the curvature of a typical column, that does little to choose among solutions."""
-SIMILAR_SQUARES = 1e3
-"""Ratio of the largest to the smallest mean square up to which columns need no scaling."""
 DEPENDENT = 1e12
 """Inflation of the variance of a coefficient from which a message names its column."""
 
@@ -20,14 +15,6 @@ NOT_SMALLEST = (
     f"With more than {MAX_WHOLE} features of different sizes and no penalty, the loss is the lowest, but the "
     "coefficients may not be the smallest with that loss. If features depend on each other, use a small L2 penalty."
 )
-
-
-def suits_isotropic_steps(columns: Columns, l2: Array) -> bool:
-    """Return whether wide least squares should try steps without scaling, which find the solution of smallest norm."""
-    squares = columns.squares[: len(l2) - columns.has_intercept]
-    if l2.max() > NEGLIGIBLE_PENALTY * columns.weight * np.median(squares):
-        return False
-    return columns.n_rows <= len(l2) or bool(squares.max() <= SIMILAR_SQUARES * squares.min())
 
 
 def unbounded(column: int, columns: Columns) -> str:

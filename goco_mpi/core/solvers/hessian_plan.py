@@ -29,6 +29,14 @@ SAMPLE_ROUNDS, EXACT_ROUNDS = 2.0, 12.0
 """Rounds whose work the products of a sample may take, and those of all rows for a quadratic loss."""
 MIN_DENSE_ROWS, MIN_SPARSE_ROWS = 12, 32
 """Smallest number of sampled rows per column of the head."""
+NEGLIGIBLE_PENALTY = 1e-5
+"""Penalty, relative to the curvature of a typical column, that does little to choose among solutions."""
+SIMILAR_SQUARES = 1e3
+"""Ratio of the largest to the smallest mean square up to which columns need no scaling."""
+OUTLYING_SQUARE = 100.0
+"""Ratio of a column's mean square to the median from which it is in the head of wide dense data."""
+MAX_LAST_RESORT = 4200
+"""Largest number of columns whose Hessian is used whole after a part of it has been too slow."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -65,27 +73,53 @@ class HessianPlan:
         return 1.5 + self.fraction * self.product_rounds + self.factor_rounds
 
 
-def plan_hessian(columns: Columns, l2: Array, n_outputs: int, quadratic: bool) -> HessianPlan:
+def plan_hessian(columns: Columns, l2: Array, n_outputs: int, quadratic: bool, whole: bool = False) -> HessianPlan:
     """Return the plan for these columns, with the penalty ``l2`` on each. All ranks find the same."""
     n_columns, per_row = len(columns.used), columns.n_entries / columns.n_rows
     round_work = ROUND_WORK + columns.n_entries * math.sqrt(n_outputs) + WORK_PER_PARAMETER * n_columns * n_outputs
-    size = min(n_columns, MAX_WHOLE, math.isqrt(MAX_ENTRIES // n_outputs))
+    size = n_columns if whole else min(n_columns, MAX_WHOLE, math.isqrt(MAX_ENTRIES // n_outputs))
     if size < n_columns:
         size = min(size, max(MIN_HEAD, round((HEAD_ROUNDS * round_work * MATRIX_SPEED / n_outputs / 2) ** (1 / 3))))
     is_joint = n_outputs > 1 and n_columns * n_outputs <= MAX_JOINT
     n_blocks = n_outputs * (n_outputs + 1) // 2 if is_joint else n_outputs
     product_rounds = n_blocks * columns.n_rows * row_cost(per_row + 1.0, size) / round_work
     factor_rounds = 2 * n_outputs ** (3 if is_joint else 1) * size**3 / MATRIX_SPEED / round_work
-    is_dense = 2 * per_row > n_columns
-    fewest = size * (MIN_DENSE_ROWS if is_dense else MIN_SPARSE_ROWS)
+    fewest = size * (MIN_DENSE_ROWS if columns.is_dense else MIN_SPARSE_ROWS)
     fraction = max(SAMPLE_ROUNDS / product_rounds, fewest / columns.n_rows)
-    needs_rank = size == n_columns and not l2.any()  # which only all rows show
-    if fraction > 0.5 or (quadratic and (needs_rank or product_rounds <= EXACT_ROUNDS)):
+    if fraction > 0.5 or (quadratic and product_rounds <= EXACT_ROUNDS):
         fraction = 1.0
-    is_single = fraction < 1.0 and is_dense and size >= MIN_SINGLE
+    is_single = fraction < 1.0 and columns.is_dense and size >= MIN_SINGLE
     return HessianPlan(
         _heaviest(columns, l2, size), fraction, is_joint, False, product_rounds, factor_rounds, is_single
     )
+
+
+def plans_in_turn(columns: Columns, l2: Array, n_outputs: int, quadratic: bool) -> list[HessianPlan]:
+    """Return the plan with which L-BFGS starts, and those to which it turns if that is slow.
+
+    Isotropic steps stay in the span of the rows. They find the solution of smallest norm, and are fast if there are
+    fewer rows than columns. Among dense columns none is heavier than the others, and a head would only spread the
+    eigenvalues.
+    """
+    usual = plan_hessian(columns, l2, n_outputs, quadratic)
+    if len(usual.head) == len(l2):
+        return [usual]
+    squares = columns.squares[: len(l2) - columns.has_intercept]
+    intercept, has_few_rows = np.arange(len(squares), len(l2)), columns.n_rows <= len(l2)
+    plans, last = [usual], []
+    if n_outputs * len(l2) ** 2 <= MAX_LAST_RESORT**2:
+        last = [plan_hessian(columns, l2, n_outputs, quadratic, whole=True)]
+    if not (quadratic or columns.is_dense):
+        return plans + last
+    median, are_similar = np.median(squares), squares.max() <= SIMILAR_SQUARES * squares.min()
+    if columns.is_dense:
+        largest = np.sort(np.argsort(squares, kind="stable")[-len(usual.head) :])
+        head = np.append(largest[squares[largest] > OUTLYING_SQUARE * median], intercept)
+        plans = [HessianPlan(head, is_isotropic=True)] if has_few_rows else []
+        plans += [] if has_few_rows and (are_similar or last) else [HessianPlan(head)]
+    if quadratic and l2.max() <= NEGLIGIBLE_PENALTY * columns.weight * median and (has_few_rows or are_similar):
+        plans = [HessianPlan(intercept, is_isotropic=True), *([] if last else plans)]
+    return plans + last
 
 
 def _heaviest(columns: Columns, l2: Array, size: int) -> NDArray[np.intp]:

@@ -197,7 +197,7 @@ class HessianSums:
 
         inverses = vectors.mapped(inverse, squares, sums, means, self._l2)
         if self.plan.is_isotropic:
-            inverses.fill(1.0 / np.mean(1.0 / inverses))
+            inverses[...] = np.median(inverses, axis=0)
         inverses[self.plan.head] = 0.0
         return np.asfortranarray(inverses), np.asfortranarray(means)
 

@@ -25,7 +25,7 @@ from goco_mpi.core import vectors
 from goco_mpi.core.objectives.passes import moments
 from goco_mpi.core.solvers import doubts
 from goco_mpi.core.solvers.columns import EPSILON, Columns, ColumnSums
-from goco_mpi.core.solvers.hessian_plan import HessianPlan, plan_hessian
+from goco_mpi.core.solvers.hessian_plan import plans_in_turn
 from goco_mpi.core.solvers.hessian_sums import HessianSums
 from goco_mpi.core.solvers.line_search import LineSearch
 from goco_mpi.core.solvers.plain_lbfgs import ROUNDING
@@ -52,7 +52,8 @@ GAIN_OF_RENEWAL = 10.0
 """Rounds that a new preconditioner saves, per step and per relative fall of the loss since the last one."""
 MAX_OVERESTIMATE, MAX_OVERESTIMATE_OF_PART = 2.0, 1e3
 MAX_FAILED_CHECKS = 25
-MAX_ISOTROPIC_STEPS = 150
+PASSES_PER_PLAN = 120
+"""Passes after which the next plan for the Hessian of wide data is tried."""
 SEPARATED = 1e-12
 """Loss of a classification, relative to the first one, at which all rows are classified without doubt."""
 
@@ -67,10 +68,13 @@ class PreconditionedLbfgs(Solver):
     search : LineSearch
     known_hessian : Preconditioner or None
         May be set to the `exact_hessian` of a solver for the same rows and penalty with other targets.
+    needs_exact_hessian : bool
+        May be set before the first sum, so that there is an `exact_hessian` unless the data are wide.
     """
 
     search: LineSearch
     known_hessian: Preconditioner | None = None
+    needs_exact_hessian = False
 
     def __init__(self, terms: RowTerms, params: Array, tolerance: float) -> None:
         objective = terms.objective
@@ -85,6 +89,7 @@ class PreconditionedLbfgs(Solver):
         self._fraction = 1.0
         self._first_value = self._renewed_value = self._first_decrement = self._decrement = math.inf
         self._size = 0.0
+        self._next_plan_at = PASSES_PER_PLAN
         self._age = self._n_sample_steps = self._n_failed_checks = 0
         self._is_from_sample = False
 
@@ -149,14 +154,13 @@ class PreconditionedLbfgs(Solver):
             return
         self._penalty = terms.objective.penalty.of_columns(columns.used, self._n_outputs)
         self._first_intercept = terms.objective.first_intercept(columns.mean_target) if columns.has_intercept else 0.0
-        self._plan = plan_hessian(columns, self._l2, self._n_outputs, self._quadratic)
+        self._plan, *self._next_plans = plans_in_turn(columns, self._l2, self._n_outputs, self._quadratic)
+        is_narrow = len(self._plan.head) == len(columns.used)
+        if is_narrow and self.needs_exact_hessian:
+            self._plan = replace(self._plan, fraction=1.0)
         self.stage, self.search = GRADIENT, LineSearch(self._first_point(), columns.n_entries)
-        n_params = len(self.search.point)
-        if len(self._plan.head) < len(columns.used):
-            if self._quadratic and doubts.suits_isotropic_steps(columns, self._l2):
-                self._plan = HessianPlan(np.arange(n_params - columns.has_intercept, n_params), is_isotropic=True)
-        elif self._start is None and columns.n_entries >= MIN_ENTRIES_FOR_SAMPLE and not self._is_exact:
-            per_row = n_params / columns.n_rows
+        if is_narrow and self._start is None and columns.n_entries >= MIN_ENTRIES_FOR_SAMPLE and not self._is_exact:
+            per_row = len(self.search.point) / columns.n_rows
             fraction = min(max(USUAL_SAMPLE, MIN_SAMPLE_ROWS * per_row), MAX_SAMPLE_ROWS * per_row)
             self._fraction = fraction if fraction <= MAX_SAMPLE else 1.0
 
@@ -212,7 +216,7 @@ class PreconditionedLbfgs(Solver):
                 self._settle()
 
     def _start_on_all_rows(self) -> None:
-        """Forget the sample, which has turned out to be unlike the data."""
+        """Forget all steps, as when the sample has turned out to be unlike the data."""
         self._preconditioner, self._is_from_sample, self._first_decrement = None, False, math.inf
         self._leave_sample(self._first_point())
 
@@ -265,9 +269,6 @@ class PreconditionedLbfgs(Solver):
             return  # only another step shows whether the curvature goes on falling
         elif self._is_stalled or self._is_within(0.0 if self._is_exact and not is_slow else self.tolerance):
             self._settle()
-        elif self._plan.is_isotropic:
-            if self._age >= MAX_ISOTROPIC_STEPS:
-                self._settle()
         elif self._age >= 2:
             self._renew_if_due(matrix, is_slow)
 
@@ -284,6 +285,8 @@ class PreconditionedLbfgs(Solver):
 
     @property
     def _is_stalled(self) -> bool:
+        if self._next_plans and self.n_passes >= self._next_plan_at and not self._is_converged:
+            return True
         is_whole = self._preconditioner is not None and self._preconditioner.is_whole
         return self._progress.n_idle >= (MAX_IDLE_WHOLE if is_whole else MAX_IDLE_SUMS)
 
@@ -311,10 +314,13 @@ class PreconditionedLbfgs(Solver):
                 self._renew()
             else:
                 self._leave_sample(self.search.point)
-        elif self._plan.is_isotropic and not self._is_converged:
-            self._plan = plan_hessian(self.columns, self._l2, 1, quadratic=True)
-            self._progress = Progress()
-            self._renew()
+        elif self._next_plans and not self._is_converged:
+            self._plan, self._next_plan_at = self._next_plans.pop(0), self.n_passes + PASSES_PER_PLAN
+            if self._quadratic and len(self._plan.head) == len(self._l2):
+                self._start_on_all_rows()  # the steps so far may have added a null vector
+            else:
+                self._progress = Progress()
+                self._renew()
         elif self._age and not self._is_exact and not self._is_converged and self._n_failed_checks < MAX_FAILED_CHECKS:
             self._plan, self._progress = replace(self._plan, fraction=1.0), Progress()
             self._n_failed_checks += MAX_FAILED_CHECKS // 3
@@ -345,10 +351,11 @@ class PreconditionedLbfgs(Solver):
     def _finish(self) -> None:
         assert self._preconditioner is not None
         columns, matrix = self.columns, self._preconditioner
+        in_span_of_rows = self._plan.is_isotropic and len(matrix.head) == columns.has_intercept
         if not self._is_converged:
             is_separated = self._classifies and (self.search.value or 0.0) <= math.sqrt(SEPARATED) * self._first_value
             self._end(False, doubts.SEPARABLE if is_separated else doubts.stalled(columns, matrix))
-        elif self._quadratic and not matrix.is_whole and not self._plan.is_isotropic and not self._l2.any():
+        elif self._quadratic and not (matrix.is_whole or in_span_of_rows or self._l2.any()):
             self._end(True, doubts.NOT_SMALLEST)
         else:
             self._end(True)
