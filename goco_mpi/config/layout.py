@@ -262,6 +262,8 @@ def synchronous_curvature(
 
 def needs_curvature(config: RunConfig) -> bool:
     """Return whether the learning rate follows from the curvature of the loss at the start."""
+    if config.method.preconditioned:  # the sums for the preconditioner measure it
+        return False
     return config.method.learning_rate is None and method_class(config.method.kind).exchange != "standby"
 
 

@@ -191,6 +191,10 @@ class StragglerModel:
             changes |= {"kind": "delays", "probability": 0.0}
         return self._with(**changes)
 
+    def for_one_copy(self, n_copies: float) -> StragglerModel:
+        """Return the model for work on one copy of the data, if a gradient is one of so many copies."""
+        return self._with(work_s=self.injection.work_s / n_copies)
+
     def _with(self, **changes: Any) -> StragglerModel:
         return replace(self, injection=table.replace(self.injection, **changes))
 

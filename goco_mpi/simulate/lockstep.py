@@ -73,7 +73,7 @@ def run_in_lockstep(
     works = [GradientWork(context.worker, context.local, stragglers, late, batch) for context in contexts]
     deliver = _delivery(method, states, contexts, stragglers)
     message_size = method.message_size(start.size)
-    stacked_params = np.stack([state.params for state in states])
+    stacked_params = np.tile(start, (len(states), 1))
     n_counted = 0
     for t in range(n_rounds):
         if not observe(t, stacked_params):

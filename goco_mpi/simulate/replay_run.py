@@ -25,6 +25,7 @@ from goco_mpi.errors import InputError, RunError
 from goco_mpi.record.checkpoint_files import DamagedError, read_rank
 from goco_mpi.record.events import Events
 from goco_mpi.record.run_directory import START, RunRecord, events_checksum, read_first_params, read_params, read_tables
+from goco_mpi.simulate.preconditioner_sums import PreconditionerSums
 from goco_mpi.simulate.replay_events import Start, replay_allreduce, replay_gossip
 from goco_mpi.simulate.standby_rounds import replay_sums
 
@@ -156,16 +157,16 @@ def _parameters(
             layout.method, contexts, schedule, events, start, drawn, disturbed=True, starts=starts()
         )
     topology = layout.topology
-    found = replay_gossip(
-        layout.method,
-        contexts,
-        [layout.mixing(worker) for worker in range(n_workers)],
-        schedule,
-        [Events(table, len(topology.neighbors(worker))) for worker, table in enumerate(tables)],
-        start,
-        drawn,
-        starts(),
-    )
+    mixings = [layout.mixing(worker) for worker in range(n_workers)]
+    events = [Events(table, len(topology.neighbors(worker))) for worker, table in enumerate(tables)]
+    if config.method.preconditioned:
+        both = (PreconditionerSums(layout, local_objectives, disturbed) for disturbed in (False, True))
+        found, other = (
+            replay_gossip(sums.method, contexts, mixings, sums.schedule, events, start, drawn, starts())
+            for sums in both
+        )
+        return found, other
+    found = replay_gossip(layout.method, contexts, mixings, schedule, events, start, drawn, starts())
     return found, found
 
 

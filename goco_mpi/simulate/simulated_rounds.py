@@ -25,6 +25,7 @@ from goco_mpi.simulate.matrix import StackedMethod, links_of, matrix_form, stack
 from goco_mpi.simulate.matrix.matrix_adaptive_weights import StackedAdaptiveWeights
 from goco_mpi.simulate.matrix.matrix_gradients import StackedGradients
 from goco_mpi.simulate.matrix_rounds import Count, Observe, simulate
+from goco_mpi.simulate.preconditioner_sums import PreconditionerSums
 from goco_mpi.simulate.standby_rounds import simulate_sums
 
 Array = NDArray[np.float64]
@@ -43,6 +44,9 @@ class Simulation:
 
     Attributes
     ----------
+    method : Method
+        That of the layout, with its preconditioner if it has one.
+    preconditioner_sums : PreconditionerSums or None
     end_reason : str or None
         The reason for which the method has ended the rounds before the last one.
 
@@ -61,6 +65,11 @@ class Simulation:
         self.end_reason: str | None = None
         self.local_objectives = [self.problem.local_objective(self.layout, worker) for worker in range(n_workers)]
         self.step_size = step_schedule(config, self._curvature() if needs_curvature(config) else 1.0)
+        self.method = self.layout.method
+        self.preconditioner_sums: PreconditionerSums | None = None
+        if config.method.preconditioned:
+            sums = self.preconditioner_sums = PreconditionerSums(self.layout, self.local_objectives)
+            self.method, self.step_size = sums.method, sums.schedule
 
     def _curvature(self) -> float:
         objective = self.problem.objective
@@ -163,7 +172,7 @@ class Simulation:
             )
             return stacked_params
         return run_in_lockstep(
-            self.layout.method,
+            self.method,
             self.contexts,
             self.mixings,
             self.step_size,
@@ -179,7 +188,7 @@ class Simulation:
     def _matrix_form(self) -> StackedMethod | None:
         """Return the matrix form of the method, ready for round 0; None if it has no such form."""
         options = self.config.method
-        if matrix_form(options.kind) is None:
+        if matrix_form(options.kind) is None or options.preconditioned:
             return None
         matrix, stragglers = self.layout.mixing_matrix, self.layout.stragglers.scripted()
         method = stacked_method(self.local_objectives, matrix, stragglers, options)

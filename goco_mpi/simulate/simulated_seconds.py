@@ -105,9 +105,12 @@ def simulate_in_time(
         cost = cost_model(config, simulation.problem.train.n_samples / n_workers)
     history: list[dict[str, Any]] = []
     reason = "rounds"
+    sums = simulation.preconditioner_sums
+    set_up_s = 0.0 if sums is None else sums.seconds(stragglers, cost)
 
     def row(round_: int, now: float, stacked_params: Array, spent: CumulativeCost) -> dict[str, Any]:
-        return {"round": round_, "wall_s": now, **simulation.evaluate(stacked_params), **spent._asdict()}
+        wall_s, params = (set_up_s + now, stacked_params) if round_ else (now, np.zeros_like(stacked_params))
+        return {"round": round_, "wall_s": wall_s, **simulation.evaluate(params), **spent._asdict()}
 
     def observe(round_: int, now: float, stacked_params: Array, spent: CumulativeCost) -> bool:
         nonlocal reason
@@ -116,12 +119,12 @@ def simulate_in_time(
             history.append(row(round_, now, stacked_params, spent))
             if config.stop.target_loss is not None and history[-1]["loss"] <= config.stop.target_loss:
                 reason = "target_loss"
-            elif config.stop.time_limit_s is not None and now >= config.stop.time_limit_s:
+            elif config.stop.time_limit_s is not None and history[-1]["wall_s"] >= config.stop.time_limit_s:
                 reason = "time_limit_s"
         return reason == "rounds"
 
     run = _run(simulation, stragglers, cost, observe)
-    if not math.isfinite(run.wall_s):
+    if not math.isfinite(set_up_s + run.wall_s):
         raise RunError("The run never ends: all workers wait for one that never finishes its gradient.")
     last_round = history[-1]["round"] if run.stopped else run.last_round
     reason = run.stop_reason or reason
@@ -133,11 +136,12 @@ def simulate_in_time(
     outcome = Outcome(
         history=history,
         ranks=[
-            {**rank, "rows": local.n_rows} for rank, local in zip(run.ranks, simulation.local_objectives, strict=True)
+            {**rank, "wall_s": set_up_s + rank["wall_s"], "rows": local.n_rows}
+            for rank, local in zip(run.ranks, simulation.local_objectives, strict=True)
         ],
         stacked_params=run.stacked_params,
         step_size=simulation.step_size(0),
-        wall_s=run.wall_s,
+        wall_s=set_up_s + run.wall_s,
         loss_optimum=simulation.problem.optimum() if config.record.optimum else None,
         stopped_by=reason,
         gradient_dissimilarity=simulation.gradient_dissimilarity(),
@@ -147,7 +151,7 @@ def simulate_in_time(
 
 
 def _run(simulation: Simulation, stragglers: StragglerModel, cost: CostModel, observe: Observe) -> TimedRun:
-    config, method = simulation.config, simulation.layout.method
+    config, method = simulation.config, simulation.method
     start, every = np.zeros(simulation.problem.objective.n_params), config.record.every
     network = Network(
         method,

@@ -26,7 +26,7 @@ import numpy as np
 
 from goco_mpi.core import mixing_matrix
 from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
-from goco_mpi.core.methods.options import DescentOptions, MixingMatrix
+from goco_mpi.core.methods.options import MixingMatrix, NeighborOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.table import Rounds
 from goco_mpi.core.topology import Topology
@@ -35,7 +35,7 @@ LEAST_RADIUS = 1e-3
 """Smallest value of lambda. With less, one round is enough."""
 
 
-class ChebyshevOptions(DescentOptions, frozen=True):
+class ChebyshevOptions(NeighborOptions, frozen=True):
     """The method goco with several gossip rounds for each gradient; it waits for all ranks."""
 
     gossip_rounds: Annotated[Rounds, msgspec.Meta(ge=1, le=50)] = 3

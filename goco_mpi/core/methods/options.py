@@ -58,12 +58,20 @@ class DescentOptions(MethodOptions, frozen=True):
     """Factor on the learning rate, given or automatic."""
     decay_rounds: Annotated[float, unit("rounds"), POSITIVE] | None = None
     """Rounds after which the learning rate has halved: it is divided by 1 + t / ``decay_rounds`` in round t. Default:
-    it is constant."""
+    it is constant; with ``preconditioned`` an automatic learning rate decays if the method needs that."""
     batch_size: Annotated[Rows, COUNT] | None = None
     """Rows of each shard that a gradient is computed from, drawn again for every gradient. Default: all."""
 
 
-class DeadlineOptions(DescentOptions, frozen=True):
+class NeighborOptions(DescentOptions, frozen=True, kw_only=True):
+    """Options of all gossip methods."""
+
+    preconditioned: bool = False
+    """Multiply each gradient by the inverse of one matrix that all ranks share, about the Hessian at the start. That
+    needs far fewer rounds, and no scaling of the features. For the built-in models."""
+
+
+class DeadlineOptions(NeighborOptions, frozen=True):
     """Options of methods that exchange messages with neighbours and do not wait for late ones."""
 
     late_gradients: Annotated[str, one_of("drop", "partial", "reuse", "wait")] = "drop"

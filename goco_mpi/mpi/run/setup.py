@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.layout import Layout, batch, needs_curvature, step_schedule, synchronous_curvature
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import objectives
-from goco_mpi.core.local_objective import LocalObjective
+from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import State
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.step_size import StepSchedule
@@ -147,7 +147,7 @@ def set_up(session: Session, problem: Problem, control: Control) -> Run:
         If the run cannot begin; on every rank.
     """
     layout, local, config = problem.layout, problem.local, problem.layout.config
-    session.on_all_ranks(lambda: _check_threads(config))
+    session.on_all_ranks(lambda: _check_options(config, local))
     resume_point = control.resume_point
     schedule = _step_schedule(session, problem, {} if resume_point is None else resume_point.metadata)
     context = layout.context(session.rank, local, sum(problem.loading.sizes or ()))
@@ -165,6 +165,11 @@ def set_up(session: Session, problem: Problem, control: Control) -> Run:
     # Connect after everything that may fail: a transport has posted receives, which only its end completes.
     with_loss = config.stop.target_loss is not None or any(observer.needs_loss for observer in control.observers)
     with_loss = session.comm.allreduce(with_loss, MPI.LOR)
+    sums = None
+    if config.method.preconditioned:
+        from goco_mpi.mpi.run.preconditioner_sums import PreconditionerSums, TransportWithSums
+
+        sums = PreconditionerSums(session, layout, state)
     exchange, transport = _connect(session, layout, layout.method.message_size(local.n_params), with_loss)
     if resume_point is not None:
         exchange.checkpoint_id = exchange.newest_checkpoint_id = resume_point.newest_id
@@ -178,6 +183,10 @@ def set_up(session: Session, problem: Problem, control: Control) -> Run:
         _gradient_deadline(layout),
     )
     observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
+    if sums is not None:
+        worker = dataclasses.replace(worker, method=sums.method, step_size=sums.step_size)
+        transport = TransportWithSums(transport, sums)
+        observers.append(sums)
     rank = RankRounds(worker, state, exchange, config.rounds, observers, time.perf_counter)
     if resumed_from is not None:
         rank.load_state_dict(stored)
@@ -185,8 +194,13 @@ def set_up(session: Session, problem: Problem, control: Control) -> Run:
     return Run(problem, rank, transport, recorders, resumed_from, clock_offset_s)
 
 
-def _check_threads(config: RunConfig) -> None:
-    """Check that MPI supports threads if the experiment needs a progress thread."""
+def _check_options(config: RunConfig, local: LocalObjective) -> None:
+    """Check that the objective and MPI support the options of the method."""
+    if config.method.preconditioned and not isinstance(local, ModelObjective):
+        raise InputError(
+            "method.preconditioned = true needs the Hessian of a built-in model. Got an objective of your own. Leave "
+            "the option out."
+        )
     if config.method.progress_thread and MPI.Query_thread() < MPI.THREAD_SERIALIZED:
         raise InputError(
             "method.progress_thread = true needs MPI with the thread level MPI.THREAD_SERIALIZED. The program has "

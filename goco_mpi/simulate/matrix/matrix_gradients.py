@@ -1,7 +1,5 @@
 """Compute the coded gradients of all workers in a few array operations.
 
-The code follows the equations of the objectives, independently of `goco_mpi.core.objectives`:
-
     g_i = A_i^T (c_i * r(A_i X_i, b_i)) + c_reg l2 X_i
 
 Here A_i are the rows of the shards that worker i holds, with weights c_i and targets b_i. The residuals r are the
@@ -11,13 +9,12 @@ derivatives of the loss with respect to the model's outputs.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 import numpy as np
 import scipy.sparse as sp
 from numpy.typing import NDArray
-from scipy.special import expit
 
 from goco_mpi.core import objectives
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
@@ -30,36 +27,6 @@ MAX_STACKED_BYTES = objectives.BLOCK_BYTES // 4
 
 STACK_BYTES = 2 * objectives.BLOCK_BYTES
 """Bytes of features in one stack, which should fit into the cache."""
-
-
-def _softmax_residuals(outputs: Array, targets: Array) -> Array:
-    """Return the softmax of each row, minus 1 at the class of the row."""
-    odds = np.exp(outputs - outputs.max(axis=1, keepdims=True))
-    odds /= odds.sum(axis=1, keepdims=True)
-    odds[np.arange(len(odds)), targets.astype(np.intp)] -= 1.0
-    return np.asarray(odds)
-
-
-RESIDUALS: dict[type[objectives.Objective], Callable[[Array, Array], Array]] = {
-    objectives.LeastSquares: lambda outputs, targets: outputs - targets[:, None],
-    objectives.Logistic: lambda outputs, targets: -targets[:, None] * expit(-targets[:, None] * outputs),
-    objectives.Softmax: _softmax_residuals,
-}
-"""(outputs, targets) -> d loss / d output; outputs and result have the shape (n_rows, n_outputs)."""
-
-
-def _softmax_derivatives(outputs: Array, directions: Array) -> Array:
-    odds = np.exp(outputs - outputs.max(axis=1, keepdims=True))
-    odds /= odds.sum(axis=1, keepdims=True)
-    return np.asarray(odds * (directions - (odds * directions).sum(axis=1, keepdims=True)))
-
-
-DERIVATIVES: dict[type[objectives.Objective], Callable[[Array, Array], Array]] = {
-    objectives.LeastSquares: lambda outputs, directions: directions,
-    objectives.Logistic: lambda outputs, directions: directions * expit(outputs) * expit(-outputs),
-    objectives.Softmax: _softmax_derivatives,
-}
-"""(outputs, directions) -> derivative of the residuals along the directions, all of shape (n_rows, n_outputs)."""
 
 
 class StackedGradients:
@@ -96,11 +63,7 @@ class StackedGradients:
         groups: defaultdict[tuple[object, ...], list[tuple[int, int]]] = defaultdict(list)
         self._single: list[int] = []
         for i, local in enumerate(local_objectives):
-            if (
-                isinstance(local, ModelObjective)
-                and type(local.objective) in RESIDUALS
-                and (size := local.coded.features.data.nbytes) <= MAX_STACKED_BYTES
-            ):
+            if isinstance(local, ModelObjective) and (size := local.coded.features.data.nbytes) <= MAX_STACKED_BYTES:
                 sparse = sp.issparse(local.coded.features)
                 groups[id(local.objective), None if sparse else local.n_rows].append((i, size))
             else:
@@ -221,14 +184,19 @@ class _Stack:
         weights, regularized = self.weights, self.l2_weights
         if factors is not None and l2_weights is not None:
             weights, regularized = weights * factors[self.replica_of_row], l2_weights[self.rows]
-        residuals = RESIDUALS[type(self.objective)](self._outputs(x), self.targets)
+        residuals = self._outputs(x)
+        self.objective.residuals(self.objective.shaped(residuals), self.targets, None)
         residuals *= weights[:, None]
         result: Array = self._pulled_back(residuals) + regularized[:, None] * self.objective.strengths * x
         return result
 
     def hessian_products(self, x: Array, directions: Array) -> Array:
         """Return the derivatives of the gradients at ``x`` along ``directions``, all of shape (n_members, n_params)."""
-        changes = DERIVATIVES[type(self.objective)](self._outputs(x), self._outputs(directions)) * self.weights[:, None]
+        changes, shaped = self._outputs(directions), self.objective.shaped
+        shaped(changes)[...] = self.objective.curvature_products(
+            shaped(self._outputs(x)), self.targets, shaped(changes)
+        )
+        changes *= self.weights[:, None]
         result: Array = self._pulled_back(changes) + self.l2_weights[:, None] * self.objective.strengths * directions
         return result
 

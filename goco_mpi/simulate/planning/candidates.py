@@ -177,7 +177,7 @@ class Planner:
         best = min(map(_seconds, self._eligible()), default=math.inf)
         limit = best * max_ratio if math.isfinite(best * max_ratio) else None
         rounds = self._config.rounds * MAX_ROUNDS_RATIO
-        options = {} if choice.kind == "lbfgs" else self._options(scale)
+        options = {} if choice.kind == "lbfgs" else self._options(choice, scale)
         settings = {
             **Candidate(choice, options).settings(),
             "rounds": rounds,
@@ -196,11 +196,13 @@ class Planner:
             return Candidate(choice, options, reason=f"stopped after {max_ratio:g} times the best time")
         return Candidate(choice, options, reason=f"not within {rounds} rounds")
 
-    def _options(self, scale: float) -> dict[str, Any]:
+    def _options(self, choice: Choice, scale: float) -> dict[str, Any]:
         """Return the options of the experiment's method that candidates keep."""
         method = self._config.method
         kept = {name: getattr(method, name) for name in ("learning_rate", "decay_rounds", "batch_size")}
         given = {name: value for name, value in kept.items() if value is not None}
+        if method.preconditioned:  # its learning rates mean nothing to an allreduce
+            given = {**given, "preconditioned": True} if choice.gossips else {}
         return {**given, "learning_rate_scale": method.learning_rate_scale * scale}
 
     def _with(self, settings: dict[str, Any]) -> RunConfig:

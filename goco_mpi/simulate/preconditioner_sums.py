@@ -1,0 +1,96 @@
+"""Take the sums for the shared preconditioner in one process, with the same bits as the ranks of a run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from goco_mpi.config.layout import Layout
+from goco_mpi.config.preconditioning import precondition
+from goco_mpi.core.cost_model import CostModel
+from goco_mpi.core.local_objective import ModelObjective
+from goco_mpi.core.methods import Method, State, WorkerContext
+from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.core.preconditioning.preconditioned import Preconditioned
+from goco_mpi.core.preconditioning.shard_holders import shard_holders
+from goco_mpi.core.solvers.shard_terms import RowTerms, Term
+from goco_mpi.core.stragglers import StragglerModel
+from goco_mpi.core.vectors import Array
+from goco_mpi.simulate.timed import Network, Pacing
+
+
+class PreconditionerSums:
+    """The set-up of preconditioned gossip. ``disturbed`` adds rounding errors to each sum, as another processor would.
+
+    Attributes
+    ----------
+    method : Preconditioned
+    schedule : StepSchedule
+    """
+
+    def __init__(self, layout: Layout, local_objectives: Sequence[ModelObjective], disturbed: bool = False) -> None:
+        self._layout, self._local_objectives = layout, local_objectives
+        self._holders = holders = shard_holders(layout.placement)
+        self._sums: list[tuple[float, int]] = []
+        placement = layout.placement
+        owning = [local.owning(np.ones(local.n_shards, np.bool_), placement.n_shards) for local in local_objectives]
+
+        def rows(shard: int) -> WeightedRows:
+            worker = placement.holders(shard)[0]
+            return owning[worker].rows_of(placement.shards_of(worker).index(shard))
+
+        def add_up(term: Callable[[int], Term], work: float) -> Array:
+            total = holders.total(lambda piece: term(holders.shards[piece]))
+            self._sums.append((work, total.size))
+            return np.nextafter(total, total * np.resize([0.0, 2.0], total.size)) if disturbed else total
+
+        terms = RowTerms(local_objectives[0].objective, rows, placement.n_shards, layout.config.seed)
+        self.method = Preconditioned(layout.method)
+        self.method.matrix, self.schedule = precondition(layout, terms, add_up)
+
+    def seconds(self, stragglers: StragglerModel, cost: CostModel) -> float:
+        """Return the simulated time after which half of the ranks have all sums."""
+        layout, holders = self._layout, self._holders
+        contexts = [
+            replace(layout.context(worker, local), shards=tuple(holders.held(worker)), holders=holders)
+            for worker, local in enumerate(self._local_objectives)
+        ]
+        mixings = [layout.mixing(worker) for worker in range(layout.n_workers)]
+        method, n_sums = _EmptySums(self._sums), len(self._sums)
+        stragglers = stragglers.for_one_copy(float(layout.placement.replication.mean()))
+        run = Network(method, contexts, mixings, self.schedule, stragglers, cost, Pacing(), n_sums, np.zeros(1)).run()
+        return float(np.median([rank["wall_s"] for rank in run.ranks])) if run.last_round == n_sums else np.inf
+
+
+@dataclass
+class _Count(State):
+    n_sums: int = 0
+
+
+class _EmptySums(Method[_Count]):
+    """Sums of zeros, each with a given work and length."""
+
+    exchange = "standby"
+
+    def __init__(self, sums: Sequence[tuple[float, int]]) -> None:
+        self._sums = sums
+
+    def start(self, params: Array, context: WorkerContext) -> _Count:
+        return _Count(params)
+
+    def needs_gradient(self, state: _Count, round_: int) -> bool:
+        return False
+
+    def work(self, state: _Count, context: WorkerContext) -> float:
+        return self._sums[state.n_sums][0]
+
+    def term(self, state: _Count, context: WorkerContext, shard: int) -> Array:
+        return np.zeros(self._sums[state.n_sums][1])
+
+    def send(self, *arguments: object, **named: object) -> None:
+        """Do nothing: the terms are the messages."""
+
+    def receive(self, state: _Count, *arguments: object, **named: object) -> None:
+        state.n_sums += 1
