@@ -2,7 +2,9 @@
 
     python examples/demo.py --mpiexec mpiexec -n 8
 
-GOCO runs with its best learning rate, which simulations find. The other two are L-BFGS, which needs none.
+The allreduce is the default method without copies: the same L-BFGS and preconditioner, in sums that wait for all ranks.
+Gradients sleep for most of their time, so that ranks on few cores behave like nodes. All times include the
+preconditioner, and GOCO's gradients last longer by its number of copies.
 """
 
 from __future__ import annotations
@@ -18,49 +20,35 @@ import numpy as np
 from rich.progress import BarColumn, Progress, TextColumn
 
 from goco_mpi.config.reading import read_config
-from goco_mpi.errors import GocoError, RunError
+from goco_mpi.core.standby.piece_holders import default_n_pieces
+from goco_mpi.errors import GocoError
 from goco_mpi.record import status_files
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.simulated_rounds import Simulation
 
 HERE = Path(__file__).resolve().parent
-GAP, REPORTED_GAP = 0.01, 0.001
-MOST_ROUNDS = 200
-SCALES = [1.0, 2.0, 3.0, 4.0, 6.0, 8.0, 12.0, 16.0, 24.0, 32.0, 48.0]
-VARIANTS = {
-    # A round takes as long as on the slowest rank. 40 of them are enough for the comparison.
-    "allreduce": ["method.kind=allreduce", "method.solver=lbfgs", "rounds=40"],
-    "goco": [],
-    "default_lbfgs": ["method.kind=lbfgs", "data.shards=56"],
-}
+REPORTED_GAP = 0.001
+PADDING = 8.0
+"""Shortest time of a gradient, as a multiple of the processor time of a round on all ranks."""
+TIMED_ROUNDS = 20
 LINES = {"allreduce waits\nfor the slow node": "#0072b2", "GOCO": "#d55e00", "default method": "#009e73"}
 """Label and color of each variant."""
 LEAST_ERROR = 1e-12
 
 
-def best_scale(experiment: Path, n_ranks: int) -> float:
-    """Return the smallest multiple of the automatic step within a fifth of the fewest simulated rounds to the gap."""
-    needed: dict[float, int] = {}
-    for scale in SCALES:
-        settings = [f"method.learning_rate_scale={scale}", f"rounds={MOST_ROUNDS}"]
-        config = read_config(experiment, settings, quiet=True)
-        simulation = Simulation(config, n_ranks)
-        objective, pooled = simulation.problem.objective, simulation.problem.pooled_rows()
-        if not needed:
-            start, optimum = objective.loss(np.zeros(objective.n_params), pooled), simulation.problem.optimum()
-            target = optimum + GAP * (start - optimum)
-        enough = round(1.2 * min(needed.values(), default=MOST_ROUNDS))
-
-        def go_on(round_: int, stacked_params: np.ndarray) -> bool:
-            needed[scale] = round_  # noqa: B023
-            return round_ <= enough and objective.loss(stacked_params.mean(axis=0), pooled) > target  # noqa: B023
-
-        try:
-            simulation.run(go_on)
-        except RunError:  # diverged, and so would any larger step
-            needed[scale] = MOST_ROUNDS
-            break
-    return min(scale for scale in needed if needed[scale] <= 1.2 * min(needed.values()))
+def variants(experiment: Path, n_ranks: int) -> dict[str, list[str]]:
+    """Return the settings of each run. On a slow processor gradients last longer than the experiment says."""
+    config = read_config(experiment, [f"rounds={TIMED_ROUNDS}"], quiet=True)
+    simulation = Simulation(config, n_ranks)
+    began_s = time.thread_time()
+    simulation.run(lambda round_, stacked_params: True)
+    work_s = max(config.inject.work_s, PADDING * (time.thread_time() - began_s) / TIMED_ROUNDS)
+    exact = ["method.kind=lbfgs", f"inject.work_s={work_s / simulation.layout.placement.replication.mean()}"]
+    return {
+        "allreduce": [*exact, "placement.replication=1", "method.tolerance=0.01"],  # ends soon after the reported gap
+        "goco": [f"inject.work_s={work_s}"],
+        "default_lbfgs": [*exact, f"data.shards={default_n_pieces(n_ranks)}"],
+    }
 
 
 def follow(process: subprocess.Popen[bytes], out: Path, bars: Progress) -> None:
@@ -116,9 +104,9 @@ def main() -> int:
         return out
 
     print(f"{options.n} ranks; rank 3 is ten times slower, the others are held up now and then", flush=True)
-    steps = {"goco": [f"method.learning_rate_scale={best_scale(options.experiment, options.n)}"]}
+    chosen = variants(options.experiment, options.n)
     with Progress(TextColumn("{task.description:>13}"), BarColumn(), TextColumn("{task.fields[state]}")) as bars:
-        runs = [launch(name, [*overrides, *steps.get(name, [])], bars) for name, overrides in VARIANTS.items()]
+        runs = [launch(name, overrides, bars) for name, overrides in chosen.items()]
     print()
     goco = shutil.which("goco", path=str(Path(sys.executable).parent)) or "goco"
     code = subprocess.run([goco, "report", *map(str, runs), "--gap", str(REPORTED_GAP)]).returncode

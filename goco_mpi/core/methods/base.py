@@ -124,26 +124,29 @@ class Method(ABC, Generic[S]):
     coded : bool
         Whether a shard may be on several workers, and gradients are coded.
     exact : bool
-        Whether gradients are encoded with an exact gradient code (`goco_mpi.core.codes`).
+        Whether gradients are encoded with an exact gradient code (`goco_mpi.core.codes`). It says nothing about the
+        result: see ``reaches_optimum``.
     exchange : {'gossip', 'allreduce', 'central', 'standby'}
         ``gossip``: messages between neighbours in the graph, some of which may be late.
         ``allreduce``: the mean over all workers, which waits for all.
         ``central``: messages between worker 0 and the others (`goco_mpi.core.methods.master`).
         ``standby``: the sum of `term` over all shards, without waiting for late workers.
     remembers : bool
-        Whether the method itself uses a worker's previous gradient where the new one is late.
+        Whether the method itself uses a worker's previous gradient where the new one is late. Encoding weights then do
+        not make up for late gradients.
     steps : bool
-        Whether it takes steps of the given learning rate.
+        Whether it takes steps of the given learning rate. If so, the error for a diverged run advises a smaller one.
     steps_along_gradient : bool
         Whether each step is the learning rate times the gradient. ``stop.gradient_norm`` is estimated from that.
     matrix_form : type or None
         A class derived from `goco_mpi.simulate.matrix.StackedMethod`: the method on the stacked parameters of all
         workers, which makes simulations faster. Methods in the package do not need to name it.
     sensitive : bool
-        Whether rounding errors can grow during a run, as where differences of gradients are divided.
+        Whether rounding errors can grow during a run, as where differences of gradients are divided. A replay then
+        measures their growth, and allows for it.
     reaches_optimum : bool
         Whether it reaches the optimum of different shards at a constant learning rate. Reports then do not advise
-        another method.
+        another method, and the automatic learning rate with a preconditioner does not decay.
     in_step : bool
         Whether the workers' states only fit together if they are of the same round. All ranks then stop in the same
         round.

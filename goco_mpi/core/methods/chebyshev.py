@@ -54,7 +54,7 @@ class ChebyshevState(State):
 
 
 class Chebyshev(Method[ChebyshevState]):
-    """See the module.
+    """One step of GOCO, and then several accelerated rounds of gossip.
 
     Parameters
     ----------

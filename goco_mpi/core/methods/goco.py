@@ -4,7 +4,8 @@
     local step  v_i = x_i - eta_t g_i  if finished in time, else v_i = x_i
     gossip      x_i <- v_i + sum_j w_ij (v_j - v_i)
 
-``late_gradients`` decides what happens to a gradient that is late. A worker with a late gradient still gossips.
+``late_gradients`` decides what happens to a gradient that is late. A worker with a late gradient still gossips. With
+``preconditioned`` the step is along P^-1 g_i (`goco_mpi.core.preconditioning`).
 
 References
 ----------
@@ -28,6 +29,6 @@ class GocoOptions(GossipOptions, frozen=True):
 
 
 class Goco(Descent):
-    """See the module."""
+    """A step along the coded gradient, if it is in time, and then the average with the neighbours."""
 
     options = GocoOptions

@@ -1,0 +1,78 @@
+"""Preconditioned gossip on real ranks."""
+
+import time
+
+import numpy as np
+import pytest
+from whole_runs import INF, LOGISTIC, MANY_ROUNDS, EndOnSlowRank, assert_ends_as_simulated, assert_replays
+
+from goco_mpi import train
+from goco_mpi.config.reading import parse_config
+from goco_mpi.errors import InputError
+from goco_mpi.mpi.run.setup import Control
+from goco_mpi.mpi.run.training import train_experiment
+from goco_mpi.record.run_directory import read_params, read_run
+from goco_mpi.simulate.replay_run import replay
+from goco_mpi.simulate.simulated_rounds import simulate_experiment
+
+METHOD = {"kind": "goco", "preconditioned": True}
+SCRIPTED = {
+    "rounds": 12,
+    "data": {"source": "diabetes", "shards": 8},
+    "model": {"kind": "poisson"},
+    "method": {**METHOD, "gradient_deadline_s": INF, "message_deadline_s": INF},
+    "inject": {"kind": "bernoulli", "probability": 0.3},
+}
+
+
+@pytest.mark.mpi(min_size=1)
+def test_a_run_ends_as_its_simulation(session):
+    config = parse_config(SCRIPTED)
+    outcome = train_experiment(session, config, Control())
+    if outcome is not None:
+        assert_ends_as_simulated(outcome, simulate_experiment(config, session.size))
+
+
+@pytest.mark.mpi(min_size=2)
+def test_a_resumed_run_continues_and_replays(session, tmp_path):
+    out, tables = session.comm.bcast(tmp_path) / "run", {**SCRIPTED, "checkpoint": {"every": 4}}
+    train({**tables, "rounds": 6}, comm=session.comm, out=out)
+    train(tables, comm=session.comm, out=out, resume=True)
+    if session.root:
+        expected = simulate_experiment(parse_config(tables), session.size).stacked_params
+        assert read_run(out).run["result"]["resumed_from"] is not None
+        np.testing.assert_allclose(read_params(out), expected, rtol=1e-9)
+        assert replay(read_run(out)).agrees
+
+
+class LateStart(EndOnSlowRank):
+    """Rank 1 takes no part in the sums before rank 0 has gossiped."""
+
+    def __init__(self, sign):
+        super().__init__(slow=1, n_rounds=10)
+        self.sign = sign
+
+    def start(self, rank):
+        while rank.worker.context.worker == 1 and not self.sign.exists():
+            time.sleep(0.01)
+
+    def after_round(self, rank):
+        if rank.worker.context.worker == 0:
+            self.sign.touch()
+        super().after_round(rank)
+
+
+@pytest.mark.mpi(min_size=3)
+def test_gossip_begins_without_a_late_rank(session, tmp_path):
+    inject = {"kind": "delays", "work_s": 0.01}
+    config = parse_config({**LOGISTIC, "rounds": MANY_ROUNDS, "method": METHOD, "inject": inject})
+    outcome = train_experiment(session, config, Control([LateStart(session.comm.bcast(tmp_path) / "sign")]))
+    assert_replays(session, config, outcome, tmp_path)
+
+
+@pytest.mark.mpi(min_size=2)
+def test_all_ranks_refuse_features_that_overflow(session, tmp_path):
+    np.savez(tmp_path / "rows.npz", features=np.linspace(1, 1e160, 80).reshape(40, 2), targets=np.arange(40.0))
+    data = {"source": str(session.comm.bcast(tmp_path) / "rows.npz")}
+    with pytest.raises(InputError, match="must have smaller values"):
+        train_experiment(session, parse_config({**SCRIPTED, "data": data}), Control())
