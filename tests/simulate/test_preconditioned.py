@@ -133,7 +133,7 @@ def test_wide_sparse_features_converge(experiment):
 
 
 @pytest.mark.parametrize(("gone", "rest"), [(0.0, 1.0), (0.25, 0.75), (3.0, 0.0), (-0.5, 1.0)])
-def test_an_old_gradient_goes_the_rest_of_its_way(experiment, gone, rest):
+def test_old_gradients_go_the_rest_of_their_way(experiment, gone, rest):
     x, y, _ = correlated(64)
     method = Simulation(experiment(x, y, "least_squares"), 2).method
     a, gradient, sent = np.column_stack([x, np.ones(64)]), np.arange(6.0), np.empty(6)

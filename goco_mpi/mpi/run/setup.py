@@ -165,11 +165,6 @@ def set_up(session: Session, problem: Problem, control: Control) -> Run:
     # Connect after everything that may fail: a transport has posted receives, which only its end completes.
     with_loss = config.stop.target_loss is not None or any(observer.needs_loss for observer in control.observers)
     with_loss = session.comm.allreduce(with_loss, MPI.LOR)
-    sums = None
-    if config.method.preconditioned:
-        from goco_mpi.mpi.run.preconditioner_sums import PreconditionerSums, TransportWithSums
-
-        sums = PreconditionerSums(session, layout, state)
     exchange, transport = _connect(session, layout, layout.method.message_size(local.n_params), with_loss)
     if resume_point is not None:
         exchange.checkpoint_id = exchange.newest_checkpoint_id = resume_point.newest_id
@@ -183,9 +178,11 @@ def set_up(session: Session, problem: Problem, control: Control) -> Run:
         _gradient_deadline(layout),
     )
     observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
-    if sums is not None:
+    if config.method.preconditioned:
+        from goco_mpi.mpi.run.preconditioner_sums import PreconditionerSums
+
+        transport = sums = PreconditionerSums(session, layout, state, transport)
         worker = dataclasses.replace(worker, method=sums.method, step_size=sums.step_size)
-        transport = TransportWithSums(transport, sums)
         observers.append(sums)
     rank = RankRounds(worker, state, exchange, config.rounds, observers, time.perf_counter)
     if resumed_from is not None:

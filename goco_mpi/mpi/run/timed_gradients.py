@@ -30,10 +30,10 @@ class TimedGradientWork(GradientWork):
         super().start(params, round_, step, encoding)
 
     def _fill_time(self, part: float) -> Iterator[None]:
-        return sleep_until(self._began_s + self._duration_s * part)
+        return _sleep_until(self._began_s + self._duration_s * part)
 
 
-def sleep_until(end: float) -> Iterator[None]:
+def _sleep_until(end: float) -> Iterator[None]:
     """Sleep in short pieces, with a yield after each."""
     while (left_s := end - time.perf_counter()) > 0.0:
         time.sleep(min(SLEEP_S, left_s))
