@@ -14,6 +14,6 @@ def test_without_torch_one_line_says_how_to_install_it(monkeypatch: pytest.Monke
     for name in [name for name in sys.modules if name.startswith("goco_mpi.torch")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "torch", None)
-    with pytest.raises(InputError, match=r"pip install 'goco-mpi\[torch\]'") as refused:
+    with pytest.raises(InputError, match="pip install torch") as refused:
         importlib.import_module("goco_mpi.torch")
     assert "\n" not in str(refused.value)

@@ -86,19 +86,16 @@ def needs_all_ranks() -> None:
         roll_call.begin_call()
 
 
-def at_end(action: Callable[[], None]) -> None:
-    """Call a collective function when this process ends or finalizes MPI, unless the job is aborted."""
+def at_end(action: Callable[[], None], is_first: bool = False) -> None:
+    """Call a collective function when this process ends or finalizes MPI, unless the job is aborted.
+
+    Set ``is_first`` if the other ranks cannot reach their end before the call.
+    """
     if _roll_call():
         watch()
-    _last_actions.append(action)
+    _last_actions.insert(0 if is_first else len(_last_actions), action)
     atexit.unregister(_end)
     atexit.register(_end)  # before the functions of libraries that were imported in the meantime
-
-
-def cancel(action: Callable[[], None]) -> None:
-    """Undo `at_end`, so that the objects of the function can be freed."""
-    with contextlib.suppress(ValueError):
-        _last_actions.remove(action)
 
 
 def _is_watched() -> bool:

@@ -9,7 +9,7 @@ try:
     import torch  # noqa: F401
 except ImportError as error:
     raise InputError(
-        f"goco_mpi.torch needs PyTorch: {error}. Install it with pip install 'goco-mpi[torch]'; the build for CPUs "
+        f"goco_mpi.torch needs PyTorch: {error}. Install it with pip install torch; the build for CPUs "
         "alone is enough, and much smaller (docs/torch.md)."
     ) from None
 

@@ -2,72 +2,69 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Sequence
+from numbers import Real
 from typing import Any
 
 import torch
-from numpy.typing import NDArray
 
-SAME = 1e-5
-"""Settings are the same if they differ by less than this fraction, as a mean is rounded."""
+Settings = tuple[tuple[tuple[int, int, str], Any], ...]
+"""Pairs of a place (numbers of the optimizer and the group, and a name) and a value."""
 
 
 class CommonSettings:
-    """The numbers among the settings of an optimizer, such as learning rate and momentum.
+    """The numbers among the settings of optimizers, such as learning rate and momentum.
 
     A schedule may change them at the end of an epoch, which some ranks reach a step earlier than others. In each step
-    all ranks use the mean of their settings. Afterwards each has its own ones again, from which its schedule goes on.
+    all ranks use the most frequent settings. Afterwards each has its own ones again, from which its schedule goes on.
 
     Parameters
     ----------
-    optimizer : torch.optim.Optimizer
+    optimizers : list of torch.optim.Optimizer
+        The caller may add to it.
     """
 
-    def __init__(self, optimizer: torch.optim.Optimizer) -> None:
-        self._optimizer = optimizer
-        self._names = [sorted(group) for group in optimizer.param_groups]  # a schedule may add others later
-        self._common: list[float] | None = None
-        self._own: list[float] = []
-        optimizer.register_step_pre_hook(lambda *_: self._use_common())
-        optimizer.register_step_post_hook(lambda *_: self._use_own())
+    def __init__(self, optimizers: list[torch.optim.Optimizer]) -> None:
+        self._optimizers = optimizers
+        self._differences: list[tuple[dict[str, Any], str, Any, Any]] = []
+        self._replaced: list[tuple[dict[str, Any], str, Any]] = []
 
-    def __len__(self) -> int:
-        return len(self.numbers())
-
-    def numbers(self) -> list[float]:
+    def own(self) -> Settings:
         """Return the settings of this rank."""
-        found: list[float] = []
-        for group, names in zip(self._optimizer.param_groups, self._names, strict=False):
-            for name in names:
-                found += [float(number) for number in _numbers_of(group[name])]
-        return found
+        return tuple(
+            ((number, place, name), _frozen(group[name]))
+            for number, optimizer in enumerate(self._optimizers)
+            for place, group in enumerate(optimizer.param_groups)
+            for name in sorted(group)
+            if _frozen(group[name]) is not None
+        )
 
-    def set_common(self, means: NDArray[Any]) -> None:
-        """Use these settings in the next step."""
-        pairs = zip(self.numbers(), means.tolist(), strict=True)
-        self._common = [own if abs(mean - own) <= SAME * abs(own) else mean for own, mean in pairs]
+    def choose(self, of_ranks: Sequence[Settings]) -> None:
+        """Choose the settings of the next step."""
+        common = dict(Counter(of_ranks).most_common(1)[0][0])
+        self._differences = [
+            (self._optimizers[key[0]].param_groups[key[1]], key[2], own, common[key])
+            for key, own in self.own()
+            if common.get(key, own) != own
+        ]
 
-    def _use_common(self) -> None:
-        if self._common is not None:
-            self._own = self.numbers()
-            self._write(self._common)
+    def use_common(self) -> None:
+        """Write the chosen settings, except those that the program has set since the choice."""
+        for group, name, own, common in self._differences:
+            if _frozen(group[name]) == own:
+                self._replaced.append((group, name, group[name]))
+                group[name] = common
 
-    def _use_own(self) -> None:
-        if self._common is not None:
-            self._common = None
-            self._write(self._own)
-
-    def _write(self, numbers: list[float]) -> None:
-        if numbers == self.numbers():
-            return
-        rest = iter(numbers)
-        for group, names in zip(self._optimizer.param_groups, self._names, strict=False):
-            for name in names:
-                value = group[name]
-                if new := [next(rest) for _ in _numbers_of(value)]:
-                    group[name] = type(value)(new) if isinstance(value, list | tuple) else new[0]
+    def use_own(self) -> None:
+        """Undo `use_common`."""
+        while self._replaced:
+            group, name, own = self._replaced.pop()
+            group[name] = own
 
 
-def _numbers_of(value: Any) -> list[float]:
-    """Return the floating-point numbers of a setting: one, several, or none if it is something else."""
-    values = value if isinstance(value, list | tuple) else [value]
-    return list(values) if all(isinstance(one, float) for one in values) else []
+def _frozen(value: Any) -> Any:
+    """Return a number, or a tuple of numbers; None for any other setting."""
+    if isinstance(value, list | tuple):
+        return tuple(value) if all(isinstance(one, Real) for one in value) else None
+    return value if isinstance(value, Real) else None

@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import numpy as np
 import torch
-from numpy.typing import NDArray
 
 from goco_mpi.errors import InputError
-from goco_mpi.torch.common_settings import CommonSettings
-from goco_mpi.torch.gradient_copies import GradientCopies
-from goco_mpi.torch.logged_means import N_NUMBERS, LoggedMeans
-from goco_mpi.torch.running_statistics import RunningStatistics
-from goco_mpi.torch.sampler import Sampler
+from goco_mpi.mpi import job_end
+from goco_mpi.torch.equal_state import copy_from_root
+from goco_mpi.torch.parallel_steps import ParallelSteps
+from goco_mpi.torch.sampler import Sampler, SamplerProgress
 from goco_mpi.torch.training_state import TrainingState
 
 if TYPE_CHECKING:
     from mpi4py import MPI
+
+_unfinished: list[DataParallel] = []
 
 
 class DataParallel:
@@ -35,7 +34,10 @@ class DataParallel:
     module : torch.nn.Module
     optimizer : torch.optim.Optimizer
     *followers : object
-        Schedules of learning rates, a `Sampler`, and anything else that changes in each step and has ``state_dict``.
+        Other optimizers, schedules of learning rates, a `Sampler`, and anything else that changes during training and
+        has ``state_dict``. None is ignored.
+    wait : bool
+        Let every step wait for all ranks, so that the loop may have collectives of its own.
     bfloat16 : bool
         Send gradients as bfloat16 numbers, which are half as long as float32 ones. Modules in bfloat16 always do.
     out : path, optional
@@ -52,7 +54,7 @@ class DataParallel:
     Raises
     ------
     InputError
-        If the module has no trainable parameters.
+        If the module has no trainable parameters or differs between ranks, or a follower has no ``state_dict``.
     """
 
     def __init__(
@@ -60,46 +62,48 @@ class DataParallel:
         module: torch.nn.Module,
         optimizer: torch.optim.Optimizer,
         *followers: Any,
+        wait: bool = False,
         bfloat16: bool = False,
         out: str | Path | None = None,
         force: bool = False,
         comm: MPI.Intracomm | None = None,
     ) -> None:
-        from goco_mpi.mpi import job_end
         from goco_mpi.mpi.mean.partial_means import PartialMeans
         from goco_mpi.mpi.session import THREADS, Session
 
         self._session = Session(comm)
         torch.set_num_threads(min(torch.get_num_threads(), THREADS))  # PyTorch may have been imported first
         self.rank, self.size = self._session.rank, self._session.size
-        self._module, self._is_root = module, self._session.root
-        trained = [parameter for parameter in module.parameters() if parameter.requires_grad]
-        if not trained:
-            raise self._session.agreed(InputError("module must have at least one trainable parameter. Got none."))
-        self._samplers = [follower for follower in followers if isinstance(follower, Sampler)]
-        self._session.on_all_ranks(self._attach_samplers)
-        self._copy_from_root()
-        halves = bfloat16 or all(parameter.dtype == torch.bfloat16 for parameter in trained)
-        self._state = TrainingState(module, optimizer, followers)
-        self._final: NDArray[Any] | None = None
-        self._means = PartialMeans(self._session, self._state, halves, out, force)
-        self._settings = CommonSettings(optimizer)
-        self._statistics, self._logged = RunningStatistics(module), LoggedMeans()
-        ends = np.cumsum([N_NUMBERS, self.size * len(self._samplers), len(self._settings)])
-        self._copies = GradientCopies(trained, n_more=int(ends[-1]))
-        self._gradient = self._copies.vector.numpy()
-        # These numbers follow the gradients, and are averaged with them.
-        self._values, counts, self._common = np.split(self._gradient[-ends[-1] :], ends[:-1])
-        self._counts = counts.reshape(-1, self.size)
-        self._averages, self._pass, self._is_over = True, -1, False
-        job_end.at_end(self.finish)
-        for parameter in trained:
-            parameter.register_post_accumulate_grad_hook(self._gradient_is_finished)
+        self._comm, self._is_root, self._is_over = comm, self._session.root, False
+        followers = tuple(one for one in followers if one is not None)
+        samplers = [one for one in followers if isinstance(one, Sampler)]
+
+        def prepare() -> None:
+            _check(module, optimizer, followers)
+            for sampler in samplers:
+                sampler.attach(self.rank, self.size)
+
+        self._session.on_all_ranks(prepare)
+        followers = tuple(SamplerProgress(one) if isinstance(one, Sampler) else one for one in followers)
+        state = TrainingState(module, optimizer, followers)
+        copy_from_root(self._session, state)
+        halves = bfloat16 or all(one.dtype == torch.bfloat16 for one in module.parameters() if one.requires_grad)
+        self._means = PartialMeans(self._session, state, halves, out, force)
+        self._steps = ParallelSteps(self._session, module, state, samplers, self._means)
+        self._steps.waits = wait
+        for other in _unfinished:
+            if other._comm == comm and not other.finished:
+                self._steps.share_loop(other._steps)
+        _unfinished.append(self)
+        job_end.at_end(_finish_all, is_first=True)
 
     @property
     def step(self) -> int:
-        """Number of steps that the ranks have made together."""
-        return self._means.step
+        """Number of steps that the ranks have made together.
+
+        Between `finished` and `finish` it also counts the steps without an effect, so that a loop over it ends.
+        """
+        return self._means.step + self._steps.n_void
 
     @property
     def bytes_sent(self) -> int:
@@ -109,7 +113,7 @@ class DataParallel:
     @property
     def finished(self) -> bool:
         """Whether another rank has called `finish`. Steps then have no effect."""
-        return self._means.finished
+        return self._steps.is_stopped
 
     @property
     def is_leader(self) -> bool:
@@ -126,11 +130,32 @@ class DataParallel:
     @contextlib.contextmanager
     def no_sync(self) -> Iterator[None]:
         """Add up gradients over several ``backward()`` without averaging them."""
-        self._averages = False
+        before, self._steps.averages = self._steps.averages, False
         try:
             yield
         finally:
-            self._averages = True
+            self._steps.averages = before
+
+    @contextlib.contextmanager
+    def join(self) -> Iterator[None]:
+        """Use all batches of ranks that have different numbers of them. The steps inside wait for all ranks.
+
+        A rank at the end of the block counts with a gradient of zero, until all ranks are there.
+
+        Raises
+        ------
+        InputError
+            If the loop has several `DataParallel` objects.
+        """
+        if self._steps.siblings:
+            raise InputError("join() needs a single DataParallel. Pass it a ModuleList and all optimizers.")
+        self._steps.say_waiting("join() uses every batch of every rank")
+        before, self._steps.waits = self._steps.waits, True
+        try:
+            yield
+            self._steps.accompany()
+        finally:
+            self._steps.waits = before
 
     def mean(self, value: float | torch.Tensor) -> torch.Tensor:
         """Average a number, such as the loss, over the ranks of the next step without waiting.
@@ -142,64 +167,34 @@ class DataParallel:
         Tensor
             A single number. It is NaN until the next ``backward()`` outside of `no_sync` writes the mean into it.
         """
-        return self._logged.add(value)
+        return self._steps.logged.add(value)
 
     def finish(self) -> None:
-        """Wait for all ranks, and give them the same parameters and buffers, such as the statistics of BatchNorm."""
+        """End the steps of all ranks, compare their whole state, and make it equal. Removes all hooks."""
         if self._is_over:
             return
         self._is_over = True
-        self._means.finish()
-        if self._final is not None:
-            self._state[0 : len(self._final)] = self._final
-        self._statistics.average(self.step, self._means.final_mean)
+        _unfinished.remove(self)
+        self._steps.finish()
         self._is_root = self._session.root  # rank 0 may have failed
         self._session.close()
 
-    def _gradient_is_finished(self, parameter: torch.Tensor) -> None:
-        """Send what is finished while the backward pass goes on; average when it has ended."""
-        if not self._averages:
-            return
-        if (number := torch._C._current_graph_task_id()) != self._pass:  # the last pass may have ended with an error
-            self._pass = number
-            self._copies.forget()
-            torch.autograd.Variable._execution_engine.queue_callback(self._average)
-        self._copies.add(parameter)
-        self._means.begin(self._gradient, self._copies.n_ready())
 
-    def _average(self) -> None:
-        """Replace the gradients by their mean, or by 0 if the others have finished."""
-        self._copies.add_rest()
-        while not self._copies.is_complete:  # a GPU still computes or copies
-            self._means.begin(self._gradient, self._copies.n_ready())
-        self._common[:] = self._settings.numbers()
-        self._logged.write(self._values)
-        for sampler, count in zip(self._samplers, self._counts, strict=True):
-            count[:] = sampler.take_pending()
-        if self._final is None and self._means.average(self._gradient):
-            self._copies.write_back()
-            self._settings.set_common(self._common)
-            self._logged.read(self._values)
-            self._statistics.count(self.step)
-            for sampler, count in zip(self._samplers, self._counts, strict=True):
-                sampler.seen += np.round(count.astype(np.float64) * self._means.n_gradients)
-            return
-        self._copies.forget()
-        self._logged.read(np.zeros(N_NUMBERS))
-        if self._final is None:
-            self._final = self._state[0 : len(self._state)]  # `finish` returns to it, whatever the loop still does
-        for parameter in self._module.parameters():
-            if parameter.grad is not None:
-                parameter.grad.zero_()
-        for sampler in self._samplers:
-            sampler.end()
+def _finish_all() -> None:
+    while _unfinished:
+        _unfinished[0].finish()
 
-    def _attach_samplers(self) -> None:
-        for sampler in self._samplers:
-            sampler.attach(self.rank, self.size)
 
-    def _copy_from_root(self) -> None:
-        """Give all ranks the parameters and buffers of rank 0."""
-        with torch.no_grad():
-            for tensor in (*self._module.parameters(), *self._module.buffers()):
-                tensor.copy_(self._session.from_root(tensor.detach().cpu))
+def _check(module: torch.nn.Module, optimizer: torch.optim.Optimizer, followers: Sequence[Any]) -> None:
+    if not any(parameter.requires_grad for parameter in module.parameters()):
+        raise InputError("module must have at least one trainable parameter. Got none.")
+    if any(map(torch.nn.parameter.is_lazy, module.parameters())):
+        raise InputError("module has lazy layers without a shape. Call it with one batch before DataParallel(...).")
+    if not hasattr(optimizer, "param_groups"):
+        raise InputError(f"optimizer must be one optimizer; pass others after it. Got {type(optimizer).__name__}.")
+    for follower in followers:
+        if not (hasattr(follower, "state_dict") and hasattr(follower, "load_state_dict")):
+            raise InputError(
+                "The arguments after the optimizer must have state_dict and load_state_dict, as schedules and "
+                f"goco_mpi.torch.Sampler do. Got {type(follower).__name__}: leave it out."
+            )

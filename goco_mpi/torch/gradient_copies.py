@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import bisect
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
 
+import numpy as np
 import torch
+from numpy.typing import NDArray
+
+from goco_mpi.torch.tensor_bytes import is_dense
+
+MIN_IN_PLACE = 2**12
+"""A gradient with so many numbers is not copied if it is in main memory, and has the form that MPI sends."""
 
 StartCopy = Callable[[torch.Tensor, torch.Tensor], Callable[[], bool]]
 
@@ -36,6 +46,15 @@ def _stream(device: torch.device) -> torch.cuda.Stream:
     return _streams[device]
 
 
+def number_type(parameters: Sequence[torch.Tensor]) -> torch.dtype:
+    """Return the type in which the gradients of these parameters are added up."""
+    return torch.float64 if any(one.dtype in (torch.float64, torch.complex128) for one in parameters) else torch.float32
+
+
+def _real(tensor: torch.Tensor) -> torch.Tensor:
+    return torch.view_as_real(tensor.detach()) if tensor.is_complex() else tensor.detach()
+
+
 class GradientCopies:
     """The gradients of all parameters, one after another, in the order in which a backward pass finishes them.
 
@@ -46,28 +65,79 @@ class GradientCopies:
         Room for numbers after the gradients.
     start : callable (source, target) -> callable () -> bool
         Starts a copy, as `start_copy`.
+    dtype : torch.dtype, optional
 
     Attributes
     ----------
     vector : Tensor of shape (n_numbers + n_more,)
+        The places of gradients that need no copy are never written, and so take no memory. Use `read` and `write`.
     """
 
     def __init__(
-        self, parameters: Sequence[torch.nn.Parameter], n_more: int = 0, start: StartCopy = start_copy
+        self,
+        parameters: Sequence[torch.nn.Parameter],
+        n_more: int = 0,
+        start: StartCopy = start_copy,
+        dtype: torch.dtype | None = None,
     ) -> None:
         self._start = start
         self._parameters = list(reversed(parameters))
-        sizes = [parameter.numel() for parameter in self._parameters]
-        dtype = torch.float64 if any(one.dtype == torch.float64 for one in parameters) else torch.float32
-        self.vector = torch.zeros(sum(sizes) + n_more, dtype=dtype, pin_memory=any(one.is_cuda for one in parameters))
+        sizes = [_real(parameter).numel() for parameter in self._parameters]
+        self._starts = [0, *itertools.accumulate(sizes)]
+        is_pinned = any(one.is_cuda for one in parameters)
+        self.vector = torch.empty(sum(sizes) + n_more, dtype=dtype or number_type(parameters), pin_memory=is_pinned)
+        self.vector[sum(sizes) :] = 0.0
+        self._numbers = self.vector.numpy()
         self._places = dict(zip(self._parameters, self.vector[: sum(sizes)].split(sizes), strict=True))
         self._copies: dict[torch.nn.Parameter, Callable[[], bool]] = {}
-        self._n_complete = self._n_ready = 0
+        self._in_place: dict[torch.nn.Parameter, NDArray[Any]] = {}
+        self._n_complete = 0
+
+    def has(self, parameter: torch.nn.Parameter) -> bool:
+        """Return whether the gradient of a parameter has been added."""
+        return parameter in self._copies
 
     def add(self, parameter: torch.nn.Parameter) -> None:
-        """Copy the gradient of a parameter, which is finished."""
-        gradient = torch.zeros_like(parameter) if parameter.grad is None else parameter.grad
-        self._copies[parameter] = self._start(gradient.detach().reshape(-1), self._places[parameter])
+        """Copy the gradient of a parameter, which is finished. Parameters outside of the vector are ignored."""
+        if (place := self._places.get(parameter)) is None:
+            return
+        self._copies[parameter] = lambda: True
+        if not is_dense(parameter.grad):
+            place.zero_()
+            return
+        if parameter.grad.is_conj():
+            parameter.grad = parameter.grad.resolve_conj()
+        gradient = _real(parameter.grad)
+        if (
+            len(place) >= MIN_IN_PLACE
+            and gradient.is_cpu
+            and gradient.dtype == place.dtype
+            and gradient.is_contiguous()
+        ):
+            self._in_place[parameter] = gradient.view(-1).numpy()
+        else:
+            self._copies[parameter] = self._start(gradient.reshape(-1), place)
+
+    def read(self, part: slice) -> NDArray[Any]:
+        """Return a part of the gradients, without a copy if possible."""
+        pieces = [piece for piece in self._pieces(part) if len(piece)] or [self._numbers[:0]]
+        return pieces[0] if len(pieces) == 1 else np.concatenate(pieces)
+
+    def write(self, part: slice, values: NDArray[Any]) -> None:
+        """Overwrite a part of the gradients. `write_back` completes that."""
+        for piece in self._pieces(part):
+            piece[:], values = values[: len(piece)], values[len(piece) :]
+
+    def _pieces(self, part: slice) -> Iterator[NDArray[Any]]:
+        done = part.start
+        for number in range(bisect.bisect(self._starts, part.start) - 1, len(self._parameters)):
+            if (start := self._starts[number]) >= part.stop:
+                break
+            if (gradient := self._in_place.get(self._parameters[number])) is not None:
+                yield self._numbers[done:start]
+                yield gradient[max(done - start, 0) : part.stop - start]
+                done = start + len(gradient)
+        yield self._numbers[done : part.stop]
 
     def add_rest(self) -> None:
         """Copy the gradients of the parameters that the backward pass has not used."""
@@ -82,8 +152,7 @@ class GradientCopies:
             if parameter not in self._copies or not self._copies[parameter]():
                 break
             self._n_complete += 1
-            self._n_ready += parameter.numel()
-        return self._n_ready
+        return self._starts[self._n_complete]
 
     @property
     def is_complete(self) -> bool:
@@ -94,12 +163,13 @@ class GradientCopies:
     def write_back(self) -> None:
         """Replace the gradients by what the vector now has, and forget the copies."""
         for parameter, values in self._places.items():
-            if parameter.grad is None:
-                parameter.grad = torch.empty_like(parameter)
-            parameter.grad.copy_(values.view(parameter.shape), non_blocking=True)
+            if parameter not in self._in_place:
+                if not is_dense(parameter.grad):
+                    parameter.grad = torch.empty_like(parameter)
+                gradient = _real(parameter.grad)
+                gradient.copy_(values.view(gradient.shape))
         self.forget()
 
     def forget(self) -> None:
         """Prepare for the next gradients."""
-        self._copies = {}
-        self._n_complete = self._n_ready = 0
+        self._copies, self._in_place, self._n_complete = {}, {}, 0

@@ -1,24 +1,32 @@
-"""Train a LightningModule on all ranks of an MPI job, without waiting for slow ones."""
+"""Train a LightningModule on all ranks of an MPI job, without waiting for slow ones within an epoch."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import contextlib
 from typing import Any
 
 import torch
 from lightning.fabric.utilities.rank_zero import rank_zero_only
-from lightning.pytorch.strategies import SingleDeviceStrategy
+from lightning.pytorch.strategies import ParallelStrategy
+from torch.utils.data import DistributedSampler, RandomSampler, SequentialSampler
 
-from goco_mpi.errors import InputError
-from goco_mpi.mpi.session import Session
+from goco_mpi.errors import InputError, RunError, check_one_of
+from goco_mpi.mpi.mean.rank_values import rank_values
 from goco_mpi.torch.data_parallel import DataParallel
+from goco_mpi.torch.lightning_progress import LightningProgress
+from goco_mpi.torch.parallel_steps import values_for
 from goco_mpi.torch.sampler import Sampler
 
+SAMPLERS_KEY = "goco_mpi_samplers"
+"""Key of the samplers' states in a checkpoint."""
+REDUCTIONS = {"sum": torch.sum, "mean": torch.sum, "avg": torch.sum, "max": torch.amax, "min": torch.amin}
 
-class LightningStrategy(SingleDeviceStrategy):  # type: ignore[misc]  # lightning may not be installed here
+
+class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning may not be installed here
     """Takes the place of Lightning's "ddp": ``Trainer(strategy=LightningStrategy())``.
 
-    Rank 0 writes logs and checkpoints. Its metrics are those of its own batches.
+    All ranks meet in the last step before a validation, a checkpoint and the end of an epoch. The other steps do not
+    wait for slow ranks. Rank 0 writes logs and checkpoints.
 
     Parameters
     ----------
@@ -28,45 +36,206 @@ class LightningStrategy(SingleDeviceStrategy):  # type: ignore[misc]  # lightnin
         Of `DataParallel`, such as ``out``.
     """
 
+    is_distributed = True
+    # Plain attributes in the place of the base class's properties, which ask Lightning's view of the cluster.
+    global_rank = local_rank = node_rank = 0
+    world_size = 1
+
     def __init__(self, device: str | None = None, **options: Any) -> None:
-        with Session(options.get("comm")) as session:
-            rank, size, n_local = session.rank, session.size, session.ranks_on_node
+        self._ranks = ranks = rank_values(options.get("comm"))
         if device is None:
-            device = f"cuda:{rank % min(n_local, torch.cuda.device_count())}" if torch.cuda.is_available() else "cpu"
-        super().__init__(device)
-        self.global_rank, self.world_size = rank, size
-        rank_zero_only.rank = rank  # of all that Lightning prints
+            device = f"cuda:{ranks.local_rank % torch.cuda.device_count()}" if torch.cuda.is_available() else "cpu"
+        super().__init__(parallel_devices=[torch.device(device)])
+        self.global_rank, self.world_size = ranks.rank, ranks.size
+        self.local_rank, self.node_rank = ranks.local_rank, ranks.node_rank
+        rank_zero_only.rank = ranks.rank  # of all that Lightning prints
         self._options = options
         self._parallel: DataParallel | None = None
+        self._samplers: list[Sampler] = []
+        self._saved_samplers: list[dict[str, Any]] = []
+        self._divides_data: bool | None = None
+        self._divided_stages: set[str] = set()
+        self._ends_epoch: torch.Tensor | None = None
 
     @property
-    def is_global_zero(self) -> bool:
-        """Whether this rank writes logs and checkpoints."""
-        return bool(self.global_rank == 0)
+    def root_device(self) -> torch.device:
+        """The device of this rank."""
+        return self.parallel_devices[0]
+
+    @property
+    def distributed_sampler_kwargs(self) -> dict[str, int]:
+        """The arguments of a ``DistributedSampler``."""
+        return {"num_replicas": self.world_size, "rank": self.global_rank}
+
+    @property
+    def _trainer(self) -> Any:
+        return self.lightning_module.trainer
+
+    def model_to_device(self) -> None:
+        """Move the module to the device of this rank."""
+        self.model.to(self.root_device)
+
+    # --- data and checkpoints ---
+
+    def setup(self, trainer: Any) -> None:
+        """Keep Lightning from wrapping samplers: `process_dataloader` divides the data."""
+        if self._divides_data is None:
+            connector = trainer._accelerator_connector
+            self._divides_data, connector.use_distributed_sampler = connector.use_distributed_sampler, False
+        super().setup(trainer)
+
+    def process_dataloader(self, dataloader: Any) -> Any:
+        """Prepare a `Sampler`, or divide training data without a sampler as "ddp" does. Other data stay whole."""
+        sampler, trainer = _sampler_of(dataloader), self._trainer
+        if not trainer.training:
+            if isinstance(sampler, Sampler | DistributedSampler):
+                self._divided_stages.add(self._stage)
+        elif isinstance(sampler, Sampler) and self._parallel is None:  # before workers draw from it
+            sampler.ends_epochs = False  # Lightning does not validate after an epoch that ends early
+            if self._saved_samplers:
+                sampler.load_state_dict(self._saved_samplers.pop(0))
+            sampler.attach(self.global_rank, self.world_size)
+        elif isinstance(sampler, RandomSampler | SequentialSampler) and self._divides_data and self.world_size > 1:
+            trainer._accelerator_connector.use_distributed_sampler = True
+            dataloader = trainer._data_connector._prepare_dataloader(dataloader, shuffle=True, mode=trainer.state.stage)
+            trainer._accelerator_connector.use_distributed_sampler = False
+        return dataloader
+
+    @property
+    def _stage(self) -> str:
+        return "test" if self._trainer.testing else "validation"
+
+    def save_checkpoint(self, checkpoint: dict[str, Any], *arguments: Any, **options: Any) -> None:
+        """Save a checkpoint with the states of the samplers."""
+        states = [sampler.state_dict() for sampler in self._samplers]
+        super().save_checkpoint({**checkpoint, SAMPLERS_KEY: states}, *arguments, **options)
+
+    def load_checkpoint(self, *arguments: Any, **options: Any) -> Any:
+        """Load a checkpoint, and keep the states of the samplers until the loaders exist."""
+        checkpoint = super().load_checkpoint(*arguments, **options)
+        self._saved_samplers = list(checkpoint.get(SAMPLERS_KEY, []))
+        return checkpoint
+
+    # --- training ---
 
     def on_train_start(self) -> None:
         """Give all ranks the parameters of rank 0, and average gradients from now on."""
-        sampler = getattr(self.lightning_module.trainer.train_dataloader, "sampler", None)
+        if not self.optimizers:
+            raise InputError("LightningStrategy needs a module with an optimizer. Got none from configure_optimizers.")
+        self._progress = LightningProgress(self._trainer)
+        self._samplers = [one for one in map(_sampler_of, self._progress.loaders) if isinstance(one, Sampler)]
         schedules = [config.scheduler for config in self.lr_scheduler_configs]
-        scaler = getattr(self.precision_plugin, "scaler", None)
-        followers = [*schedules, *([scaler] if scaler else [])]
-        if isinstance(sampler, Sampler):
-            sampler.ends_epochs = False  # Lightning does not validate after an epoch that ends early
-            followers.append(sampler)
-        if len(self.optimizers) != 1:
-            raise InputError(f"LightningStrategy needs a module with one optimizer. Got {len(self.optimizers)}.")
-        self._parallel = DataParallel(self.lightning_module, self.optimizers[0], *followers, **self._options)
+        averages = [getattr(callback, "_average_model", None) for callback in self._trainer.callbacks]
+        followers = [*schedules, *averages, getattr(self.precision_plugin, "scaler", None), *self._samplers]
+        self._parallel = DataParallel(
+            self.lightning_module, *self.optimizers, *followers, self._progress, **self._options
+        )
+        self._steps = self._parallel._steps
+        if not self.lightning_module.automatic_optimization:
+            self._steps.wait_from_now("the module uses manual optimization")
+        self._steps.say_waiting("Lightning needs all ranks there", "validations, checkpoints and ends of epochs")
 
-    def optimizer_step(self, optimizer: Any, closure: Callable[[], Any], model: Any = None, **options: Any) -> Any:
-        """Compute and average the gradients, and then make the step, for which all ranks use the same settings."""
-        result = closure()
-        assert self._parallel is not None
-        if self._parallel.finished:
-            self.lightning_module.trainer.should_stop = True
-            return result  # momentum would change the final parameters before Lightning saves them
-        return super().optimizer_step(optimizer, lambda: result, model, **options)
+    def on_train_batch_start(self, batch: Any, batch_idx: int) -> None:
+        """Decide whether the step of this batch waits for all ranks."""
+        if self._progress.validates_between_steps:
+            self._steps.wait_from_now("val_check_interval is no multiple of accumulate_grad_batches")
+        self._steps.meets = self._steps.means.step == 0 or self._progress.needs_all_ranks
+
+    def block_backward_sync(self) -> contextlib.AbstractContextManager[None]:
+        """Return the context of batches that only accumulate gradients."""
+        return contextlib.nullcontext() if self._parallel is None else self._parallel.no_sync()
+
+    def pre_backward(self, closure_loss: torch.Tensor) -> None:
+        """Report whether this rank has more batches: data without a length may end earlier on one rank."""
+        is_step = self._parallel is not None and self._steps.averages
+        self._ends_epoch = self._steps.logged.add(self._progress.is_last_batch) if is_step else None
+
+    def post_backward(self, closure_loss: torch.Tensor) -> None:
+        """End the epoch, or the training, if another rank does."""
+        if self._ends_epoch is not None and self._ends_epoch > 0:
+            self._progress.end_epoch()
+        if self._parallel is not None and self._parallel.finished:
+            self._trainer.should_stop = True
 
     def on_train_end(self) -> None:
         """Wait for all ranks, which then have the same parameters."""
         assert self._parallel is not None
         self._parallel.finish()
+        self._parallel = None
+
+    def teardown(self) -> None:
+        """Leave a training, which an exception may have ended."""
+        if self._parallel is not None:
+            self._steps.abandon()
+        self._parallel, self._saved_samplers, self._divided_stages = None, [], set()
+        super().teardown()
+
+    # --- collectives ---
+
+    def _gather(self, purpose: str, value: Any, is_needed: bool = True) -> list[Any] | None:
+        """Return the values of all ranks; None if they are at different batches.
+
+        If the values are needed within an epoch, all further steps wait, so that the ranks are at the same batch.
+        """
+        if self._parallel is None:
+            return values_for(purpose, self._ranks.gather((purpose, value)))
+        is_together = self._steps.means.step == 0 or self._steps.means.protocol.waited_for_all
+        if is_needed and not self._trainer.should_stop and (self._progress.is_in_batch or not is_together):
+            self._steps.wait_from_now(
+                f"the module calls {purpose} within an epoch, as self.log(sync_dist=True) does without on_step=False"
+            )
+        return self._steps.exchange(purpose, value) if is_together else None
+
+    def barrier(self, name: str | None = None) -> None:
+        """Wait for all ranks."""
+        if self._parallel is None or name != "Trainer.save_checkpoint":  # during a training rank 0 may save alone
+            self._gather(f"barrier({name or ''})", None, is_needed=False)
+
+    def broadcast(self, obj: Any, src: int = 0) -> Any:
+        """Return the object of one rank. Between meetings each rank decides by its own clock, as for ``max_time``."""
+        sent = self._gather("broadcast", [obj] if self.global_rank == src else [], is_needed=not isinstance(obj, bool))
+        return next((one[0] for one in sent or [] if one), obj)
+
+    def reduce_boolean_decision(self, decision: bool, all: bool = True) -> bool:
+        """Return whether all ranks, or any of them, have decided for something."""
+        decisions = self._gather("a decision", bool(decision), is_needed=False) or [decision]
+        return bool(min(decisions) if all else max(decisions))
+
+    def reduce(self, tensor: Any, group: Any = None, reduce_op: Any = "mean") -> Any:
+        """Return the sum, mean, maximum or minimum over the ranks."""
+        if not isinstance(tensor, torch.Tensor):
+            return tensor
+        name = str(getattr(reduce_op, "name", reduce_op or "sum")).lower()
+        check_one_of("reduce_op", name, REDUCTIONS)
+        own = tensor.detach().cpu()
+        values = torch.stack(self._gather("reduce", own) or [own] * self.world_size)
+        evaluates = self.lightning_module is not None and (self._trainer.evaluating or self._trainer.sanity_checking)
+        if evaluates and self._stage not in self._divided_stages and (values == own).all():
+            return tensor  # all ranks have evaluated the same samples, which count once in a sum
+        result = REDUCTIONS[name](values, 0).to(tensor.device)
+        return result / len(values) if name in ("mean", "avg") else result
+
+    def all_gather(self, tensor: torch.Tensor, group: Any = None, sync_grads: bool = False) -> torch.Tensor:
+        """Return the tensors of all ranks along a new first dimension.
+
+        Raises
+        ------
+        InputError
+            If ``sync_grads`` is set.
+        RunError
+            If the ranks are at different batches.
+        """
+        if sync_grads and self.world_size > 1:
+            raise InputError("LightningStrategy passes no gradients through all_gather. Use sync_grads=False.")
+        if self.world_size == 1:
+            return tensor
+        values = self._gather("all_gather", tensor.detach().cpu())
+        if values is None and not (self._steps.is_stopped or self._trainer.should_stop):
+            raise RunError("all_gather needs all ranks at the same batch. Use LightningStrategy(wait=True).")
+        return torch.stack(values or [tensor.detach()]).to(tensor.device)
+
+
+def _sampler_of(loader: Any) -> Any:
+    """Return the sampler behind the batches of a loader; None if the user's batch sampler has none."""
+    batches = getattr(loader, "batch_sampler", None)
+    return getattr(loader if batches is None else batches, "sampler", None)

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import math
-from typing import Any
+from collections.abc import Sequence
 
 import torch
-from numpy.typing import NDArray
 
 from goco_mpi.errors import InputError
 
 MAX_VALUES = 64
 """Largest number of values in one step."""
-N_NUMBERS = 2 * MAX_VALUES
-"""Each value is sent with a 1, which counts the ranks that have such a value."""
 
 
 class LoggedMeans:
@@ -41,14 +38,13 @@ class LoggedMeans:
         self._pending.append((float(number), result))
         return result
 
-    def write(self, numbers: NDArray[Any]) -> None:
-        """Write the values into `N_NUMBERS` numbers of a message."""
-        numbers[:] = 0.0
-        for pair, (value, _) in zip(numbers.reshape(-1, 2), self._pending, strict=False):
-            pair[:] = value, 1.0
+    def values(self) -> list[float]:
+        """Return the values of this rank."""
+        return [value for value, _ in self._pending]
 
-    def read(self, numbers: NDArray[Any]) -> None:
-        """Fill the tensors from the mean of the messages. A value that counted on no rank is its own mean."""
-        for (total, count), (value, result) in zip(numbers.reshape(-1, 2), self._pending, strict=False):
-            result.fill_(float(total / count) if count else value)
+    def read(self, of_ranks: Sequence[list[float]]) -> None:
+        """Fill the tensors from the values of the ranks that count. A value that none of them has is its own mean."""
+        for place, (own, result) in enumerate(self._pending):
+            found = [values[place] for values in of_ranks if place < len(values)] or [own]
+            result.fill_(sum(found) / len(found))
         self._pending.clear()

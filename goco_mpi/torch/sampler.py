@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator, Sized
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -14,12 +16,27 @@ from goco_mpi.mpi import launcher
 from goco_mpi.torch.shard_order import ShardOrder
 
 
+@dataclass
+class _Pass:
+    """One iteration over a `Sampler`. It is an epoch once a ``backward()`` has used its samples."""
+
+    epoch: int
+    pending_before: NDArray[np.float64]
+    orders_before: dict[int, ShardOrder]
+    outer: _Pass | None  # the pass that drew before this one began
+    n_ahead: int = 0  # samples drawn since the last step
+    is_used: bool = False
+    is_open: bool = True
+    is_complete: bool = False
+
+
 class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may have no types here
     """Takes the place of `torch.utils.data.DistributedSampler` beside `DataParallel`.
 
     The samples are divided into as many shards as there are ranks. Each rank draws from a few of them, always from the
     one that all ranks together have seen least. An epoch ends on all ranks when as many samples have counted as there
-    are.
+    are. A pass without ``backward()`` has ``len(sampler)`` samples, and does not count. Without `DataParallel`, and
+    after its ``finish``, each pass has the shard of this rank.
 
     Parameters
     ----------
@@ -35,17 +52,21 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         Number of samples of each shard that have counted so far.
     ends_epochs : bool
         If False, the sampler continues until the loop ends the epoch, as Lightning does after ``len(loader)`` batches.
+    has_run_out : bool
+        Whether `epochs` has yielded its last epoch.
     """
 
     def __init__(self, dataset: Sized, replicas: int = 2, seed: int = 0) -> None:
         check_range("replicas", replicas, 1, 2**31)
         self._size, self._replicas, self._seed = len(dataset), replicas, seed
         self._saved = np.zeros(1)
-        self._n_seen_at_begin: int | None = None  # of the last iteration
-        self._is_over = False
+        if not self._size:
+            raise InputError("dataset must have at least one sample. Got 0.")
+        self._saved_epochs = 0
         self.ends_epochs = True
-        self.attach(0, 1)
-        self._n_ranks = launcher.inspect().n_ranks or 1  # a schedule may need the length before `DataParallel` exists
+        # A schedule may need the length before `DataParallel` exists.
+        rank, n_ranks = _place_in_job()
+        self._place(rank, n_ranks, is_attached=False)
 
     def attach(self, rank: int, n_ranks: int) -> None:
         """Set the rank, and the number of ranks. `DataParallel` does that.
@@ -57,7 +78,19 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         """
         if self._size < n_ranks:
             raise InputError(f"dataset must have at least one sample for each of {n_ranks} ranks. Got {self._size}.")
-        self._n_ranks = n_ranks
+        if (self._is_attached, self._rank, self._n_ranks) != (True, rank, n_ranks):
+            self._place(rank, n_ranks, is_attached=True)
+
+    def detach(self) -> None:
+        """Stop to count samples, as the training has ended. `DataParallel` does that."""
+        self._n_ended, self._is_over = self._n_finished, False
+        self._is_attached, self._training, self._drawing = False, None, None
+
+    def _place(self, rank: int, n_ranks: int, is_attached: bool) -> None:
+        self._rank, self._n_ranks, self._is_attached = rank, n_ranks, is_attached
+        self._is_over = self._is_in_epochs = self.has_run_out = False
+        self._training: _Pass | None = None
+        self._drawing: _Pass | None = None
         self._shards = [(rank + holder) % n_ranks for holder in range(min(self._replicas, n_ranks))]
         self._pending = np.zeros(n_ranks)
         self._continue_from_saved()
@@ -67,15 +100,29 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         n_ranks, saved = len(self._pending), self._saved
         shares = (saved.sum() + np.arange(n_ranks)) // n_ranks  # whole numbers, whose sum has no rounding error
         self.seen = saved.copy() if len(saved) == n_ranks else shares
-        self._n_epochs = int(saved.sum()) // self._size
+        self._n_ended = self._saved_epochs
+        self._next_epoch = self._n_plain_passes = self._n_finished
+        self._epoch = max(self._next_epoch - 1, 0)
         self._orders: dict[int, ShardOrder] = {}
         for holder, shard in enumerate(self._shards):
-            samples = range(self._size * shard // n_ranks, self._size * (shard + 1) // n_ranks)
-            self._orders[shard] = ShardOrder(samples, holder, len(self._shards), self._seed, int(self.seen[shard]))
+            n_seen = int(self.seen[shard])
+            self._orders[shard] = ShardOrder(self._samples_of(shard), holder, len(self._shards), self._seed, n_seen)
+
+    def _samples_of(self, shard: int) -> range:
+        first = self._size * shard // self._n_ranks
+        return range(first, max(self._size * (shard + 1) // self._n_ranks, first + 1))
+
+    @property
+    def _n_finished(self) -> int:
+        """Number of epochs that are over. An epoch that the loader has prefetched whole lacks a slow rank's samples."""
+        is_complete = self._training is not None and self._training.is_complete
+        return max(int(self.seen.sum()) // self._size, self._n_ended, self._epoch + 1 if is_complete else 0)
 
     def end(self) -> None:
-        """Yield no more samples, as the other ranks have finished."""
+        """End the present pass and `epochs`, as the other ranks have finished."""
         self._is_over = True
+        if self._training is not None:
+            self._training.is_open = False
 
     def epochs(self, n_epochs: int) -> Iterator[int]:
         """Yield the numbers of the epochs that all ranks together have not finished yet, of ``n_epochs``.
@@ -83,9 +130,18 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         Use it instead of ``range(n_epochs)``. A late rank then skips the epochs that the others have finished without
         it, and a run that continues from a checkpoint begins with the right epoch.
         """
-        while not self._is_over and (epoch := int(self.seen.sum()) // self._size) < n_epochs:
-            self._n_epochs = epoch  # the program may have left the last epoch early
-            yield epoch
+        self.has_run_out = False
+        while not self._is_over and (epoch := self._n_finished) < n_epochs:
+            self._epoch = self._next_epoch = self._n_ended = epoch  # the program may have left the last epoch early
+            self._drop_unused()
+            n_seen, self._training, self._drawing, self._is_in_epochs = self.seen.sum(), None, None, True
+            try:
+                yield epoch
+            finally:
+                self._is_in_epochs = False
+            if self._training is None and self.seen.sum() == n_seen:  # the epoch had no step
+                self._n_ended = epoch + 1
+        self.has_run_out = not self._is_over
 
     @property
     def epoch(self) -> int:
@@ -93,7 +149,11 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
         It is larger than the variable of the loop if this rank was late, and has joined the others in a later epoch.
         """
-        return max(self._n_epochs - 1, 0)
+        return self._drawing.epoch if self._drawing is not None and self._drawing.is_open else self._epoch
+
+    def set_epoch(self, epoch: int) -> None:
+        """Choose the order of the next pass without `DataParallel`. No loop needs it: each pass has another order."""
+        self._n_plain_passes = epoch
 
     def __len__(self) -> int:
         """Return the number of samples that a rank draws in an epoch if all are equally fast."""
@@ -101,15 +161,60 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
     def __iter__(self) -> Iterator[int]:
         """Yield sample numbers until the epoch ends."""
-        n_seen = int(self.seen.sum())
-        if n_seen != self._n_seen_at_begin:  # otherwise the program has only looked at a batch
-            self._n_epochs += 1
-        self._n_epochs, self._n_seen_at_begin = max(self._n_epochs, n_seen // self._size + 1), n_seen
-        while not self._is_over and (self.seen.sum() < self._n_epochs * self._size or not self.ends_epochs):
-            shard = min(self._shards, key=self._progress)
-            sample = self._orders[shard].draw(self._n_seen(shard))
-            self._pending[shard] += 1
-            yield sample
+        if not self._is_attached:
+            yield from self._plain_pass()
+        if self._is_attached:  # also if `DataParallel` was created during the pass
+            yield from self._counted_pass()
+
+    def _plain_pass(self) -> Iterator[int]:
+        order = ShardOrder(self._samples_of(self._rank), 0, 1, self._seed)
+        n_seen, self._n_plain_passes = self._n_plain_passes * len(order), self._n_plain_passes + 1
+        self._pending[:] = 0
+        for _ in range(len(self)):
+            if self._is_attached:
+                return
+            self._pending[self._rank] += 1
+            yield order.draw(n_seen)
+
+    def _counted_pass(self) -> Iterator[int]:
+        self._drop_unused()
+        orders = {shard: copy.copy(order) for shard, order in self._orders.items()}
+        this = _Pass(max(self._next_epoch, self._n_finished), self._pending.copy(), orders, self._drawing)
+        try:
+            while this.is_open and not (self.ends_epochs and self._is_at_end(this)):
+                if self._drawing is not this:
+                    self._drop_unused()
+                    self._drawing = this
+                shard = min(self._shards, key=self._progress)
+                sample = self._orders[shard].draw(self._n_seen(shard))
+                self._pending[shard] += 1
+                this.n_ahead += 1
+                yield sample
+            this.is_complete = this.is_open
+        finally:
+            this.is_open = False
+
+    def _is_at_end(self, this: _Pass) -> bool:
+        return this.n_ahead >= len(self) or bool(self.seen.sum() >= (this.epoch + 1) * self._size)
+
+    def _drop_unused(self) -> None:
+        """Put back the samples of a pass that has ended without a ``backward()``."""
+        if (last := self._drawing) is not None and not (last.is_open or last.is_used):
+            self._pending, self._orders, self._drawing = last.pending_before, last.orders_before, last.outer
+
+    def use_drawn(self) -> None:
+        """Note that a ``backward()`` uses the samples that were drawn last. `DataParallel` does that."""
+        outer = None if self._drawing is None else self._drawing.outer
+        if outer is not None and (outer.is_open or (outer.is_used and self._is_in_epochs)):
+            self._drop_unused()  # a pass inside of the epoch
+        if self._drawing is not None:
+            self._training, self._drawing.is_used, self._drawing.outer = self._drawing, True, None
+            self._continue_in(self._drawing.epoch)
+
+    def _continue_in(self, epoch: int) -> None:
+        self._epoch, self._next_epoch = epoch, epoch + 1
+        if self._training is not None:
+            self._training.epoch = epoch
 
     def _progress(self, shard: int) -> tuple[float, int]:
         """Return the passes of all ranks over a shard, and how many samples this rank has drawn in the last one."""
@@ -122,19 +227,60 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
     def take_pending(self) -> NDArray[np.float64]:
         """Return the samples of each shard that this rank has drawn since the last call."""
+        self._is_attached = True  # the caller counts the samples
+        self.use_drawn()
+        if self._training is not None:
+            self._training.n_ahead = 0
         pending, self._pending = self._pending, np.zeros_like(self._pending)
         return pending
 
     def state_dict(self) -> dict[str, Any]:
         """Return what all ranks have in common."""
-        return {"seen": self.seen.tolist()}  # which torch.load accepts
+        state = {"seen": self.seen.tolist()}  # which torch.load accepts
+        return state if self._n_finished == self.seen.sum() // self._size else {**state, "epochs": self._n_finished}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Continue from a checkpoint, which may be of another number of ranks; during a run, take over ``seen``."""
-        self._saved = np.array(state["seen"], dtype=np.float64)
-        if self._n_seen_at_begin is not None:
-            # The others may have ended this epoch already. Then this rank goes on with theirs, without an end.
-            self.seen = self._saved
-            self._n_epochs = max(self._n_epochs, int(self.seen.sum()) // self._size + 1)
-        else:
+        self._saved, self._saved_epochs = np.array(state["seen"], dtype=np.float64), state.get("epochs", 0)
+        self._drop_unused()
+        if self._drawing is None or len(self._saved) != self._n_ranks:
             self._continue_from_saved()
+            return
+        self.seen = self._saved.copy()
+        if self._drawing.is_open:
+            self.use_drawn()
+            self._continue_in(max(self._epoch, int(self.seen.sum()) // self._size))
+        else:  # the program returns to a checkpoint between two epochs
+            self._training = self._drawing = None
+            self._continue_from_saved()
+
+
+class SamplerProgress:
+    """The part of a running `Sampler` that a late rank receives. Its pass then continues in the epoch of the others."""
+
+    def __init__(self, sampler: Sampler) -> None:
+        self._sampler = sampler
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the samples that have counted, and the present epoch."""
+        return {"seen": self._sampler.seen.tolist(), "epoch": self._sampler._epoch, "ended": self._sampler._n_ended}
+
+    def is_ahead_of(self, state: dict[str, Any]) -> bool:
+        """Return whether this rank has left the epoch in which another one still uses prefetched batches."""
+        return bool(self._sampler._epoch + self._sampler.has_run_out > state["epoch"])
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        """Take over the progress of another rank."""
+        sampler = self._sampler
+        sampler.seen, sampler._n_ended = np.array(state["seen"]), max(state["ended"], sampler._n_ended)
+        sampler._continue_in(max(state["epoch"], sampler._epoch))
+
+
+def _place_in_job() -> tuple[int, int]:
+    """Return this rank and the number of ranks, without MPI if the launcher reports both."""
+    launch = launcher.inspect()
+    if launch.n_ranks is None and launch.launcher != "none":
+        from goco_mpi.mpi.session import world_size
+
+        return launch.rank, world_size()
+    return launch.rank, launch.n_ranks or 1

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import io
-import pickle
+import zlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -12,9 +11,16 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
-ROOM = 4096
-"""The settings take a multiple of this many bytes."""
-HEADER_BYTES = 16
+from goco_mpi.torch import tensor_bytes
+from goco_mpi.torch.module_buffers import take_buffers
+from goco_mpi.torch.sampler import SamplerProgress
+from goco_mpi.torch.trained_parameters import TrainedParameters, parameters_of
+
+WORD = 8
+"""Bytes per entry of the vector. Each tensor starts at a multiple of two entries."""
+
+Key = tuple[int, int, str]
+"""Names a tensor on all ranks: numbers of the optimizer (-1: none) and the parameter, and its key in the optimizer."""
 
 
 @dataclass(frozen=True)
@@ -27,105 +33,168 @@ class TensorForm:
 
     @classmethod
     def of(cls, value: Any) -> Any:
-        """Return the form of a tensor; return all other values as they are."""
-        return cls(tuple(value.shape), value.dtype, value.is_cpu) if isinstance(value, torch.Tensor) else value
+        """Return the form of a dense tensor; return all other values as they are."""
+        return cls(tuple(value.shape), value.dtype, value.is_cpu) if tensor_bytes.is_dense(value) else value
 
 
 class TrainingState:
-    """Parameters, the tensors of the optimizer, and the settings that change in a run.
+    """The *tensors* (parameters, and what optimizers keep) and the *settings* (all else that changes in a run).
 
-    It has the interface of a vector that `goco_mpi.protocol.mean.partial_mean.PartialMean` needs. The vector is only
-    made when a rank needs it: first the settings, then the parameters, then the tensors of the optimizer.
+    It is a `goco_mpi.protocol.mean.state_transfer.LoopState`. The vector is only made when a rank needs it, and has the
+    bytes of the tensors, the settings, and the length of the settings.
 
     Parameters
     ----------
     module : torch.nn.Module
     optimizer : torch.optim.Optimizer
     followers : sequence of object
-        Whatever has ``state_dict`` and ``load_state_dict``, such as a schedule of learning rates.
+        Other optimizers, and objects with ``state_dict`` and ``load_state_dict``.
+
+    Attributes
+    ----------
+    trained : TrainedParameters
+    followers : list of object
+        Without the optimizers.
+    changed : list of str
+        Names of the tensors that had other values before the last vector was taken over.
     """
 
     def __init__(self, module: torch.nn.Module, optimizer: torch.optim.Optimizer, followers: Sequence[Any]) -> None:
-        self._parameters = list(module.parameters())
-        self._optimizer, self._followers = optimizer, followers
-        is_double = any(parameter.dtype == torch.float64 for parameter in self._parameters)
-        self._dtype = torch.float64 if is_double else torch.float32
-        self._numpy_dtype = np.dtype(np.float64 if is_double else np.float32)
+        self._module = module
+        others = [one for one in followers if isinstance(one, torch.optim.Optimizer)]
+        self.trained = TrainedParameters(module, [optimizer, *others])
+        self.followers = [one for one in followers if not isinstance(one, torch.optim.Optimizer)]
+        self.changed: list[str] = []
+
+    def tensors(self) -> dict[Key, torch.Tensor]:
+        """Return the tensors, in the same order on all ranks."""
+        self.trained.update()
+        found = {(-1, number, ""): parameter for number, parameter in enumerate(self.trained.parameters)}
+        for place, optimizer in enumerate(self.trained.optimizers):
+            for parameter in parameters_of(optimizer):
+                kept, number = optimizer.state.get(parameter, {}), self.trained.numbers[parameter]
+                found |= {
+                    (place, number, name): kept[name] for name in sorted(kept) if tensor_bytes.is_dense(kept[name])
+                }
+        return found
+
+    def sizes(self) -> dict[Key, int]:
+        """Return the number of bytes of each tensor."""
+        return {key: tensor.nbytes for key, tensor in self.tensors().items()}
+
+    def name_of(self, key: Key) -> str:
+        """Return the name of a tensor for the user."""
+        name = self.trained.names[key[1]]
+        return f"{key[2]} of {name}" if key[2] else name
+
+    def fingerprint(self, turn: int) -> int:
+        """Return a checksum of some entries of each tensor, and of the sizes of the optimizers' groups."""
+        sizes = [[len(group["params"]) for group in one.param_groups] for one in self.trained.optimizers]
+        return tensor_bytes.fingerprint(self.tensors().values(), turn) + zlib.crc32(repr(sizes).encode())
+
+    def settings(self, with_followers: bool = True) -> bytes:
+        """Return everything but the values of the tensors."""
+        sizes = self.sizes()
+        optimizers = [(self.trained.groups(one), list(_forms(one))) for one in self.trained.optimizers]
+        trainable = [parameter.requires_grad for parameter in self.trained.parameters]
+        followers = [follower.state_dict() for follower in self.followers if with_followers]
+        buffers = {name: buffer.detach() for name, buffer in self._module.named_buffers()}
+        return tensor_bytes.dumps((sizes, optimizers, trainable, buffers, followers))
+
+    def take_settings(self, content: bytes, keeps_epoch: bool) -> dict[Key, int]:
+        """Take over the `settings` of another rank; return the number of bytes of each of its tensors.
+
+        With ``keeps_epoch``, a rank in a later epoch keeps what its program has changed between the epochs, as it will
+        not do so again: schedules by epoch, learning rates, unfrozen parameters and new groups.
+        """
+        sizes, optimizers, trainable, buffers, followers = tensor_bytes.loads(
+            content, self.trained.parameters[0].device
+        )
+        pairs = list(zip(self.followers, followers, strict=False))
+        is_ahead = keeps_epoch and any(isinstance(own, SamplerProgress) and own.is_ahead_of(its) for own, its in pairs)
+        if not is_ahead:
+            self.trained.take_trainable(trainable)
+        for optimizer, (groups, forms) in zip(self.trained.optimizers, optimizers, strict=False):
+            if (
+                not is_ahead
+                or len(groups) > len(optimizer.param_groups)
+                or any(_lead(own, its) < 0 for own, its in pairs)
+            ):
+                later = self.trained.groups(optimizer)[len(groups) :] if is_ahead else []
+                self.trained.take_groups(optimizer, groups + later)
+            old = {key: optimizer.state.pop(key) for key in list(optimizer.state) if isinstance(key, torch.Tensor)}
+            for parameter, kept in zip(parameters_of(optimizer), forms, strict=False):
+                if kept:
+                    optimizer.state[parameter] = _with_forms(old.get(parameter, {}), kept, parameter)
+        take_buffers(self._module, buffers)
+        for follower, state in pairs:
+            if not (is_ahead and _lead(follower, state) > 0):
+                follower.load_state_dict(state)
+        return dict(sizes)
+
+    @property
+    def n_equal(self) -> int:
+        """Number of entries with the bytes of the tensors."""
+        return sum(_room(tensor.nbytes) for tensor in self.tensors().values()) // WORD
 
     def __len__(self) -> int:
-        return len(self._settings()) + sum(tensor.numel() for tensor in self._tensors())
+        return self.n_equal + len(self._end()) // WORD
 
     def __getitem__(self, part: slice) -> NDArray[Any]:
         """Return a part of the vector, as a new array."""
-        settings = self._settings()
-        found, place = [settings[part]], len(settings)
-        for tensor in self._tensors():
-            first, last = max(part.start - place, 0), min(part.stop - place, tensor.numel())
+        pieces, size = list(self.tensors().values()), self.n_equal
+        if part.stop is None or part.stop > size:
+            pieces.append(self._end())
+            size += len(pieces[-1]) // WORD
+        start, stop, _ = part.indices(size)
+        found, place = np.zeros((stop - start) * WORD, np.uint8), -start * WORD
+        for piece in pieces:
+            first, last = max(place, 0), min(place + piece.nbytes, len(found))
             if first < last:
-                found.append(tensor.detach().reshape(-1)[first:last].to("cpu", self._dtype).numpy())
-            place += tensor.numel()
-        return np.concatenate(found)
+                found[first:last] = tensor_bytes.bytes_of(piece)[first - place : last - place]
+            place += _room(piece.nbytes)
+        return found.view(np.float64)
 
     def __setitem__(self, part: slice, values: NDArray[Any]) -> None:
         """Take over the state that the vector ``values`` stands for."""
-        content = np.ascontiguousarray(values).view(np.uint8)
-        n_bytes, room = (int(number) for number in content[:HEADER_BYTES].view(np.int64))
-        forms, groups, states = pickle.loads(content[HEADER_BYTES : HEADER_BYTES + n_bytes].tobytes())
-        for group, settings in zip(self._optimizer.param_groups, groups, strict=True):
-            group.update({**settings, "params": group["params"]})
-        for parameter, kept in zip(self._optimized(), forms, strict=True):
-            _take_forms(self._optimizer.state[parameter], kept, parameter)
-        place = (HEADER_BYTES + room) // values.itemsize
-        with torch.no_grad():
-            for tensor in self._tensors():
-                end = place + tensor.numel()
-                tensor.copy_(torch.from_numpy(values[place:end]).view(tensor.shape))
-                place = end
-        for follower, state in zip(self._followers, states, strict=True):
-            follower.load_state_dict(state)
+        content = values.view(np.uint8)
+        n_bytes = int.from_bytes(content[-WORD:].tobytes())
+        sizes = self.take_settings(content[-WORD - n_bytes : -WORD].tobytes(), keeps_epoch=True)
+        tensors, place, self.changed = self.tensors(), 0, []
+        for key, size in sizes.items():
+            if key in tensors and tensor_bytes.overwrite(tensors[key], content[place : place + size]):
+                self.changed.append(self.name_of(key))
+            place += _room(size)
 
-    def _optimized(self) -> Iterator[torch.nn.Parameter]:
-        for group in self._optimizer.param_groups:
-            yield from group["params"]
-
-    def _tensors(self) -> Iterator[torch.Tensor]:
-        """Yield the parameters, and for each what the optimizer keeps, in the same order on all ranks."""
-        yield from self._parameters
-        for parameter in self._optimized():
-            state = self._optimizer.state.get(parameter, {})
-            yield from (state[name] for name in sorted(state) if isinstance(state[name], torch.Tensor))
-
-    def _settings(self) -> NDArray[Any]:
-        """Return everything but the values of tensors: number of bytes, their room, and the bytes."""
-        states = (self._optimizer.state.get(parameter, {}) for parameter in self._optimized())
-        forms = [{name: TensorForm.of(state[name]) for name in sorted(state)} for state in states]
-        groups = [{**group, "params": None} for group in self._optimizer.param_groups]
-        content = _pickled((forms, groups, [follower.state_dict() for follower in self._followers]))
-        room = -(-len(content) // ROOM) * ROOM
-        header = np.array([len(content), room], np.int64).tobytes()
-        return np.frombuffer(header + content.ljust(room, b"\0"), self._numpy_dtype)
+    def _end(self) -> torch.Tensor:
+        content = self.settings()
+        end = bytearray(-len(content) % WORD) + content + len(content).to_bytes(WORD)
+        return torch.frombuffer(end, dtype=torch.uint8)
 
 
-def _take_forms(state: dict[str, Any], kept: dict[str, Any], parameter: torch.nn.Parameter) -> None:
-    """Make what the optimizer keeps for a parameter like ``kept``, but for the values of tensors."""
+def _lead(follower: Any, state: Any) -> int:
+    """Return how many more steps a schedule has made than that of another rank; 0 for other followers."""
+    is_schedule = isinstance(follower, torch.optim.lr_scheduler.LRScheduler) and "last_epoch" in state
+    return int(follower.last_epoch - state["last_epoch"]) if is_schedule else 0
+
+
+def _room(n_bytes: int) -> int:
+    return n_bytes + -n_bytes % (2 * WORD)
+
+
+def _forms(optimizer: torch.optim.Optimizer) -> Iterator[dict[str, Any]]:
+    for parameter in parameters_of(optimizer):
+        yield {name: TensorForm.of(value) for name, value in optimizer.state.get(parameter, {}).items()}
+
+
+def _with_forms(state: dict[str, Any], kept: dict[str, Any], parameter: torch.Tensor) -> dict[str, Any]:
+    """Make what the optimizer keeps for a parameter like ``kept``, but for the values of tensors; return it."""
     for name in state.keys() - kept.keys():
         del state[name]
-    for name, value in kept.items():
-        if not isinstance(value, TensorForm):
-            state[name] = value
-        elif name not in state:
-            state[name] = torch.zeros(
-                value.shape, dtype=value.dtype, device="cpu" if value.is_cpu else parameter.device
-            )
-
-
-def _pickled(value: Any) -> bytes:
-    """Return a value as bytes, which are the same for equal values.
-
-    By default, pickle also notes which parts are the same object, which differs between ranks.
-    """
-    buffer = io.BytesIO()
-    pickler = pickle.Pickler(buffer)
-    pickler.fast = True
-    pickler.dump(value)
-    return buffer.getvalue()
+    for name, form in kept.items():
+        if not isinstance(form, TensorForm):
+            state[name] = form
+        elif not tensor_bytes.is_dense(state.get(name)) or TensorForm.of(state[name]) != form:
+            like = parameter if form.shape == parameter.shape else torch.empty(form.shape)  # for the order in memory
+            state[name] = torch.zeros_like(like, dtype=form.dtype, device="cpu" if form.is_cpu else parameter.device)
+    return state

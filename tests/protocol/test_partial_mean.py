@@ -14,9 +14,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from goco_mpi.errors import RunError
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.mean import step_sum
 from goco_mpi.protocol.mean.partial_mean import PartialMean
+from goco_mpi.protocol.mean.step_orders import Kind, Waiting
 
 LATENCY_S = 1e-4
 
@@ -34,6 +36,8 @@ class Network:
     def __init__(self, n_ranks: int, n_steps: int, seconds: Callable[[int, float], float]) -> None:
         self.now, self.n_steps, self.seconds = 0.0, n_steps, seconds
         self.latency: Callable[[], float] = lambda: LATENCY_S
+        self.average = lambda rank, gradient: self.ranks[rank].average(gradient)
+        self.steps = defaultdict(dict)  # the members of each step, as each rank saw them
         self.arrival_s: defaultdict[tuple[int, int], float] = defaultdict(float)
         self.events: list[tuple[float, int, Callable[[], None]]] = []
         self.numbers = itertools.count()
@@ -72,7 +76,7 @@ class Network:
             mean.begin(gradient, len(state) // 2)
             yield -0.5 * seconds
             self.computed[rank] += 1
-            actions = mean.average(gradient)
+            actions = self.average(rank, gradient)
             while True:
                 try:
                     action = next(actions)
@@ -83,6 +87,7 @@ class Network:
             if not going_on:
                 return
             state += np.round(gradient * mean.n_counted)
+            self.steps[mean.step][rank] = mean.members
             before = self.history.setdefault(mean.version, state.tobytes())
             assert before == state.tobytes(), "two ranks made different steps of one version"
             if rank == mean.members[0]:
@@ -233,3 +238,83 @@ def check_late_messages(n_ranks: int, rng: np.random.Generator) -> None:
     for state in network.states[1:]:
         assert state.tobytes() == network.states[0].tobytes()
     assert (network.states[0] <= network.computed).all()
+
+
+@pytest.mark.parametrize("n_ranks", [3, 5])
+@pytest.mark.parametrize("long_steps", [range(1), range(30, 31), range(30), range(20, 22)], ids=str)
+@pytest.mark.parametrize("slow", [0, 2])
+@pytest.mark.parametrize("spread", [0.0, 0.3])
+def test_a_slow_rank_is_skipped_soon_after_long_steps(n_ranks, long_steps, slow, spread):
+    rng = np.random.default_rng(0)
+
+    def seconds(rank, now):
+        if network.ranks[rank].step in long_steps:
+            return 10.0 * rng.uniform(1.0, 1.0 + spread)
+        return 0.5 if rank == slow else 0.1
+
+    network = Network(n_ranks, 70, seconds)
+    network.run()
+    with_slow = [slow in network.steps[step] for step in range(long_steps.stop + 1, 70)]
+    assert with_slow.index(False) <= 2
+    assert sum(with_slow[5:]) <= 0.3 * len(with_slow)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", PARTS)
+def test_steps_that_must_wait_have_all_ranks(part):
+    for seed in range(10):
+        check_waiting(np.random.default_rng([part, seed]))
+
+
+def check_waiting(rng):
+    """Check a run with late messages, in which some steps wait and one rank damages its state."""
+    n_ranks = int(rng.integers(2, 7))
+    slowness, needs = rng.choice([1.0, 1.0, 10.0], n_ranks), rng.choice([0, 0, 0, 1, 2, 2], 25)
+    network = Network(n_ranks, 25, lambda rank, now: 0.1 * slowness[rank] * rng.choice([1, 100], p=[0.98, 0.02]))
+    often = rng.choice([0.0, 0.002, 0.05])
+    network.latency = lambda: rng.choice([0.05, 0.5, 5.0]) if rng.random() < often else LATENCY_S
+
+    def review(notes):
+        right = [rank for rank, note in notes.items() if note == min(notes.values())]
+        return None if len(right) == len(notes) else right
+
+    def average(rank, gradient):
+        mean = network.ranks[rank]
+        mean.waiting = Waiting(needs[mean.step])
+        if rank == 1 and mean.step < 20 and rng.random() < 0.2:
+            network.states[rank] += 0.5
+        return mean.average(gradient, network.states[rank].tobytes, review)
+
+    network.average = average
+    network.run(1e5)  # which compares the states after each step
+    assert len({state.tobytes() for state in network.states}) == 1
+    for step in np.flatnonzero(needs == Waiting.ALWAYS):
+        assert len(network.steps[step + 1]) == n_ranks
+
+
+def test_a_step_that_the_others_repeated_is_dropped():
+    """Rank 2 sends its gradient, stops, and then finds all sums of a step that the others have given up."""
+    network = Network(3, 20, lambda rank, now: 0.099 if rank == 2 else 0.1)
+    mean, held = network.ranks[2], []
+    receive = mean.receive
+
+    def hold_until_order(sender, message):
+        if mean.step != 5 or held[-1:] == [None]:
+            return receive(sender, message)
+        held.append((sender, message))
+        if message.kind == Kind.ORDER:
+            for one in held:
+                receive(*one)
+            held.append(None)
+
+    mean.receive, mean._times.slack_s = hold_until_order, lambda *_: 100.0
+    network.run()
+    check(network)
+    assert network.steps[6] == {0: (0, 1), 1: (0, 1)}
+
+
+def test_gradients_of_different_lengths_are_refused():
+    network = Network(3, 2, lambda rank, now: 0.1)
+    network.average = lambda rank, gradient: network.ranks[rank].average(np.ones(3 + 4 * rank))
+    with pytest.raises(RunError, match="same length on all ranks"):
+        network.run()

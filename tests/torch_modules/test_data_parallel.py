@@ -19,19 +19,6 @@ from goco_mpi.torch import DataParallel, Sampler  # noqa: E402
 SIZE = 240
 
 
-@pytest.fixture
-def no_rank_is_late(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let all ranks take part in each step, however busy this machine is."""
-    monkeypatch.setattr(step_times, "FLOOR_S", 30.0)
-
-
-@pytest.fixture
-def session() -> Iterator[Session]:
-    session = Session()
-    yield session
-    session.close()
-
-
 def samples() -> torch.utils.data.TensorDataset:
     rng = np.random.default_rng(0)
     images = torch.tensor(rng.standard_normal((SIZE, 6)), dtype=torch.float32)

@@ -11,6 +11,7 @@ import pytest
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from goco_mpi.torch.gradient_copies import GradientCopies  # noqa: E402
+from goco_mpi.torch.sampler import Sampler, SamplerProgress  # noqa: E402
 from goco_mpi.torch.training_state import TrainingState  # noqa: E402
 
 
@@ -94,3 +95,27 @@ def test_a_rank_without_steps_takes_over_the_state(kind: str, dtype: str) -> Non
         assert all(torch.equal(torch.as_tensor(kept[name]), torch.as_tensor(taken[name])) for name in kept)
     assert trained[2].state_dict() == late[2].state_dict()
     assert trained[1].param_groups[0]["lr"] == late[1].param_groups[0]["lr"] == pytest.approx(0.025)
+
+
+@pytest.mark.parametrize("epochs", [(1, 2), (2, 1)])
+def test_a_late_rank_continues_with_the_later_epoch(epochs):
+    """With prefetching, ranks end an epoch at different steps. The first one is then late, as it starts its workers."""
+
+    def loop(last_epoch):
+        module, sampler = torch.nn.Linear(3, 2).requires_grad_(False), Sampler(range(10))
+        optimizer = torch.optim.SGD([module.bias], 1.0)
+        schedule = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)
+        for epoch in sampler.epochs(9):
+            if epoch == 2:
+                optimizer.add_param_group({"params": module.weight.requires_grad_(True)})
+            if epoch == last_epoch:
+                break
+            optimizer.step()
+            schedule.step()
+        return module, sampler, schedule, TrainingState(module, optimizer, [schedule, SamplerProgress(sampler)])
+
+    (module, sampler, schedule, state), donor = map(loop, epochs)
+    state[:] = donor[-1][:]
+    assert torch.equal(module.weight, donor[0].weight)
+    assert (sampler.epoch, schedule.last_epoch, module.weight.requires_grad) == (2, 2, True)
+    assert [group["lr"] for group in schedule.optimizer.param_groups] == [0.25, 1.0]

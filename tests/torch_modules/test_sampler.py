@@ -58,7 +58,7 @@ def test_an_epoch_is_not_empty_after_a_large_step() -> None:
     for _ in sampler.epochs(7):
         n_drawn.append(len(list(zip(sampler, range(25), strict=False))))
         sampler.seen += 25  # more than two epochs
-    assert n_drawn == [25, 25, 25]
+    assert n_drawn == [10, 10, 10]
 
 
 def test_checkpoint_of_another_program_can_be_continued() -> None:
@@ -100,7 +100,7 @@ def test_any_number_of_ranks_continues_from_a_checkpoint(n_ranks: int, tmp_path:
         assert next(one.epochs(3)) == 2
         assert list(one.epochs(2)) == []
     drawn = len(list(zip(after[0], range(10_000), strict=False)))
-    assert drawn == 10_000  # as nothing counts, the third epoch does not end
+    assert drawn == len(after[0])  # a pass in which nothing counts
     draw(after, [1] * n_ranks, 5, 1)
 
 
@@ -155,3 +155,42 @@ def test_samples_of_unequal_shards_are_seen_equally_often() -> None:
     n_seen = draw(samplers_of(4, size=202), [1] * 4, 1, 200)
     shards = [part.mean() for part in np.split(n_seen, [50, 101, 151])]
     assert max(shards) - min(shards) < 1
+
+
+@pytest.mark.parametrize("inside", [False, True])
+def test_passes_without_steps_do_not_change_the_training(inside):
+    def train(evaluates):
+        (sampler,), drawn = samplers_of(1, size=10), []
+        for epoch in range(3):
+            for sample in sampler:
+                assert not (evaluates and inside) or len(list(sampler)) == 10
+                sampler.seen += sampler.take_pending()
+                drawn.append((sampler.epoch, sample))
+            assert not evaluates or sorted(sampler) == list(range(10))
+            assert sampler.epoch == epoch
+        return drawn
+
+    assert train(True) == train(False)
+
+
+def test_without_data_parallel_the_ranks_divide_each_epoch(monkeypatch):
+    monkeypatch.setenv("PMI_SIZE", "3")
+    epochs = [[], []]
+    for rank in range(3):
+        monkeypatch.setenv("PMI_RANK", str(rank))
+        sampler = Sampler(range(30))
+        for epoch in sampler.epochs(2):
+            epochs[epoch] += sampler
+    assert sorted(epochs[0]) == sorted(epochs[1]) == list(range(30))
+    assert epochs[0] != epochs[1]
+
+
+def test_a_prefetched_epoch_ends_without_the_slow_rank():
+    sampler, epochs = samplers_of(3, size=30)[0], []
+    for epoch in sampler.epochs(4):
+        epochs.append((epoch, len(list(sampler))))
+        sampler.seen += 2 * sampler.take_pending()
+    assert epochs == [(epoch, 10) for epoch in range(4)]
+    resumed = Sampler(range(30))
+    resumed.load_state_dict(sampler.state_dict())
+    assert next(resumed.epochs(9)) == 4

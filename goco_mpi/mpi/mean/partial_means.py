@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -16,15 +16,21 @@ from goco_mpi.mpi.mean.loop_files import LoopFiles
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import retry_without_failed_ranks
 from goco_mpi.protocol.actions import Wait
-from goco_mpi.protocol.mean.partial_mean import PartialMean, State
+from goco_mpi.protocol.mean.partial_mean import PartialMean, Review
+from goco_mpi.protocol.mean.state_transfer import State
+from goco_mpi.protocol.mean.step_orders import Waiting
+from goco_mpi.protocol.mean.step_sum import Gradient
 
 SEND_LIMIT_S = 0.05
-"""Longest time after a step that a rank waits until the other members have taken its last messages."""
+"""Time after a step, beside that of a usual exchange, for which a rank waits until its last messages are taken."""
+SEND_POLL_S = 1e-4
 
 END_LIMIT_S = 60.0
 """Time in which the remaining ranks must meet at the end if one has failed."""
 TRANSFER_PERIOD_S = 1e-3
 """Shortest time between two transfers during a gradient, which would otherwise take long with many small layers."""
+
+T = TypeVar("T")
 
 
 class PartialMeans:
@@ -41,6 +47,12 @@ class PartialMeans:
         Directory for the record of the run.
     force : bool
         Whether to replace an earlier record.
+
+    Attributes
+    ----------
+    protocol : PartialMean
+    siblings : list of PartialMeans
+        Other means of the same ranks in the same loop. Their messages move while this one waits.
     """
 
     def __init__(
@@ -52,54 +64,55 @@ class PartialMeans:
         force: bool = False,
     ) -> None:
         self._session = session
-        self._protocol = PartialMean(session.rank, session.size, state, time.perf_counter, halves)
+        self.protocol = PartialMean(session.rank, session.size, state, time.perf_counter, halves)
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
-        self._transport = connect(session.comm, self._protocol, session.poll_s)
+        self._transport = connect(session.comm, self.protocol, session.poll_s)
+        self.siblings: list[PartialMeans] = []
         self._next_transfer_s = 0.0
         self._is_over = self._is_closed = False
-        self._files = None if out is None else LoopFiles(session, self._protocol, Path(out), force)
+        self._files = None if out is None else LoopFiles(session, self.protocol, Path(out), force)
 
     @property
     def step(self) -> int:
         """Number of steps that have been made, the same on all ranks that took part in the last one."""
-        return self._protocol.step
+        return self.protocol.step
 
     @property
     def members(self) -> tuple[int, ...]:
         """The ranks that took part in the last step."""
-        return self._protocol.members
+        return self.protocol.members
 
     @property
     def leader(self) -> int:
         """The lowest rank of the last step whose gradient was not slow."""
-        return self._protocol.leader
+        return self.protocol.leader
 
     @property
     def n_gradients(self) -> int:
         """Number of gradients in the last mean."""
-        return self._protocol.n_counted
+        return self.protocol.n_counted
 
     @property
     def bytes_sent(self) -> int:
         """Number of bytes that this rank has sent."""
-        return self._protocol.counts.bytes_sent
+        return self.protocol.counts.bytes_sent
 
     @property
     def finished(self) -> bool:
         """Whether another rank has finished, so that there are no more steps."""
-        return self._protocol.finished
+        return self.protocol.finished
 
     @property
     def n_catch_ups(self) -> int:
         """Number of times that this rank was late and received the state of the others."""
-        return self._protocol.n_catch_ups
+        return self.protocol.n_catch_ups
 
-    def begin(self, gradient: NDArray[Any], n_ready: int) -> None:
+    def begin(self, gradient: Gradient, n_ready: int) -> None:
         """Send the first ``n_ready`` numbers of a gradient while the others are computed; `average` does the rest.
 
         Call it several times during a gradient: messages only move during calls.
         """
-        self._protocol.begin(gradient, n_ready)
+        self.protocol.begin(gradient, n_ready)
         if time.perf_counter() >= self._next_transfer_s:
             self._transport.progress()
             self._next_transfer_s = time.perf_counter() + TRANSFER_PERIOD_S
@@ -121,11 +134,15 @@ class PartialMeans:
         """
         if gradient.ndim != 1 or gradient.dtype not in (np.float32, np.float64):  # others would be misread elsewhere
             raise InputError("gradient must be a one-dimensional array of float32 or float64 numbers.")
+        return self.average_with_note(gradient, bytes, None)
+
+    def average_with_note(self, gradient: Gradient, note: Callable[[], bytes], review: Review | None) -> bool:
+        """Do what `average` does, and send a note to all members; see `PartialMean.average`."""
         if self._is_over:
             raise RunError(f"The other ranks have finished after {self.step} steps. Leave the loop when they have.")
         if self._files is not None:
             self._files.average_begins()
-        is_mean = self._drive(self._protocol.average(gradient))
+        is_mean = self._drive(self.protocol.average(gradient, note, review))
         self._is_over = not is_mean
         if is_mean:
             self._send_rest()
@@ -133,18 +150,37 @@ class PartialMeans:
             self._files.average_ended(is_mean)
         return is_mean
 
+    def exchange(self, note: bytes) -> dict[int, bytes] | None:
+        """Wait for all ranks between two steps, and return their notes; None if one of them has finished."""
+        self.protocol.waiting = Waiting.ALWAYS
+        if not self._drive(self.protocol.average(np.empty(0), lambda: note)):
+            return None
+        self._send_rest()
+        return self.protocol.notes
+
     def _send_rest(self) -> None:
         """Wait a little until the other members have taken this rank's last messages."""
-        end_s = time.perf_counter() + SEND_LIMIT_S
-        while set(self._transport.receivers()).intersection(self.members) and time.perf_counter() < end_s:
-            self._transport.progress(min(time.perf_counter() + 1e-3, end_s))
+        end_s = time.perf_counter() + SEND_LIMIT_S + self.protocol.exchange_s
+        while self._has_unsent() and (time.perf_counter() < end_s or self._is_needed()):
+            self._transport.progress(time.perf_counter() + SEND_POLL_S)
 
-    def finish(self) -> None:
+    def _is_needed(self) -> bool:
+        """Return whether a member waits without a deadline for a message that has not left yet."""
+        unsent = (message for outbox in self.protocol.outboxes.values() for message in outbox)
+        return self.protocol.waited_for_all and any(message.round for message in unsent)
+
+    def _has_unsent(self) -> bool:
+        return bool(set(self._transport.receivers()).intersection(self.members))
+
+    def finish(self, lets_others_end: bool = False) -> None:
         """Wait for all ranks, which then have the same state. Another call has no effect."""
         if self._is_closed:
             return
         self._is_closed = True
-        self._drive(self._protocol.finish())
+        for sibling in self.siblings:
+            sibling.siblings.remove(self)
+        self.siblings = []
+        self._drive(self.protocol.finish(lets_others_end))
         self._transport.close()
         retry_without_failed_ranks(self._session, lambda: None, END_LIMIT_S)  # only removes failed ranks
         if self._files is not None:
@@ -157,7 +193,11 @@ class PartialMeans:
             total: NDArray[np.float64] = self._session.comm.allreduce(values)
             return total / self._session.comm.Get_size()
 
-        return retry_without_failed_ranks(self._session, mean, END_LIMIT_S)
+        return self.together(mean)
+
+    def together(self, action: Callable[[], T]) -> T:
+        """Run a collective action, and again if ranks fail in it."""
+        return retry_without_failed_ranks(self._session, action, END_LIMIT_S)
 
     def _drive(self, actions: Generator[Wait, None, bool]) -> bool:
         """Do what the protocol asks for."""
@@ -167,4 +207,8 @@ class PartialMeans:
             except StopIteration as end:
                 self._transport.progress()
                 return bool(end.value)
-            self._transport.progress(action.until)
+            self._transport.progress(min(action.until, time.perf_counter() + 1e-2) if self.siblings else action.until)
+            for sibling in self.siblings:
+                sibling._transport.progress()
+                if self.protocol.is_blocked_by(sibling.protocol):
+                    return False

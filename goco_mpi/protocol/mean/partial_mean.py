@@ -18,9 +18,9 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Protocol
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -28,23 +28,17 @@ from numpy.typing import NDArray
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
+from goco_mpi.protocol.mean.state_transfer import State, part_of, take_over
 from goco_mpi.protocol.mean.step_agreement import StepAgreement
-from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order
-from goco_mpi.protocol.mean.step_sum import StepSum
+from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Waiting
+from goco_mpi.protocol.mean.step_sum import Gradient, StepSum
 from goco_mpi.protocol.mean.step_times import StepTimes
 
 Vector = NDArray[Any]
 Actions = Generator[Wait, None, bool]
-
-
-class State(Protocol):
-    """A one-dimensional array, or an object that looks like one."""
-
-    def __len__(self) -> int: ...
-
-    def __getitem__(self, part: slice, /) -> Any: ...
-
-    def __setitem__(self, part: slice, values: Any, /) -> None: ...
+Review = Callable[[Mapping[int, bytes]], Collection[int] | None]
+"""Gets the notes of the members that are not behind. Returns None to accept the step, or else the members whose state
+is right: the step is then repeated, and the others receive that state. The result must be the same on all members."""
 
 
 class PartialMean:
@@ -69,8 +63,12 @@ class PartialMean:
         Those of the last step.
     leader : int
         The lowest of these ranks whose gradient was not slow.
-    n_counted : int
-        Gradients of the last step.
+    counted, behind : sequence of int
+        The members whose gradients counted in the last step, and those that received the state in it.
+    notes : dict of int to bytes
+        The notes of the members of the last step.
+    waiting : Waiting
+        Set by the caller: how long the next steps must wait for late ranks.
     outboxes : dict of int to deque of Message
         Messages to each of the other ranks.
     failed : set of int
@@ -97,9 +95,13 @@ class PartialMean:
         self._wait = Wait()
         self.version = self.step = 0
         self.members: tuple[int, ...] = ()
-        self.leader = self.n_counted = 0
+        self.leader = 0
+        self.counted: Sequence[int] = ()
+        self.behind: Sequence[int] = ()
+        self.notes: dict[int, bytes] = {}
+        self.waiting = Waiting.USUAL
         self.finished = False
-        self._final: Vector = np.empty(0)
+        self._final: Vector | None = None
         self.outboxes: dict[int, deque[Message]] = {other: deque() for other in range(n_ranks) if other != rank}
         self.n_unanswered = 0
         self.failed: set[int] = set()
@@ -114,36 +116,73 @@ class PartialMean:
         """Number of new orders that this rank took."""
         return self._agreement.n_orders
 
+    @property
+    def n_counted(self) -> int:
+        """Number of gradients in the last step."""
+        return len(self.counted)
+
+    @property
+    def exchange_s(self) -> float:
+        """Usual time in which all parts and sums of a step are sent."""
+        return self._times.exchange_s
+
+    @property
+    def waited_for_all(self) -> bool:
+        """Whether the last step had no deadline. All ranks then end it."""
+        return self._agreement.waiting == Waiting.ALWAYS
+
+    def is_blocked_by(self, other: PartialMean) -> bool:
+        """Return whether this step needs a rank that waits at the end of another partial mean."""
+        return bool(other._agreement.finishers.intersection(self._sum.without_part if self._sum else self.outboxes))
+
     # --- what the driver calls ---
 
-    def begin(self, gradient: Vector, n_ready: int) -> None:
+    def begin(self, gradient: Gradient, n_ready: int) -> None:
         """Send the first numbers of a gradient while the others are computed, if the next members are known."""
-        if self._agreement.stands:
-            self._sum_of(self.version + 1, self._agreement.regulars, gradient).begin(gradient, n_ready)
+        if self._stands:
+            members = self._agreement.regulars
+            self._sum_of(self.version + 1, members, len(gradient), gradient.dtype).begin(gradient, n_ready)
 
-    def average(self, gradient: Vector) -> Actions:
+    def withdraw(self) -> None:
+        """Take back the numbers that `begin` has sent, as they have changed."""
+        if self._sum is not None and self._sum.is_begun:
+            self._sum, self._agreement.stands = None, False
+
+    def average(self, gradient: Gradient, note: Callable[[], bytes] = bytes, review: Review | None = None) -> Actions:
         """Replace a gradient by the mean of those that are ready. Return False if the others have finished.
 
-        The state is that of the others before the step, so that all ranks make the same step from it.
+        The state is that of the others before the step, so that all ranks make the same step from it. An empty gradient
+        with a note only exchanges notes, and is not counted as a step.
         """
+        is_step = bool(len(gradient)) or note is bytes
         seconds, attempts = self._clock() - self._left_s, set[int]()
+        if not is_step and math.isfinite(self._times.gradient_s):
+            seconds = self._times.gradient_s
         while not self.finished:
-            order = self._next_of_standing() if self._agreement.stands else (yield from self._ask(seconds))
+            order = self._next_of_standing() if self._stands else (yield from self._ask(seconds, len(gradient)))
             # A step that stopped for this rank may have ended for others, with this gradient.
             is_new = order.counted[self._rank] not in attempts
-            if (yield from self._take_part(order, gradient, is_new, seconds)):
-                self._left_s = self._clock()
-                return not self.finished
+            if order.finishing:
+                yield from self._end(order)
+            elif (yield from self._take_part(order, gradient, is_new, seconds, note(), review)):
+                self.step, self._left_s = order.step + is_step, self._clock()
+                return True
             if is_new:
                 attempts.add(order.version)
             self._agreement.stands = False
         return False
 
-    def finish(self) -> Actions:
-        """Wait for all ranks, so that all end with the same state."""
+    def finish(self, lets_others_end: bool = False) -> Actions:
+        """Wait for all ranks, so that all end with the same state.
+
+        With ``lets_others_end``, a rank that was late in its last step does not end the steps of the others, unless one
+        of them asks it.
+        """
+        if lets_others_end and self._rank in self.behind and not self._agreement.waiting:
+            while not (self.finished or self.failed or any(map(self._agreement.has_left, self.outboxes))):
+                yield Wait(math.inf)
         while not self.finished:
-            order = yield from self._ask(0.0, finishing=True)
-            yield from self._take_part(order, np.empty(0), is_new=False, seconds=0.0)
+            yield from self._end((yield from self._ask(0.0, 0, finishing=True)))
         return True
 
     def receive(self, sender: int, message: Message) -> None:
@@ -170,6 +209,15 @@ class PartialMean:
 
     # --- who takes part ---
 
+    @property
+    def _waiting(self) -> Waiting:
+        """A deadline is of no use if a majority needs all ranks."""
+        return Waiting.ALWAYS if len(self.outboxes) < self._agreement.majority else self.waiting
+
+    @property
+    def _stands(self) -> bool:
+        return self._agreement.stands and self._agreement.waiting == self._waiting
+
     def _next_of_standing(self) -> Order:
         """Return the order of the next step if the present one stands."""
         version = self.version + 1
@@ -179,10 +227,12 @@ class PartialMean:
             version, self.version, self.step, members, (), members, self._times.gradient_s, False, self._counted
         )
 
-    def _ask(self, seconds: float, finishing: bool = False) -> Generator[Wait, None, Order]:
+    def _ask(self, seconds: float, n_numbers: int, finishing: bool = False) -> Generator[Wait, None, Order]:
         """Wait for a new order."""
         self._sum = None  # so that no step ends for others after this rank has given it up
-        return self._agreement.ask(self.version, self.step, self._counted, seconds, finishing, self._left_s)
+        return self._agreement.ask(
+            self.version, self.step, self._counted, seconds, finishing, self._waiting, n_numbers, self._left_s
+        )
 
     def _let_finish(self, rank: int, number: int) -> None:
         """Give the final state to a rank that has missed the last order, or has not received all of the state."""
@@ -193,100 +243,120 @@ class PartialMean:
         )
         order = replace(order, answers=tuple(number if other == rank else 0 for other in range(self._n_ranks)))
         self._agreement.send(rank, Kind.ORDER, order.encoded())
-        if rank in self.outboxes:
+        if rank in self.outboxes and self._final is not None:
             self.outboxes[rank].append(Message(Kind.STATE, version, 0, self._final))
 
     # --- one step ---
 
-    def _take_part(self, order: Order, gradient: Vector, is_new: bool, seconds: float) -> Actions:
-        """Make the step of an order with the other members; return False if one of them is late.
+    def _begin_order(self, order: Order) -> list[int]:
+        """Send this rank's part of the state to the members that lack it; return the members that have the state."""
+        self._own_order = order.version // STEPS
+        self._forget_old()
+        donors = [rank for rank in order.members if rank not in order.behind]
+        if order.behind and self._rank in donors:
+            place = donors.index(self._rank)
+            message = Message(Kind.STATE, order.version, place, part_of(self._state, place, len(donors)))
+            for rank in set(order.behind) - self.failed:
+                self.outboxes[rank].append(message)
+        return donors
+
+    def _end(self, order: Order) -> Generator[Wait, None, None]:
+        """Finish, unless the final state does not arrive. A `LoopState` stays as it is, with its version."""
+        if isinstance(self._state, np.ndarray):
+            self._times.begin_step()
+            donors = self._begin_order(order)
+            if self._rank in order.behind and not (yield from self._catch_up(order, donors)):
+                return
+            self.version = order.version
+            self._final = self._state.copy()  # the caller may change its state before a late rank asks for it
+        self.step, self.members, self.leader = order.step, order.members, min(order.regulars or order.members)
+        self.finished, self._agreement.let_finish = True, self._let_finish
+
+    def _take_part(
+        self, order: Order, gradient: Gradient, is_new: bool, seconds: float, note: bytes, review: Review | None
+    ) -> Actions:
+        """Make the step of an order with the other members; return False if it must be repeated.
 
         ``is_new`` says whether the gradient counts, and ``seconds`` how long it took.
         """
-        self._own_order = order.version // STEPS
-        margin_s = self._times.begin_step()
-        self._forget_old()
-        donors = [rank for rank in order.members if rank not in order.behind]
-        is_behind = self._rank in order.behind
-        if order.behind and not is_behind:
-            self._donate(order, donors)
-        step_sum = None if order.finishing else self._sum_of(order.version, order.members, gradient)
-        if step_sum is not None:
-            step_sum.finish(gradient, seconds, is_new)
-            if not (yield from self._add_up(step_sum, order.regulars, margin_s)):
-                return False
-        if is_behind and not (yield from self._catch_up(order.version, donors)):
+        donors, is_behind = self._begin_order(order), self._rank in order.behind
+        if is_behind:
+            self._times.forget_gradients()
+        n_numbers = order.n_numbers if is_behind else len(gradient)  # the length may depend on the state
+        step_sum = self._sum_of(order.version, order.members, n_numbers, gradient.dtype)
+        step_sum.finish(gradient, seconds, is_new and n_numbers == len(gradient), note)
+        if not (yield from self._add_up(step_sum, order)):
             return False
-        counted = []
-        if step_sum is not None:
-            step_sum.write_mean(gradient)
-            counted = step_sum.counted
-            self.n_counted = len(counted)
-        self._counted = tuple(order.version if rank in counted else last for rank, last in enumerate(order.counted))
-        self.version, self.step, self.members = order.version, order.step + (not order.finishing), order.members
-        self.leader = min(order.regulars or order.members)
-        self.finished = order.finishing
-        if self.finished:  # the caller may change its state before a late rank asks for it
-            self._final = self._state[0 : len(self._state)].copy()
-            self._agreement.let_finish = self._let_finish
+        if self._is_given_up(order):
+            return False  # the others have given this step up, and repeat it without this rank
+        if review is not None and (right := review({rank: step_sum.notes[rank] for rank in donors})) is not None:
+            if self._rank in right:
+                self.version = order.version
+            self._times.end_step()
+            return False
+        if is_behind and not (yield from self._catch_up(order, donors)):
+            return False
+        step_sum.write_mean(gradient)
+        self.counted, self.behind, self.notes, self._sum = step_sum.counted, order.behind, step_sum.notes, None
+        self._counted = tuple(order.version if rank in self.counted else old for rank, old in enumerate(order.counted))
+        self.version, self.members, self.leader = order.version, order.members, min(order.regulars or order.members)
         self._times.end_step()
         self._agreement.stands = (
             order.regulars == self._agreement.regulars  # no other order has left this rank out in the meantime
             and self._rank in order.regulars
             and len(order.regulars) >= self._agreement.majority
-            and not (step_sum is not None and step_sum.is_asked)
+            and not step_sum.is_asked
         )
         return True
 
-    def _add_up(self, step_sum: StepSum, regulars: Sequence[int], margin_s: float) -> Actions:
+    def _add_up(self, step_sum: StepSum, order: Order) -> Actions:
         """Wait for the gradients of the other members, and for their sums; return False if one of them is late."""
-        now = self._clock()
+        now, margin_s = self._clock(), self._times.begin_step()
         deadline_s = max(now, self._left_s + self._times.gradient_s) + margin_s
-        members = step_sum.members
-        if not (yield from self._until(lambda: not step_sum.without_part, members, deadline_s)):
-            return self._give_up(step_sum.without_part, now)
-        self._times.observe_gradients([step_sum.seconds[rank] for rank in members if rank in regulars])
-        if not (yield from self._until(lambda: not step_sum.without_sum, members, self._clock() + margin_s)):
-            return self._give_up(step_sum.without_sum, now)
-        waited_s = max(step_sum.seconds.values()) - step_sum.seconds[self._rank]  # for the slowest gradient
-        self._times.observe_exchange(max(self._clock() - now - waited_s, 0.0))
+        if not (yield from self._wait_for(lambda: step_sum.without_part, order, deadline_s, now)):
+            return False
+        self._times.observe_gradients([step_sum.seconds[rank] for rank in order.regulars])
+        if not (yield from self._wait_for(lambda: step_sum.without_sum, order, self._clock() + margin_s, now)):
+            return False
+        if step_sum.n_numbers:
+            waited_s = max(step_sum.seconds.values()) - step_sum.seconds[self._rank]  # for the slowest gradient
+            self._times.observe_exchange(max(self._clock() - now - waited_s, 0.0))
         return True
 
-    def _give_up(self, late: Sequence[int], since_s: float) -> bool:
-        """Note which ranks are late; return False."""
-        if self._others_went_on:
-            return False  # this rank is the late one, and must not turn away from a coordinator that works
-        for rank in late:
-            self._agreement.missing.add(rank)
-            self.n_late[rank] += 1
-            self.waited_s[rank] += self._clock() - since_s
-        return False
+    def _wait_for(self, lacking: Callable[[], list[int]], order: Order, deadline_s: float, since_s: float) -> Actions:
+        """Wait until no member's message is lacking, and note which ones are late; return whether all have arrived."""
+        if (yield from self._until(lambda: not lacking(), order, order.members, deadline_s)):
+            return True
+        late = lacking() if self._clock() >= deadline_s or self.failed else []
+        deadline_s += self._times.grace_s(self._agreement.waiting)
+        has_all = yield from self._until(lambda: not lacking(), order, order.members, deadline_s)
+        if not self._others_went_on:  # otherwise this rank is late, and must not turn away from a working coordinator
+            if self._clock() >= deadline_s:
+                self._agreement.missing.update(lacking())
+            for rank in late:
+                self.n_late[rank] += 1
+                self.waited_s[rank] += self._clock() - since_s
+        return has_all
 
-    def _donate(self, order: Order, donors: Sequence[int]) -> None:
-        """Send this rank's part of the state to the members that lack it."""
-        place, size = donors.index(self._rank), len(self._state)
-        part = self._state[size * place // len(donors) : size * (place + 1) // len(donors)].copy()
-        for rank in set(order.behind) - self.failed:
-            self.outboxes[rank].append(Message(Kind.STATE, order.version, place, part))
-
-    def _catch_up(self, version: int, donors: Sequence[int]) -> Actions:
+    def _catch_up(self, order: Order, donors: Sequence[int]) -> Actions:
         """Wait for the state that the others had before this step."""
-        parts = self._states[version]
+        parts = self._states[order.version]
         limit_s = (
             self._clock()
             + self._times.slack_s()
+            + (0.0 if order.finishing else self._times.grace_s(order.waiting))
             + 5.0 * self._times.patience * (self._times.gradient_s if math.isfinite(self._times.gradient_s) else 1.0)
         )
-        if not (yield from self._until(lambda: len(parts) == len(donors), donors, limit_s)):
+        if not (yield from self._until(lambda: len(parts) == len(donors), order, donors, limit_s)):
             return False
-        self._state[:] = np.concatenate([parts[place] for place in range(len(donors))])
+        take_over(self._state, parts)
         self.n_catch_ups += 1
         return True
 
-    def _sum_of(self, version: int, members: tuple[int, ...], gradient: Vector) -> StepSum:
+    def _sum_of(self, version: int, members: tuple[int, ...], n_numbers: int, dtype: np.dtype[Any]) -> StepSum:
         """Return the sum of a step, which is begun if it is another one than before."""
         if self._sum is None or self._sum.version != version:
-            form = len(gradient), gradient.dtype
+            form = n_numbers, dtype
             self._sum = StepSum(
                 version, members, self._rank, *form, self.outboxes, lambda: self._agreement.is_asked, self._halves
             )
@@ -299,10 +369,17 @@ class PartialMean:
         """Whether there is a newer order than that of this rank's step."""
         return self._agreement.newest_order > self._own_order
 
-    def _until(self, condition: Callable[[], bool], ranks: Iterable[int], deadline_s: float) -> Actions:
+    def _is_given_up(self, order: Order) -> bool:
+        """Return whether the others continue from the state before this step."""
+        return self._others_went_on and self._agreement.newest_base < order.version
+
+    def _until(self, condition: Callable[[], bool], order: Order, ranks: Sequence[int], deadline_s: float) -> Actions:
         """Wait for a condition that needs these ranks; return whether it holds before the deadline."""
         while not condition():
-            if self._others_went_on or self._clock() >= deadline_s or self.failed.intersection(ranks):
+            is_left = self._is_given_up(order) if self.waited_for_all else self._others_went_on
+            if is_left or self._clock() >= deadline_s or self.failed.intersection(ranks):
+                return False
+            if self._agreement.is_deserted(ranks, order.version):
                 return False
             self._wait.until = deadline_s
             yield self._wait

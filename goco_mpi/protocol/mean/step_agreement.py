@@ -23,7 +23,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
-from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Report
+from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Report, Waiting
 from goco_mpi.protocol.mean.step_times import StepTimes
 
 Vector = NDArray[Any]
@@ -53,8 +53,12 @@ class StepAgreement:
         Ranks that were late in the steps since the last order.
     seen : int
         The newest version of the state that this rank knows of.
-    newest_order : int
-        Number of the newest order that it knows of.
+    waiting : Waiting
+        That of the last order.
+    newest_order, newest_base : int
+        Number of the newest order that it knows of, and the version from which that order continues.
+    finishers : set of int
+        Ranks that are known to have no more gradients.
     n_orders : int
         Number of orders that it took.
     let_finish : callable (rank, number) -> None, optional
@@ -78,11 +82,16 @@ class StepAgreement:
         self._report: Report | None = None  # while this rank waits for an order
         self._n_reports = 0
         self._order: Order | None = None
+        self._answered = [(0, 0)] * n_ranks  # number and term of the reports that the last order has answered
+        self._latest: dict[int, tuple[int, int, int]] = {}  # number, term and version of each rank's last report
+        self._unusual: set[int] = set()  # ranks whose last report asks to wait or to finish
         self._wait = Wait()
         self.regulars = tuple(range(n_ranks))
         self.stands = False
         self.missing: set[int] = set()
-        self.seen = self.newest_order = self.n_orders = 0
+        self.waiting = Waiting.USUAL
+        self.finishers: set[int] = set()
+        self.seen = self.newest_order = self.newest_base = self.n_orders = 0
         self.let_finish: Callable[[int, int], None] | None = None
 
     @property
@@ -95,8 +104,25 @@ class StepAgreement:
         """Whether a rank has reported to this one, and waits for an order."""
         return bool(self._reports)
 
+    def has_left(self, rank: int, version: float = math.inf) -> bool:
+        """Return whether a rank has asked for another order than the last one, without having reached a version."""
+        number, term, reached = self._latest.get(rank, (0, 0, 0))
+        return (number, term) > self._answered[rank] and reached < version
+
+    def is_deserted(self, members: Iterable[int], version: int) -> bool:
+        """Return whether a member has left a step for another reason than a usual deadline."""
+        return any(self.has_left(rank, version) for rank in members if self.waiting or rank in self._unusual)
+
     def ask(
-        self, version: int, step: int, counted: tuple[int, ...], seconds: float, finishing: bool, left_s: float
+        self,
+        version: int,
+        step: int,
+        counted: tuple[int, ...],
+        seconds: float,
+        finishing: bool,
+        waiting: Waiting,
+        n_numbers: int,
+        left_s: float,
     ) -> Generator[Wait, None, Order]:
         """Report to the coordinator, and wait for an order.
 
@@ -104,12 +130,19 @@ class StepAgreement:
         """
         self.stands, self._order = False, None
         self._n_reports += 1
-        self._report = Report(self._n_reports, self.seen, version, step, seconds, finishing, counted)
+        self._report = Report(
+            self._n_reports, self.seen, version, step, seconds, finishing, counted, waiting, n_numbers
+        )
         patience_s = 2.0 * self._times.patience * self._times.slack_s()
+        if waiting == Waiting.LONG:
+            patience_s += self._times.grace_s(waiting)
+        needs_all = finishing or waiting == Waiting.ALWAYS
         if self._coordinator in self.missing | self._failed:
             self._turn_to_next()
         else:
             self._report_to(self._coordinator)
+        if finishing or waiting or self.waiting:  # the others must not wait for this rank's gradient
+            self._report_to(*self._outboxes.keys() - {self._coordinator})
         # If this rank was left out, the others first end their step.
         others_s = 0.0 if self._rank in self.regulars else 3.0 * self._times.gradient_s
         give_up_s = max(self._clock(), left_s + self._times.gradient_s) + patience_s + others_s
@@ -121,9 +154,9 @@ class StepAgreement:
                 return order
             now = self._clock()
             if self._coordinator in self._failed or now >= give_up_s:
-                if self._coordinator != self._rank and (not finishing or self._coordinator in self._failed):
+                if self._coordinator != self._rank and (not needs_all or self._coordinator in self._failed):
                     self._turn_to_next()
-                if self._coordinator == self._rank or finishing:
+                if self._coordinator == self._rank or needs_all:
                     self._report_to(*self._outboxes)  # the others may have turned to another coordinator, or finished
                 patience_s *= 2.0
                 give_up_s = now + patience_s
@@ -134,6 +167,12 @@ class StepAgreement:
     def take_in(self, sender: int, kind: Kind, term: int, value: Vector | None) -> None:
         """Take in a message."""
         order = Order.decode(value) if kind == Kind.ORDER and value is not None else None
+        report = Report.decode(value) if kind == Kind.READY and value is not None else None
+        if report is not None:
+            self._latest[sender] = max(self._latest.get(sender, (0, 0, 0)), (report.number, term, report.version))
+            (self._unusual.add if report.finishing or report.waiting else self._unusual.discard)(sender)
+            if report.finishing:
+                self.finishers.add(sender)
         if term < self._term:
             if kind != Kind.ORDER:
                 self.send(sender, Kind.TERM)
@@ -142,21 +181,24 @@ class StepAgreement:
             self._change_term(term)
             if self._report is not None and not (order is not None and self._rank in order.members):
                 self._report_to(self._coordinator)
-        if kind == Kind.READY and value is not None:
-            report = Report.decode(value)
+        if report is not None:
             self.seen = max(self.seen, report.seen)
             if self.let_finish is not None:
                 self.let_finish(sender, report.number)
-            elif self._coordinator == self._rank:
+            elif self._coordinator == self._rank and (report.number, term) > self._answered[sender]:
                 self._reports[sender] = report
         elif order is not None:
             self.seen = max(self.seen, order.version)
-            self.newest_order = max(self.newest_order, order.version // STEPS)
+            if order.version // STEPS > self.newest_order:
+                self.newest_order, self.newest_base = order.version // STEPS, order.base
             if self._rank not in order.members:
                 self.stands = False
                 self.regulars = order.regulars
             elif self._report is not None and order.answers[self._rank] == self._report.number:
                 self._order, self.regulars, self._times.gradient_s = order, order.regulars, order.seconds
+                self.waiting = order.waiting
+                for rank in order.members:
+                    self._answered[rank] = order.answers[rank], term
 
     def send(self, rank: int, kind: Kind, value: Vector | None = None) -> None:
         """Send a message with the present term."""
@@ -184,13 +226,15 @@ class StepAgreement:
             return math.inf
         now = self._clock()
         self._quorum_s = now if self._quorum_s is None else self._quorum_s
-        finishing = any(report.finishing for report in reports.values())
+        finishing = bool(self.finishers - self._failed)
         n_left = self._n_ranks - len(self._failed)
-        if len(reports) < n_left and (finishing or math.isinf(self._times.gradient_s)):
+        waiting = max(report.waiting for report in reports.values())
+        if len(reports) < n_left and (finishing or waiting == Waiting.ALWAYS or math.isinf(self._times.gradient_s)):
             return math.inf  # the first step and the end need all ranks
         seconds = median(report.seconds for report in reports.values())
-        due_s = self._quorum_s + self._times.slack_s()
-        if set(self.regulars) - self.missing - self._failed - reports.keys() and now < due_s:
+        due_s = self._quorum_s + self._times.slack_s() + self._times.grace_s(waiting)
+        expected = range(self._n_ranks) if waiting > self.waiting else self.regulars
+        if set(expected) - self.missing - self._failed - reports.keys() and now < due_s:
             return due_s
         seen = max(self.seen, *(report.seen for report in reports.values()))
         limit_s = seconds + self._times.slack_s(seconds)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum
@@ -33,6 +34,17 @@ class Kind(IntEnum):
     """Answers a message of an older term."""
 
 
+class Waiting(IntEnum):
+    """The time for which a step waits for late ranks."""
+
+    USUAL = 0
+    """A little longer than a gradient usually takes."""
+    LONG = 1
+    """Long enough for a slow rank, but not for a frozen one."""
+    ALWAYS = 2
+    """Until all ranks take part."""
+
+
 @dataclass(frozen=True)
 class Report:
     """The report of a rank that is ready.
@@ -51,6 +63,10 @@ class Report:
         Whether it has no more gradients.
     counted : tuple of int
         For each rank, the version in which its gradient was last counted.
+    waiting : Waiting
+        The least that it needs.
+    n_numbers : int
+        Length of its gradient.
     """
 
     number: int
@@ -60,18 +76,20 @@ class Report:
     seconds: float
     finishing: bool
     counted: tuple[int, ...]
+    waiting: Waiting
+    n_numbers: int
 
     def encoded(self) -> Vector:
         """Return it as a vector."""
         head = [self.number, self.seen, self.version, self.step, self.seconds, self.finishing]
-        return np.array([*head, *self.counted], np.float64)
+        return np.array([*head, self.waiting, self.n_numbers, *self.counted], np.float64)
 
     @classmethod
     def decode(cls, numbers: Vector) -> Report:
         """Return the report that a vector stands for."""
-        number, seen, version, step, seconds, finishing, *counted = numbers.tolist()
-        counts = tuple(map(int, counted))
-        return cls(int(number), int(seen), int(version), int(step), seconds, bool(finishing), counts)
+        number, seen, version, step, seconds, finishing, waiting, n_numbers, *counted = numbers.tolist()
+        head = int(number), int(seen), int(version), int(step), seconds, bool(finishing)
+        return cls(*head, tuple(map(int, counted)), Waiting(int(waiting)), int(n_numbers))
 
 
 @dataclass(frozen=True)
@@ -99,6 +117,10 @@ class Order:
     answers : tuple of int
         For each rank, the number of the report that the order answers. A rank ignores an order that answers an older
         report than its last one, as its state has changed since.
+    waiting : Waiting
+        The most that a member needs.
+    n_numbers : int
+        Length of the gradients for the state of ``base``.
     """
 
     version: int
@@ -111,6 +133,8 @@ class Order:
     finishing: bool
     counted: tuple[int, ...]
     answers: tuple[int, ...] = ()
+    waiting: Waiting = Waiting.USUAL
+    n_numbers: int = 0
 
     @classmethod
     def answering(
@@ -130,6 +154,8 @@ class Order:
         """
         newest = max(reports.values(), key=lambda report: (report.version, report.step))
         number = seen // STEPS // n_ranks + 1
+        waiting = max(report.waiting for report in reports.values())
+        limit_s = math.inf if waiting else limit_s
         return cls(
             version=(number * n_ranks + coordinator) * STEPS,
             base=newest.version,
@@ -141,6 +167,8 @@ class Order:
             finishing=finishing,
             counted=newest.counted,
             answers=tuple(reports[rank].number if rank in reports else 0 for rank in range(n_ranks)),
+            waiting=waiting,
+            n_numbers=newest.n_numbers,
         )
 
     def encoded(self) -> Vector:
@@ -148,17 +176,17 @@ class Order:
         roles = np.zeros(len(self.counted))
         for value, ranks in ((1, self.members), (2, self.behind), (4, self.regulars)):
             roles[list(ranks)] += value
-        head = [self.version, self.base, self.step, self.seconds, self.finishing]
+        head = [self.version, self.base, self.step, self.seconds, self.finishing, self.waiting, self.n_numbers]
         return np.array([*head, *roles, *self.counted, *self.answers], np.float64)
 
     @classmethod
     def decode(cls, numbers: Vector) -> Order:
         """Return the order that a vector stands for."""
-        version, base, step, seconds, finishing, *rest = numbers.tolist()
+        version, base, step, seconds, finishing, waiting, n_numbers, *rest = numbers.tolist()
         n_ranks = len(rest) // 3
         members, behind, regulars = (
             tuple(rank for rank in range(n_ranks) if int(rest[rank]) & value) for value in (1, 2, 4)
         )
         counted, answers = tuple(map(int, rest[n_ranks : 2 * n_ranks])), tuple(map(int, rest[2 * n_ranks :]))
-        head = int(version), int(base), int(step)
-        return cls(*head, members, behind, regulars, seconds, bool(finishing), counted, answers)
+        head = int(version), int(base), int(step), members, behind, regulars
+        return cls(*head, seconds, bool(finishing), counted, answers, Waiting(int(waiting)), int(n_numbers))

@@ -5,13 +5,15 @@
 
 from __future__ import annotations
 
+import struct
 from collections import deque
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, Protocol
 
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.errors import RunError
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.mean.bfloat16 import pack, unpack
 from goco_mpi.protocol.mean.step_orders import Kind
@@ -22,8 +24,32 @@ BUCKET_BYTES = 2**22
 """A gradient is sent in buckets of this size, so that the first ones leave before the last ones are computed."""
 N_EXACT = 2**14
 """Numbers at the end of a gradient that are never sent as bfloat16, as callers may have other data there."""
-N_NOTES = 2
-"""Numbers beside each part: the seconds of the gradient, and whether it counts."""
+TRAILER = struct.Struct("dqqq")
+"""Ends the last part: seconds of the gradient, whether it counts, its length, and the length of the note."""
+
+
+class Gradient(Protocol):
+    """A one-dimensional array of float32 or float64 numbers, or an object that looks like one."""
+
+    @property
+    def dtype(self) -> np.dtype[Any]:
+        """The type of the numbers."""
+
+    def __len__(self) -> int: ...
+
+    def __getitem__(self, part: slice, /) -> Any: ...
+
+    def __setitem__(self, part: slice, values: Any, /) -> None: ...
+
+
+def other_length(own: int, other: int) -> RunError:
+    """Return the error for gradients of different lengths."""
+    if own and other:
+        return RunError(f"The gradient must have the same length on all ranks. Got {own} here, and {other} elsewhere.")
+    return RunError(
+        "One rank exchanges a value, such as a metric, while another one averages gradients. All ranks must make such "
+        "calls at the same places of the loop."
+    )
 
 
 class StepSum:
@@ -53,6 +79,8 @@ class StepSum:
     ----------
     seconds : dict of int to float
         For each member, how long its gradient took.
+    notes : dict of int to bytes
+        For each member, the bytes that it has sent to all others with its gradient.
     """
 
     def __init__(
@@ -78,30 +106,49 @@ class StepSum:
         self._sums: list[dict[int, Vector]] = [{} for _ in self._ends[1:]]
         self._n_sent = 0
         self._n_received = dict.fromkeys(members, 0)
+        self._n_sums = dict.fromkeys(members, 0)
         self.seconds: dict[int, float] = {}
+        self.notes: dict[int, bytes] = {}
+        self._counts: dict[int, bool] = {}
 
-    def begin(self, gradient: Vector, n_ready: int) -> None:
+    def begin(self, gradient: Gradient, n_ready: int) -> None:
         """Send the buckets of which all numbers are among the first ``n_ready`` of a gradient, but not the last one."""
         while self._n_sent < len(self._parts) - 1 and self._ends[self._n_sent + 1] <= n_ready:
-            self._send(gradient, 0.0, counts=True)
+            self._send(gradient, counts=True)
 
-    def finish(self, gradient: Vector, seconds: float, counts: bool) -> None:
+    def finish(self, gradient: Gradient, seconds: float, counts: bool, note: bytes) -> None:
         """Send the other buckets of this rank's gradient."""
-        while self._n_sent < len(self._parts):
-            self._send(gradient, seconds, counts)
+        while self._n_sent < len(self._parts) - 1:
+            self._send(gradient, counts)
+        self._send(
+            gradient, counts, bytes(-len(note) % 8) + note + TRAILER.pack(seconds, counts, self.n_numbers, len(note))
+        )
 
-    def _send(self, gradient: Vector, seconds: float, counts: bool) -> None:
-        """Send the next bucket: a part to each member."""
+    def _send(self, gradient: Gradient, counts: bool, end: bytes = b"") -> None:
+        """Send the next bucket: a part to each member. The parts of a gradient that does not count are empty."""
         bucket, self._n_sent = self._n_sent, self._n_sent + 1
-        notes = np.array([seconds, counts], self._dtype)
         for place, member in enumerate(self.members):
-            part = np.concatenate([gradient[self._part(bucket, place)], notes])
+            part = gradient[self._part(bucket, place)] if counts else np.empty(0, self._dtype)
+            if end:
+                part = np.concatenate([part, np.frombuffer(end, self._dtype)])
             self._deliver(member, Kind.PART, bucket, part)
 
     def receive(self, kind: Kind, number: int, value: Vector) -> None:
-        """Take in a part of a gradient, or a sum."""
-        bucket, place = divmod(number, len(self.members))
-        self._take_in(kind, bucket, place, unpack(value) if value.dtype == np.uint16 else value)
+        """Take in a part of a gradient, or a sum.
+
+        Raises
+        ------
+        RunError
+            If the gradient of the sender has another length.
+        """
+        from_end, place = divmod(number, len(self.members))
+        if (bucket := len(self._parts) - 1 - from_end) >= 0:  # otherwise the last part shows the other length
+            self._take_in(kind, bucket, place, unpack(value) if value.dtype == np.uint16 else value)
+
+    @property
+    def is_begun(self) -> bool:
+        """Whether this rank has sent a bucket."""
+        return self._n_sent > 0
 
     @property
     def without_part(self) -> list[int]:
@@ -111,25 +158,25 @@ class StepSum:
     @property
     def without_sum(self) -> list[int]:
         """The members from which this rank lacks a sum."""
-        return [rank for place, rank in enumerate(self.members) if any(place not in sums for sums in self._sums)]
+        return [rank for rank, n_sums in self._n_sums.items() if n_sums < len(self._parts)]
 
     @property
     def counted(self) -> list[int]:
         """The members whose gradients count."""
-        counts = self._sums[-1][0][-len(self.members) :]
-        return [rank for rank, one in zip(self.members, counts, strict=True) if one]
+        return [rank for rank in self.members if self._counts[rank]]
 
     @property
     def is_asked(self) -> bool:
         """Whether a rank asks for an order; the same on all members."""
-        return any(self._sums[-1][place][-len(self.members) - 1] for place in range(len(self.members)))
+        return any(self._sums[-1][place][-1] for place in range(len(self.members)))
 
-    def write_mean(self, gradient: Vector) -> None:
+    def write_mean(self, gradient: Gradient) -> None:
         """Write the mean of the gradients that count."""
-        scale = 1.0 / max(len(self.counted), 1)
+        if len(gradient) != self.n_numbers:
+            raise other_length(len(gradient), self.n_numbers)
         for bucket, sums in enumerate(self._sums):
-            for place, total in sums.items():
-                np.multiply(total[: -len(self.members) - 1], scale, out=gradient[self._part(bucket, place)])
+            for place, mean in sums.items():
+                gradient[self._part(bucket, place)] = mean[:-1]
 
     def _part(self, bucket: int, place: int) -> slice:
         """Return the part of a bucket that a member adds up."""
@@ -143,31 +190,46 @@ class StepSum:
         if member == self._rank:
             self._take_in(kind, bucket, self._place, value)
         elif member in self._outboxes:
-            number = bucket * len(self.members) + self._place
+            number = (len(self._parts) - 1 - bucket) * len(self.members) + self._place
             sent = pack(value) if self._is_halved(bucket) else value
+            sent.flags.writeable = False  # the transport then makes no copy
             self._outboxes[member].append(Message(kind, self.version, number, sent))
 
     def _take_in(self, kind: Kind, bucket: int, place: int, value: Vector) -> None:
         if kind == Kind.SUM:
             self._sums[bucket][place] = value
+            self._n_sums[self.members[place]] += 1
             return
-        parts = self._parts[bucket]
-        parts[place] = value
-        self._n_received[self.members[place]] += 1
-        if bucket == len(self._parts) - 1:
-            self.seconds[self.members[place]] = float(value[-N_NOTES])
+        parts, member = self._parts[bucket], self.members[place]
+        parts[place] = self._read_end(member, value) if bucket == len(self._parts) - 1 else value
+        self._n_received[member] += 1
         if len(parts) == len(self.members):
             self._add_up(bucket)
 
+    def _read_end(self, member: int, value: Vector) -> Vector:
+        """Take the note and the trailer from a member's last part; return the numbers before them."""
+        content, end = value.view(np.uint8), value.nbytes - TRAILER.size
+        self.seconds[member], self._counts[member], n_numbers, n_bytes = TRAILER.unpack(content[end:].tobytes())
+        if n_numbers != self.n_numbers:
+            raise other_length(self.n_numbers, n_numbers)
+        self.notes[member] = content[end - n_bytes : end].tobytes()
+        return value[: (end - n_bytes - (-n_bytes % 8)) // value.itemsize]
+
     def _add_up(self, bucket: int) -> None:
-        """Add up this rank's part of a bucket, always in the same order, and send the sum."""
-        parts = [self._parts[bucket].pop(place) for place in range(len(self.members))]
-        total = np.zeros(len(parts[0]) - N_NOTES, self._dtype)
-        for part in parts:
-            if part[-1]:
-                total += part[:-N_NOTES]
-        notes = np.array([self._asked(), *(part[-1] for part in parts)], total.dtype)
-        value = np.concatenate([total, notes])
+        """Average this rank's part of a bucket, always in the same order, and send the result."""
+        own = self._part(bucket, self._place)
+        value = np.empty(own.stop - own.start + 1, self._dtype)
+        total, value[-1] = value[:-1], self._asked()
+        received = (self._parts[bucket].pop(place) for place in range(len(self.members)))
+        parts = [part for part in received if len(part) == len(total)]
+        if len(parts) < 2:
+            total[:] = parts[0] if parts else 0.0
+        else:
+            with np.errstate(over="ignore", invalid="ignore"):  # loss scaling expects infinite gradients
+                np.add(parts[0], parts[1], out=total)
+                for part in parts[2:]:
+                    total += part
+                total *= 1.0 / len(parts)
         if self._is_halved(bucket):
             value = unpack(pack(value))  # as the others get it
         for member in self.members:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Sequence
-from statistics import median
+from statistics import median, median_low
+
+from goco_mpi.protocol.mean.step_orders import Waiting
 
 SLACK = 0.2
 """Time that a late member is waited for, as a part of the usual time of a gradient. It grows with the spread of the
@@ -21,6 +23,10 @@ FIRST_S = 1.0
 """Guess of the time of the first exchange, beside that of a gradient. It may include connecting to the other ranks."""
 MAX_PATIENCE = 32.0
 """Deadlines double with each step that fails, up to this factor, so that slow networks do not stop the run."""
+N_RECENT = 3
+"""The usual time of a gradient is the median of so many steps. One long step then changes no deadline."""
+GRACE_S, GRACE_GRADIENTS = 2.0, 20
+"""Seconds, and usual times of a gradient, that `Waiting.LONG` adds to a deadline."""
 
 
 class StepTimes:
@@ -29,7 +35,7 @@ class StepTimes:
     Attributes
     ----------
     gradient_s : float
-        Usual time of a gradient, as the last order said; infinity before the first one.
+        Usual time of a gradient, from the last steps or a new order; infinity before the first order.
     patience : float
         Factor of deadlines: above 1 if the last steps have failed.
     """
@@ -39,16 +45,25 @@ class StepTimes:
         self.patience = 1.0
         self._spreads: deque[float] = deque([0.0], maxlen=16)
         self._exchanges_s: deque[float] = deque(maxlen=9)
+        self._gradients_s: deque[float] = deque(maxlen=N_RECENT)
+
+    @property
+    def exchange_s(self) -> float:
+        """Usual time of an exchange; a guess before the first one."""
+        return median_low(self._exchanges_s) if self._exchanges_s else FIRST_S + self.gradient_s
 
     def slack_s(self, gradient_s: float | None = None) -> float:
         """Return how long a rank is waited for beyond the usual time of a gradient."""
         slack = min(max(SLACK, SPREAD * median(self._spreads)), MAX_SLACK)
         return slack * (self.gradient_s if gradient_s is None else gradient_s) + FLOOR_S
 
+    def grace_s(self, waiting: Waiting) -> float:
+        """Return the time that is added to the usual deadlines."""
+        return (0.0, GRACE_S + GRACE_GRADIENTS * self.gradient_s, math.inf)[waiting]
+
     def begin_step(self) -> float:
         """Return how long a step waits for late members. It is longer after each step that fails."""
-        usual_s = median(self._exchanges_s) if self._exchanges_s else FIRST_S + self.gradient_s
-        margin_s = self.patience * (self.slack_s() + EXCHANGES * usual_s)
+        margin_s = self.patience * (self.slack_s() + EXCHANGES * self.exchange_s)
         self.patience = min(2.0 * self.patience, MAX_PATIENCE)  # until a step ends
         return margin_s
 
@@ -62,5 +77,12 @@ class StepTimes:
 
     def observe_gradients(self, seconds: Sequence[float]) -> None:
         """Take in how long the gradients of the members took that are usually on time."""
-        if len(seconds) > 1 and (usual_s := median(seconds)) > 0.0:
+        usual_s = median(seconds)
+        self._gradients_s.append(usual_s)
+        self.gradient_s = median_low(self._gradients_s)
+        if len(seconds) > 1 and usual_s > 0.0:
             self._spreads.append(max(seconds) / usual_s - 1.0)
+
+    def forget_gradients(self) -> None:
+        """Drop the times of gradients, as this rank has missed the steps since then."""
+        self._gradients_s.clear()

@@ -1,0 +1,29 @@
+"""Models of real size on two ranks, without sleep: goco's DataParallel against DistributedDataParallel (gloo).
+
+It needs PyTorch in this environment, Linux, and 8 GB of memory.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterator
+from importlib.util import find_spec
+
+from benchmarks.measuring import Row, Setup, figure
+from goco_mpi.errors import InputError
+
+
+def measure(setup: Setup) -> Iterator[Row]:
+    """Yield the time of a step and the peak memory of each model."""
+    if find_spec("torch") is None:
+        raise InputError("This benchmark needs PyTorch in the environment of this Python: pip install torch.")
+    from benchmarks.network_timing import MODELS, peak_memory, step_times
+
+    setup = dataclasses.replace(setup, n_ranks=2)
+    for model in MODELS:
+        times = setup.call(step_times, model=model, n_steps=3 * setup.repeats)
+        ratios = [ours / ddp for ours, ddp in zip(times["goco"], times["ddp"], strict=True)]
+        yield figure(f"{model}: time of a step, DDP", times["ddp"], "s")
+        yield figure(f"{model}: time of a step, goco / DDP", ratios, at_most=1.0)
+        ours, ddp = (setup.call(peak_memory, model=model, method=method) for method in ("goco", "ddp"))
+        yield figure(f"{model}: peak memory, goco - DDP", [ours - ddp], "copies of the parameters", at_most=1.0)

@@ -1,0 +1,106 @@
+"""ResNet-18 and a transformer with random inputs, for `benchmarks.network_sizes`."""
+
+from __future__ import annotations
+
+import contextlib
+import resource
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
+
+import torch
+from torch import nn
+
+from goco_mpi.torch import DataParallel
+
+if TYPE_CHECKING:
+    from goco_mpi.mpi.session import Session
+
+MODELS = "ResNet-18", "transformer"
+N_WARM_UP = 2
+"""Steps that are not timed. DistributedDataParallel orders its buckets in the second one."""
+
+
+def _convolution(n_in: int, n_out: int, size: int, stride: int) -> nn.Module:
+    return nn.Sequential(nn.Conv2d(n_in, n_out, size, stride, size // 2, bias=False), nn.BatchNorm2d(n_out))
+
+
+class Residual(nn.Module):  # type: ignore[misc]  # torch may have no types here
+    """Two convolutions and a shortcut. A block that doubles the channels halves the sides of the image."""
+
+    def __init__(self, n_in: int, n_out: int) -> None:
+        super().__init__()
+        stride = n_out // n_in
+        self.long = nn.Sequential(_convolution(n_in, n_out, 3, stride), nn.ReLU(), _convolution(n_out, n_out, 3, 1))
+        self.short = nn.Identity() if stride == 1 else _convolution(n_in, n_out, 1, stride)
+
+    def forward(self, images: torch.Tensor) -> torch.Tensor:
+        """Return the sum of both ways."""
+        return (self.long(images) + self.short(images)).relu()
+
+
+def _task(model: str) -> tuple[nn.Module, torch.optim.Optimizer, torch.Tensor, torch.Tensor]:
+    """Return a module, its optimizer, and the inputs and labels of one batch."""
+    if model == "ResNet-18":  # 11.7 million parameters
+        widths = 64, 64, 64, 128, 128, 256, 256, 512, 512
+        first = _convolution(3, 64, 7, 2), nn.ReLU(), nn.MaxPool2d(3, 2, 1)
+        last = nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(512, 1000)
+        module = nn.Sequential(*first, *map(Residual, widths, widths[1:]), *last)
+        optimizer = torch.optim.SGD(module.parameters(), 1e-3, momentum=0.9)
+        return module, optimizer, torch.randn(4, 3, 224, 224), torch.randint(1000, (4,))
+    layers = (
+        nn.TransformerEncoderLayer(768, 12, 3072, 0.0, "gelu", batch_first=True, norm_first=True) for _ in range(7)
+    )
+    last = nn.LayerNorm(768), nn.Flatten(0, 1), nn.Linear(768, 8192)
+    module = nn.Sequential(nn.Embedding(8192, 768), *layers, *last)  # 62.2 million parameters
+    return (
+        module,
+        torch.optim.AdamW(module.parameters(), 1e-5),
+        torch.randint(8192, (2, 128)),
+        torch.randint(8192, (256,)),
+    )
+
+
+@contextlib.contextmanager
+def _training(session: Session, model: str, method: str) -> Iterator[tuple[nn.Module, Callable[[], None]]]:
+    """Yield a module, and the function that makes one step."""
+    torch.manual_seed(session.rank)
+    module, optimizer, inputs, labels = _task(model)
+    if method == "goco":
+        forward, end = module, DataParallel(module, optimizer, comm=session.comm).finish
+    else:
+        file = session.from_root(lambda: tempfile.mktemp(prefix="goco-ddp-"))
+        torch.distributed.init_process_group("gloo", f"file://{file}", rank=session.rank, world_size=session.size)
+        forward, end = nn.parallel.DistributedDataParallel(module), torch.distributed.destroy_process_group
+
+    def step() -> None:
+        optimizer.zero_grad()
+        nn.functional.cross_entropy(forward(inputs), labels).backward()
+        optimizer.step()
+
+    yield module, step
+    end()
+
+
+def step_times(session: Session, model: str, n_steps: int) -> dict[str, list[float]]:
+    """Return the seconds of each step of both methods, which take turns. Check that they end with equal parameters."""
+    times: dict[str, list[float]] = {"goco": [], "ddp": []}
+    with _training(session, model, "goco") as ours, _training(session, model, "ddp") as ddp:
+        for _ in range(N_WARM_UP + n_steps):
+            for found, (_, step) in zip(times.values(), (ours, ddp), strict=True):
+                begin = time.perf_counter()
+                step()
+                session.comm.Barrier()
+                found.append(time.perf_counter() - begin)
+    torch.testing.assert_close(list(ours[0].parameters()), list(ddp[0].parameters()))
+    return {method: found[N_WARM_UP:] for method, found in times.items()}
+
+
+def peak_memory(session: Session, model: str, method: str) -> float:
+    """Return the largest resident memory of a rank from start to end, in copies of the parameters."""
+    with _training(session, model, method) as (module, step):
+        for _ in range(N_WARM_UP + 2):
+            step()
+    peak = max(session.comm.allgather(1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss))
+    return float(peak / sum(parameter.nbytes for parameter in module.parameters()))

@@ -1,0 +1,81 @@
+"""The place of a rank in Lightning's training loop. Only this file reads the private counters of that loop."""
+
+from __future__ import annotations
+
+from typing import Any
+
+
+class LightningProgress:
+    """The counters of batches, steps and epochs. A late rank receives them, and so skips the batches it has missed.
+
+    Parameters
+    ----------
+    trainer : lightning.Trainer
+    """
+
+    def __init__(self, trainer: Any) -> None:
+        self._trainer, self._fit, self._epoch = trainer, trainer.fit_loop, trainer.fit_loop.epoch_loop
+
+    @property
+    def loaders(self) -> list[Any]:
+        """The loaders of the training data."""
+        return list(self._fit._combined_loader.flattened)
+
+    @property
+    def is_in_batch(self) -> bool:
+        """Whether a training batch has begun, and has not ended."""
+        counts = self._epoch.batch_progress.current
+        return bool(counts.ready > counts.completed)
+
+    @property
+    def is_last_batch(self) -> bool:
+        """Whether the epoch ends after the present batch."""
+        return bool(self._epoch._num_ready_batches_reached())
+
+    def end_epoch(self) -> None:
+        """Make the present batch the last one."""
+        self._epoch.batch_progress.is_last_batch = True
+
+    @property
+    def needs_all_ranks(self) -> bool:
+        """Whether a validation, a checkpoint or the end of an epoch follows the present batch."""
+        step = self._trainer.global_step + 1
+        periods = [getattr(callback, "_every_n_train_steps", 0) for callback in self._trainer.checkpoint_callbacks]
+        return bool(
+            self.is_last_batch
+            or step == self._trainer.max_steps
+            or any(period and step % period == 0 for period in periods)
+            or self._epoch._should_check_val_fx(self._fit._data_fetcher)
+        )
+
+    @property
+    def validates_between_steps(self) -> bool:
+        """Whether a validation can follow a batch that only accumulates gradients."""
+        trainer = self._trainer
+        period, n_batches, n_parts = (
+            trainer.val_check_batch,
+            trainer.num_training_batches,
+            trainer.accumulate_grad_batches,
+        )
+        if not trainer.enable_validation or n_parts == 1 or period in (None, n_batches):
+            return False
+        return bool(period % n_parts or (trainer.check_val_every_n_epoch is None and n_batches % n_parts > 0))
+
+    def _counters(self) -> list[Any]:
+        steps = self._epoch.automatic_optimization.optim_progress, self._epoch.manual_optimization.optim_step_progress
+        return [self._fit.epoch_progress, self._epoch.batch_progress, self._epoch.scheduler_progress, *steps]
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the counters."""
+        counters = [counter.state_dict() for counter in self._counters()]
+        return {
+            "counters": counters,
+            "logged": self._epoch._batches_that_stepped,
+            "fetched": self._fit._data_fetcher.fetched,
+        }
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        """Take over the counters of another rank."""
+        for counter, counts in zip(self._counters(), state["counters"], strict=True):
+            counter.load_state_dict(counts)
+        self._epoch._batches_that_stepped, self._fit._data_fetcher.fetched = state["logged"], state["fetched"]

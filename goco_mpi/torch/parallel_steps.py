@@ -1,0 +1,322 @@
+"""The steps of one rank behind `DataParallel`: from the events of the loop to partial means, and back."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import torch
+
+from goco_mpi.errors import RunError
+from goco_mpi.protocol.mean.step_orders import Waiting
+from goco_mpi.torch import loop_pattern, step_notes, tensor_bytes
+from goco_mpi.torch.common_settings import CommonSettings
+from goco_mpi.torch.equal_state import make_equal, say, say_repaired
+from goco_mpi.torch.logged_means import LoggedMeans
+from goco_mpi.torch.loop_hooks import LoopHooks
+from goco_mpi.torch.module_buffers import ChangedBuffers, take_buffers
+from goco_mpi.torch.module_gradients import ModuleGradients
+from goco_mpi.torch.running_statistics import RunningStatistics
+from goco_mpi.torch.sampler import Sampler
+from goco_mpi.torch.training_state import TrainingState
+
+if TYPE_CHECKING:
+    from goco_mpi.mpi.mean.partial_means import PartialMeans
+    from goco_mpi.mpi.session import Session
+
+
+class ParallelSteps:
+    """Averages the gradients at the end of each backward pass, and keeps the state of all ranks equal.
+
+    Attributes
+    ----------
+    means : PartialMeans
+    logged : LoggedMeans
+    averages : bool
+        Whether the next backward pass is averaged.
+    waits : bool
+        Whether all steps wait for all ranks.
+    meets : bool
+        Whether the next step waits for all ranks, and gives them the same running statistics.
+    is_stopped : bool
+        Whether there are no more steps.
+    n_void : int
+        Backward passes since then.
+    siblings : list of ParallelSteps
+        The steps of other modules in the same loop.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        module: torch.nn.Module,
+        state: TrainingState,
+        samplers: Sequence[Sampler],
+        means: PartialMeans,
+    ) -> None:
+        self._session, self._module, self._state, self._samplers, self.means = session, module, state, samplers, means
+        self._protocol, self._trained = means.protocol, state.trained
+        self._gradients = ModuleGradients(module, self._trained)
+        self._pattern = loop_pattern.LoopPattern(self._trained, state.followers)
+        state.followers += [self._gradients, self._pattern]
+        self._settings = CommonSettings(self._trained.optimizers)
+        self._buffers, self._statistics, self.logged = ChangedBuffers(module), RunningStatistics(module), LoggedMeans()
+        self.averages = self._sends_early = True
+        self.waits = self.meets = self.is_stopped = self._is_settled = self._any_went_on = self._differs = False
+        self.n_void = 0
+        self.siblings: list[ParallelSteps] = []
+        self._said: set[str] = set()
+        self._hooks = LoopHooks(self._trained, self)
+
+    def say_waiting(self, reason: str, steps: str = "steps") -> None:
+        """Print once why steps wait. With two ranks they always do."""
+        if self._session.size > 2 and not self.waits and self._session.root:
+            self._once(steps, lambda: say(f"{steps} wait for slow ranks, because {reason}."))
+
+    def wait_from_now(self, reason: str) -> None:
+        """Let all further steps wait for all ranks."""
+        self.say_waiting(reason)
+        self.waits = True
+
+    def share_loop(self, other: ParallelSteps) -> None:
+        """Make two objects siblings, until one of them finishes."""
+        self._said = other._said
+        for one, sibling in ((self, other), (other, self)):
+            one.siblings.append(sibling)
+            one.means.siblings.append(sibling.means)
+
+    def _once(self, topic: str, action: Callable[[], None]) -> None:
+        if topic not in self._said:
+            self._said.add(topic)
+            action()
+
+    # --- the events of the loop: see `LoopEvents` ---
+
+    def backward_begins(self) -> None:
+        """Drop what is left of a pass that has failed."""
+        for sampler in self._samplers:
+            sampler.use_drawn()
+        self._protocol.withdraw()
+        self._gradients.copies.forget()
+        self._choose_waiting()
+
+    def gradient_is_finished(self, parameter: torch.Tensor) -> None:
+        """Send what is finished while the backward pass goes on."""
+        if not (self.averages and self._sends_early) or self.is_stopped or self.siblings:  # a sibling may change it
+            return
+        copies = self._gradients.copies
+        if copies.has(parameter):
+            self._sends_early = False
+            self._protocol.withdraw()
+            copies.forget()
+            return
+        copies.add(parameter)
+        self.means.begin(self._gradients, copies.n_ready())
+
+    def backward_ended(self) -> None:
+        """Replace the gradients by their mean, or by 0 if another rank has finished."""
+        if not self.averages:
+            return
+        with torch.no_grad():
+            if not self.is_stopped:
+                self._pattern.begin_average()
+                self._average(has_batch=True)
+            if self.is_stopped:
+                self._make_void()
+
+    def update_begins(self, optimizer: torch.optim.Optimizer, loss: Any) -> Any:
+        """Prepare the same update on all ranks."""
+        if isinstance(optimizer, torch.optim.LBFGS) and loss is not None:
+            own = torch.as_tensor(loss).detach()
+            if losses := self.exchange("the loss of LBFGS", float(own)):
+                loss = torch.full_like(own, sum(losses) / len(losses))
+        if self.is_stopped:
+            optimizer.zero_grad(set_to_none=True)  # momentum and weight decay would act on zeros
+        self._settings.use_common()
+        return loss
+
+    def update_ended(self, optimizer: torch.optim.Optimizer) -> None:
+        """Return to the settings of this rank."""
+        self._settings.use_own()
+        self._pattern.optimizer_stepped(optimizer)
+
+    # --- one step ---
+
+    def _choose_waiting(self) -> None:
+        if any(isinstance(optimizer, torch.optim.LBFGS) for optimizer in self._trained.optimizers):
+            self.wait_from_now("the line search of LBFGS needs the same loss on all ranks")
+        elif self.siblings:
+            self.say_waiting("the loop has several DataParallel objects")
+        elif self._pattern.is_lasting:
+            self.say_waiting(loop_pattern.REASON)
+        self._protocol.waiting = Waiting.ALWAYS if self.waits or self.meets or self.siblings else self._pattern.waiting
+
+    def _average(self, has_batch: bool) -> bool:
+        """Make a step with the other ranks; return whether any of them had a batch."""
+        self._choose_waiting()
+        copies = self._gradients.copies
+        copies.add_rest()
+        self.means.begin(self._gradients, copies.n_ready())
+        note = self._note(has_batch)
+        while not copies.is_complete:  # a GPU still computes or copies
+            self.means.begin(self._gradients, copies.n_ready())
+
+        def encoded() -> bytes:
+            return pickle.dumps(note._replace(included=self._gradients.included))  # which `_review` may change
+
+        if not self.means.average_with_note(self._gradients, encoded, self._review):
+            self._stop()
+            return False
+        if self._differs:
+            when = f"before step {self.means.step} (later differences are repaired without a message, which is slow)"
+            self._once("repair", lambda: say_repaired(self._state.changed, self._session.rank, when))
+            self._differs = False
+        return self._read(step_notes.decode(self._protocol.notes))
+
+    def _note(self, has_batch: bool) -> step_notes.StepNote:
+        is_alone = self._session.size == 1
+        leads = self.means.leader == self._session.rank and not is_alone
+        buffers = self._buffers.take(with_statistics=self.meets) if leads else {}
+        self._trained.update()
+        return step_notes.StepNote(
+            fingerprint=(0 if is_alone else self._state.fingerprint(self.means.step)) if has_batch else None,
+            turn=self._pattern.turn,
+            settings=self._settings.own(),
+            included=self._gradients.included,
+            dense=self._gradients.dense(),
+            sparse=self._gradients.sparse(),
+            buffers=tensor_bytes.dumps(buffers) if buffers else b"",
+            values=self.logged.values(),
+            samples=[sampler.take_pending().tolist() for sampler in self._samplers],
+        )
+
+    def _review(self, encoded: Mapping[int, bytes]) -> list[int] | None:
+        """Have a step repeated if states differ, or if the vector lacks a gradient; see `Review`."""
+        notes = step_notes.decode(encoded)
+        right, wrong = step_notes.compare(notes)
+        needed = step_notes.dense_on_any(notes[rank] for rank in right)
+        included = next(iter(notes.values())).included
+        if not wrong and not needed & ~included:
+            return None
+        self._differs |= self._session.rank in wrong[:1]
+        if self._session.rank in right:
+            self._gradients.include(included | needed)
+        return right
+
+    def _read(self, notes: Mapping[int, step_notes.StepNote]) -> bool:
+        counted = [notes[rank] for rank in self._protocol.counted]
+        active = {rank: note for rank, note in notes.items() if note.fingerprint is not None}
+        current = {rank: note for rank, note in active.items() if rank not in self._protocol.behind}
+        dense = step_notes.dense_on_any(counted or notes.values())
+        self._gradients.write_means(dense, [note.sparse for note in counted])
+        self.logged.read([note.values for note in counted])
+        self._statistics.count(self.means.step)
+        for number, sampler in enumerate(self._samplers):
+            for note in counted:
+                sampler.seen += note.samples[number]
+        for rank, note in current.items():
+            if note.buffers and rank != self._session.rank:
+                take_buffers(self._module, tensor_bytes.loads(note.buffers, self._trained.parameters[0].device))
+        if active:
+            self._settings.choose([note.settings for note in (current or active).values()])
+            self._pattern.end_average([note.turn for note in active.values()])
+        return bool(active)
+
+    def exchange(self, purpose: str, value: Any) -> list[Any] | None:
+        """Return the values of all ranks, after a step that has waited for all; None if a rank has finished.
+
+        Raises
+        ------
+        RunError
+            If another rank exchanges a value for another purpose.
+        """
+        if self.is_stopped or (notes := self.means.exchange(pickle.dumps((purpose, value)))) is None:
+            self._stop()
+            return None
+        return values_for(purpose, [pickle.loads(notes[rank]) for rank in sorted(notes)])
+
+    def accompany(self) -> None:
+        """Take part in the steps with zeros until no rank has a batch; then take the state of the last one."""
+        n_steps = 0
+        while not self.is_stopped:
+            for parameter in self._trained.parameters:
+                parameter.grad = None
+            self.backward_begins()
+            if not self._average(has_batch=False):
+                break
+            n_steps += 1
+        if not self.is_stopped:
+            self._protocol.step -= 1  # the last one had no gradient
+            self.means.together(lambda: make_equal(self._session, self._state, (-n_steps,)))
+
+    # --- the end ---
+
+    def _stop(self) -> None:
+        """End the steps, as another rank has finished. The final state is fixed before the loop can change it."""
+        for steps in (self, *self.siblings):
+            steps.is_stopped = True
+        if self.means.finished:
+            self._settle(has_ended_loop=False)
+
+    def _make_void(self) -> None:
+        self.n_void += 1
+        self._gradients.copies.forget()
+        self.logged.read([])
+        for parameter in self._trained.parameters:
+            if parameter.grad is not None:
+                parameter.grad.zero_()
+        for sampler in self._samplers:
+            sampler.end()
+        if self.n_void == 3 and not self._samplers and "void" not in self._said:  # a pass of the loop may have two
+            self._said.add("void")
+            say(
+                f"another rank has finished after {self.means.step} steps, so the remaining batches of rank "
+                f"{self._session.rank} have no effect. Leave the loop if parallel.finished, or use all batches of all "
+                "ranks with `with parallel.join():` around the loop."
+            )
+
+    def _settle(self, has_ended_loop: bool) -> None:
+        """Give all ranks the newest state. Collective."""
+        if self._is_settled:
+            return
+        self._is_settled = True
+        self.means.finish(lets_others_end=any(sampler.has_run_out for sampler in self._samplers))
+        self._statistics.average(self.means.step, self.means.final_mean)
+        claim = self._protocol.version, not self.n_void
+        preference = has_ended_loop, self._session.rank not in self._protocol.behind
+        self._any_went_on = any_went_on = bool(self.means.final_mean(np.array([float(not has_ended_loop)]))[0])
+        self.means.together(lambda: make_equal(self._session, self._state, claim, preference, keeps_epoch=any_went_on))
+
+    def abandon(self) -> None:
+        """Make no more steps, without waiting for other ranks."""
+        self._hooks.remove()
+        self.is_stopped = True
+
+    def finish(self) -> None:
+        """Wait for all ranks, give them the same state, and remove the hooks. Collective."""
+        self.abandon()
+        went_on = self._is_settled
+        for sibling in self.siblings:
+            sibling.siblings.remove(self)
+        self._settle(has_ended_loop=True)
+        if self._any_went_on:  # undo what these ranks have changed since
+            self.means.together(lambda: make_equal(self._session, self._state, (not went_on,)))
+        self.n_void = 0
+        for sampler in self._samplers:
+            sampler.detach()
+
+
+def values_for(purpose: str, pairs: Sequence[tuple[str, Any]]) -> list[Any]:
+    """Return the values of pairs of a purpose and a value.
+
+    Raises
+    ------
+    RunError
+        If a pair has another purpose.
+    """
+    for other, _ in pairs:
+        if other != purpose:
+            raise RunError(f"All ranks must make the same collective calls. Got {purpose} here, and {other} elsewhere.")
+    return [value for _, value in pairs]

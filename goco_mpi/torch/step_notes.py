@@ -1,0 +1,62 @@
+"""The note that each rank sends to all others with its gradient, and the comparison of the notes of a step."""
+
+from __future__ import annotations
+
+import functools
+import operator
+import pickle
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from goco_mpi.torch.common_settings import Settings
+from goco_mpi.torch.loop_pattern import Turn
+
+
+class StepNote(NamedTuple):
+    """All that a rank contributes to a step, beside its dense gradients.
+
+    Attributes
+    ----------
+    fingerprint : int or None
+        That of its state. None if it has no more batches, and only accompanies the steps of the others.
+    turn : Turn
+    settings : Settings
+    included, dense : int
+    sparse : bytes
+        See `goco_mpi.torch.module_gradients.ModuleGradients`.
+    buffers : bytes
+        The changed buffers of the leader.
+    values : list of float
+        Numbers for `DataParallel.mean`.
+    samples : list of list of float
+        For each sampler and shard, the number of samples drawn.
+    """
+
+    fingerprint: int | None
+    turn: Turn
+    settings: Settings
+    included: int
+    dense: int
+    sparse: bytes
+    buffers: bytes
+    values: list[float]
+    samples: list[list[float]]
+
+
+def decode(notes: Mapping[int, bytes]) -> dict[int, StepNote]:
+    """Return the notes in the order of the ranks."""
+    return {rank: pickle.loads(notes[rank]) for rank in sorted(notes)}
+
+
+def compare(notes: Mapping[int, StepNote]) -> tuple[list[int], list[int]]:
+    """Return the ranks with the most frequent fingerprint, and those with another one. The lowest rank wins a tie."""
+    prints = {rank: note.fingerprint for rank, note in notes.items() if note.fingerprint is not None}
+    votes = Counter(prints.values())
+    right = max(votes, key=votes.__getitem__, default=None)
+    return [rank for rank in prints if prints[rank] == right], [rank for rank in prints if prints[rank] != right]
+
+
+def dense_on_any(notes: Iterable[StepNote]) -> int:
+    """Return the parameters that have a dense gradient on at least one rank."""
+    return functools.reduce(operator.or_, (note.dense for note in notes), 0)

@@ -1,0 +1,144 @@
+"""Lightning's features that need all ranks, in one launch."""
+
+import time
+from pathlib import Path
+
+import pytest
+
+pytestmark = [pytest.mark.mpi(min_size=3), pytest.mark.filterwarnings("ignore")]
+N_BATCHES = 12
+
+
+@pytest.fixture
+def fit(session, tmp_path):
+    """Return a function that trains a small module, and returns it with its trainer."""
+    lightning = pytest.importorskip("lightning")
+    import torch
+    from torch.utils.data import DataLoader
+
+    from goco_mpi.torch import Sampler
+    from goco_mpi.torch.lightning_strategy import LightningStrategy
+
+    directory = Path(session.comm.bcast(tmp_path))
+    data = torch.randn(2 * N_BATCHES * session.size, 4, generator=torch.Generator().manual_seed(0)).double()
+
+    class Module(lightning.LightningModule):
+        def __init__(self, each_batch):
+            super().__init__()
+            torch.manual_seed(0)
+            self.layer, self.each_batch = torch.nn.Linear(4, 1).double(), each_batch
+            self.batches, self.validated = [], []
+
+        def prepare_data(self):
+            time.sleep(0.1)
+            (directory / f"prepared.{self.global_rank}").touch()
+
+        def setup(self, stage):
+            self.prepared = [file.name for file in directory.glob("prepared.*")]
+
+        def loss(self, batch):
+            return (self.layer(batch) - batch[:, :1]).square().mean()
+
+        def training_step(self, batch, number):
+            self.batches.append(batch)
+            self.each_batch(self, number)
+            return self.loss(batch)
+
+        def validation_step(self, batch, number):
+            self.validated.append((self.global_step, self.layer.weight.tolist()))
+            self.log("score", abs(self.current_epoch - 1.0) + self.global_rank, sync_dist=True)
+            self.log("rows", float(len(batch)), reduce_fx="sum", sync_dist=True)
+
+        def configure_optimizers(self):
+            optimizer = torch.optim.AdamW(self.parameters(), 0.05)
+            return [optimizer], [torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)]
+
+    def train(each_batch=lambda module, number: None, resume=None, loader=None, **options):
+        quiet = {"logger": False, "enable_progress_bar": False, "enable_model_summary": False}
+        trainer = lightning.Trainer(
+            strategy=LightningStrategy(), default_root_dir=directory, num_sanity_val_steps=0, **quiet, **options
+        )
+        module, batches = Module(each_batch), loader(data) if loader else DataLoader(data, 2, sampler=Sampler(data))
+        trainer.fit(module, batches, DataLoader(data, len(data)), ckpt_path=resume)
+        assert session.comm.allgather(module.validated) == [module.validated] * session.size
+        return module, trainer
+
+    return train
+
+
+@pytest.mark.usefixtures("no_rank_is_late")
+@pytest.mark.parametrize("has_sampler", [True, False])
+def test_accumulation_equals_one_process_on_the_same_samples(fit, session, has_sampler):
+    import torch
+
+    loader = None if has_sampler else lambda data: torch.utils.data.DataLoader(data, 2)
+    module, trainer = fit(max_epochs=1, accumulate_grad_batches=4, loader=loader)
+    batches = torch.cat(session.comm.allgather(torch.stack(module.batches)), dim=1)
+    assert len(batches.reshape(-1, 4).unique(dim=0)) == 2 * N_BATCHES * session.size
+    twin = type(module)(None)
+    (optimizer,), _ = twin.configure_optimizers()
+    for rows in batches.reshape(3, -1, 4):
+        optimizer.zero_grad()
+        twin.loss(rows).backward()
+        optimizer.step()
+    torch.testing.assert_close(module.layer.weight, twin.layer.weight)
+    assert module.prepared == ["prepared.0"]
+    assert trainer.callback_metrics == {"score": 1 + (session.size - 1) / 2, "rows": 2 * N_BATCHES * session.size}
+
+
+@pytest.mark.parametrize("slow", [0, 2])
+def test_early_stopping_and_checkpoints_include_a_late_rank(fit, session, slow, monkeypatch, capsys):
+    import torch
+    from lightning.pytorch.callbacks import EarlyStopping, ModelCheckpoint
+
+    monkeypatch.setattr("goco_mpi.protocol.mean.step_times.FLOOR_S", 0.3)
+    released = []
+
+    def stay_away(module, number):
+        if module.current_epoch == 0 and session.rank == slow and number == 2:
+            session.comm.recv(source=1)
+        if session.rank == 1 and number >= 8 and not released:
+            released.append(session.comm.send(None, slow))
+
+    best = ModelCheckpoint(monitor="score")
+    callbacks = [EarlyStopping("score", patience=1), best]
+    module, trainer = fit(stay_away, max_epochs=9, accumulate_grad_batches=2, callbacks=callbacks)
+    assert [step for step, _ in module.validated] == [6, 12, 18]
+    assert session.rank != slow or len(module.batches) <= 3 * N_BATCHES - 6
+    assert trainer.optimizers[0].param_groups[0]["lr"] == 0.05 / 8
+    saved = torch.load(best.best_model_path)
+    assert (saved["global_step"], saved["state_dict"]["layer.weight"].tolist()) == module.validated[1]
+    assert "differed" not in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("no_rank_is_late")
+def test_a_resumed_training_equals_an_uninterrupted_one(fit):
+    whole, _ = fit(max_epochs=2, enable_checkpointing=False)
+    _, trainer = fit(max_epochs=1)
+    resumed, _ = fit(max_epochs=2, resume=trainer.checkpoint_callback.best_model_path)
+    assert resumed.validated == whole.validated[1:]
+
+
+def test_sync_dist_in_steps_waits_and_says_so(fit, session, capsys):
+    def log(module, number):
+        time.sleep(0.1 * (session.rank == 1))
+        module.log("place", float(number + session.rank), sync_dist=True)
+        assert module.trainer.callback_metrics["place"] == number + (session.size - 1) / 2
+        assert module.all_gather(session.rank).tolist() == list(range(session.size))
+
+    module, _ = fit(log, max_steps=5)
+    assert len(module.batches) == 5
+    assert session.comm.allreduce(capsys.readouterr().err).count("goco: steps wait") == 1
+
+
+@pytest.mark.usefixtures("no_rank_is_late")
+def test_an_epoch_ends_with_the_shortest_stream(fit, session, monkeypatch):
+    class Stream:
+        def __init__(self, data):
+            self.batches = data.split(2)[: 4 + session.rank]
+
+        def __iter__(self):
+            return iter(self.batches)
+
+    module, _ = fit(loader=Stream, max_epochs=2)
+    assert [step for step, _ in module.validated] == [4, 8]

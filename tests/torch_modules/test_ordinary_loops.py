@@ -1,0 +1,188 @@
+"""Ordinary loops give all ranks the same model, and a difference is repaired with a message."""
+
+import copy
+
+import pytest
+
+torch = pytest.importorskip("torch", reason="torch is not installed")
+
+import seeded_loops  # noqa: E402
+
+from goco_mpi.errors import InputError, RunError  # noqa: E402
+from goco_mpi.mpi import large_messages  # noqa: E402
+from goco_mpi.torch import DataParallel, Sampler  # noqa: E402
+
+pytestmark = pytest.mark.mpi(min_size=3)
+on_time = pytest.mark.usefixtures("no_rank_is_late")
+
+
+def linear(n_inputs=4):
+    torch.manual_seed(0)
+    model = torch.nn.Linear(n_inputs, 2).double()
+    return model, torch.optim.SGD(model.parameters(), 0.1, momentum=0.9)
+
+
+def loss(model, rank):
+    x = torch.randn(8, model.in_features, generator=torch.Generator().manual_seed(rank)).double()
+    return (model(x) - x[:, :2].sin()).square().mean()
+
+
+def step(model, optimizer, rank):
+    optimizer.zero_grad()
+    loss(model, rank).backward()
+    optimizer.step()
+
+
+def is_same(session, tensor):
+    return all(torch.equal(tensor, other) for other in session.comm.allgather(tensor.detach()))
+
+
+def printed(session, capsys):
+    return session.comm.allreduce(capsys.readouterr().err)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_combined_patterns_equal_one_process(session, seed, capsys):
+    seeded_loops.check_against_one_process(seed, session.comm)
+    messages = printed(session, capsys)
+    assert "differed" not in messages
+    assert messages.count("wait for slow ranks") == ("plain" not in seeded_loops.patterns_of(seed))
+
+
+@pytest.mark.parametrize("seed", range(8, 16))
+def test_combined_patterns_end_equal_with_late_ranks(session, seed):
+    seeded_loops.check_with_late_ranks(seed, session.comm)
+
+
+@on_time
+@pytest.mark.parametrize("skipped", [2, 4])
+def test_a_skipped_update_is_repaired_and_named(session, skipped, capsys):
+    (model, optimizer), (twin, of_twin) = linear(), linear()
+    parallel = DataParallel(model, optimizer, None, comm=session.comm)
+    for number in range(5):
+        for one, its in (model, optimizer), (twin, of_twin):
+            its.zero_grad()
+            one(torch.ones(4).double()).sum().backward()
+            if one is twin or (session.rank, number) != (0, skipped):
+                its.step()
+    parallel.finish()
+    assert parallel.step == 5
+    torch.testing.assert_close(model.weight, twin.weight)
+    when = "before step 4" if skipped == 2 else "at the end"
+    assert printed(session, capsys).count(f"weight and 3 more tensors of rank 0 differed {when}") == 1
+
+
+@on_time
+def test_finish_finds_one_other_entry_of_a_large_tensor(session, monkeypatch, capsys):
+    monkeypatch.setattr(large_messages, "PART_BYTES", 50_000)  # as a tensor above 2 GiB
+    model, optimizer = linear(10_000)
+    before, parallel = model.weight.clone(), DataParallel(model, optimizer, comm=session.comm)
+    model.weight.data[1, 777] += 1e-15 * (session.rank == 1)
+    parallel.finish()
+    assert torch.equal(model.weight, before)
+    assert "weight of rank 1 differed at the end" in printed(session, capsys)
+
+
+def test_a_late_rank_receives_groups_and_unfrozen_layers(session, monkeypatch, capsys):
+    monkeypatch.setattr("goco_mpi.protocol.mean.step_times.FLOOR_S", 0.3)
+    model, _ = linear()
+    model.weight.requires_grad_(False)
+    optimizer, average = torch.optim.Adam([model.bias]), torch.optim.swa_utils.AveragedModel(model)
+    parallel, n_own, n_after = DataParallel(model, optimizer, average, comm=session.comm), 0, 0
+    while not parallel.finished and n_after < 4:
+        if (session.rank, n_own) == (2, 1):
+            session.comm.recv(source=0)
+        if (session.rank, n_own) == (0, 6):
+            session.comm.send(None, 2)
+        if n_own == 3:  # rank 2 has the group by then
+            optimizer.add_param_group({"params": model.weight.requires_grad_(True)})
+        step(model, optimizer, session.rank)
+        average.update_parameters(model)
+        n_own, n_after = n_own + 1, n_own * (session.rank == 2)
+    parallel.finish()
+    assert len(optimizer.param_groups) == 2
+    assert average.n_averaged == parallel.step >= 10
+    assert is_same(session, model.weight)
+    assert not torch.equal(model.weight, linear()[0].weight)
+
+
+def test_lbfgs_with_a_line_search_equals_one_process(session):
+    def train(model, ranks):
+        optimizer = torch.optim.LBFGS(model.parameters(), max_iter=4, line_search_fn="strong_wolfe")
+        parallel = DataParallel(model, optimizer, comm=session.comm) if len(ranks) == 1 else None
+
+        def closure():
+            optimizer.zero_grad()
+            (value := sum(loss(model, rank) for rank in ranks) / len(ranks)).backward()
+            return value.detach()
+
+        optimizer.step(closure)
+        if parallel:
+            parallel.finish()
+        return model.weight
+
+    torch.testing.assert_close(train(linear()[0], [session.rank]), train(linear()[0], range(session.size)))
+
+
+@on_time
+def test_steps_after_an_early_stop_end_and_change_nothing(session, capsys):
+    model, optimizer = linear()
+    parallel, weights = DataParallel(model, optimizer, wait=True, comm=session.comm), []
+    while parallel.step < (3 if session.rank == 1 else 9):
+        step(model, optimizer, session.rank)
+        weights.append(model.weight.clone())
+    parallel.finish()
+    assert parallel.step == 3
+    assert all(torch.equal(weight, model.weight) for weight in weights[2:])
+    assert printed(session, capsys).count("parallel.join()") == session.size - 1
+
+
+@on_time
+def test_buffers_of_the_leader_travel_with_each_step(session):
+    model, optimizer = linear()
+    model.register_buffer("codes", torch.zeros(3))
+    model.register_buffer("later", None)
+    model.register_buffer("empty", torch.zeros(0))
+    model.register_buffer("graph", torch.eye(3).to_sparse())
+    model.register_buffer("cache", torch.zeros(1 + session.rank), persistent=False)
+    parallel = DataParallel(model, optimizer, comm=session.comm)
+    for number in range(2):
+        model.codes.data += 1 + session.rank
+        model.later = torch.ones(number + session.rank + 1)
+        step(model, optimizer, session.rank)
+        assert (model.codes.tolist(), len(model.later)) == ([number + 1] * 3, number + 1)
+    parallel.finish()
+    assert len(copy.deepcopy(model).cache) == 1 + session.rank
+
+
+@on_time
+def test_a_prefetching_loader_has_each_epoch_once(session):
+    (model, optimizer), sampler, epochs = linear(), Sampler(range(8 * session.size)), []
+    loader = torch.utils.data.DataLoader(range(99), 2, sampler=sampler, num_workers=1, prefetch_factor=16)
+    parallel = DataParallel(model, optimizer, sampler, comm=session.comm)
+    for _ in sampler.epochs(2):
+        epochs.append([])
+        for rows in loader:
+            epochs[-1] += rows.tolist()
+            step(model, optimizer, session.rank)
+    parallel.finish()
+    epochs.append(list(sampler))
+    assert [sorted(session.comm.allreduce(rows)) for rows in epochs] == [list(range(8 * session.size))] * 3
+
+
+def test_ranks_that_update_after_different_batches_get_an_error(session):
+    model, optimizer = linear()
+    parallel = DataParallel(model, optimizer, wait=True, comm=session.comm)
+    with pytest.raises(RunError, match="different places of the loop"):
+        for number in range(40):
+            loss(model, session.rank).backward()
+            if (number + (session.rank == 1)) % 2:
+                optimizer.step()
+    parallel.finish()
+
+
+def test_wrong_arguments_are_refused_on_all_ranks(session):
+    with pytest.raises(InputError, match=r"weight is \(2, 4\) .* on rank 0, and \(2, 5\) .* on rank 2"):
+        DataParallel(*linear(4 + (session.rank == 2)), comm=session.comm)
+    with pytest.raises(InputError, match="Got range: leave it out"):
+        DataParallel(*linear(), range(3), comm=session.comm)
