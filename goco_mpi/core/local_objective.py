@@ -235,7 +235,9 @@ class ModelObjective(LocalObjective):
         result = copy.copy(self)
         vars(result).pop("_owned_places", None)
         result.owned = replace(
-            self.owned, weights=np.repeat(owned, self.sizes) * per_row, l2_weight=float(owned.sum()) / n_shards
+            self.owned,
+            weights=np.repeat(owned.astype(np.float64), self.sizes) * per_row,
+            l2_weight=float(owned.sum()) / n_shards,
         )
         return result
 

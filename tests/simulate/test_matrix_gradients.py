@@ -85,7 +85,7 @@ def test_stacked_gradients_agree_with_single_ones(name, seed):
     expected = np.array([local.gradient(row) for local, row in zip(local_objectives, x, strict=True)])
     assert np.abs(expected).max() > 0.1
     # The order of summation differs.
-    np.testing.assert_allclose(out, expected, rtol=0, atol=1e-13)
+    np.testing.assert_allclose(out, expected, rtol=1e-15, atol=1e-13)
 
 
 @pytest.mark.usefixtures("size_limit")
@@ -103,14 +103,14 @@ def test_stacked_gradients_support_other_weights_and_parts(name, reweigh):
         held = slice(start, start + local.n_shards)
         local = local if weights is None else local.reweighted(weights[held])
         terms = [local.gradient(x[i], int(k)) for k in np.flatnonzero(parts[held])]
-        np.testing.assert_allclose(out[i], sum(terms, start=np.zeros_like(x[i])), rtol=0, atol=1e-13)
+        np.testing.assert_allclose(out[i], sum(terms, start=np.zeros_like(x[i])), rtol=1e-15, atol=1e-13)
     if reweigh:
         stacked.into(out, x, ALL, weights)
         expected = [
             local.reweighted(weights[start : start + local.n_shards]).gradient(row)
             for local, start, row in zip(local_objectives, stacked.starts, x, strict=True)
         ]
-        np.testing.assert_allclose(out, expected, rtol=0, atol=1e-13)
+        np.testing.assert_allclose(out, expected, rtol=1e-15, atol=1e-13)
 
 
 @pytest.mark.usefixtures("size_limit")

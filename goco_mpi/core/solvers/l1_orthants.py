@@ -37,6 +37,7 @@ MEMORY = 0.3
 MIN_CURVATURE_ON_FACE = 0.2
 """Part of the curvature of a step that must be in the coefficients that still move."""
 MAX_SCALE = 2.0
+"""Largest factor on the inverse of the preconditioner."""
 HEAD_GROWTH = 128
 """Columns that the head gains with each later working set."""
 
@@ -154,7 +155,8 @@ class OrthantSteps:
 
     def _step(self, slopes: Array, moves: Mask, faces: list[Face]) -> Array:
         """Return the step of L-BFGS for the coefficients that move. `StepHistory` needs these to stay the same."""
-        mask = moves.astype(np.float64)
+        assert self.diagonal is not None
+        mask, fixed = moves.astype(np.float64), self.diagonal * ~moves
         inverses, step, used = self._inverses * self._table(mask), -slopes * mask, []
 
         def solve(vector: Array) -> Array:
@@ -167,8 +169,9 @@ class OrthantSteps:
             return out.reshape(-1)
 
         for s, y in reversed(self._pairs):
-            curvature, whole, along = sweep(totals=[(1.0, s, y, mask), (1.0, s, y), (1.0, s, step)])
-            if curvature > MIN_CURVATURE_ON_FACE * whole > 0.0:
+            products = [(1.0, s, y, mask), (1.0, s, y), (1.0, s, s, fixed), (1.0, s, step)]
+            curvature, whole, off_face, along = sweep(totals=products)
+            if curvature > MIN_CURVATURE_ON_FACE * whole and whole > off_face:
                 used.append((s, y, curvature, along))
                 sweep((step, [(1.0, step), (-along / curvature, y, mask)]))
         step = solve(step)

@@ -33,6 +33,10 @@ GROWTH = 6
 """Largest ratio of a large working set to the parameters that are not 0."""
 ROUNDED_ERROR = 1e-10
 """Relative remaining error at which the loss may stop falling because of rounding errors."""
+ERROR_PER_FALL = 10.0
+"""The estimated remaining error, relative to the fall of F in all steps of a large working set."""
+MIN_ERROR_OF_LARGE = 1e-9
+"""Relative remaining error at which these steps end with any tolerance."""
 MAX_IDLE_SETS, MAX_REJECTIONS = 4, 20
 SAFE_CHANGE = 3.0
 """Change of the outputs to which a rejected step is cut. An exponential makes Newton steps far too long."""
@@ -218,7 +222,8 @@ class L1Solver(Solver):
             known = steps.diagonal > 0.0
             self.gap = max(self.gap, float(np.max(slopes[known] ** 2 / steps.diagonal[known])))
             if isinstance(steps, OrthantSteps):
-                self.gap, aim = max(self.gap, self._value_of_set - value), max(aim, ROUNDED_ERROR)
+                self.gap = ERROR_PER_FALL * max(self.gap, self._value_of_set - value)
+                aim = max(aim, MIN_ERROR_OF_LARGE)
             self._progress.observe(value, self._noise, self.gap)
         self.gap, self._value_of_set = min(self.gap, abs(value)), value
         is_idle = self._progress.n_idle >= MAX_IDLE_SETS
