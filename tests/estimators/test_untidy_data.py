@@ -81,9 +81,9 @@ def test_correlated_columns_of_few_rows_converge_soon():
     x, y, labels, rng = sample(60, 10)
     x = x @ rng.normal(size=(10, 5000)) + 0.1 * rng.normal(size=(60, 5000))
     x[:, 0] *= 1e3
-    close(Ridge(max_iter=120).fit(x, y).coef_, sk.Ridge(solver="svd").fit(x, y).coef_)
+    close(Ridge(max_iter=60).fit(x, y).coef_, sk.Ridge(solver="svd").fit(x, y).coef_)
     span = np.linalg.qr(x.T)[0]
-    close(LogisticRegression(max_iter=200).fit(x, labels).coef_, newton(x @ span, labels).coef_ @ span.T)
+    close(LogisticRegression().fit(x, labels).coef_, newton(x @ span, labels).coef_ @ span.T)
 
 
 def categories(n_rows=12_000):

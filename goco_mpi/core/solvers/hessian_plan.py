@@ -33,8 +33,8 @@ NEGLIGIBLE_PENALTY = 1e-5
 """Penalty, relative to the curvature of a typical column, that does little to choose among solutions."""
 SIMILAR_SQUARES = 1e3
 """Ratio of the largest to the smallest mean square up to which columns need no scaling."""
-OUTLYING_SQUARE = 100.0
-"""Ratio of a column's mean square to the median from which it is in the head of wide dense data."""
+OUTLYING_DENSE, OUTLYING_SPARSE = 1e2, 1e7
+"""Ratio of a column's mean square to the median from which isotropic steps need it in the head."""
 MAX_LAST_RESORT = 4200
 """Largest number of columns whose Hessian is used whole after a part of it has been too slow."""
 
@@ -106,20 +106,23 @@ def plans_in_turn(columns: Columns, l2: Array, n_outputs: int, quadratic: bool) 
         return [usual]
     squares = columns.squares[: len(l2) - columns.has_intercept]
     intercept, has_few_rows = np.arange(len(squares), len(l2)), columns.n_rows <= len(l2)
-    plans, last = [usual], []
+    last = []
     if n_outputs * len(l2) ** 2 <= MAX_LAST_RESORT**2:
         last = [plan_hessian(columns, l2, n_outputs, quadratic, whole=True)]
     if not (quadratic or columns.is_dense):
-        return plans + last
-    median, are_similar = np.median(squares), squares.max() <= SIMILAR_SQUARES * squares.min()
-    if columns.is_dense:
-        largest = np.sort(np.argsort(squares, kind="stable")[-len(usual.head) :])
-        head = np.append(largest[squares[largest] > OUTLYING_SQUARE * median], intercept)
-        plans = [HessianPlan(head, is_isotropic=True)] if has_few_rows else []
-        plans += [] if has_few_rows and (are_similar or last) else [HessianPlan(head)]
-    if quadratic and l2.max() <= NEGLIGIBLE_PENALTY * columns.weight * median and (has_few_rows or are_similar):
-        plans = [HessianPlan(intercept, is_isotropic=True), *([] if last else plans)]
-    return plans + last
+        return [usual, *last]
+    median = np.median(squares)
+    large = np.flatnonzero(squares > (OUTLYING_DENSE if columns.is_dense else OUTLYING_SPARSE) * median)
+    head = np.append(np.sort(large[np.argsort(squares[large], kind="stable")[-len(usual.head) :]]), intercept)
+    scaled = HessianPlan(head) if columns.is_dense else usual
+    plans = [scaled, *last]
+    if has_few_rows:
+        has_tiny = ((squares + l2.max() / columns.weight) * SIMILAR_SQUARES < median).any()
+        plans = [HessianPlan(head, is_isotropic=True), *(last or [scaled] * bool(has_tiny))]
+    seeks_smallest = quadratic and l2.max() <= NEGLIGIBLE_PENALTY * columns.weight * median
+    if seeks_smallest and (len(large) if has_few_rows else squares.max() <= SIMILAR_SQUARES * squares.min()):
+        plans = [HessianPlan(intercept, is_isotropic=True), *(last or plans)]
+    return plans
 
 
 def _heaviest(columns: Columns, l2: Array, size: int) -> NDArray[np.intp]:

@@ -18,6 +18,10 @@ from goco_mpi.core.vectors import Array
 
 NO_CURVATURE = 1e-10
 """Relative change of the slope along a step up to which it may be a rounding error."""
+MAX_GROWTH = 1e3
+"""Factor by which the rounding errors of a gradient may grow when it is interpolated from others."""
+SHORTEST = 0.03
+"""Smallest part of a step that is tried next. The parabola through an exponential loss asks for far less."""
 
 
 class LineSearch:
@@ -53,7 +57,7 @@ class LineSearch:
         self.gradient = self._step = np.empty(0)
         self.slope = 0.0
         self._checksum = vectors.checksum(point)
-        self._shortest = 1.0
+        self._shortest = self._growth = 1.0
         self.history.clear()
 
     def propose(self, step: Array) -> None:
@@ -69,10 +73,13 @@ class LineSearch:
         numbers = np.array([self._checksum, self.n_rejected], dtype=np.float64)
         return np.append(self.trial / n_pieces, numbers) if self._sends_trial else numbers
 
-    def take_sum(self, total: Array, n_pieces: int, penalty: Penalty | None, noise: float) -> bool:
+    def take_sum(
+        self, total: Array, n_pieces: int, penalty: Penalty | None, noise: float, quadratic: bool = False
+    ) -> bool:
         """Accept the trial, or choose a shorter step. Return whether it was accepted.
 
-        ``noise`` is the possible rounding error of F. Within it the slopes at both ends of the step decide.
+        ``noise`` is the possible rounding error of F. Within it the slopes at both ends of the step decide. For a
+        ``quadratic`` loss they give the minimum along the step, with which L-BFGS is the conjugate gradient method.
         """
         size = len(self.point)
         if round(total[-1]) != n_pieces * self.n_rejected:
@@ -88,6 +95,18 @@ class LineSearch:
         slope, *squares = sweep((gradient, [(1.0, total[:size]), *of_penalty]), totals=totals).tolist()
         value = float(total[size]) + 0.5 * sum(squares)
         if self.value is not None:
+            length = self.slope / (self.slope - slope) if quadratic and self.slope < min(slope, 0.0) else math.inf
+            self._growth = abs(1.0 - length) * self._growth + length
+            if length > 1.0 / MAX_GROWTH and self._growth < MAX_GROWTH:
+                value -= 0.5 * (1.0 - length) * slope
+                self.slope, slope = length * self.slope, 0.0
+                sweep(
+                    (gradient, [(length, gradient), (1.0 - length, self.gradient)]),
+                    (self.trial, [(length, self.trial), (1.0 - length, self.point)]),
+                    (step, [(length, step)]),
+                )
+            else:
+                self._growth = 1.0
             rise = value - self.value
             if abs(rise) <= noise:
                 rise = 0.5 * (self.slope + slope)
@@ -96,18 +115,13 @@ class LineSearch:
                 return False
             if slope - self.slope > NO_CURVATURE * abs(self.slope):
                 self.history.add(self._step, self.gradient, gradient, slope - self.slope)
-        self.point, self.value, self.gradient, self._step, self._shortest = (
-            self.trial,
-            value,
-            gradient,
-            np.empty(0),
-            1.0,
-        )
+        self.point, self.value, self.gradient = self.trial, value, gradient
+        self._step, self._shortest = np.empty(0), 1.0
         return True
 
     def _shorten(self, rise: float) -> None:
         """Go to the minimum of the parabola along the step. Each rejection in a row allows a greater reduction."""
         self.n_rejected += 1
-        self._shortest *= 0.2
+        self._shortest = max(0.2 * self._shortest, SHORTEST)
         best = 0.5 * self.slope / (self.slope - rise) if rise > 0.0 > self.slope > -math.inf else 0.0
         self.propose(self._step * max(best, self._shortest))

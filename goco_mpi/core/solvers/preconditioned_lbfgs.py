@@ -190,7 +190,8 @@ class PreconditionedLbfgs(Solver):
 
     def _take_gradient(self, total: Array, n_pieces: int) -> None:
         search, is_first = self.search, self.search.value is None
-        accepted = search.take_sum(total, n_pieces, self._penalty, self._noise)
+        is_conjugate = self._quadratic and len(self._plan.head) < len(self._l2)
+        accepted = search.take_sum(total, n_pieces, self._penalty, self._noise, is_conjugate)
         self.n_passes += self._fraction == 1.0
         self._n_sample_steps += self._fraction < 1.0
         self._age += accepted
