@@ -34,7 +34,7 @@ PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-com
 install = $(if $(findstring $(1),$(TOOLS)),,$(PIP) --editable '.[$(1)]')
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large test-oldest test-2gib whole-job jobscripts soak soak-sums soak-groups soak-means lint type docs package coverage ci bench paper regimes plan faults clean
+.PHONY: help setup run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large test-sklearn test-oldest test-2gib whole-job jobscripts soak soak-sums soak-groups soak-means lint type docs package coverage ci bench paper regimes plan faults clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z0-9%-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
@@ -93,6 +93,9 @@ test-torch: $(READY)  ## install PyTorch and test with it: make VENV=.venv-torch
 	$(PYTEST) -q -m "not mpi" $(CHOICE) tests/torch_modules goco_mpi/torch; serial=$$?; \
 	  tests/keep_going.sh $(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q $(CHOICE) tests/torch_modules && test $$serial = 0
 	$(PYTEST) -q --goco-mpiexec='$(MPIEXEC)' tests/docs/test_blocks.py -k 'readers and torch'
+
+test-sklearn: $(READY)  ## run scikit-learn's own tests with our estimators
+	OMP_NUM_THREADS=1 $(BIN)/python tests/scikit_learn/substituted.py $(ARGS)
 
 test-oldest:  ## install from a git URL with the lowest allowed versions, and test with Debian's Open MPI
 	$(PYTHON) tests/oldest.py

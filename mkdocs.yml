@@ -13,7 +13,9 @@ theme:
       toggle: {icon: material/weather-sunny, name: Light}
 docs_dir: docs
 site_dir: site
-exclude_docs: hooks.py
+exclude_docs: |
+  hooks.py
+  images/*.py
 not_in_nav: /adr/  # decisions are for those who change the code
 extra_css: [site.css]
 hooks: [docs/hooks.py]
@@ -99,4 +101,5 @@ nav:
       - contributing.md
       - Architecture: architecture.md
       - Adding a method: adding-a-method.md
+      - Adding a loss: adding-a-loss.md
       - changelog.md

@@ -30,7 +30,17 @@ BENCHMARKS = (
     "networks",
     "network_accuracy",
 )
-ON_REQUEST = ("workloads", "cores", "slowed_job")
+ON_REQUEST = (
+    "workloads",
+    "cores",
+    "slowed_job",
+    "gossip",
+    "tables",
+    "real_tables",
+    "network_sizes",
+    "sparse_models",
+    "agreement",
+)
 """Benchmarks that need much time or further packages, and only run if they are named."""
 
 
