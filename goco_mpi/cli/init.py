@@ -25,7 +25,11 @@ REASONS = {
     "ignore": "no features, such as identifiers of rows",
     "skip_unlabelled": "some rows have no target",
     "test_fraction": "kept for the score that is printed at the end",
+    "preconditioned": "far fewer rounds than the plain form",
+    "late_messages": "steps are long, so that older parameters would hold the others back",
 }
+CHOSEN = ("source", "target", "ignore", "skip_unlabelled", "test_fraction")
+GOSSIP = {"preconditioned": True, "late_messages": "skip"}
 SHOWN_LABELS = 5
 SHOWN_COLUMNS = 30
 
@@ -40,17 +44,32 @@ def run(options: argparse.Namespace) -> int:
     given = data_keys(options.set, "init")
     if options.model is not None:
         parse_config({"model": {"kind": options.model}})
+    method = {} if options.method is None else _method_keys(options.method)
     found = look_at(keys_of_source(options.data, options.target, **given), options.model)
+    parse_config({"model": {"kind": found.model}, "method": method})
     for name in found.config.ignore[len(given.get("ignore", ())) :]:
         notify(f"column {name!r} is left out, as it identifies rows or holds no single values. See data.ignore.")
     for doubt in found.doubts:
         notify(doubt)
-    for line in _lines(found, flat(given)):
+    for line in _lines(found, flat(given), method):
         print(_escaped(line))
     return 0
 
 
-def _lines(found: FirstLook, given: dict[str, Any]) -> Iterator[str]:
+def _method_keys(kind: str) -> dict[str, Any]:
+    from goco_mpi.core.methods import method_class
+
+    method = method_class(kind)
+    known = method.options.__struct_fields__ if method.exchange == "gossip" else ()
+    return {"kind": kind} | {key: value for key, value in GOSSIP.items() if key in known}
+
+
+def _keys(values: dict[str, Any]) -> Iterator[str]:
+    for key, value in values.items():
+        yield f"{key} = {json.dumps(value, ensure_ascii=False)}" + (f"  # {REASONS[key]}" if key in REASONS else "")
+
+
+def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> Iterator[str]:
     from goco_mpi.core.objectives import is_regression
 
     labels = "" if is_regression(found.model) else ", labels " + _some(list(found.labels), SHOWN_LABELS)
@@ -61,14 +80,16 @@ def _lines(found: FirstLook, given: dict[str, Any]) -> Iterator[str]:
     yield "# Check it:  goco check EXPERIMENT.toml --ranks 8"
     yield "# Train:     mpiexec -n 8 goco run EXPERIMENT.toml"
     yield from ("", "[data]")
-    chosen = {key: value for key in ("source", *REASONS) if (value := getattr(found.config, key))}
+    chosen = {key: value for key in CHOSEN if (value := getattr(found.config, key))}
     if found.has_test:
         chosen.pop("test_fraction", None)
-    for key, value in (chosen | given | chosen).items():
-        yield f"{key} = {json.dumps(value, ensure_ascii=False)}" + (f"  # {REASONS[key]}" if key in REASONS else "")
+    if method.get("kind", "lbfgs") != "lbfgs" and "preconditioned" not in method:
+        chosen["standardize"] = given.get("standardize", True)
+    yield from _keys(chosen | given | chosen)
     yield from ("", "[model]")
     yield f'kind = "{found.model}"' + (f"  # {MODELS[found.model]}" if found.model in MODELS else "")
     yield "# l2 = 0.001  # strength of the regularisation; default: as in scikit-learn"
+    yield from ("", "[method]", *_keys(method)) if method else ()
     yield from ("", "[checkpoint]", "every = 10  # rounds; after a failure continue with goco run --resume")
 
 

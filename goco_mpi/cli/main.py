@@ -98,6 +98,7 @@ def _add_init(parser: argparse.ArgumentParser) -> None:
         "--target", metavar="NAME", help="column (CSV, Parquet), dataset (HDF5) or file (.npy) to predict"
     )
     parser.add_argument("--model", metavar="KIND", help="value for model.kind (default: chosen from the target)")
+    parser.add_argument("--method", metavar="KIND", help="value for method.kind, such as goco (default: lbfgs)")
     _add_data_keys(parser)
 
 

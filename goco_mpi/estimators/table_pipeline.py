@@ -55,14 +55,17 @@ def _on_text(method: str, *arguments: Any, **options: Any) -> Steps:
     return [attrgetter("str"), methodcaller(method, *arguments, **options)]
 
 
+def _pattern(marks: tuple[str, ...]) -> str:
+    return rf"^\s*(?:{'|'.join(map(re.escape, marks))})\s*$"
+
+
 def _cleaned(marks: tuple[str, ...]) -> Steps:
     """Return the steps from any column to text, which is empty for a missing value."""
-    pattern = f"^(?:{'|'.join(map(re.escape, marks))})$"
     return [
         methodcaller("astype", "string"),
         methodcaller("fillna", ""),
         *_on_text("strip"),
-        *_on_text("replace", pattern, "", regex=True),
+        *_on_text("replace", _pattern(marks), "", regex=True),
     ]
 
 
@@ -77,9 +80,10 @@ def _to_words(column: Column, encoding: Encoding) -> Steps:
 def _to_numbers(column: Column, encoding: Encoding) -> Steps:
     marks, days = cells.NO_NUMBER + encoding.missing, methodcaller("div", pd.Timedelta(days=1))
     steps: Steps
+    gaps = methodcaller("replace", _pattern(marks), np.nan, regex=True)
     if column.kind == "date":
         form = column.date_format
-        steps = [methodcaller("astype", object), methodcaller("replace", dict.fromkeys(marks))]
+        steps = [gaps]
         steps += [
             functools.partial(pd.to_datetime, format=form, utc=True),
             methodcaller("sub", pd.Timestamp(0, unit="s", tz="UTC")),
@@ -90,7 +94,7 @@ def _to_numbers(column: Column, encoding: Encoding) -> Steps:
     elif column.kind == "boolean":
         steps = [*_cleaned(marks), *_on_text("lower"), methodcaller("replace", {"true": "1", "false": "0", "": None})]
     else:
-        steps = [methodcaller("replace", dict.fromkeys(marks)), pd.to_numeric] if column.has_gaps else []
+        steps = [gaps, pd.to_numeric]
         if encoding.missing:
             steps.append(
                 methodcaller("replace", cells.read_numbers(texts(encoding.missing), encoding.decimal).tolist(), np.nan)

@@ -31,7 +31,6 @@ _WIDE_ENCODINGS = {
     rb"([^\0]\0){4}": "utf-16-le",
     rb"(\0[^\0]){4}": "utf-16-be",
 }
-_LINE_END = re.compile(rb"\r\n?|\n")
 
 
 def within_quotes(text: bytes, start: int, stop: int, separators: bytes, at_start: bool = False) -> bool:
@@ -61,11 +60,17 @@ def within_quotes(text: bytes, start: int, stop: int, separators: bytes, at_star
 def line_end(text: bytes, start: int, least: int, separators: bytes) -> int | None:
     """Return the place behind the first line break from ``least`` on that is not quoted. A line begins at ``start``."""
     is_open = False
-    while least >= 0 and (found := _LINE_END.search(text, least)):
-        is_open = within_quotes(text, start, found.start(), separators, is_open)
+    while 0 <= least < len(text):
+        places = [text.find(mark, least, least + WINDOW_BYTES) for mark in (b"\n", b"\r")]
+        if max(places) < 0:
+            least += WINDOW_BYTES
+            continue
+        found = min(place for place in places if place >= 0)
+        is_open = within_quotes(text, start, found, separators, is_open)
+        start = found + 1 + text.startswith(b"\r\n", found)
         if not is_open:
-            return found.end()
-        start, least = found.end(), text.find(b'"', found.end())
+            return start
+        least = text.find(b'"', start)
     return None
 
 

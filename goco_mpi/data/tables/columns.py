@@ -6,6 +6,7 @@ import re
 import unicodedata
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from typing import Any
 
 import msgspec
@@ -120,9 +121,13 @@ class Names:
         if len(self._places) < len(names):
             name = Counter(names).most_common(1)[0][0]
             raise InputError(f"{subject} must have columns of different names. Several are called {name!r}.")
-        self._similar: dict[str, int | None] = {}
-        for place, name in enumerate(map(folded, names)):
-            self._similar[name] = None if name in self._similar else place
+
+    @cached_property
+    def _similar(self) -> dict[str, int | None]:
+        found: dict[str, int | None] = {}
+        for place, name in enumerate(map(folded, self.all)):
+            found[name] = None if name in found else place
+        return found
 
     def place(self, name: str) -> int | None:
         """Return the position of a column, if there is one of this name."""

@@ -23,6 +23,7 @@ from goco_mpi.data.tables.columns import listed
 from goco_mpi.data.tables.csv_layout import Layout, decoded, find_layout
 from goco_mpi.data.tables.encoding import Encoding
 from goco_mpi.data.tables.table_files import TableFiles
+from goco_mpi.data.tables.wide_text import wide_columns
 from goco_mpi.errors import InputError
 
 FIRST_BYTES = 1 << 20
@@ -75,8 +76,6 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             with as_input_error(f"{self.subject(file)} is not a CSV file"):
                 if re.match(rb"PK\x03\x04|\xd0\xcf\x11\xe0", text):
                     raise ValueError("it is a zip archive or a workbook. Unpack it, or save it as CSV")
-                if size > text_files.MAX_LINE_BYTES <= len(text) and not re.search(rb"[\r\n]", text):
-                    raise self.too_long(file)
                 found = find_layout(self.subject(file), text, len(text) < size, config, known)
             if found is not None:
                 return found
@@ -122,6 +121,14 @@ class CsvFiles(text_files.TextFiles, TableFiles):
 
     def first_rows(self, names: Sequence[str]) -> dict[str, Any]:
         """See `TableFiles`."""
+        found, layout = {}, self._layout(0)
+        with contextlib.suppress(pa.ArrowInvalid, UnicodeError):  # pyarrow recognises plain numbers much faster
+            table = self._parse(decoded(self._first_text(0), self.config.encoding).encode(), layout, {}, [])
+            pairs = zip(layout.names, table, strict=True)
+            found = {name: values for name, values in pairs if cells.typed_kind(values.type) == "number"}
+        return found | self._first_words([name for name in names if name not in found])
+
+    def _first_words(self, names: Sequence[str]) -> dict[str, Any]:
         try:
             found = self.columns(Block(0, 0), self._first_text(0), dict.fromkeys(names, False))
         except CellError as error:
@@ -138,7 +145,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         if trained:
             names = [column.name for column in trained.columns if column.kind == "number"]
         votes, unclear = {".": 0, ",": 0}, None
-        for name, values in self.first_rows(names[:1000]).items():
+        for name, values in self._first_words(names[:1000]).items():
             words = cells.words_of(values, cells.NO_NUMBER + self.config.missing).words
             point, comma = (cells.matching(words, cells.NUMBER[mark] + "|^$") for mark in votes)
             if (point | comma).mean() > 0.5:
@@ -180,15 +187,21 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             found = f"Expected {row.expected_columns} columns, got {row.actual_columns}"
             advice = f"Correct the line, or set data.separator (now {layout.separator!r}) or data.skip_rows."
             raise CellError(f" is not a CSV file: {found}", (row.number or 1) - 1, f": {row.text[:60]!r}. {advice}")
-        return table.num_rows, table.columns
+        return len(table[0]), table
 
     def _parse(self, text: bytes, layout: Layout, places: Mapping[int, bool], wrong: list[Any]) -> Any:
+        """Return a list of columns; without ``places`` all, with the types that they seem to have."""
+
         def on_other_length(row: Any) -> str:
             if not row.text.replace(layout.separator, "").strip().strip("\x1a"):
                 return "skip"
             wrong.append(row)
             return "error"
 
+        marks, width = cells.NO_NUMBER + self.config.missing, len(layout.names)
+        wanted = places or dict.fromkeys(range(width), True)
+        if self.decimal == "." and (wide := wide_columns(text, layout.separator, width, wanted, marks)):
+            return wide
         words = pa.dictionary(pa.int32(), pa.string())
         types = {str(place): pa.float64() if is_number else words for place, is_number in places.items()}
         return pyarrow.csv.read_csv(
@@ -206,7 +219,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 check_utf8=False,
                 column_types=types,
                 include_columns=list(types),
-                null_values=cells.NO_NUMBER + self.config.missing,
+                null_values=marks,
                 decimal_point=self.decimal,
             ),
-        )
+        ).columns

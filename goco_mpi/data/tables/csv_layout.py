@@ -106,7 +106,7 @@ def find_layout(subject: str, text: bytes, is_all: bool, config: DataConfig, kno
     lines = tried[separator]
     if not lines:
         raise InputError(f"{subject} is empty.")
-    if not config.separator and wanted == {folded(lines[0].text)}:  # one column, perhaps with decimal commas
+    if not config.separator and wanted == {folded(lines[0].text[:1000])}:  # one column, perhaps with decimal commas
         separator, lines = "\t", tried.get("\t", lines)
     width = _width(lines)
     place, has_header = _first_line(lines, width, wanted, config.skip_rows is not None)
