@@ -157,6 +157,7 @@ class ColumnSums:
         if self.error is not None:
             return
         is_last_free = columns.used[-1:].tolist() == [columns.n_all - 1] and objective.penalty.is_free(-1)
+        is_last_free &= terms.may_have_intercept
         has_intercept = bool(is_last_free and abs(means[-1] - 1.0) + abs(squares[-1] - 1.0) < 1e-9)
         kept = squares > MIN_SQUARE
         if has_intercept and columns.shift is None:

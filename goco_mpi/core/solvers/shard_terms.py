@@ -118,7 +118,14 @@ class RowTerms(Terms):
     rows : callable (piece) -> WeightedRows
         Returns the rows of a piece with their weights in F.
     n_pieces, seed : int
+
+    Attributes
+    ----------
+    may_have_intercept : bool
+        Whether a last column of ones may be taken for the intercept, which does not count in the norm of a solution.
     """
+
+    may_have_intercept = True
 
     def __init__(self, objective: Objective, rows: Callable[[int], WeightedRows], n_pieces: int, seed: int) -> None:
         self.objective, self.n_pieces = objective, n_pieces
