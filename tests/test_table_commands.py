@@ -138,3 +138,10 @@ def test_init_samples_a_sorted_file_to_its_end(goco, monkeypatch):
     monkeypatch.setattr(block_files, "UNSAMPLED_BYTES", 0)
     Path("t.csv").write_text("a,y\n" + "1,a\n" * 1000 + "2,b\n" * 990 + "3,c\n" * 10)
     assert goco("init t.csv").startswith("# In 10 % of the data: 200 samples, 1 features, labels a, b, c\n")
+
+
+def test_init_writes_the_keys_that_gossip_needs(goco):
+    found = tomllib.loads(goco("init diabetes --method goco"))
+    assert found["method"] == {"kind": "goco", "preconditioned": True}
+    assert "standardize" not in found["data"]
+    assert tomllib.loads(goco("init diabetes --method allreduce"))["data"]["standardize"]

@@ -26,10 +26,8 @@ REASONS = {
     "skip_unlabelled": "some rows have no target",
     "test_fraction": "kept for the score that is printed at the end",
     "preconditioned": "far fewer rounds than the plain form",
-    "late_messages": "steps are long, so that older parameters would hold the others back",
 }
 CHOSEN = ("source", "target", "ignore", "skip_unlabelled", "test_fraction")
-GOSSIP = {"preconditioned": True, "late_messages": "skip"}
 SHOWN_LABELS = 5
 SHOWN_COLUMNS = 30
 
@@ -61,7 +59,7 @@ def _method_keys(kind: str) -> dict[str, Any]:
 
     method = method_class(kind)
     known = method.options.__struct_fields__ if method.exchange == "gossip" else ()
-    return {"kind": kind} | {key: value for key, value in GOSSIP.items() if key in known}
+    return {"kind": kind} | ({"preconditioned": True} if "preconditioned" in known else {})
 
 
 def _keys(values: dict[str, Any]) -> Iterator[str]:
