@@ -61,6 +61,7 @@ nav:
   - Guides:
       - Models of scikit-learn: scikit-learn.md
       - Your data: data.md
+      - Tables: tables.md
       - Data larger than one node's memory: large-data.md
       - PyTorch loops: torch.md
       - Continue a PyTorch training: torch-checkpoints.md
