@@ -82,7 +82,7 @@ def browser(need: Callable[[str | None], None], required: bool) -> Iterator[Any]
     if required and not shutil.which("chromium"):
         slurm.install(["chromium"])
     need(None if shutil.which("chromium") else "no chromium: apt-get install chromium")
-    need(None if importlib.util.find_spec("playwright") else "no playwright: pip install 'goco-mpi[browser]'")
+    need(None if importlib.util.find_spec("playwright") else "no playwright: pip install playwright")
     from playwright.sync_api import sync_playwright
 
     with sync_playwright() as playwright:
