@@ -60,6 +60,7 @@ nav:
       - Troubleshooting: troubleshooting.md
   - Guides:
       - Models of scikit-learn: scikit-learn.md
+      - L1 penalties and counts: sparse-and-counts.md
       - Your data: data.md
       - Tables: tables.md
       - Data larger than one node's memory: large-data.md
