@@ -34,7 +34,7 @@ requirements:
     - pyarrow >=16
     - rich >=13
     - scikit-learn >=1.6
-    - scipy >=1.11
+    - scipy >=1.12
     - threadpoolctl >=3.5
 
 tests:

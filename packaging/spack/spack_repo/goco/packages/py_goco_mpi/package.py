@@ -28,7 +28,7 @@ class PyGocoMpi(PythonPackage):
         depends_on("py-pyarrow@16:")
         depends_on("py-rich@13:")
         depends_on("py-scikit-learn@1.6:")
-        depends_on("py-scipy@1.11:")
+        depends_on("py-scipy@1.12:")
         depends_on("py-threadpoolctl@3.5:")
         depends_on("py-jinja2@3.1:", when="+report")
         depends_on("py-matplotlib@3.8:", when="+report")
