@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 Tables = dict[str, Any]
 
 GAP = 1e-3
-WORK_S = 0.02
-"""Time of a gradient on one copy of a rank's rows. Real ranks sleep for most of it."""
-GOCO = {"kind": "goco", "preconditioned": True, "late_messages": "skip"}
+WORK_S, PADDED_S = 0.02, 0.08
+"""Time of a gradient on one copy of a rank's rows: simulated, and on real ranks, which sleep for most of it."""
+GOCO = {"kind": "goco", "preconditioned": True}
 LBFGS = {"kind": "lbfgs"}
 SLOW = {"kind": "slow", "ranks": [3], "factor": 10.0}
 CLUSTERS: dict[str, Tables] = {
@@ -82,14 +82,14 @@ def on_real_ranks(setup: Setup, source: str, target: float) -> Iterator[Row]:
         experiments = [experiment(source, method, copies, seed=seed, **tables) for seed in range(setup.repeats)]
         return setup.call(run_all, experiments=experiments, target=target)
 
-    late = {"kind": "bernoulli", "probability": 0.3, "work_s": WORK_S}
+    late = {"kind": "bernoulli", "probability": 0.3, "work_s": PADDED_S / 2}
     for partition, aim in (("iid", 30), ("by_label", 60)):
         found = run(GOCO, 2, partition=partition, inject=late, rounds=aim + 10)
         yield figure(f"30 % late gradients, {partition}", [rounds for rounds, _ in found], "rounds", at_most=aim)
-    ours = run(GOCO, 2, inject={**SLOW, "work_s": 2 * WORK_S}, rounds=30)  # it computes both copies
+    ours = run(GOCO, 2, inject={**SLOW, "work_s": 2 * PADDED_S}, rounds=25)  # it computes both copies
     yield figure("one slow rank: GOCO", [seconds for _, seconds in ours], "s")
     for name, copies, least in (("waiting L-BFGS", 1, 2.0), ("default method", 2, None)):
-        theirs = run({**LBFGS, "tolerance": 1e-2}, copies, inject={**SLOW, "work_s": WORK_S})
+        theirs = run(LBFGS, copies, stop={"target_loss": target}, inject={**SLOW, "work_s": PADDED_S})
         ratios = [other[1] / own[1] for other, own in zip(theirs, ours, strict=True)]
         yield figure(f"one slow rank: {name} / GOCO", ratios, at_least=least)
 

@@ -9,6 +9,7 @@ from sklearn import linear_model
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core import placement
 from goco_mpi.core.methods import Gradient, State
+from goco_mpi.core.mixing import Received
 from goco_mpi.core.preconditioning.shard_holders import shard_holders
 from goco_mpi.simulate.planning.candidates import Planner
 from goco_mpi.simulate.simulated_rounds import Simulation
@@ -140,6 +141,15 @@ def test_old_gradients_go_the_rest_of_their_way(experiment, gone, rest):
     way = -np.linalg.solve(a.T @ a / 64, gradient)
     method.send(State(gone * way), Gradient(gradient, np.zeros(6)), 1.0, 9, sent)
     np.testing.assert_allclose(sent, (gone + rest) * way)
+
+
+@pytest.mark.parametrize(("round_", "age", "mixed"), [(0, 0, 0.5), (9, 1, 0.0), (10, 1, 0.5), (900, 31, 0.0)])
+def test_older_parameters_count_after_the_first_rounds(experiment, round_, age, mixed):
+    x, y, _ = correlated(64)
+    simulation, state, sent = Simulation(experiment(x, y, "least_squares"), 2), State(np.zeros(6)), np.empty(6)
+    simulation.method.send(state, None, 1.0, round_, sent)
+    simulation.method.receive(state, sent, [Received(np.ones(6), age)], simulation.mixings[0], 1.0)
+    assert state.params.tolist() == [mixed] * 6
 
 
 def test_simulated_time_has_the_sums_and_no_slow_rank(experiment):

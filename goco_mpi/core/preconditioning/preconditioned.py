@@ -13,6 +13,9 @@ from goco_mpi.core.methods.base import Array, Encoding, Gradient, Method, State,
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.preconditioning.shared_matrix import SharedMatrix
 
+ROUNDS_PER_AGE = 10
+"""Rounds after which a neighbour's parameters may be one round older."""
+
 
 class Preconditioned(Method[State]):
     """Passes all calls on to another method, whose states and messages stay as they are.
@@ -27,6 +30,7 @@ class Preconditioned(Method[State]):
 
     def __init__(self, inner: Method[Any]) -> None:
         self._inner = inner
+        self._round_of: dict[int, int] = {}  # from `send` to `receive`, by the identity of a state
         self.sensitive, self.in_step = inner.sensitive, inner.in_step
         self.survives, self.restarts = inner.survives, inner.restarts
 
@@ -46,11 +50,13 @@ class Preconditioned(Method[State]):
             if gone > 0.0:
                 direction *= 1.0 - gone / max(vectors.dot(gradient.vector, direction), gone)
             gradient = Gradient(direction, gradient.params, gradient.part)
+        self._round_of[id(state)] = round_
         self._inner.send(state, gradient, step_size, round_, out)
 
     def receive(self, state: State, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float) -> None:
-        """See `Method`."""
-        self._inner.receive(state, own, inbox, mixing, step_size)
+        """Mix, at first without older parameters: they are far behind then, and would undo the first long steps."""
+        max_age = min(mixing.max_age, self._round_of.pop(id(state)) // ROUNDS_PER_AGE)
+        self._inner.receive(state, own, inbox, Mixing(mixing.weights, max_age), step_size)
 
     def message_size(self, n_params: int) -> int:
         """See `Method`."""
