@@ -70,7 +70,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--table", type=Path, help="CSV file; generated if it does not exist")
     parser.add_argument("--target", default="label")
-    parser.add_argument("--rows", type=int, default=3_000_000, help="of the generated table")
+    parser.add_argument("--rows", type=int, default=1_200_000, help="of the generated table")
     parser.add_argument("--slow", type=int, nargs="+", default=[2], help="the slow node of each job, from 0")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory, Nodes(N_NODES) as nodes, Slurm(N_NODES, nodes=nodes) as cluster:
