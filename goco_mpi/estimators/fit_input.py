@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from functools import cache
 from itertools import zip_longest
 from pathlib import Path
@@ -131,7 +131,7 @@ def settings_of(model: Any) -> dict[str, str]:
             return "{" + ", ".join(sorted(f"{text(key)}: {text(item)}" for key, item in value.items())) + "}"
         return repr(value.tolist() if hasattr(value, "tolist") else value)
 
-    return {name: text(value) for name, value in model.get_params().items() if name not in FREE_PARAMETERS}
+    return {one.name: text(getattr(model, one.name)) for one in fields(model) if one.name not in FREE_PARAMETERS}
 
 
 def _features(model: Any, x: Any, **options: Any) -> Any:

@@ -114,10 +114,11 @@ class LinearModel(BaseEstimator):  # type: ignore[misc]  # scikit-learn has no t
             return None
         table = np.atleast_2d(self.coef_.toarray() if sp.issparse(self.coef_) else self.coef_)
         if table.shape != (n_outputs, n_features):
-            raise ArgumentError(
-                f"warm_start needs coef_ of shape {(n_outputs, n_features)} for these data. Got {table.shape}. Set "
-                "warm_start = False."
+            warnings.warn(
+                f"warm_start needs coef_ of shape {(n_outputs, n_features)}. Got {table.shape}. The fit starts at 0.",
+                stacklevel=4,
             )
+            return None
         intercepts = [np.broadcast_to(getattr(self, "intercept_", 0.0), n_outputs)] if self.fit_intercept else []
         return np.vstack([table.T, *intercepts], dtype=np.float64)
 

@@ -115,12 +115,15 @@ def solve(
             continue
         objective = task.objective(n_features, intercept)
         terms = RowTerms(objective, cache(partial(rows, target)), data.sums.holders.n_pieces, seed=0)
+        terms.may_have_intercept = intercept or not objective.quadratic
         if target not in states:
             params = np.zeros(objective.n_params) if start is None else np.hsplit(start, len(tasks))[target].flatten()
             states[target] = solver_for(terms, params, tolerance)
         solver: Solver = states[target]
-        if isinstance(solver, PreconditionedLbfgs) and hessian is not None and task.l2 == tasks[target - 1].l2:
-            solver.known_hessian = hessian
+        if isinstance(solver, PreconditionedLbfgs):
+            is_alike = len(tasks) > 1 and task.l2 == tasks[target - 1].l2
+            solver.needs_exact_hessian = is_alike or task.with_singular_values
+            solver.known_hessian = hessian if is_alike else None
         while solver.end_reason is None and solver.n_passes <= max_rounds:
             solver.take_sum(terms, progress.total(partial(solver.term, terms)))
             if solver.error is not None:

@@ -89,6 +89,8 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         """
         self._check_parameters()
         inverse, ratio = self._penalty()
+        if self.penalty == "l1" and 0.0 < (self.l1_ratio or 0.0) < 1.0:
+            warnings.warn(f"penalty = 'l1' overrides l1_ratio = {self.l1_ratio}. Leave out one of them.", stacklevel=2)
         data = fit_input(self, X, y, sample_weight, "classes")
         n_classes = len(self.classes_)
         if n_classes < 2:

@@ -47,6 +47,10 @@ class StandardScaler(sklearn.preprocessing.StandardScaler):  # type: ignore[misc
         tags.array_api_support = False
         return tags
 
+    def set_callbacks(self, *callbacks: Any) -> Self:
+        """Refuse scikit-learn's callbacks, which would never be called."""
+        raise ArgumentError("set_callbacks is not supported. Leave it out.")
+
     def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803
         """Measure the columns, without values that are NaN. Collective: every rank calls it."""
         vars(self).pop("n_samples_seen_", None)

@@ -2,8 +2,10 @@
 
 import errno
 import os
+import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -114,3 +116,12 @@ def test_a_full_disk_does_not_end_the_fit(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(fit_directory, "write", full)
     assert LogisticRegression(out=tmp_path).fit(X, Y).score(X, Y) > 0.95
     assert "The model cannot be written" in capsys.readouterr().err
+
+
+def test_directories_of_version_1_load_and_continue(tmp_path, capsys):
+    shutil.unpack_archive(Path(__file__).with_suffix(".zip"), tmp_path)
+    ended = load_model(tmp_path / "ended")
+    assert ended.score(X, Y) == pytest.approx(146 / 150)
+    found = LogisticRegression(out=tmp_path / "stopped", verbose=1).fit(X, Y)
+    assert "resumed after 4 iterations" in capsys.readouterr().out
+    np.testing.assert_allclose(found.coef_, ended.coef_, atol=1e-7)

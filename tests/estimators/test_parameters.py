@@ -77,7 +77,7 @@ def test_a_warm_start_continues_from_the_model(name):
     warm = clone(cold).set_params(warm_start=True).fit(X, TARGETS["three"]).fit(X, TARGETS["three"])
     assert warm.n_iter_ <= 2 < cold.n_iter_
     np.testing.assert_allclose(warm.coef_, cold.coef_, atol=1e-8)
-    with pytest.raises(ValueError, match="warm_start needs coef_ of shape"):
+    with pytest.warns(UserWarning, match="warm_start needs coef_ of shape"):
         warm.fit(X[:, :2], TARGETS["three"])
 
 
@@ -99,3 +99,8 @@ def test_sparse_coefficients_give_the_same_finite_logarithms():
 def test_a_loss_without_an_estimator_applies_its_link():
     model = LossRegressor(kind="tweedie", options={"power": 1.2}).fit(X, TARGETS["amounts"])
     np.testing.assert_allclose(model.predict(X), np.exp(X @ model.coef_ + model.intercept_))
+
+
+def test_a_column_of_ones_counts_in_the_smallest_norm():
+    x, y = np.c_[X[:3], np.ones(3)], Y[:3, 0]
+    np.testing.assert_allclose(goco_mpi.LinearRegression(fit_intercept=False).fit(x, y).coef_, np.linalg.pinv(x) @ y)
