@@ -37,6 +37,7 @@ def test_an_error_on_one_rank_ends_the_job(mpiexec: list[str]) -> None:
     assert "ended with the error above, and with it the job" in ended.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["pass", "break", "sys.exit()"])
 def test_a_loop_without_finish_ends(end: str, mpiexec: list[str]) -> None:
     ended = run(end, mpiexec)

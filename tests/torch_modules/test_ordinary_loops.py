@@ -49,6 +49,7 @@ def test_combined_patterns_equal_one_process(session, seed, capsys):
     assert messages.count("wait for slow ranks") == ("plain" not in seeded_loops.patterns_of(seed))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8, 16))
 def test_combined_patterns_end_equal_with_late_ranks(session, seed):
     seeded_loops.check_with_late_ranks(seed, session.comm)
