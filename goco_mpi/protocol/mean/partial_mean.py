@@ -31,7 +31,7 @@ from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.mean.state_transfer import State, part_of, take_over
 from goco_mpi.protocol.mean.step_agreement import StepAgreement
 from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Waiting
-from goco_mpi.protocol.mean.step_sum import Gradient, StepSum
+from goco_mpi.protocol.mean.step_sum import Gradient, MeanRoom, StepSum
 from goco_mpi.protocol.mean.step_times import StepTimes
 
 Vector = NDArray[Any]
@@ -87,7 +87,7 @@ class PartialMean:
         self._rank, self._n_ranks, self._state, self._clock, self._halves = rank, n_ranks, state, clock, halves
         self._counted = (0,) * n_ranks
         self._own_order = 0  # its number
-        self._times = StepTimes()
+        self._times, self._room = StepTimes(), MeanRoom()
         self._left_s = clock()
         self._sum: StepSum | None = None
         self._early: defaultdict[int, list[tuple[Kind, int, Vector]]] = defaultdict(list)  # for steps not begun here
@@ -356,9 +356,9 @@ class PartialMean:
     def _sum_of(self, version: int, members: tuple[int, ...], n_numbers: int, dtype: np.dtype[Any]) -> StepSum:
         """Return the sum of a step, which is begun if it is another one than before."""
         if self._sum is None or self._sum.version != version:
-            form = n_numbers, dtype
+            mean = self._room.for_step(members, n_numbers, dtype)
             self._sum = StepSum(
-                version, members, self._rank, *form, self.outboxes, lambda: self._agreement.is_asked, self._halves
+                version, members, self._rank, mean, self.outboxes, lambda: self._agreement.is_asked, self._halves
             )
             for kind, number, value in self._early.pop(version, ()):
                 self._sum.receive(kind, number, value)

@@ -52,6 +52,21 @@ def other_length(own: int, other: int) -> RunError:
     )
 
 
+class MeanRoom:
+    """Keeps the memory for the mean from step to step, as the first use of new memory is slow."""
+
+    def __init__(self) -> None:
+        self._room: Vector = np.empty(0)
+        self._members: set[int] = set()
+
+    def for_step(self, members: tuple[int, ...], n_numbers: int, dtype: np.dtype[Any]) -> Vector:
+        """Return the memory; new one if a rank has dropped out, as its sums may still be on their way from the old."""
+        if (len(self._room), self._room.dtype) != (n_numbers, dtype) or not self._members.issubset(members):
+            self._room = np.empty(n_numbers, dtype)
+        self._members = set(members)
+        return self._room
+
+
 class StepSum:
     """The sum of the gradients of one step.
 
@@ -64,10 +79,9 @@ class StepSum:
         Version of the state after the step.
     members : tuple of int
     rank : int
-    n_numbers : int
-        Length of the gradients.
-    dtype : dtype
-        float32 or float64.
+    mean : ndarray
+        Room for the result, with the length and the type of the gradients. It is only written after all members have
+        begun this step.
     outboxes : mapping of int to deque of Message
         Messages to each of the other ranks.
     asked : callable () -> bool
@@ -79,6 +93,8 @@ class StepSum:
     ----------
     seconds : dict of int to float
         For each member, how long its gradient took.
+    is_asked : bool
+        Whether a rank asks for an order; in the end the same on all members.
     notes : dict of int to bytes
         For each member, the bytes that it has sent to all others with its gradient.
     """
@@ -88,12 +104,12 @@ class StepSum:
         version: int,
         members: tuple[int, ...],
         rank: int,
-        n_numbers: int,
-        dtype: np.dtype[Any],
+        mean: Vector,
         outboxes: Mapping[int, deque[Message]],
         asked: Callable[[], bool],
         halves: bool = False,
     ) -> None:
+        self._mean, n_numbers, dtype = mean, len(mean), mean.dtype
         self.version, self.members, self.n_numbers = version, members, n_numbers
         self._rank, self._place, self._dtype = rank, members.index(rank), dtype
         self._outboxes, self._asked, self._halves = outboxes, asked, halves
@@ -103,7 +119,7 @@ class StepSum:
         if n_exact or not n_buckets:
             self._ends.append(n_numbers)
         self._parts: list[dict[int, Vector]] = [{} for _ in self._ends[1:]]
-        self._sums: list[dict[int, Vector]] = [{} for _ in self._ends[1:]]
+        self.is_asked = False
         self._n_sent = 0
         self._n_received = dict.fromkeys(members, 0)
         self._n_sums = dict.fromkeys(members, 0)
@@ -165,18 +181,11 @@ class StepSum:
         """The members whose gradients count."""
         return [rank for rank in self.members if self._counts[rank]]
 
-    @property
-    def is_asked(self) -> bool:
-        """Whether a rank asks for an order; the same on all members."""
-        return any(self._sums[-1][place][-1] for place in range(len(self.members)))
-
     def write_mean(self, gradient: Gradient) -> None:
         """Write the mean of the gradients that count."""
         if len(gradient) != self.n_numbers:
             raise other_length(len(gradient), self.n_numbers)
-        for bucket, sums in enumerate(self._sums):
-            for place, mean in sums.items():
-                gradient[self._part(bucket, place)] = mean[:-1]
+        gradient[0 : self.n_numbers] = self._mean
 
     def _part(self, bucket: int, place: int) -> slice:
         """Return the part of a bucket that a member adds up."""
@@ -197,7 +206,11 @@ class StepSum:
 
     def _take_in(self, kind: Kind, bucket: int, place: int, value: Vector) -> None:
         if kind == Kind.SUM:
-            self._sums[bucket][place] = value
+            if bucket == len(self._parts) - 1:
+                self.is_asked, value = self.is_asked or bool(value[-1]), value[:-1]
+            room = self._mean[self._part(bucket, place)]
+            if len(room) == len(value) and value.base is not self._mean:  # `_read_end` reports another length
+                room[:] = value
             self._n_sums[self.members[place]] += 1
             return
         parts, member = self._parts[bucket], self.members[place]
@@ -217,9 +230,7 @@ class StepSum:
 
     def _add_up(self, bucket: int) -> None:
         """Average this rank's part of a bucket, always in the same order, and send the result."""
-        own = self._part(bucket, self._place)
-        value = np.empty(own.stop - own.start + 1, self._dtype)
-        total, value[-1] = value[:-1], self._asked()
+        total = self._mean[self._part(bucket, self._place)]
         received = (self._parts[bucket].pop(place) for place in range(len(self.members)))
         parts = [part for part in received if len(part) == len(total)]
         if len(parts) < 2:
@@ -230,6 +241,7 @@ class StepSum:
                 for part in parts[2:]:
                     total += part
                 total *= 1.0 / len(parts)
+        value = np.append(total, self._dtype.type(self._asked())) if bucket == len(self._parts) - 1 else total
         if self._is_halved(bucket):
             value = unpack(pack(value))  # as the others get it
         for member in self.members:
