@@ -89,6 +89,9 @@ def _scores(target: str) -> tuple[float, float]:
             part[name] = (times - pd.Timestamp(0, unit="s", tz="UTC")) / pd.Timedelta(days=1)
     numbers = [name for name in columns if name not in words]
     train, new = (part.astype(dict.fromkeys(numbers, float)) for part in (train, new))
+    if is_number:  # beside such columns, scikit-learn takes the one-hot features for rounding errors
+        for name in [name for name in numbers if train[name].abs().max() > 1e7]:
+            train[name], new[name] = (part[name] * (1e4 / train[name].abs().max()) for part in (train, new))
     encoder = compose.make_column_transformer(
         (impute.SimpleImputer(add_indicator=True), numbers),
         (preprocessing.OneHotEncoder(handle_unknown="ignore"), words),
