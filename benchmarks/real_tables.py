@@ -18,6 +18,7 @@ from benchmarks.measuring import Row, Setup
 from goco_mpi.cli.main import main
 from goco_mpi.errors import InputError
 
+DATE = r"(\d{4}-\d\d-\d\d|\d+/\d+/\d\d+)([ T][\d:.]+Z?)?"
 N_TABLES = 40
 MIN_ROWS = 50
 """Smaller tables leave too few rows for a score."""
@@ -82,7 +83,7 @@ def _scores(target: str) -> tuple[float, float]:
     columns = train.drop(columns=[target, *keys["data"].get("ignore", ())]).dropna(axis=1, how="all")
     words = [name for name in columns if pd.api.types.infer_dtype(columns[name]) == "string"]
     new = pd.read_csv("new.csv", dtype={name: train[name].dtype for name in (target, *words)})
-    for name in [name for name in words if train[name].dropna().str.match(r"\d{4}-\d\d-\d\d|\d+/\d+/\d\d").all()]:
+    for name in [name for name in words if train[name].dropna().str.fullmatch(DATE).all()]:
         words.remove(name)
         for part in (train, new):
             times = pd.to_datetime(part[name], utc=True, format="mixed")
