@@ -76,7 +76,7 @@ RECORDED = {
 """Pages that begin with a run that is there already."""
 MOST_LINES = 32
 """Longer outputs are shortened."""
-SUFFIXES = (".npy", ".toml")
+SUFFIXES = (".npy", ".npz", ".toml")
 """What makes a name that looks like a key one of a file."""
 WITH_BLOCKS = [page for page in PAGES if any(block.language for block in blocks(page))]
 
