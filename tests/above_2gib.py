@@ -41,7 +41,7 @@ def file():
     with tempfile.TemporaryDirectory() as directory:
         path = COMM.bcast(Path(directory) / "samples.npz")
         if COMM.rank == 0:
-            np.savez(path, **dict(zip(("X", "y"), samples(N_BYTES), strict=True)))
+            np.savez(path, **dict(zip(("features", "targets"), samples(N_BYTES), strict=True)))
         data = {"source": str(path), "test_fraction": 0.0, "standardize": False, "intercept": False}
         model = {"kind": "least_squares", "l2": 0.0}
         result = goco_mpi.train({"data": data, "model": model, "placement": {"replication": 2}})
