@@ -23,7 +23,7 @@ def draw(sources: dict[str, str]) -> None:
     figure = Figure(figsize=(9.0, 6.5), layout="constrained")
     for column, (name, source) in zip(figure.subplots(2, 2, sharex=True).T, sources.items(), strict=True):
         target = gossip.target_loss(source)
-        for partition, copies in itertools.product(PARTITIONS, COPIES):
+        for partition, copies in itertools.product(PARTITIONS if name == "a9a" else ["iid"], COPIES):
             tables = gossip.experiment(source, gossip.GOCO, copies, partition, rounds=150)
             runs = [
                 gossip.simulated({**tables, "seed": seed, "inject": {"kind": "bernoulli", "probability": p}}, 8, target)
