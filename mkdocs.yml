@@ -94,6 +94,7 @@ nav:
       - Glossary: glossary.md
   - Evidence:
       - Compared with other tools: comparison.md
+      - Five workloads: workloads.md
       - Performance: performance.md
       - Results: results.md
       - How accurate plans are: plan-accuracy.md

@@ -106,7 +106,7 @@ class LinearRegression(_LeastSquares):
         solutions = self._solve(data, [self._task(with_singular_values=is_dense and not k) for k in range(n_targets)])
         self.n_iter_ = _per_target(solutions, "n_rounds")
         for name in ("rank_", "singular_"):
-            vars(self).pop(name, None)
+            self.__dict__.pop(name, None)
         if (values := solutions[0].singular_values) is not None:
             self.rank_, self.singular_ = int(np.count_nonzero(values)), values.astype(data.dtype)
             if self.tol > TOLERANCE and (values[: self.rank_] < self.tol * values[0]).any():

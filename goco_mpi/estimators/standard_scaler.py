@@ -53,7 +53,7 @@ class StandardScaler(sklearn.preprocessing.StandardScaler):  # type: ignore[misc
 
     def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803
         """Measure the columns, without values that are NaN. Collective: every rank calls it."""
-        vars(self).pop("n_samples_seen_", None)
+        self.__dict__.pop("n_samples_seen_", None)
         return self.partial_fit(X, y, sample_weight)
 
     def partial_fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803

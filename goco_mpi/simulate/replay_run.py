@@ -141,9 +141,9 @@ def _parameters(
 
         def first_state() -> State:
             found = starts()
-            if found is None:
-                return layout.method.start(start, contexts[0])
-            state: State = layout.method.resumed(max(found, key=_round).state, contexts[0])
+            state: State = layout.method.start(start, contexts[0])
+            if found is not None:
+                state = layout.method.resumed(max(found, key=_round).state, contexts[0])
             return state
 
         found = replay_sums(layout.method, contexts, first_state(), events)

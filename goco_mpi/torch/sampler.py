@@ -84,13 +84,14 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
     def detach(self) -> None:
         """Stop to count samples, as the training has ended. `DataParallel` does that."""
         self._n_ended, self._is_over = self._n_finished, False
-        self._is_attached, self._training, self._drawing = False, None, None
+        self._is_attached = False
+        self._training: _Pass | None = None
+        self._drawing: _Pass | None = None
 
     def _place(self, rank: int, n_ranks: int, is_attached: bool) -> None:
         self._rank, self._n_ranks, self._is_attached = rank, n_ranks, is_attached
         self._is_over = self._is_in_epochs = self.has_run_out = False
-        self._training: _Pass | None = None
-        self._drawing: _Pass | None = None
+        self._training = self._drawing = None
         self._shards = [(rank + holder) % n_ranks for holder in range(min(self._replicas, n_ranks))]
         self._pending = np.zeros(n_ranks)
         self._continue_from_saved()

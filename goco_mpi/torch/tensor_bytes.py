@@ -29,7 +29,7 @@ def _flat_bytes(tensor: torch.Tensor) -> torch.Tensor:
 
 def bytes_of(tensor: torch.Tensor) -> NDArray[np.uint8]:
     """Return the entries of a tensor, without a copy if it is contiguous and in main memory."""
-    return np.from_dlpack(_flat_bytes(tensor).cpu())  # after `numpy()` the tensor could never be resized
+    return np.from_dlpack(_flat_bytes(tensor).cpu()).view(np.uint8)  # after `numpy()` the tensor could never be resized
 
 
 def overwrite(tensor: torch.Tensor, content: NDArray[np.uint8]) -> bool:

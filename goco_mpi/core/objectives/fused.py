@@ -25,6 +25,7 @@ def sweep(*assignments: tuple[Array, Sequence[Product]], totals: Sequence[Produc
     >>> sweep((out, [(3.0, x), (-1.0, x, x)]), totals=[(1.0, out, x)]).tolist(), out.tolist()
     ([6.0], [2.0, 2.0])
     """
+    steps: list[Product]
     steps = [(out if k == len(own) else None, *one) for out, own in assignments for k, one in enumerate(own, 1)]
     steps += [(None, *one) for one in totals]
 

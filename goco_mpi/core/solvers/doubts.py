@@ -20,7 +20,7 @@ NOT_SMALLEST = (
 def unbounded(column: int, columns: Columns) -> str:
     """Return the warning for a coefficient whose curvature keeps falling."""
     if columns.has_intercept and column == columns.n_all - 1:
-        return "An intercept grows without bound, as a class has no weight or is separable. Leave out that class."
+        return "An intercept grows without bound: a class has no weight or is separable, or all counts are 0."
     return (
         f"The coefficient of feature {column} does not settle: it separates the targets of some rows, or has extreme "
         "outliers. Use a stronger L2 penalty, or remove the outliers."

@@ -206,7 +206,7 @@ class L1Solver(Solver):
         length, step = max(best, 0.2**self._n_rejected), self._trial - self._point
         if not self._quadratic:
             squares = np.repeat(self._working.columns.squares, self._n_outputs)
-            length = min(length, np.sqrt((SAFE_CHANGE**2 + 0.1 * squares @ self._point**2) / (squares @ step**2)))
+            length = min(length, math.sqrt((SAFE_CHANGE**2 + 0.1 * squares @ self._point**2) / (squares @ step**2)))
         self._trial = self._point + length * step
         if self._n_rejected >= MAX_REJECTIONS:
             self._end(False, STALLED)
