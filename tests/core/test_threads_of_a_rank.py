@@ -78,6 +78,13 @@ def test_bits_do_not_depend_on_the_number_of_threads(kind, shape):
     assert len(found) == 1
 
 
+@pytest.mark.parametrize("kind", ["least_squares", "softmax"])
+def test_bits_do_not_depend_on_the_layout_of_rows(kind):
+    objective, rows = make(kind, "dense", 300)
+    by_column = WeightedRows(np.asfortranarray(rows.features), rows.targets, rows.weights, intercept=True)
+    assert solved(objective, by_column, n_pieces=2).tobytes() == solved(objective, rows, n_pieces=2).tobytes()
+
+
 @pytest.mark.parametrize("compiled", [kernels.compiled, None])
 def test_wide_products_are_those_of_scipy(compiled, monkeypatch):
     monkeypatch.setattr(kernels, "compiled", compiled)

@@ -97,7 +97,9 @@ class Matrix:
         if self.shift is not None:
             return self.copied(rows)
         if self.is_dense:
-            return self.features[rows] if self.features.dtype == np.float64 else self.copied(rows)
+            # BLAS rounds differently in another layout, and the copy of a standby holder may have one.
+            is_plain = self.features.dtype == np.float64 and self.features.flags.c_contiguous
+            return self.features[rows] if is_plain and self.features.flags.aligned else self.copied(rows)
         if (rows.start, rows.stop) not in self._views:
             self._views[rows.start, rows.stop] = view_of(self.features, rows)
         return self._views[rows.start, rows.stop]

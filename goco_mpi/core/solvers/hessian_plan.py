@@ -73,14 +73,16 @@ class HessianPlan:
         return 1.5 + self.fraction * self.product_rounds + self.factor_rounds
 
 
-def plan_hessian(columns: Columns, l2: Array, n_outputs: int, quadratic: bool, whole: bool = False) -> HessianPlan:
+def plan_hessian(
+    columns: Columns, l2: Array, n_outputs: int, quadratic: bool, whole: bool = False, joint: bool = True
+) -> HessianPlan:
     """Return the plan for these columns, with the penalty ``l2`` on each. All ranks find the same."""
     n_columns, per_row = len(columns.used), columns.n_entries / columns.n_rows
     round_work = ROUND_WORK + columns.n_entries * math.sqrt(n_outputs) + WORK_PER_PARAMETER * n_columns * n_outputs
     size = n_columns if whole else min(n_columns, MAX_WHOLE, math.isqrt(MAX_ENTRIES // n_outputs))
     if size < n_columns:
         size = min(size, max(MIN_HEAD, round((HEAD_ROUNDS * round_work * MATRIX_SPEED / n_outputs / 2) ** (1 / 3))))
-    is_joint = n_outputs > 1 and n_columns * n_outputs <= MAX_JOINT
+    is_joint = joint and n_outputs > 1 and n_columns * n_outputs <= MAX_JOINT
     n_blocks = n_outputs * (n_outputs + 1) // 2 if is_joint else n_outputs
     product_rounds = n_blocks * columns.n_rows * row_cost(per_row + 1.0, size) / round_work
     factor_rounds = 2 * n_outputs ** (3 if is_joint else 1) * size**3 / MATRIX_SPEED / round_work
@@ -102,6 +104,8 @@ def plans_in_turn(columns: Columns, l2: Array, n_outputs: int, quadratic: bool) 
     eigenvalues.
     """
     usual = plan_hessian(columns, l2, n_outputs, quadratic)
+    if usual.is_joint and usual.rounds > EXACT_ROUNDS:
+        return [plan_hessian(columns, l2, n_outputs, quadratic, joint=False), usual]
     if len(usual.head) == len(l2):
         return [usual]
     squares = columns.squares[: len(l2) - columns.has_intercept]

@@ -62,9 +62,18 @@ class HessianSums:
     @property
     def work(self) -> float:
         """The work of the next sum, relative to a gradient on all rows."""
-        return self._fraction * (
-            1.5 + self.plan.product_rounds * (self.plan.fraction if self._fraction == 1.0 else 1.0)
-        )
+        products = self.plan.product_rounds * (self.plan.fraction if self._is_sampled else 1.0)
+        return self._fraction * (1.5 + products / (self._n_blocks if self._are_blocks_equal else 1))
+
+    @property
+    def _n_blocks(self) -> int:
+        n_outputs: int = self._table.shape[1]
+        return n_outputs * (n_outputs - 1) // 2 if self.plan.is_joint else n_outputs
+
+    @property
+    def _are_blocks_equal(self) -> bool:
+        """Whether one block stands for all, as all classes are equally probable."""
+        return self._table.shape[1] > 1 and not self._table.any()
 
     def term(self, terms: RowTerms, piece: int) -> Term:
         """Return what a piece adds to the next sum."""
@@ -80,7 +89,9 @@ class HessianSums:
         def block(rows: NDArray[np.intp], weights: Array) -> Array:
             return gram(matrix, head, rows, weights, self._is_single)[triangle(len(head))]
 
-        if self.plan.is_joint:
+        if self._are_blocks_equal and len(head):
+            blocks = [block(*choose(curvatures[:, 0] / (n_outputs - 1 if self.plan.is_joint else 1)))]
+        elif self.plan.is_joint:
             # The blocks of a class add up to 0, so that those between different classes give all.
             for k in range(1, n_outputs):
                 between = -row_curvatures(terms.objective, table, found.rows, k)[:, :k]
@@ -154,15 +165,16 @@ class HessianSums:
         """Factorise the blocks. Return False if they are too coarse for columns that depend on each other."""
         (n_columns, n_outputs), head = self._table.shape, self.plan.head
         n_moments = 2 * self._table.size * self._needs_moments
-        n_blocks = n_outputs * (n_outputs - 1) // 2 if self.plan.is_joint else n_outputs
-        blocks = [symmetric(part, len(head)) for part in np.split(total[n_moments:], n_blocks)]
+        n_sent = 1 if self._are_blocks_equal else self._n_blocks
+        blocks = [symmetric(part, len(head)) for part in np.split(total[n_moments:], n_sent)]
+        blocks *= self._n_blocks // n_sent
         l2, limit = self._l2[head], MAX_INFLATION_OF_SINGLE if self._is_single else MAX_INFLATION
         if self.plan.is_joint:
             joint, squares = _joined(blocks, n_outputs)
             factors = [_factor(joint, np.repeat(l2, n_outputs), limit)]
         else:
             squares = np.array([block.diagonal() for block in blocks]).T
-            factors = threads.each(lambda block: _factor(block, l2, limit), blocks)
+            factors = threads.each(lambda block: _factor(block, l2, limit), blocks[:n_sent]) * (n_outputs // n_sent)
         failed = [k for k, factor in enumerate(factors) if factor is None]
         if failed and self._fraction < 1.0:
             self.is_done = True

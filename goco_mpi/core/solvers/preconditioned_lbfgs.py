@@ -53,7 +53,7 @@ GAIN_OF_RENEWAL = 10.0
 MAX_OVERESTIMATE, MAX_OVERESTIMATE_OF_PART = 2.0, 1e3
 MAX_FAILED_CHECKS = 25
 PASSES_PER_PLAN = 120
-"""Passes after which the next plan for the Hessian of wide data is tried."""
+"""Passes after which the next plan for the Hessian is tried; half as many unless the data are wide."""
 SEPARATED = 1e-12
 """Loss of a classification, relative to the first one, at which all rows are classified without doubt."""
 
@@ -89,7 +89,6 @@ class PreconditionedLbfgs(Solver):
         self._fraction = 1.0
         self._first_value = self._renewed_value = self._first_decrement = self._decrement = math.inf
         self._size = 0.0
-        self._next_plan_at = PASSES_PER_PLAN
         self._age = self._n_sample_steps = self._n_failed_checks = 0
         self._is_from_sample = False
 
@@ -156,6 +155,7 @@ class PreconditionedLbfgs(Solver):
         self._first_intercept = terms.objective.first_intercept(columns.mean_target) if columns.has_intercept else 0.0
         self._plan, *self._next_plans = plans_in_turn(columns, self._l2, self._n_outputs, self._quadratic)
         is_narrow = len(self._plan.head) == len(columns.used)
+        self._next_plan_at = PASSES_PER_PLAN // 2 if is_narrow else PASSES_PER_PLAN
         if is_narrow and self.needs_exact_hessian:
             self._plan = replace(self._plan, fraction=1.0)
         self.stage, self.search = GRADIENT, LineSearch(self._first_point(), columns.n_entries)
