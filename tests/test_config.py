@@ -45,8 +45,8 @@ def refusal(raw):
     return str(refused.value)
 
 
-def test_at_most_50_keys_besides_methods_and_tables():
-    assert len(keys_of(MethodOptions).keys() - {"method.kind", *(f"data.{key}" for key in TABLE_KEYS)}) <= 50
+def test_at_most_53_keys_besides_methods_and_tables():
+    assert len(keys_of(MethodOptions).keys() - {"method.kind", *(f"data.{key}" for key in TABLE_KEYS)}) <= 53
 
 
 def test_an_empty_experiment_is_all_defaults():

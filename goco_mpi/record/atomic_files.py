@@ -19,7 +19,7 @@ from typing import BinaryIO
 
 from goco_mpi.errors import InputError
 
-_COMPANIONS = (".checkpoints", ".status")
+COMPANIONS = (".checkpoints", ".status")
 _FILLING = "goco"
 
 
@@ -47,7 +47,7 @@ def _is_fixed(out: Path) -> bool:
 
 def _content(directory: Path) -> list[Path]:
     """Return the entries that a new version of a directory replaces, JSON files first."""
-    kept = (*_COMPANIONS, f".{_FILLING}.", "lost+found", ".snapshot", ".nfs")
+    kept = (*COMPANIONS, f".{_FILLING}.", "lost+found", ".snapshot", ".nfs")
     entries = [path for path in directory.iterdir() if not path.name.startswith(kept)]
     return sorted(entries, key=lambda path: path.suffix != ".json")
 
@@ -139,7 +139,7 @@ def atomic_directory(out: Path) -> Iterator[Path]:
     import shutil  # every rank imports this module, but only one writes directories
 
     out = _resolve(out)
-    in_place = _is_fixed(out) or any((out / name).exists() for name in _COMPANIONS)
+    in_place = _is_fixed(out) or any((out / name).exists() for name in COMPANIONS)
     temporary = _temporary(out / _FILLING if in_place else out)
     try:
         temporary.mkdir(parents=True)

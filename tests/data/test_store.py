@@ -367,7 +367,7 @@ def test_manifests_of_another_version_are_refused(tmp_path):
 
 
 def test_directories_without_a_manifest_are_refused(tmp_path):
-    assert "is a directory without Parquet files, and not a shard store" in refusal(lambda: opened(tmp_path))
+    assert "without Parquet, CSV or svmlight files, and not a shard store" in refusal(lambda: opened(tmp_path))
 
 
 def contents(path):

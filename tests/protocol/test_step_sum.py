@@ -19,8 +19,8 @@ def members(n_ranks: int, n_numbers: int, dtype: str, halves: bool = False) -> l
     """Return the sum of each rank."""
     ranks = range(n_ranks)
     boxes: list[dict[int, deque[Message]]] = [{other: deque() for other in ranks if other != one} for one in ranks]
-    form = n_numbers, np.dtype(dtype)
-    return [StepSum(1, tuple(ranks), rank, *form, boxes[rank], lambda: False, halves) for rank in ranks]
+    means = np.empty((n_ranks, n_numbers), dtype)
+    return [StepSum(1, tuple(ranks), rank, means[rank], boxes[rank], lambda: False, halves) for rank in ranks]
 
 
 def deliver(sums: list[StepSum]) -> int:

@@ -38,7 +38,10 @@ def assert_same_model(out, run):
     tolerance = 1e-4 if method_of(run) == "lbfgs" else 1e-8
     model, expected = load_model(out), EXPECTED["runs"][run]
     np.testing.assert_allclose(model.coef_, expected["coef"], rtol=tolerance, atol=tolerance / 100)
-    np.testing.assert_allclose(model.intercept_, expected["intercept"], rtol=tolerance, atol=tolerance)
+    found, old = np.ravel(model.intercept_), np.ravel(expected["intercept"])
+    if len(old) > 1:  # the same number added to all classes gives the same model
+        found, old = found - found.mean(), old - old.mean()
+    np.testing.assert_allclose(found, old, rtol=tolerance, atol=tolerance)
 
 
 @pytest.mark.parametrize("checkpoint", CHECKPOINTS)

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, NoReturn
 import numpy as np
 
 from goco_mpi.config.data_source import BUNDLED, GENERATED, NO_TARGET
-from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.config.store_manifest import read_manifest
 from goco_mpi.data.reader_group import ReaderGroup
@@ -165,6 +164,8 @@ def open_unlabelled(kind: str, config: DataConfig) -> Source:
 
 def keys_of_source(source: str, target: str | None = None, /, **keys: object) -> DataConfig:
     """Return a checked ``[data]`` for a source, its target and other keys, with those that a shard store has fixed."""
+    from goco_mpi.config.reading import parse_config  # most ranks of a run read no experiment file
+
     return parse_config({"data": {"source": source, "target": target, **keys}}).data
 
 

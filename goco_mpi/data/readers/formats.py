@@ -84,7 +84,15 @@ def _listed(source: str) -> tuple[str, list[DataFile]]:
 def _data_files(source: str, files: list[DataFile]) -> list[DataFile]:
     """Return the files of a directory that hold its rows: those of one format, or else numbered parts."""
     from goco_mpi.data.files.listing import suffix_of
+    from goco_mpi.record.atomic_files import COMPANIONS
 
+    # Runs may write their records into the directory of their data.
+    runs = {Path(file.path).parent for file in files if Path(file.path).name == "run.json"} - {Path(source)}
+    files = [
+        file
+        for file in files
+        if not any(above in runs or above.suffix in COMPANIONS for above in Path(file.path).parents)
+    ]
     for kind in PARSED:
         if found := [file for file in files if SUFFIXES.get(suffix_of(file.path)) == kind]:
             return found
