@@ -117,7 +117,7 @@ def use(wheel: Path, place: Path) -> None:
     launch = [commands / "mpiexec", "-n", "4", commands / "goco"]
     print(run(*launch, "run", "experiment.toml", "--quiet", cwd=place), end="")
     run(*launch, "bench", cwd=place, expect="goco / raw MPI")
-    run(commands / "goco", "replay", "runs/experiment", cwd=place, expect="the possible effect of rounding")
+    run(commands / "goco", "replay", "runs/experiment", cwd=place, expect="), within ")
     run(commands / "goco", "jobscript", "slurm", "experiment.toml", "--nodes", "4", cwd=place, expect="#SBATCH")
     print(run(commands / "goco", "report", "runs/experiment", cwd=place), end="")
     (place / "consumer.py").write_text(CONSUMER)

@@ -65,9 +65,9 @@ def suboptimality(loss: float, loss_start: float, loss_optimum: float) -> float 
 
     Examples
     --------
-    >>> suboptimality(1.5, 3.0, 1.0)
-    0.25
+    >>> suboptimality(1.5, 3.0, 1.0), suboptimality(1.0 - 1e-15, 3.0, 1.0)
+    (0.25, 0.0)
     """
-    if loss == loss_optimum:
+    if loss <= loss_optimum:  # F* is itself the result of a solver
         return 0.0
     return (loss - loss_optimum) / (loss_start - loss_optimum) if loss_start > loss_optimum else None

@@ -51,7 +51,7 @@ class Labels:
         if unknown.size:
             known = ", ".join(f"{value:g}" for value in self.values[:10])
             raise InputError(f"A target must be one of the labels {known}. Got {unknown[0]:g}. Are the data damaged?")
-        numbers = classes.astype(np.float64)
+        numbers: NDArray[np.float64] = classes.astype(np.float64)
         return 2.0 * numbers - 1.0 if self.signed else numbers
 
 

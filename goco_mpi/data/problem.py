@@ -198,7 +198,7 @@ def prepare(config: RunConfig, source: Source, group: ReaderGroup) -> Samples:
         l2,
         n_classes,
         cache,
-        l1=model.l1 * penalised,
+        l1=np.where(penalised, model.l1, 0.0),
         positive=model.positive & penalised,
         **model.options,
     )

@@ -23,9 +23,7 @@ def note(owner, name, before, during):
     setattr(owner, name, timed)
 
 
-if sys.argv[1] != "run":
-    sys.exit(main())
-else:
+def timed_run():
     os.environ["MPI4PY_RC_THREAD_LEVEL"] = "serialized"  # as goco run, which finds MPI started here
     from goco_mpi.mpi.session import LAUNCH
 
@@ -37,4 +35,8 @@ else:
     note(run_files.RunDirectory, "write", "evaluation", "writing")
     code = main()
     Path(f"phases-{LAUNCH.rank}.json").write_text(json.dumps(ends))
-    sys.exit(code)
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(timed_run() if sys.argv[1] == "run" else main())

@@ -62,7 +62,7 @@ def test_all_members_get_the_mean_of_the_gradients_that_count(
         for rank in rng.permutation(n_ranks):
             if counts[rank]:
                 sums[rank].begin(gradients[rank], int(rng.integers(0, n_numbers + 1)))
-            sums[rank].finish(gradients[rank], 0.5, bool(counts[rank]))
+            sums[rank].finish(gradients[rank], 0.5, bool(counts[rank]), b"")
             deliver(sums)
     means = np.array([one_mean(one, gradients[0].copy()) for one in sums])
     assert all(one.counted == np.flatnonzero(counts).tolist() for one in sums)
@@ -83,7 +83,7 @@ def test_bfloat16_halves_the_messages_and_keeps_the_last_numbers() -> None:
     for halves in (False, True):
         sums = members(2, len(gradient), "float32", halves)
         for one in sums:
-            one.finish(gradient, 0.5, counts=True)
+            one.finish(gradient, 0.5, counts=True, note=b"")
         n_bytes.append(sum(message.value.nbytes for message in sums[0]._outboxes[1]))
         deliver(sums)
         mean = one_mean(sums[0], gradient.copy())
