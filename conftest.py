@@ -5,7 +5,7 @@ from importlib.util import find_spec
 import pytest
 
 # Without torch or lightning the modules that import it have no examples to collect.
-collect_ignore_glob = [] if find_spec("torch") else ["goco_mpi/torch/*", "benchmarks/network_t*", "*/seeded_loops.py"]
+collect_ignore_glob = [] if find_spec("torch") else ["goco_mpi/torch/*", "benchmarks/network_t*"]
 collect_ignore = [] if find_spec("lightning") else ["goco_mpi/torch/lightning_strategy.py"]
 
 

@@ -35,7 +35,8 @@ QUICK_START = Path(__file__).with_name("quick_start")
 os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(QUICK_START)]))
 gc.set_threshold(50_000)  # as in the programs that the tests start
 
-collect_ignore_glob = ["*conftest.py"]  # which have no examples to run, and the same name in every directory
+# These have no examples to run. The first have the same name in every directory, and the second needs PyTorch.
+collect_ignore_glob = ["*conftest.py", "*seeded_loops.py"]
 
 # Open MPI's own settings for more ranks than cores, as root in a container; others ignore them.
 os.environ.setdefault("OMPI_MCA_mpi_yield_when_idle", "1")
