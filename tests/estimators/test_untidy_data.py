@@ -5,6 +5,7 @@ import pytest
 import scipy.sparse as sp
 import sklearn.linear_model as sk
 import untidy_problems
+from sklearn.datasets import load_digits
 from sklearn.exceptions import ConvergenceWarning
 
 from goco_mpi import LinearRegression, LogisticRegression, Ridge
@@ -127,6 +128,13 @@ def test_separable_classes_are_named_as_the_cause():
         assert LogisticRegression(C=np.inf).fit(x, x[:, 0] > 0).score(x, x[:, 0] > 0) == 1.0
     with pytest.warns(ConvergenceWarning, match="feature 2 does not settle"):
         LogisticRegression(C=np.inf).fit(np.c_[x, labels & (np.arange(200) < 9)], labels)
+
+
+def test_rare_columns_without_a_penalty_do_not_stall_the_steps():
+    x, labels = load_digits(return_X_y=True)  # some pixels are 0 in nearly all images
+    with pytest.warns(ConvergenceWarning, match="features separate the classes"):
+        model = LogisticRegression(C=np.inf, max_iter=400).fit(x, labels)
+    assert model.predict_proba(x)[np.arange(len(x)), labels].min() > 1 - 1e-6
 
 
 def test_columns_that_float32_cannot_separate_share_their_effect():

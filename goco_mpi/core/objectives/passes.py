@@ -148,14 +148,17 @@ class GradientPass:
             whole[matrix.columns] += out
 
 
-def row_curvatures(objective: Objective, table: Array, rows: WeightedRows, column: int | None = None) -> Array:
+def row_curvatures(
+    objective: Objective, table: Array, rows: WeightedRows, column: int | None = None, damping: float = 0.0
+) -> Array:
     """Return the weighted second derivatives of each row's loss, shape (n_rows, n_outputs).
 
     They are the diagonal of a row's matrix of second derivatives, or this ``column`` of it. ``table`` has the
-    parameters of ``rows.matrix.columns``.
+    parameters of ``rows.matrix.columns``. ``damping`` is added to the curvature of every row.
     """
-    constant = objective.quadratic or not table.any()
-    outputs = np.zeros((rows.n_rows, objective.n_outputs)) if constant else rows.matrix.times(table)
+    constant, n_outputs = objective.quadratic or not table.any(), objective.n_outputs
+    added = (1.0 if column is None else np.arange(n_outputs) == column) - (n_outputs > 1) / n_outputs
+    outputs = np.zeros((rows.n_rows, n_outputs)) if constant else rows.matrix.times(table)
 
     def weigh(part: slice) -> None:
         own, targets = objective.shaped(outputs[part]), rows.targets[part]
@@ -163,7 +166,9 @@ def row_curvatures(objective: Objective, table: Array, rows: WeightedRows, colum
         if column is None:
             own[...] = objective.curvatures(own, targets)
         else:
-            own[...] = objective.curvature_products(own, targets, np.eye(objective.n_outputs)[column])
+            own[...] = objective.curvature_products(own, targets, np.eye(n_outputs)[column])
+        if damping:
+            outputs[part] += damping * added
         outputs[part] *= rows.weights[part, None]
 
     threads.each(weigh, rows.matrix.tasks())

@@ -43,6 +43,8 @@ class HessianSums:
     point : ndarray of shape (n_columns * n_outputs,)
     fraction : float
         Below 1, only this sample of each piece is read. There is no result if its columns depend on each other.
+    damping : float
+        See `row_curvatures`; 0 at the point 0.
 
     Attributes
     ----------
@@ -50,8 +52,10 @@ class HessianSums:
     result : Preconditioner or None
     """
 
-    def __init__(self, columns: Columns, l2: Array, plan: HessianPlan, point: Array, fraction: float = 1.0) -> None:
-        self.plan = plan
+    def __init__(
+        self, columns: Columns, l2: Array, plan: HessianPlan, point: Array, fraction: float = 1.0, damping: float = 0.0
+    ) -> None:
+        self.plan, self._damping = plan, damping
         self.is_done = False
         self.result: Preconditioner | None = None
         self._columns, self._l2, self._fraction = columns, l2, fraction
@@ -79,7 +83,7 @@ class HessianSums:
         """Return what a piece adds to the next sum."""
         found = terms.piece(piece, self._columns, self._fraction)
         table, matrix = found.own(self._table), found.rows.matrix
-        curvatures = row_curvatures(terms.objective, table, found.rows)
+        curvatures = row_curvatures(terms.objective, table, found.rows, damping=self._damping)
         if self._weak:
             return self._weak_term(found, curvatures, piece)
         n_outputs, head = table.shape[1], self._columns.used[self.plan.head]
@@ -94,7 +98,7 @@ class HessianSums:
         elif self.plan.is_joint:
             # The blocks of a class add up to 0, so that those between different classes give all.
             for k in range(1, n_outputs):
-                between = -row_curvatures(terms.objective, table, found.rows, k)[:, :k]
+                between = -row_curvatures(terms.objective, table, found.rows, k, self._damping)[:, :k]
                 blocks += [block(*choose(weights)) for weights in between.T]
         elif len(head) and self._is_sampled:
             blocks = threads.each(lambda weights: block(*choose(weights)), list(curvatures.T))

@@ -52,6 +52,8 @@ GAIN_OF_RENEWAL = 10.0
 """Rounds that a new preconditioner saves, per step and per relative fall of the loss since the last one."""
 MAX_OVERESTIMATE, MAX_OVERESTIMATE_OF_PART = 2.0, 1e3
 MAX_FAILED_CHECKS = 25
+FIRST_DAMPING, MAX_DAMPING = 0.1, 1.0
+"""Curvature that a row gains after rejected steps, relative to its part of the remaining error."""
 PASSES_PER_PLAN = 120
 """Passes after which the next plan for the Hessian is tried; half as many unless the data are wide."""
 SEPARATED = 1e-12
@@ -75,6 +77,7 @@ class PreconditionedLbfgs(Solver):
     search: LineSearch
     known_hessian: Preconditioner | None = None
     needs_exact_hessian = False
+    _damping, _n_rejected = 0.0, 0
 
     def __init__(self, terms: RowTerms, params: Array, tolerance: float) -> None:
         objective = terms.objective
@@ -231,7 +234,21 @@ class PreconditionedLbfgs(Solver):
             self._step()
             return
         self.stage, self._preconditioner = HESSIAN, None
-        self._hessian = HessianSums(self.columns, self._l2, self._plan, self.search.point, self._fraction)
+        search, damping = self.search, self._next_damping()
+        self._hessian = HessianSums(self.columns, self._l2, self._plan, search.point, self._fraction, damping)
+
+    def _next_damping(self) -> float:
+        """Return the curvature that each row gains, as in the method of Levenberg and Marquardt.
+
+        A row that is classified without doubt has none. If such rows are all that a column has, its steps are endless.
+        """
+        search = self.search
+        n_rejected, self._n_rejected = search.n_rejected - self._n_rejected, search.n_rejected
+        if not (self._classifies and search.value and search.point.any()):
+            return 0.0
+        raised = min(max(10.0 * self._damping, FIRST_DAMPING), MAX_DAMPING)
+        self._damping = raised if n_rejected > 1 else 0.1 * self._damping
+        return self._damping * min(self._decrement, search.value) / self.columns.weight
 
     def _take_preconditioner(self, sums: HessianSums) -> None:
         self.stage, self._hessian, self._plan, self._preconditioner = GRADIENT, None, sums.plan, sums.result

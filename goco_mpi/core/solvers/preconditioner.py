@@ -50,7 +50,7 @@ class Preconditioner:
 
     def solve(self, vector: Array) -> Array:
         """Return P^-1 times a vector."""
-        table = self._table(vector)
+        table: Array = vector.reshape(self.diagonal.shape)
         out, moved = vectors.empty(*table.shape[::-1]), np.zeros(table.shape[1])
         for k, (own, means, inverses) in enumerate(self._of_tail(table)):
             centred = [(1.0, inverses, own), (-own[-1], inverses, means)]
@@ -62,11 +62,11 @@ class Preconditioner:
         ]
         out[self.head] = np.array(solved).T.reshape(-1, table.shape[1])
         out[-1] -= moved
-        return self._table(out).reshape(-1)
+        return _centred(out).reshape(-1)
 
     def squared_norm(self, vector: Array) -> float:
         """Return v' P^-1 v. For a gradient that is the squared Newton decrement."""
-        table = self._table(vector)
+        table: Array = vector.reshape(self.diagonal.shape)
         total = 0.0
         for own, means, inverses in self._of_tail(table):
             square = [(1.0, own, own), (-2.0 * own[-1], own, means), (own[-1] ** 2, means, means)]
@@ -74,13 +74,6 @@ class Preconditioner:
         for factor, own in zip(self.factors, self._of_head(table), strict=True):
             total += threads.added(lambda panel, own=own: np.square(panel @ own).sum(), _panels(factor))  # type: ignore[misc]
         return float(total)
-
-    def _table(self, vector: Array) -> Array:
-        """Return a vector with a row for each column. The mean of all classes changes nothing, and is removed."""
-        table: Array = vector.reshape(self.diagonal.shape)
-        if table.shape[1] == 1:
-            return table
-        return vectors.mapped(lambda part: part - part.mean(axis=1, keepdims=True), table)
 
     def _of_tail(self, table: Array) -> Iterator[tuple[Array, ...]]:
         """Yield the vector, the means and the inverses of each output, unless the head has all columns."""
@@ -90,6 +83,16 @@ class Preconditioner:
 
     def _of_head(self, table: Array) -> Array:
         return np.ascontiguousarray(table[self.head].reshape(-1, len(self.factors)).T)
+
+
+def _centred(table: Array) -> Array:
+    """Return a step without the mean of all classes, which changes no probability.
+
+    The mean of a gradient is only a rounding error. Its removal would pass that on to a class without curvature.
+    """
+    if table.shape[1] == 1:
+        return table
+    return vectors.mapped(lambda part: part - part.mean(axis=1, keepdims=True), table)
 
 
 def _panels(matrix: Array) -> list[Array]:
