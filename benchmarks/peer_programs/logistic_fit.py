@@ -28,6 +28,8 @@ Fit = Callable[[float], tuple[Any, Any]]
 GAPS = 1e-3, 1e-6
 MAX_ITERATIONS = 10_000
 N_CORES = 2
+INTERCEPT_SCALING = 4.0
+"""Value of the constant column for tools that penalise the intercept. With 1 they would miss the smaller gap."""
 
 
 def in_one_process(tool: str, solver: str, x: Any, y: Any) -> Fit:
@@ -45,12 +47,13 @@ def in_one_process(tool: str, solver: str, x: Any, y: Any) -> Fit:
     }[tool]
     estimator, settings = getattr(import_module(module), name), dict[str, Any](options)  # type: ignore[call-overload]
     if solver in ("liblinear", "dual", "primal"):
-        settings["intercept_scaling"] = 4.0  # these penalise the intercept, and otherwise miss the smaller gap
+        settings["intercept_scaling"] = INTERCEPT_SCALING
 
     def fit(tolerance: float) -> tuple[Any, Any]:
         settings["gradient_tol" if tool == "glum" else "tol"] = tolerance
         model = estimator(max_iter=MAX_ITERATIONS, **settings).fit(x, y)
-        return model.coef_, model.intercept_
+        # Snap ML returns the coefficient of the scaled column as the intercept.
+        return model.coef_, model.intercept_ * (INTERCEPT_SCALING if tool == "Snap ML" else 1.0)
 
     return fit
 
@@ -67,7 +70,7 @@ def in_dask(tool: str, solver: str, x: Any, y: Any) -> Fit:
     if isinstance(x, np.ndarray):
         x = np.hstack([x, ones])
     else:
-        x = import_module("sparse").COO(import_module("scipy.sparse").hstack([x, 4.0 * ones], format="csr"))
+        x = import_module("sparse").COO(import_module("scipy.sparse").hstack([x, INTERCEPT_SCALING * ones], format="csr"))
     data = client.persist([array.from_array(x, (length, -1), asarray=False), array.from_array(y, length)])
     distributed.wait(data)
     estimator, last = import_module("dask_ml.linear_model").LogisticRegression, float(x[0, -1])
@@ -119,7 +122,7 @@ def main(name: str, tool: str, solver: str, lowest: float, limit_s: float) -> No
     warnings.simplefilter("ignore")
     x, y = load(name)
     prepare = {"Spark ML": in_spark, "dask-ml": in_dask}.get(tool, in_one_process)
-    few = np.argsort(np.ravel(x[::100].sum(axis=0)))[-10:]
+    few = np.sort(np.argsort(np.ravel(x[::100].sum(axis=0)))[-10:])
     prepare(tool, solver, x[::100][:, few].copy(), y[::100].copy())(1e-2)
     fit, tolerance, start = prepare(tool, solver, x, y), 3e-2, math.log(y.max() + 1)
     comm = import_module("mpi4py.MPI").COMM_WORLD if tool == "goco" else None

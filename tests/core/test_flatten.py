@@ -31,6 +31,7 @@ LOGISTIC = {
 
 EXPERIMENTS: dict[str, dict[str, Any]] = {
     **{kind: {"method": {"kind": kind}} for kind in method_kinds() if kind != "gradient_coding"},
+    "lbfgs": {"method": {"kind": "lbfgs"}, **LOGISTIC},  # least squares would end within the first half
     "allreduce with lbfgs": {"method": {"kind": "allreduce", "solver": "lbfgs"}},
     "lbfgs of a convex loss": {"method": {"kind": "allreduce", "solver": "lbfgs"}, **LOGISTIC},
     "gradient coding": {"method": {"kind": "gradient_coding"}, "placement": {"kind": "cyclic"}},
