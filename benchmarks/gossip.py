@@ -86,7 +86,7 @@ def on_real_ranks(setup: Setup, source: str, target: float) -> Iterator[Row]:
     for partition, aim in (("iid", 30), ("by_label", 60)):
         found = run(GOCO, 2, partition=partition, inject=late, rounds=aim + 10)
         yield figure(f"30 % late gradients, {partition}", [rounds for rounds, _ in found], "rounds", at_most=aim)
-    ours = run(GOCO, 2, inject={**SLOW, "work_s": 2 * PADDED_S}, rounds=25)  # it computes both copies
+    ours = run(GOCO, 2, inject={**SLOW, "work_s": 2 * PADDED_S}, rounds=40)  # it computes both copies
     yield figure("one slow rank: GOCO", [seconds for _, seconds in ours], "s")
     for name, copies, least in (("waiting L-BFGS", 1, 2.0), ("default method", 2, None)):
         theirs = run(LBFGS, copies, stop={"target_loss": target}, inject={**SLOW, "work_s": PADDED_S})

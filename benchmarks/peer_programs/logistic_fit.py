@@ -70,7 +70,9 @@ def in_dask(tool: str, solver: str, x: Any, y: Any) -> Fit:
     if isinstance(x, np.ndarray):
         x = np.hstack([x, ones])
     else:
-        x = import_module("sparse").COO(import_module("scipy.sparse").hstack([x, INTERCEPT_SCALING * ones], format="csr"))
+        x = import_module("sparse").COO(
+            import_module("scipy.sparse").hstack([x, INTERCEPT_SCALING * ones], format="csr")
+        )
     data = client.persist([array.from_array(x, (length, -1), asarray=False), array.from_array(y, length)])
     distributed.wait(data)
     estimator, last = import_module("dask_ml.linear_model").LogisticRegression, float(x[0, -1])

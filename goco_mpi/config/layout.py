@@ -168,6 +168,10 @@ def lay_out(config: RunConfig, n_workers: int) -> Layout:
         from goco_mpi.core.methods.adaptive_weights import AdaptiveWeights
 
         chosen = AdaptiveWeights(chosen, options.weights, str(options.rates), n_workers, _max_growth(config))
+    if options.preconditioned:
+        from goco_mpi.core.preconditioning.recent_params import RecentParams
+
+        chosen = RecentParams(chosen)
     stragglers = StragglerModel(
         config.inject,
         n_workers,

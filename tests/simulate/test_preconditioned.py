@@ -8,7 +8,7 @@ from sklearn import linear_model
 
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core import placement
-from goco_mpi.core.methods import Gradient, State
+from goco_mpi.core.methods import Gradient
 from goco_mpi.core.mixing import Received
 from goco_mpi.core.preconditioning.shard_holders import shard_holders
 from goco_mpi.simulate.planning.candidates import Planner
@@ -136,20 +136,37 @@ def test_wide_sparse_features_converge(experiment):
 @pytest.mark.parametrize(("gone", "rest"), [(0.0, 1.0), (0.25, 0.75), (3.0, 0.0), (-0.5, 1.0)])
 def test_old_gradients_go_the_rest_of_their_way(experiment, gone, rest):
     x, y, _ = correlated(64)
-    method = Simulation(experiment(x, y, "least_squares"), 2).method
-    a, gradient, sent = np.column_stack([x, np.ones(64)]), np.arange(6.0), np.empty(6)
+    simulation = Simulation(experiment(x, y, "least_squares"), 2)
+    a, gradient, sent = np.column_stack([x, np.ones(64)]), np.arange(6.0), np.empty(7)
     way = -np.linalg.solve(a.T @ a / 64, gradient)
-    method.send(State(gone * way), Gradient(gradient, np.zeros(6)), 1.0, 9, sent)
-    np.testing.assert_allclose(sent, (gone + rest) * way)
+    state = simulation.layout.method.start(gone * way, simulation.contexts[0])
+    simulation.method.send(state, Gradient(gradient, np.zeros(6)), 1.0, 9, sent)
+    np.testing.assert_allclose(sent[:6], (gone + rest) * way)
 
 
-@pytest.mark.parametrize(("round_", "age", "mixed"), [(0, 0, 0.5), (9, 1, 0.0), (10, 1, 0.5), (900, 31, 0.0)])
-def test_older_parameters_count_after_the_first_rounds(experiment, round_, age, mixed):
+@pytest.mark.parametrize(
+    ("own_rounds", "other_rounds", "mixed"),
+    [
+        ((0,), (0,), 0.5),
+        ((8, 9), (7, 8), 0.0),
+        ((9, 10), (8, 9), 0.5),
+        ((899, 900), (868, 869), 0.0),
+        ((3, 4), (2, 4), 0.0),  # the neighbour has skipped a round
+        ((2, 4), (2, 3), 0.5),  # the worker itself has
+        ((19, 20), (18, 20), 0.5),
+        ((899, 900), (0, 900), 0.5),
+    ],
+)
+def test_older_parameters_count_after_the_first_rounds(experiment, own_rounds, other_rounds, mixed):
     x, y, _ = correlated(64)
-    simulation, state, sent = Simulation(experiment(x, y, "least_squares"), 2), State(np.zeros(6)), np.empty(6)
-    simulation.method.send(state, None, 1.0, round_, sent)
-    simulation.method.receive(state, sent, [Received(np.ones(6), age)], simulation.mixings[0], 1.0)
-    assert state.params.tolist() == [mixed] * 6
+    simulation, states, sent = Simulation(experiment(x, y, "least_squares"), 2), [], np.empty((2, 7))
+    for worker, rounds in enumerate((own_rounds, other_rounds)):
+        states.append(simulation.layout.method.start(np.full(6, float(worker)), simulation.contexts[worker]))
+        for round_ in rounds:
+            simulation.method.send(states[worker], None, 1.0, round_, sent[worker])
+    inbox = [Received(sent[1], own_rounds[-1] - other_rounds[-1])]
+    simulation.method.receive(states[0], sent[0], inbox, simulation.mixings[0], 1.0)
+    assert states[0].params.tolist() == [mixed] * 6
 
 
 def test_simulated_time_has_the_sums_and_no_slow_rank(experiment):
