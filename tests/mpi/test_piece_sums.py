@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from goco_mpi import standby_sum
+from goco_mpi.core.objectives.matrix import Matrix
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.standby.terms import SparseTerm
 from goco_mpi.errors import InputError, RunError
@@ -185,6 +186,25 @@ def test_long_sparse_and_short_sums_follow_each_other(session, monkeypatch, copi
     sums.close()
     for total, pattern in zip(totals, patterns, strict=True):
         np.testing.assert_array_equal(total, pattern * pattern.dtype.type(sum(range(n_pieces + 1))), strict=True)
+
+
+@pytest.mark.mpi(min_size=2)
+def test_a_pass_ends_when_another_rank_delivers_its_piece(session):
+    rows, finished = np.arange(12.0).reshape(4, 3), []
+
+    def term(piece):
+        end = time.monotonic() + LIMIT_S
+        while session.rank == 0 and sums.needs(piece) and time.monotonic() < end:
+            time.sleep(0.002)
+        products = Matrix(rows).pull_back(np.ones((4, 1)))
+        finished.append(piece)
+        return products.ravel()
+
+    sums = PieceSums(session, term, range(session.size), LIMIT_S)
+    total = sums()
+    sums.close()
+    assert total.tolist() == (session.size * rows.sum(axis=0)).tolist()
+    assert session.rank > 0 or not finished
 
 
 @pytest.mark.mpi(min_size=2)

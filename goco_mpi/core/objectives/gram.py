@@ -6,6 +6,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core import threads
+from goco_mpi.core.abandoning import optional
 from goco_mpi.core.objectives import kernels
 from goco_mpi.core.objectives.features import Array
 from goco_mpi.core.objectives.matrix import CACHED_BYTES, Matrix, raised
@@ -76,7 +77,7 @@ def gram(matrix: Matrix, columns: Index, rows: Index, weights: Array, single: bo
     n_by_memory = max(len(matrix.tasks(8 * size**2)), MIN_MEMORY_FOR_RESULTS // (16 * size**2))
     work = 8 * len(rows) * cost
     tasks = threads.parts(len(rows), work, max(2 * size**2, int(work / threads.DATA_PER_RESULT / n_by_memory)))
-    total: Array = threads.added(of_sparse if is_sparse else of_dense, tasks)
+    total: Array = threads.added(optional(of_sparse if is_sparse else of_dense), tasks)
     return total + total.T if is_sparse else total
 
 

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.core import threads, vectors
+from goco_mpi.core.abandoning import optional
 from goco_mpi.core.objectives import kernels
 from goco_mpi.core.objectives.features import Array, Buffers, Features, nbytes, view_of
 from goco_mpi.core.objectives.tiles import Tiles
@@ -144,9 +145,9 @@ class Matrix:
                 out[rows] = self.block_times(self.block(rows), table)
 
         if self.tiles is None:
-            threads.each(multiply, self.tasks())
+            threads.each(optional(multiply), self.tasks())
         else:
-            threads.each(call, self.tiles.times(table, out, add_intercept))
+            threads.each(optional(call), self.tiles.times(table, out, add_intercept))
         return out
 
     def pull_back(self, values: Array, powers: Sequence[int] = (1,)) -> Array:
@@ -159,7 +160,7 @@ class Matrix:
             out = vectors.zeros(math.prod(shape)).reshape(shape)
             for power, own in zip(powers, out, strict=True):
                 for wave in self.tiles.pull_back(values, own, power):
-                    threads.each(call, wave)
+                    threads.each(optional(call), wave)
             if self.intercept:
                 out[:, -1] = values.sum(axis=0)
             return out
@@ -172,7 +173,7 @@ class Matrix:
                     self.block_pull_back(raised(block, power), values[rows], own)
             return out
 
-        return np.asarray(threads.added(multiply, self.tasks(8 * shape[1] * shape[2])))
+        return np.asarray(threads.added(optional(multiply), self.tasks(8 * shape[1] * shape[2])))
 
 
 def raised(block: Features, power: int) -> Features:

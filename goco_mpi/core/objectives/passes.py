@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from goco_mpi.core import threads, vectors
+from goco_mpi.core.abandoning import optional
 from goco_mpi.core.objectives import kernels
 from goco_mpi.core.objectives.features import Array, Buffers
 from goco_mpi.core.objectives.matrix import CACHED_BYTES
@@ -56,7 +57,7 @@ class GradientPass:
         """Make the whole pass, and return the loss."""
         with threads.single_blas():
             for wave in self._waves(in_steps=False):
-                threads.each(call, wave)
+                threads.each(optional(call), wave)
         return self._loss
 
     def in_steps(self) -> Iterator[None]:
@@ -188,7 +189,7 @@ def moments(objective: Objective, table: Array, rows: WeightedRows) -> Array:
         kernels.add(kernels.MOMENTS[objective.name], table.reshape(-1), rows, task, out, False)
         return out.reshape(2, -1, 1)
 
-    sums: Array = threads.added(compute, rows.matrix.tasks(2 * table.nbytes))
+    sums: Array = threads.added(optional(compute), rows.matrix.tasks(2 * table.nbytes))
     if rows.intercept:
         sums[1, -1] = sums[0, -1]
     return sums

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import time
 from contextlib import ExitStack
+from functools import partial
 
 from mpi4py import MPI
 
+from goco_mpi.core.abandoning import while_needed
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport
 from goco_mpi.mpi.standby.answering import answering_thread
 from goco_mpi.protocol.actions import ComputePiece
@@ -39,7 +41,8 @@ class TimedPieces:
         if not action.is_needed:
             return
         began_s = time.perf_counter()
-        value = self._rank.run_step(self._rank.compute_piece, action.piece)
+        compute = partial(self._rank.compute_piece, action.piece)
+        value = self._rank.run_step(while_needed, lambda: action.is_needed, compute)
         duration_s = self._rank.piece_s()
         if duration_s > 0.0:
             end_s = began_s + max(duration_s - self._too_long_s, 0.0)

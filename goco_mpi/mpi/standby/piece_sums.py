@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any
 
 import numpy as np
@@ -12,8 +11,9 @@ from mpi4py import MPI
 from numpy.typing import NDArray
 
 from goco_mpi.core import spare_memory
+from goco_mpi.core.abandoning import while_needed
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
-from goco_mpi.core.standby.terms import as_term, read_only
+from goco_mpi.core.standby.terms import Term, as_term, read_only
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
@@ -136,13 +136,18 @@ class PieceSums:
             if isinstance(action, ComputePiece):
                 self._transport.progress()
                 if action.is_needed:
-                    compute = partial(self._function, self._pieces[action.piece], *arguments)
-                    action.value = as_term(compute() if self._thread is None else self._thread.run(compute))
+                    action.value = self._compute(action, arguments)
                     self._waited_s = 0.0
             else:
                 self._wait(action.until)
             if self._protocol.ended and (lost := self._protocol.lost()):
                 raise self._loss(lost[0])
+
+    def _compute(self, action: ComputePiece, arguments: Sequence[Any]) -> Term | None:
+        def compute() -> Term:
+            return as_term(self._function(self._pieces[action.piece], *arguments))
+
+        return compute() if self._thread is None else self._thread.run(while_needed, lambda: action.is_needed, compute)
 
     def _loss(self, piece: int) -> RunError:
         """Return the error for a piece that no remaining rank can add."""
