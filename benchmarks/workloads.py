@@ -37,7 +37,7 @@ PEERS = {
 DISTRIBUTED = [("Spark ML", "lbfgs"), ("dask-ml", "lbfgs")]
 AIMS = {"dense": 8.0, "flights": 2.0, "text": 1.0, "clicks": 2.0, "images": 2.0}
 DISTRIBUTED_AIM = 10.0
-MIN_LIMIT_S, MARGIN = 5.0, 1.25
+MIN_LIMIT_S, MARGIN = 10.0, 1.25
 """A peer's fit is ended after this multiple of the time at which the aim is met."""
 
 Fits = list[dict[str, float]]
@@ -99,4 +99,6 @@ def _row(name: str, tool: str, fits: Fits, ending: str, own_s: float) -> Row:
         row[f"s to {gap:.0e}"] = ending if seconds is None else f"{seconds:.2f}"
     row["/ goco"] = "" if seconds is None else f"{seconds / own_s:.1f}"
     row["last fit"] = "gap {gap:.0e} in {seconds:.2f} s, {MiB:.0f} MiB".format(**fits[-1]) if fits else ""
+    if fits and fits[-1]["sums"]:
+        row["last fit"] += f", {fits[-1]['sums']} sums"
     return row

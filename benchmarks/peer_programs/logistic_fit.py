@@ -6,6 +6,7 @@ The arguments are workload, tool, solver, the lowest loss, and the seconds after
 
 from __future__ import annotations
 
+import contextlib
 import json
 import math
 import os
@@ -15,10 +16,11 @@ import sys
 import tempfile
 import time
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from importlib import import_module
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import numpy as np
 
@@ -114,6 +116,19 @@ def in_spark(tool: str, solver: str, x: Any, y: Any) -> Fit:
     return fit
 
 
+@contextlib.contextmanager
+def counted_sums(tool: str) -> Iterator[list[None]]:
+    """Yield a list that gains an entry with each sum of goco's solvers: statistics, Hessians and gradients."""
+    if tool != "goco":
+        yield []
+        return
+    from goco_mpi.core.solvers.solver import Solver
+
+    sums, take_sum = list[None](), Solver.take_sum
+    with mock.patch.object(Solver, "take_sum", lambda *arguments: sums.append(take_sum(*arguments))):
+        yield sums
+
+
 def memory_mib(name: str) -> float:
     """Return ``VmRSS`` or its peak ``VmHWM``."""
     return int(re.findall(rf"{name}:\s*(\d+)", Path("/proc/self/status").read_text())[0]) / 1024
@@ -135,12 +150,13 @@ def main(name: str, tool: str, solver: str, lowest: float, limit_s: float) -> No
             comm.Barrier()
         signal.setitimer(signal.ITIMER_REAL, limit_s)
         began = time.perf_counter()
-        model = fit(tolerance)
+        with counted_sums(tool) as sums:
+            model = fit(tolerance)
         seconds, memory = time.perf_counter() - began, memory_mib("VmHWM") - before
         signal.setitimer(signal.ITIMER_REAL, 0)
         gap = (objective(x, y, *model) - lowest) / (start - lowest)
         if comm is None or comm.rank == 0:
-            print(json.dumps({"seconds": seconds, "gap": gap, "MiB": memory, "tolerance": tolerance}), flush=True)
+            print(json.dumps({"seconds": seconds, "gap": gap, "MiB": memory, "sums": len(sums)}), flush=True)
         if gap <= GAPS[-1]:
             return
         tolerance *= min(max(0.7 * math.sqrt(max(aim for aim in GAPS if aim < gap) / gap), 0.03), 0.5)

@@ -14,11 +14,11 @@ import time
 import warnings
 from importlib import import_module
 from typing import Any
-from unittest import mock
 
 import numpy as np
 from scipy.special import kl_div
 
+from benchmarks.peer_programs.logistic_fit import counted_sums
 from benchmarks.workload_data import load
 
 MAX_BYTES = 12 << 30
@@ -46,15 +46,6 @@ def estimator(tool: str, is_poisson: bool, alpha: float, tolerance: float) -> An
     )
 
 
-def counted_fit(model: Any, x: Any, y: Any) -> int:
-    """Fit a model of goco, and return the number of its solver's sums."""
-    solver = import_module("goco_mpi.core.solvers.solver").Solver
-    take_sum, sums = solver.take_sum, []
-    with mock.patch.object(solver, "take_sum", lambda *arguments: sums.append(take_sum(*arguments))):
-        model.fit(x, y)
-    return len(sums)
-
-
 def main(name: str, tool: str, aim: float, limit_s: float) -> None:
     """Print the seconds and the loss of each fit, until one has reached the aim."""
     resource.setrlimit(resource.RLIMIT_AS, (MAX_BYTES, MAX_BYTES))
@@ -66,12 +57,10 @@ def main(name: str, tool: str, aim: float, limit_s: float) -> None:
     few = np.argsort(np.ravel(x[:2000].sum(axis=0)))[-10:-1]
     estimator(tool, is_poisson, 1e-4, 1e-4).fit(x[:, few][::100], y[::100].copy())
     for tolerance in np.logspace(-4, -12, 9):
-        model, n_sums = estimator(tool, is_poisson, 1.0 / len(y), tolerance), None
+        model = estimator(tool, is_poisson, 1.0 / len(y), tolerance)
         signal.setitimer(signal.ITIMER_REAL, limit_s)
         began = time.perf_counter()
-        if tool == "goco":
-            n_sums = counted_fit(model, x, y)
-        else:
+        with counted_sums(tool) as sums:
             model.fit(x, y)
         seconds, w = time.perf_counter() - began, model.coef_.ravel()
         signal.setitimer(signal.ITIMER_REAL, 0)
@@ -79,7 +68,7 @@ def main(name: str, tool: str, aim: float, limit_s: float) -> None:
         loss = (
             kl_div(y, np.exp(z)).sum() + w @ w / 2 if is_poisson else np.sum(np.logaddexp(0, z) - y * z) + abs(w).sum()
         )
-        print(json.dumps({"seconds": seconds, "loss": loss, "sums": n_sums}), flush=True)
+        print(json.dumps({"seconds": seconds, "loss": loss, "sums": len(sums)}), flush=True)
         if loss <= aim:
             return
 
