@@ -20,9 +20,9 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.config.layout import lay_out
     from goco_mpi.config.notices import notices
     from goco_mpi.config.reading import default_method_of, read_config
-    from goco_mpi.data.problem import default_l2, prepare
     from goco_mpi.data.reader_group import ReaderGroup
     from goco_mpi.data.readers import open_source
+    from goco_mpi.data.samples import default_l2, prepare
 
     check_range("--ranks", options.ranks, 1, 2**31)
     launcher.limit_threads(launcher.inspect())

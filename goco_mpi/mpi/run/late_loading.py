@@ -20,9 +20,10 @@ from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data import standardize
-from goco_mpi.data.problem import Samples, model_objective, prepare, read_share
+from goco_mpi.data.problem import model_objective, read_share
 from goco_mpi.data.read_rows import read_features
 from goco_mpi.data.reader_group import ReaderGroup
+from goco_mpi.data.samples import Samples, prepare
 from goco_mpi.data.source import Source
 from goco_mpi.data.tasks import notify
 from goco_mpi.mpi import large_messages
