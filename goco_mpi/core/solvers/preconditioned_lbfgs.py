@@ -48,7 +48,7 @@ MAX_IDLE_WHOLE, MAX_IDLE_SUMS = 4, 30
 """Sums without progress after which the steps end, with the whole Hessian and with a part of it."""
 SLOW = 0.1
 """Ratio of two successive squared decrements that is slow with the whole Hessian."""
-GAIN_OF_RENEWAL = 10.0
+GAIN_OF_RENEWAL = 15.0
 """Rounds that a new preconditioner saves, per step and per relative fall of the loss since the last one."""
 MAX_OVERESTIMATE, MAX_OVERESTIMATE_OF_PART = 2.0, 1e3
 MAX_FAILED_CHECKS = 25
