@@ -32,7 +32,7 @@ def words() -> Sample:
 def sparse(n_classes: int) -> Sample:
     """Mostly zeros."""
     rng = np.random.default_rng(3)
-    features = sp.random_array((800, 40), density=0.1, format="csr", rng=rng)
+    features = sp.random_array((800, 40), density=0.1, format="csr", random_state=rng)
     outputs = features @ rng.standard_normal((40, n_classes)) + 0.2 * rng.standard_normal((800, n_classes))
     return features, outputs.argmax(axis=1), None
 

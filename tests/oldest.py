@@ -24,6 +24,8 @@ VARIABLES = {
     "OMP_NUM_THREADS": "1",
 }
 SERIAL = "data estimators report core/test_topology.py test_config.py test_first_steps.py test_trained_model.py"
+WRONG_CHECK = "StandardScaler and equivalence_on_sparse_data"
+"""scikit-learn 1.6 asks for centred sparse rows here, which its own scaler refuses, too."""
 ON_RANKS = "api estimators exchange large_messages late_loading loading partial_means piece_sums session shared_tasks"
 
 
@@ -39,6 +41,7 @@ def install(place, with_torch):
     subprocess.run([sys.executable, "-m", "venv", place / "venv"], check=True)
     pip = [place / "venv/bin/pip", "--quiet", "--disable-pip-version-check"]
     bounds = lower_bounds(["report", "hdf5", "completion", *["torch"] * with_torch])
+    bounds.append("polars==1.0.0")  # the oldest scikit-learn finds no names of columns in the newest
     subprocess.run([*pip, "--quiet", "uninstall", "--yes", "goco-mpi"], check=True)
     subprocess.run(
         [*pip, "install", "--no-compile", f"goco-mpi[test] @ git+file://localhost{quote(str(ROOT))}", *bounds],
@@ -59,12 +62,21 @@ def checks(python, mpiexec):
         "--tb=short",
         "-W",
         "ignore::DeprecationWarning",
+        "-W",
+        "ignore:`rcond` parameter",
         "--goco-combinations=short",
     ]
     pytest.append(f"--goco-mpiexec={mpiexec}")
     on_ranks = [mpiexec, "-n", "3", *pytest, "--only-mpi"]
     return {
-        "serial": [*pytest, "-m", "not mpi", *(f"tests/{name}" for name in SERIAL.split())],
+        "serial": [
+            *pytest,
+            "-m",
+            "not mpi",
+            "-k",
+            f"not ({WRONG_CHECK})",
+            *(f"tests/{name}" for name in SERIAL.split()),
+        ],
         "ranks": [*on_ranks, *(f"tests/mpi/test_{name}.py" for name in ON_RANKS.split())],
         "torch": [*on_ranks, "tests/torch_modules"],
         **{case: [mpiexec, "-n", "2", python, "tests/above_2gib.py", case] for case in ("piece", "file", "tensor")},

@@ -30,7 +30,7 @@ def sample(kind, n_rows=300, n_features=12, density=None):
     if density is None:
         x = rng.standard_normal((n_rows, n_features)) + rng.standard_normal((n_rows, 1))
     else:
-        x = sp.random_array((n_rows, n_features), density=density, format="csr", rng=rng)
+        x = sp.random_array((n_rows, n_features), density=density, format="csr", random_state=rng)
     z = x @ (rng.standard_normal((n_features, 3)) * (rng.random((n_features, 3)) < 0.4))
     z = z / z.std() + 0.5 * rng.standard_normal(z.shape)
     targets = {"least_squares": z[:, 0], "logistic": np.sign(z[:, 0]), "softmax": z.argmax(axis=1) * 1.0}

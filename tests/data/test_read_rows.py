@@ -72,7 +72,7 @@ def test_only_small_gaps_are_read_too(monkeypatch, gap):
 @pytest.mark.parametrize("sparse", [False, True])
 def test_the_result_is_allocated_once(sparse):
     n = 20_000
-    features = sp.random_array((n, 200), density=0.2, rng=0, format="csr") if sparse else np.ones((n, 200))
+    features = sp.random_array((n, 200), density=0.2, random_state=0, format="csr") if sparse else np.ones((n, 200))
     source = ArraySource("large", features, np.zeros(n))
     source.block_bytes = 1 << 20
     nbytes = features.data.nbytes + (features.indices.nbytes if sparse else 0)
