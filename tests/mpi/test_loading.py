@@ -75,7 +75,7 @@ def test_the_record_has_bytes_and_memory_of_each_rank(session: Session) -> None:
         file = directory / "data.npz"
         if session.rank == 0:
             rng = np.random.default_rng(0)
-            np.savez_compressed(file, features=rng.standard_normal((90, 4)), targets=rng.standard_normal(90))
+            np.savez_compressed(file, features=rng.standard_normal((900, 4)), targets=rng.standard_normal(900))
         session.barrier()
         raw = experiment(session.size, rounds=3, data={"source": str(file)}, model={"kind": "least_squares"})
         outcome = train_experiment(session, parse_config(raw), Control())

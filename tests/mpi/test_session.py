@@ -115,9 +115,10 @@ def test_environment_has_one_entry_per_rank(session: Session) -> None:
 
 @pytest.mark.mpi(min_size=1)
 def test_the_barrier_waits_for_all_ranks(session: Session) -> None:
-    entered = np.zeros(1)
-    window = MPI.Win.Create(entered if session.rank == 0 else None, comm=session.comm)
+    window = MPI.Win.Allocate(8, comm=session.comm)  # Debian's Open MPI 4.1 may not make one of our own memory
     try:
+        np.frombuffer(window.tomemory())[:] = 0.0
+        session.comm.Barrier()
         window.Lock(0)
         window.Accumulate(np.ones(1), 0, op=MPI.SUM)
         window.Unlock(0)
