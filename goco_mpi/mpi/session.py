@@ -168,7 +168,8 @@ class Session:
         print(message, file=sys.stderr, flush=True)
         if self.size > 1:
             time.sleep(ABORT_FLUSH_S)
-            comm.Abort(1)
+            # MPICH asks the launcher to end the job only for the world. For other groups it relies on their ranks.
+            (comm if self.fault_tolerant else MPI.COMM_WORLD).Abort(1)
 
     def on_all_ranks(self, action: Callable[[], T]) -> T:
         """Run ``action`` on every rank; if it fails on one rank, raise its error on all of them. Collective.

@@ -143,11 +143,11 @@ def assert_optimal(ended: Ended, gap: float = 1e-8) -> None:
 
 
 def test_three_failures_do_not_change_the_result(goco: Goco, tmp_path: Path) -> None:
-    ended = goco(16, {3: ["round", 30], 0: ["round", 60], 11: ["round", 90]}, "rounds=900")
+    ended = goco(16, {3: ["round", 30], 0: ["round", 60], 11: ["round", 90]}, "rounds=2700")
     assert_optimal(ended)
     shutil.move(ended.path, tmp_path / "with_failures")
     ended = replace(ended, path=tmp_path / "with_failures")
-    undisturbed = goco(16, {}, "rounds=900")
+    undisturbed = goco(16, {}, "rounds=2700")
     assert undisturbed.failed == []
     assert abs(ended.result["loss"] - undisturbed.result["loss"]) <= 1e-8
     assert ended.failed == [0, 3, 11]
