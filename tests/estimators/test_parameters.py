@@ -81,10 +81,10 @@ def test_a_warm_start_continues_from_the_model(name):
         warm.fit(X[:, :2], TARGETS["three"])
 
 
-@pytest.mark.filterwarnings("ignore:An intercept grows without bound")  # rounding decides whether its limit is reached
 def test_a_class_without_weight_is_never_predicted():
     y = RNG.permuted(TARGETS["three"])
-    found = goco_mpi.LogisticRegression(class_weight="balanced").fit(X, y, y != 1).predict_proba(X)
+    with pytest.warns(UserWarning, match="An intercept grows without bound"):
+        found = goco_mpi.LogisticRegression(class_weight="balanced").fit(X, y, y != 1).predict_proba(X)
     assert found[:, 1].max() < 1e-6
     assert found[y == 0, 0].mean() == pytest.approx(found[y == 2, 2].mean())
 

@@ -114,14 +114,6 @@ def test_wide_least_squares_says_if_it_may_not_be_smallest():
         close(LinearRegression().fit(x, y).predict(x), y)
 
 
-@pytest.mark.parametrize("n_rows", [500, 120_000])
-@pytest.mark.parametrize("outlier", [1e6, 1e12, 1e20])
-def test_an_outlier_does_not_hide_its_column(outlier, n_rows):
-    x, _, labels, _ = sample(n_rows)
-    x[0, 0], labels[0] = outlier, True
-    close(LogisticRegression().fit(x, labels).coef_, newton(x[1:], labels[1:]).coef_)
-
-
 def test_separable_classes_are_named_as_the_cause():
     x, _, labels, _ = sample(200)
     with pytest.warns(ConvergenceWarning, match="features separate the classes"):

@@ -23,7 +23,11 @@ class NewtonSteps:
     Attributes
     ----------
     diagonal : ndarray like the point, or None before the sum
+    ridge : float
+        The part of it that is not in the Hessian.
     """
+
+    ridge = 0.0
 
     def __init__(self, working: WorkingSet, chosen: Mask, point: Array) -> None:
         self.chosen = chosen

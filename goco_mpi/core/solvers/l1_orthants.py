@@ -57,6 +57,8 @@ class OrthantSteps:
     Attributes
     ----------
     diagonal : ndarray like the point, or None before the sums are complete
+    ridge : ndarray like the point
+        The part of ``diagonal`` that is not in the Hessian.
     n_steps : int
         Number of steps until the next working set is due.
     """
@@ -77,7 +79,8 @@ class OrthantSteps:
         columns, l2 = working.columns, working.penalty.l2[:: working.n_outputs]
         counts = columns.counts.astype(np.float64) if len(columns.counts) else np.full(len(l2), float(columns.n_rows))
         ridge = (RIDGE + FIRST_DAMPING * DAMPING_FACTOR**self._number / counts) * columns.squares
-        self._sums = HessianSums(columns, l2 + ridge * curvature * columns.weight, self._plan(counts), point)
+        self.ridge = np.repeat(ridge * curvature * columns.weight, working.n_outputs)
+        self._sums = HessianSums(columns, l2 + self.ridge[:: working.n_outputs], self._plan(counts), point)
 
     def _plan(self, counts: Array) -> HessianPlan:
         columns, n_outputs = self._working.columns, self._working.n_outputs

@@ -44,6 +44,8 @@ MAX_WARM_REJECTIONS = 3
 """Rejections in a row after which given first parameters are dropped."""
 MAX_VANISHING = 60
 """Working sets in a row with which the curvature of a coefficient may halve."""
+SATURATED, UNSETTLED = 1e-4, 1e-3
+"""Part of its first curvature below which a coefficient must not move by more than this part of its size."""
 STALLED = (
     "Rounding errors stop the loss before its optimum, as features are nearly dependent or have outliers. Remove some, "
     "or use a stronger penalty."
@@ -125,7 +127,7 @@ class L1Solver(Solver):
         elif self._steps is not None and self._steps.diagonal is None:
             self._steps.take_sum(terms, total)
             if self._steps.diagonal is not None:
-                self._take_diagonal(self._steps.diagonal)
+                self._take_diagonal(self._steps.diagonal - self._steps.ridge)
                 self._propose()
         else:
             size = len(total) - len(self._trial) - 1
@@ -221,6 +223,7 @@ class L1Solver(Solver):
             # A step that rounding errors have spoilt must not look like the end: a single coefficient gains this much.
             known = steps.diagonal > 0.0
             self.gap = max(self.gap, float(np.max(slopes[known] ** 2 / steps.diagonal[known])))
+            self._notice_saturated(slopes, steps.diagonal - steps.ridge)
             if isinstance(steps, OrthantSteps):
                 self.gap = ERROR_PER_FALL * max(self.gap, self._value_of_set - value)
                 aim = max(aim, MIN_ERROR_OF_LARGE)
@@ -262,7 +265,7 @@ class L1Solver(Solver):
         self._point = working.taken(point)
         self._gradient = working.penalty.plus_gradient(self._point, working.taken(gradient))
         if steps is not None and steps.diagonal is not None:
-            self._old_diagonal = working.carrier(before)(steps.diagonal)
+            self._old_diagonal = working.carrier(before)(steps.diagonal - steps.ridge)
         if is_large:
             self._steps = OrthantSteps(
                 working, self._point, self._curvature, steps if isinstance(steps, OrthantSteps) else None
@@ -277,7 +280,20 @@ class L1Solver(Solver):
             fallen = np.flatnonzero((self._old_diagonal > 2.0 * diagonal) & (self._point != 0.0))
             self._n_vanishing = self._n_vanishing + 1 if len(fallen) else 0
             if len(fallen):
-                self._vanishing = int(self.columns.used[self._working.places[fallen[0] // self._n_outputs]])
+                self._vanishing = self._column_of(fallen[0])
+
+    def _notice_saturated(self, slopes: Array, diagonal: Array) -> None:
+        """Notice a coefficient that has lost its curvature and still moves, also if rounding has spoilt a step."""
+        first = self._curvature * self.columns.weight * np.repeat(self._working.columns.squares, self._n_outputs)
+        table = self._point.reshape(-1, self._n_outputs)
+        sizes = np.abs(table - table.mean(axis=1, keepdims=True) * (self._n_outputs > 1)).reshape(-1)
+        moves = (self._point != 0.0) & (np.abs(slopes) > UNSETTLED * diagonal * sizes)
+        found = np.flatnonzero(moves & (diagonal < SATURATED * first))
+        if len(found) and not self._n_vanishing:
+            self._n_vanishing, self._vanishing = 1, self._column_of(found[0])
+
+    def _column_of(self, place: int) -> int:
+        return int(self.columns.used[self._working.places[place // self._n_outputs]])
 
     def _propose(self) -> None:
         assert self._steps is not None and self._steps.diagonal is not None

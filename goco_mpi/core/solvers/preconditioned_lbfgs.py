@@ -5,7 +5,7 @@ The sums are, in this order:
 1. The statistics of the columns (`goco_mpi.core.solvers.columns`).
 2. If there are many rows for each column, steps on a sample of them.
 3. Steps on all rows. The preconditioner P is renewed when the loss has fallen enough to pay for that.
-4. The diagonal of the Hessian at the result. If P overestimates it, the decrement was too small, and the steps go on.
+4. A check that the decrement is not too small (`goco_mpi.core.solvers.curvature_check`). If it fails, the steps go on.
 
 It ends when the squared Newton decrement g' P^-1 g, about twice the remaining error, is ``tolerance``^2 of the loss.
 
@@ -22,9 +22,9 @@ from dataclasses import replace
 import numpy as np
 
 from goco_mpi.core import vectors
-from goco_mpi.core.objectives.passes import moments
 from goco_mpi.core.solvers import doubts
 from goco_mpi.core.solvers.columns import EPSILON, Columns, ColumnSums
+from goco_mpi.core.solvers.curvature_check import CurvatureCheck
 from goco_mpi.core.solvers.hessian_plan import plans_in_turn
 from goco_mpi.core.solvers.hessian_sums import HessianSums
 from goco_mpi.core.solvers.line_search import LineSearch
@@ -50,8 +50,9 @@ SLOW = 0.1
 """Ratio of two successive squared decrements that is slow with the whole Hessian."""
 GAIN_OF_RENEWAL = 15.0
 """Rounds that a new preconditioner saves, per step and per relative fall of the loss since the last one."""
-MAX_OVERESTIMATE, MAX_OVERESTIMATE_OF_PART = 2.0, 1e3
 MAX_FAILED_CHECKS = 25
+TIGHTENING = 0.1
+"""Factor on the tolerance after each failed check."""
 FIRST_DAMPING, MAX_DAMPING = 0.1, 1.0
 """Curvature that a row gains after rejected steps, relative to its part of the remaining error."""
 PASSES_PER_PLAN = 120
@@ -77,7 +78,7 @@ class PreconditionedLbfgs(Solver):
     search: LineSearch
     known_hessian: Preconditioner | None = None
     needs_exact_hessian = False
-    _damping, _n_rejected = 0.0, 0
+    _damping, _n_rejected, _tightening = 0.0, 0, 1.0
 
     def __init__(self, terms: RowTerms, params: Array, tolerance: float) -> None:
         objective = terms.objective
@@ -127,9 +128,7 @@ class PreconditionedLbfgs(Solver):
         if self._hessian is not None:
             return self._hessian.term(terms, piece)
         if self.stage == CHECK:
-            found = terms.piece(piece, columns)
-            table = found.own(self.search.point.reshape(-1, self._n_outputs))
-            return found.term(moments(terms.objective, table, found.rows)[1].reshape(-1), self._n_outputs)
+            return self._check.term(terms, piece)
         extra = self.search.extra(terms.n_pieces)
         return terms.value_and_gradient(self.search.trial, piece, columns, self._fraction, extra)
 
@@ -144,7 +143,7 @@ class PreconditionedLbfgs(Solver):
             if self._hessian.is_done:
                 self._take_preconditioner(self._hessian)
         elif self.stage == CHECK:
-            self._check(total)
+            self._take_check(total)
         else:
             self._take_gradient(total, terms.n_pieces)
 
@@ -178,6 +177,10 @@ class PreconditionedLbfgs(Solver):
     @property
     def _l2(self) -> Array:
         return self._penalty.l2[:: self._n_outputs]
+
+    @property
+    def _aim(self) -> float:
+        return self._tightening * self.tolerance
 
     @property
     def _is_exact(self) -> bool:
@@ -285,7 +288,7 @@ class PreconditionedLbfgs(Solver):
             self._end(converged=False, warning=doubts.SEPARABLE)
         elif self._n_failed_checks and not self._age:
             return  # only another step shows whether the curvature goes on falling
-        elif self._is_stalled or self._is_within(0.0 if self._is_exact and not is_slow else self.tolerance):
+        elif self._is_stalled or self._is_within(0.0 if self._is_exact and not is_slow else self._aim):
             self._settle()
         elif self._age >= 2:
             self._renew_if_due(matrix, is_slow)
@@ -343,27 +346,29 @@ class PreconditionedLbfgs(Solver):
             self._plan, self._progress = replace(self._plan, fraction=1.0), Progress()
             self._n_failed_checks += MAX_FAILED_CHECKS // 3
             self._renew()
-        elif self._age and not self._quadratic:
-            self.stage = CHECK
+        elif not self._quadratic:
+            self._begin_check()
         else:
             self._finish()
 
-    def _check(self, squares: Array) -> None:
-        """End, unless the curvature of a column has vanished since P was made, as that of an outlier does."""
+    def _begin_check(self) -> None:
         matrix = self._preconditioner
         assert matrix is not None
-        ratios = matrix.diagonal.reshape(-1) / (squares + self._penalty.l2 + 1e-300)
-        is_sharp = (
-            len(matrix.head) == len(self._l2) and not self._is_from_sample and self.tolerance <= ROUNDED_DECREMENT
-        )
-        if ratios.max() <= (MAX_OVERESTIMATE if is_sharp else MAX_OVERESTIMATE_OF_PART):
+        is_whole = len(matrix.head) == len(self._l2) and not self._is_from_sample
+        is_accurate = is_whole and self.tolerance <= ROUNDED_DECREMENT
+        self.stage, self._check = CHECK, CurvatureCheck(self.columns, matrix, self.search, self._aim, is_accurate)
+
+    def _take_check(self, total: Array) -> None:
+        check = self._check
+        check.take_sum(total, self._penalty.l2)
+        if check.column is None:
             self._finish()
-        elif self._n_failed_checks >= MAX_FAILED_CHECKS:
-            column = int(self.columns.used[ratios.argmax() // self._n_outputs])
-            self._end(self._is_converged, doubts.unbounded(column, self.columns))
+        elif self._n_failed_checks >= (1 if check.is_endless else MAX_FAILED_CHECKS):
+            self._end(self._is_converged, doubts.unbounded(check.column, self.columns))
         else:
             self._n_failed_checks += 1
-            self._progress = Progress()
+            self._tightening, self._progress = TIGHTENING * self._tightening, Progress()
+            self._damping, self._n_rejected = 0.0, self.search.n_rejected  # damping hides the column of an outlier
             self._renew()
 
     def _finish(self) -> None:
