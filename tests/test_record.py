@@ -116,6 +116,12 @@ def test_advice_after_divergence_depends_on_the_method(tmp_path, method, way_out
     assert find_problem(config, {**result, "stopped_by": "signal"}, tmp_path) is None
 
 
+@pytest.mark.parametrize(("loss", "is_problem"), [(0.5 + 1e-15, False), (0.5 + 1e-6, True), (float("nan"), True)])
+def test_a_run_without_a_step_has_not_diverged(tmp_path, loss, is_problem):
+    result = {"loss": loss, "loss_start": 0.5, "step_size": 0.1, "stopped_by": "rounds"}
+    assert (find_problem(parse_config({"rounds": 2}), result, tmp_path) is not None) == is_problem
+
+
 def test_run_directory_respects_umask(tmp_path):
     old = os.umask(0o027)
     try:

@@ -11,6 +11,9 @@ from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, ranks_text
 from goco_mpi.errors import divergence_advice
 from goco_mpi.record.run_directory import ASKED_TO_STOP
 
+ROUNDING = 1e-10
+"""Relative difference of two losses at the same parameters, whose rows were added up in another order."""
+
 
 def find_problem(config: RunConfig, result: dict[str, Any], out: Path) -> str | None:
     """Return why a recorded result is of no use, None if it is of use.
@@ -33,10 +36,14 @@ def find_problem(config: RunConfig, result: dict[str, Any], out: Path) -> str | 
             "Resume from the last checkpoint with --resume, or run again with a topology.kind of more edges, such as "
             f"'exponential'. {record}"
         )
-    if result["stopped_by"] not in (*ASKED_TO_STOP, "tolerance") and not result["loss"] <= result["loss_start"]:
+    if result["stopped_by"] not in (*ASKED_TO_STOP, "tolerance") and _has_risen(result["loss_start"], result["loss"]):
         advice = divergence_advice(None if has_own_steps(config) else result["step_size"])
         return (
             f"The run did not converge: the loss went from {result['loss_start']:.4g} to {result['loss']:.4g}. "
             f"{advice} {record}"
         )
     return None
+
+
+def _has_risen(first: float, last: float) -> bool:
+    return not last <= first + ROUNDING * abs(first)
