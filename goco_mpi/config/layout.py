@@ -19,7 +19,6 @@ from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Method, WorkerContext, method_class
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
-from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
@@ -31,6 +30,8 @@ from goco_mpi.errors import InputError
 
 if TYPE_CHECKING:
     import scipy.sparse as sp
+
+    from goco_mpi.core.minibatches import Batch
 
 Array = NDArray[np.float64]
 
@@ -222,8 +223,11 @@ def _max_growth(config: RunConfig) -> float:
 
 def batch(config: RunConfig) -> Batch | None:
     """Return which rows a gradient is computed from; None: all."""
-    size = config.method.batch_size
-    return None if size is None else Batch(size, config.seed)
+    if config.method.batch_size is None:
+        return None
+    from goco_mpi.core.minibatches import Batch
+
+    return Batch(config.method.batch_size, config.seed)
 
 
 def _topology(config: RunConfig, n_workers: int) -> Topology:

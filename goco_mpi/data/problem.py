@@ -13,7 +13,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core import metrics
 from goco_mpi.core.local_objective import DeferredShards, ModelObjective
 from goco_mpi.core.objectives import Objective, WeightedRows
 from goco_mpi.core.preparation import Preparation
@@ -199,6 +198,8 @@ class Problem:
 
     def gradient_dissimilarity(self) -> float | None:
         """Return how much the shards' gradients at 0 differ (`goco_mpi.core.metrics.gradient_dissimilarity`)."""
+        from goco_mpi.core import metrics
+
         n, n_shards, start = self.train.n_samples, len(self.shards), np.zeros(self.objective.n_params)
         mean, mean_square = np.zeros(self.objective.n_params), 0.0
         for index in self.shards:

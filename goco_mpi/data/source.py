@@ -5,16 +5,18 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from types import TracebackType
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.data.input_file import InputFile
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.split import Split
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError
+
+if TYPE_CHECKING:
+    from goco_mpi.data.input_file import InputFile
 
 
 class Source(ABC):

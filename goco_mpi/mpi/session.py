@@ -279,15 +279,17 @@ class Session:
 
     def environment(self) -> dict[str, Any]:
         """Return a description of the job for the record: MPI, hosts, ranks, threads and cores. Collective."""
+        own = self.host, self.ranks_on_node, launcher.usable_cores(), THREADS
+        hosts, ranks_on_node, cores, threads = map(list, zip(*self.comm.allgather(own), strict=True))
         return {
             "mpi_library": library(),
             "mpi_standard": ".".join(str(part) for part in MPI.Get_version()),
             "launcher": LAUNCH.launcher,
             "n_ranks": self.size,
-            "hosts": self.comm.allgather(self.host),
-            "ranks_on_node": self.comm.allgather(self.ranks_on_node),
-            "cores": self.comm.allgather(launcher.usable_cores()),
-            "threads": self.comm.allgather(THREADS),
+            "hosts": hosts,
+            "ranks_on_node": ranks_on_node,
+            "cores": cores,
+            "threads": threads,
         }
 
 

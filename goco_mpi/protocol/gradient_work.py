@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import astuple, dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Encoding, Gradient
-from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.protocol.counters import GradientCounts
+
+if TYPE_CHECKING:
+    from goco_mpi.core.minibatches import Batch
 
 Array = NDArray[np.float64]
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from operator import call
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -14,7 +14,9 @@ from goco_mpi.core import threads, vectors
 from goco_mpi.core.abandoning import optional
 from goco_mpi.core.objectives import kernels
 from goco_mpi.core.objectives.features import Array, Buffers, Features, nbytes, view_of
-from goco_mpi.core.objectives.tiles import Tiles
+
+if TYPE_CHECKING:
+    from goco_mpi.core.objectives.tiles import Tiles
 
 CACHED_BYTES = 3 << 17
 """Size of a block of rows that stays in the cache beside a copy of it."""
@@ -60,6 +62,8 @@ class Matrix:
         """The tiles of sparse rows that are wide or shifted."""
         if not self.is_plain_csr:
             return None
+        from goco_mpi.core.objectives.tiles import Tiles
+
         is_wide = self.n_features >= MIN_TILED_COLUMNS and self.features.nnz >= MIN_TILED_ENTRIES
         return Tiles(self.features, self.copied) if is_wide or self.shift is not None else None
 

@@ -18,11 +18,11 @@ from goco_mpi.core.abandoning import optional
 from goco_mpi.core.objectives import kernels
 from goco_mpi.core.objectives.features import Array, Buffers
 from goco_mpi.core.objectives.matrix import CACHED_BYTES
-from goco_mpi.core.objectives.tiles import Tiles, Wave
 from goco_mpi.core.objectives.weighted_rows import WeightedRows
 
 if TYPE_CHECKING:
     from goco_mpi.core.objectives.base import Objective
+    from goco_mpi.core.objectives.tiles import Tiles, Wave
 
 BLOCKS_PER_STEP = 8
 """Blocks of each thread between two looks for messages, if there are several threads to wake."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from goco_mpi.core.solvers.plain_lbfgs import PlainLbfgs
 from goco_mpi.core.solvers.preconditioned_lbfgs import PreconditionedLbfgs
 from goco_mpi.core.solvers.shard_terms import RowTerms, Terms
 from goco_mpi.core.solvers.solver import Solver
@@ -17,4 +16,6 @@ def solver_for(terms: Terms, params: Array, tolerance: float) -> Solver:
         return L1Solver(terms, params, tolerance)
     if isinstance(terms, RowTerms):
         return PreconditionedLbfgs(terms, params, tolerance)
+    from goco_mpi.core.solvers.plain_lbfgs import PlainLbfgs
+
     return PlainLbfgs(params, tolerance)

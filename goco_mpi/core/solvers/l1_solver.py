@@ -22,9 +22,8 @@ from goco_mpi.core.solvers.l1_faces import Mask, linear_change, steepest, would_
 from goco_mpi.core.solvers.l1_newton import NewtonSteps
 from goco_mpi.core.solvers.l1_orthants import OrthantSteps
 from goco_mpi.core.solvers.l1_working_set import WorkingSet, WorkingTerms, most_promising
-from goco_mpi.core.solvers.plain_lbfgs import ROUNDING
 from goco_mpi.core.solvers.shard_terms import RowTerms, Term, Terms
-from goco_mpi.core.solvers.solver import Progress, Solver
+from goco_mpi.core.solvers.solver import ROUNDING, Progress, Solver
 from goco_mpi.core.vectors import Array
 
 FIRST_SIZE = 128

@@ -9,11 +9,9 @@ import numpy as np
 from goco_mpi.core import vectors
 from goco_mpi.core.solvers.line_search import LineSearch
 from goco_mpi.core.solvers.shard_terms import Term, Terms
-from goco_mpi.core.solvers.solver import Progress, Solver
+from goco_mpi.core.solvers.solver import ROUNDING, Progress, Solver
 from goco_mpi.core.vectors import Array
 
-ROUNDING = 1e-13
-"""Relative change of the loss that may be a rounding error."""
 ROUNDED_GRADIENT = 1e-6
 """Norm of the gradient, relative to the first one, at which the loss may stop falling because of rounding errors."""
 MAX_IDLE_SUMS = 10

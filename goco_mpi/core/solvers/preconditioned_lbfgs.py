@@ -28,10 +28,9 @@ from goco_mpi.core.solvers.curvature_check import CurvatureCheck
 from goco_mpi.core.solvers.hessian_plan import plans_in_turn
 from goco_mpi.core.solvers.hessian_sums import HessianSums
 from goco_mpi.core.solvers.line_search import LineSearch
-from goco_mpi.core.solvers.plain_lbfgs import ROUNDING
 from goco_mpi.core.solvers.preconditioner import Preconditioner
 from goco_mpi.core.solvers.shard_terms import RowTerms, Term, Terms
-from goco_mpi.core.solvers.solver import Progress, Solver
+from goco_mpi.core.solvers.solver import ROUNDING, Progress, Solver
 from goco_mpi.core.vectors import Array
 
 COLUMNS, HESSIAN, GRADIENT, CHECK = "columns", "hessian", "gradient", "check"

@@ -10,6 +10,9 @@ from goco_mpi.core import threads
 from goco_mpi.core.solvers.shard_terms import Term, Terms
 from goco_mpi.core.vectors import Array
 
+ROUNDING = 1e-13
+"""Relative change of the loss that may be a rounding error."""
+
 
 class Solver(ABC):
     """The state of a minimisation. It holds no rows, and can be saved in a checkpoint.

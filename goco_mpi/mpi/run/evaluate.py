@@ -8,7 +8,6 @@ import numpy as np
 from mpi4py import MPI
 from numpy.typing import NDArray
 
-from goco_mpi.core import metrics
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.mpi.session import Session
 from goco_mpi.record.recorders import Snapshots
@@ -41,13 +40,13 @@ def history(
     """
     comm, size = session.comm, session.comm.Get_size()
     snapshots.thin(max(comm.allgather(snapshots.every)))
-    rounds = sorted(set().union(*comm.allgather(snapshots.rounds)))
+    of_ranks = comm.allgather((snapshots.rounds, np.array(snapshots.times_s)))
+    rounds = sorted(set().union(*(own for own, _ in of_ranks)))
     # A rank that resumed in a later round than others has no older snapshot: its first one counts.
     newest = np.maximum(np.searchsorted(snapshots.rounds, rounds, side="right") - 1, 0)
-    reached = np.searchsorted(snapshots.rounds, rounds, side="left")
-    times = np.sort(comm.allgather(np.array(snapshots.times_s)[reached]), axis=0)
-    counts = np.isin(rounds, snapshots.rounds) if equal else np.ones(len(rounds), dtype=np.bool_)
-    n_counted = np.sum(comm.allgather(counts), axis=0)
+    times = np.sort([times_s[np.searchsorted(own, rounds, side="left")] for own, times_s in of_ranks], axis=0)
+    counted = np.array([np.isin(rounds, own) | (not equal) for own, _ in of_ranks])
+    counts, n_counted = counted[comm.Get_rank()], counted.sum(axis=0)
     median_times = 0.5 * (times[(size - 1) // 2] + times[size // 2])  # numpy.median imports numpy.ma
     # Many rows per collective operation: each operation may cost a time slice where ranks share cores.
     n_rows = max(1, CHUNK_BYTES // snapshots.params[0].nbytes)
@@ -86,6 +85,8 @@ def gradient_dissimilarity(session: Session, local: ModelObjective, n_shards: in
 
     Each shard's gradient is computed by the rank that owns the shard.
     """
+    from goco_mpi.core import metrics
+
     totals = np.zeros(local.n_params + 1)
     for gradient in local.owned_gradients(np.zeros(local.n_params)):
         totals[:-1] += gradient

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,6 +26,16 @@ from goco_mpi.record.outcome import Outcome, RankFailure, needs_more_rounds
 Array = NDArray[np.float64]
 
 
+class _End(NamedTuple):
+    """The state of one rank after its last round."""
+
+    rank: int
+    round: int
+    reason: str | None
+    diverged: bool
+    warning: str | None
+
+
 def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: Path | None) -> Outcome | None:
     """Return the outcome of a run on `Session.root`, and None on the other ranks. Collective.
 
@@ -39,20 +49,22 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     """
     problem, rank, recorders = run.problem, run.rank, run.recorders
     layout, config = problem.layout, problem.layout.config
-    _check_divergence(session, run)
+    # Each collective call waits for the slowest rank, so that one carries all of this.
+    ends: list[_End] = session.comm.allgather(
+        _End(session.rank, rank.round, rank.stop_reason, rank.diverged, rank.warning())
+    )
+    _check_divergence(session, run, ends)
     equal = layout.method.exchange == "standby"
-    newest = int(np.argmax(session.comm.allgather(rank.round)))
-    losses, warning = session.comm.bcast((losses, rank.warning()), newest)
+    newest = int(np.argmax([end.round for end in ends]))
     if equal:
-        rank.adopt(broadcast(session.comm, rank.params, newest))
-    stopped_by, last_round = _end(session, rank.stop_reason, rank.round, config.rounds)
+        losses, params = broadcast(session.comm, (losses, rank.params), newest)
+        rank.adopt(params)
+    stopped_by, last_round = _first_reason(ends, config.rounds)
     if recorders.checkpoints is not None:
         unfinished = stopped_by in STOPPED_EARLY or needs_more_rounds(stopped_by, to_dict(config))
         recorders.checkpoints.complete(unfinished, config.stop.shutdown_s)
     recorders.snapshots.replace_last(last_round, rank)
-    failed: list[int] = []
-    if recorders.failures is not None:
-        failed = sorted(set(range(session.size)) - set(session.comm.allgather(session.rank)))
+    failed = sorted(set(range(session.size)) - {end.rank for end in ends})
     survivors = layout.without(failed) if failed else None
     lost = survivors is not None and bool(survivors.lost_shards)
     local = problem.local
@@ -60,11 +72,10 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         local = recorders.failures.with_new_owners(session.rank, survivors)
     history = evaluate.history(session, local, recorders.snapshots, {} if failed else losses, equal)
     stacked_params = stack(session, rank.params, equal, scratch)
-    ranks = session.comm.gather(_counts(session, run))
+    gathered = session.comm.gather((_counts(session, run), recorders.failures.noticed if recorders.failures else {}))
     if recorders.checkpoints is not None and session.root:
         recorders.checkpoints.clean_up()  # all ranks have written their parts
     loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(problem.start))
-    noticed = session.comm.gather({} if recorders.failures is None else recorders.failures.noticed)
     events = [] if recorders.events is None else list(one_by_one(session.comm, recorders.events.table()))
     loss_optimum = None
     if config.record.optimum and isinstance(local, ModelObjective) and not lost:  # without a shard F is different
@@ -74,8 +85,9 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     times = []
     if recorders.timeline is not None:
         times = list(one_by_one(session.comm, recorders.timeline.table(rank.exchange.degree, run.clock_offset_s)))
-    if stacked_params is None or ranks is None or noticed is None:
+    if stacked_params is None or gathered is None:
         return None
+    ranks, noticed = [counts for counts, _ in gathered], [noticed for _, noticed in gathered]
     if lost and config.stop.on_lost_shard == "stop" and stopped_by != DISCONNECTED:
         stopped_by = LOST_SHARD  # also if it was noticed after the last round: the result cannot be evaluated
     return Outcome(
@@ -86,7 +98,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         wall_s=max(row["wall_s"] for row in ranks),
         loss_optimum=loss_optimum,
         stopped_by=stopped_by,
-        warning=warning,
+        warning=ends[newest].warning,
         # Without the events of every rank the run cannot be replayed.
         events=None if recorders.events is None or failed else events,
         timeline=None if recorders.timeline is None or failed else times,
@@ -98,23 +110,20 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     )
 
 
-def _check_divergence(session: Session, run: Run) -> None:
-    """Raise an error on all ranks if one has diverged. Collective."""
+def _check_divergence(session: Session, run: Run, ends: Sequence[_End]) -> None:
+    """Raise an error on all ranks if one has diverged."""
     rank = run.rank
-    diverged_in = session.comm.allgather(rank.round if rank.diverged else None)
-    rounds = [round_ for round_ in diverged_in if round_ is not None]
-    if rounds:
-        if reason := next(filter(None, session.comm.allgather(rank.warning())), None):
+    if rounds := [end.round for end in ends if end.diverged]:
+        if reason := next((end.warning for end in ends if end.warning), None):
             raise session.agreed(RunError(reason))
         step_size = None if has_own_steps(run.problem.layout.config) else rank.worker.step_size(rank.round)
         raise session.agreed(divergence(min(rounds), step_size))
 
 
-def _end(session: Session, reason: str | None, round_: int, n_rounds: int) -> tuple[str, int]:
-    """Return the first reason for which a rank stopped the run, and the last round of all ranks. Collective."""
-    ends = session.comm.allgather((round_, reason))
-    reasons = sorted((last, reason) for last, reason in ends if reason is not None)
-    return (reasons[0][1], max(last for last, _ in ends)) if reasons else ("rounds", n_rounds)
+def _first_reason(ends: Sequence[_End], n_rounds: int) -> tuple[str, int]:
+    """Return the first reason for which a rank stopped the run, and the last round of all ranks."""
+    reasons = sorted((end.round, end.reason) for end in ends if end.reason is not None)
+    return (reasons[0][1], max(end.round for end in ends)) if reasons else ("rounds", n_rounds)
 
 
 def _counts(session: Session, run: Run) -> dict[str, Any]:

@@ -9,13 +9,12 @@ import contextlib
 import time
 from collections.abc import Callable
 from dataclasses import fields
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 from mpi4py import MPI
 
 from goco_mpi.config.layout import Layout
-from goco_mpi.core.late_objective import LateObjective
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.survivors import ranks_text
@@ -29,6 +28,9 @@ from goco_mpi.data.tasks import notify
 from goco_mpi.mpi import large_messages
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.session import Session
+
+if TYPE_CHECKING:
+    from goco_mpi.core.late_objective import LateObjective
 
 SLOW_FACTOR, MIN_DELAY_S = 3.0, 2.0
 """A rank is late if it reads this many times as long as the median rank, and would delay the start by this time."""
@@ -108,6 +110,8 @@ def _load(
 
 
 def _unread(samples: Samples, preparation: Preparation, layout: Layout, rank: int) -> LateObjective:
+    from goco_mpi.core.late_objective import LateObjective
+
     split, held, n_shards = samples.split, layout.placement.shards_of(rank), layout.placement.n_shards
 
     def read() -> ModelObjective:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import functools
 import math
 import time
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from typing import Any
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import RunConfig
@@ -19,7 +20,6 @@ from goco_mpi.errors import InputError
 from goco_mpi.mpi import large_messages
 from goco_mpi.mpi.run import late_loading
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.shared_tasks import share_tasks
 
 MEMORY_FOR_DATA = 0.75
 """Part of a rank's memory that its shards and copies may take by default."""
@@ -98,7 +98,12 @@ def load(session: Session, layout: Layout, stack: ExitStack) -> tuple[ModelObjec
 
 
 def _reader_group(session: Session) -> ReaderGroup:
-    return replace(late_loading.reader_group(session.comm), share=functools.partial(share_tasks, session))
+    def share(holders: Sequence[Sequence[int]], do: Callable[[int], Any]) -> dict[int, Any]:
+        from goco_mpi.mpi.shared_tasks import share_tasks  # only tables need it
+
+        return share_tasks(session, holders, do)
+
+    return replace(late_loading.reader_group(session.comm), share=share)
 
 
 def _distribute(session: Session, layout: Layout, source: Source) -> tuple[ModelObjective, list[int], Problem | None]:

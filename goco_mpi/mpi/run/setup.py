@@ -243,9 +243,14 @@ def _checkpoint_files(
 ) -> CheckpointFiles:
     """Return the run's checkpoint files, after a check that they can be written. Collective."""
     files = resume_point.files(config, session.size, {"size": float(schedule.size)})
+
+    def check() -> None:
+        if session.root:  # the state has the same class on all ranks
+            check_storable(state)
+        files.check_writable(session.rank)
+
     if config.checkpoint.every is not None or config.checkpoint.every_s is not None:
-        session.on_all_ranks(lambda: check_storable(state))
-        session.on_all_ranks(lambda: files.check_writable(session.rank))
+        session.on_all_ranks(check)
     return files
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
 import time
 from pathlib import Path
 
@@ -12,7 +13,6 @@ from mpi4py import MPI
 
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.late_objective import LateObjective
 from goco_mpi.mpi.run import evaluate, late_loading
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.driver import drive
@@ -20,7 +20,6 @@ from goco_mpi.mpi.run.finish import evaluate_run
 from goco_mpi.mpi.run.loading import load
 from goco_mpi.mpi.run.setup import Control, Problem, Run, set_up
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.shrink import retry_without_failed_ranks, shrink
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.protocol.standby.standby_exchange import StandbyExchange
@@ -90,21 +89,26 @@ def minimize_problem(session: Session, problem: Problem, control: Control) -> Ou
     with contextlib.nullcontext() if thread is None else thread:
         session.barrier()
         _cancel_if_requested(session, run.rank, control.requests)
-        _read_if_late(run)
+        if session.rank in problem.loading.late:
+            _read_late(run)
         drive(run.rank, run.transport, thread)
     if problem.loading.late and not run.rank.exchange.stopped:
         run.rank.exchange.stop()  # also after the last round, as late ranks may still read
     run.transport.close(run.rank.round, run.rank.counts.rounds, run.rank.diverged, config.stop.shutdown_s)
-    if session.fault_tolerant:
-        shrink(session, config.stop.shutdown_s)
     scratch = None if control.resume_point is None else control.resume_point.directory.parent
-    return retry_without_failed_ranks(
-        session, lambda: evaluate_run(session, run, losses.by_round, scratch), config.stop.shutdown_s
-    )
+    finish = functools.partial(evaluate_run, session, run, losses.by_round, scratch)
+    if not session.fault_tolerant:
+        return finish()
+    from goco_mpi.mpi.shrink import retry_without_failed_ranks, shrink
+
+    shrink(session, config.stop.shutdown_s)
+    return retry_without_failed_ranks(session, finish, config.stop.shutdown_s)
 
 
-def _read_if_late(run: Run) -> None:
-    """Read this rank's shards if the others have begun without it."""
+def _read_late(run: Run) -> None:
+    """Read this rank's shards, while the others begin without it."""
+    from goco_mpi.core.late_objective import LateObjective
+
     local, source, exchange = run.problem.local, run.problem.loading.source, run.rank.exchange
     if isinstance(local, LateObjective) and source is not None and isinstance(exchange, StandbyExchange):
         last_s = time.perf_counter()
