@@ -113,40 +113,39 @@ static double residuals(const struct model *model, double *z, const double *targ
 #define JOIN2(a, b) a##_##b
 #define JOIN(a, b) JOIN2(a, b)
 
-/* Dense rows, for both precisions and several instruction sets. Vectors of 8 are an extension of GCC and Clang. */
-typedef double vector __attribute__((vector_size(64), aligned(8), may_alias));
-typedef float narrow __attribute__((vector_size(32), aligned(4), may_alias));
-
+/* Dense rows, for both precisions and several instruction sets. */
 #define FEATURE double
-#define LOAD(p) (*(const vector *)(p))
 #define PROCESSOR
+#define LANES 2
 #define DENSE dense_double_any
 #include "_kernels_dense.h"
 #if PROCESSORS > 1
 #define PROCESSOR __attribute__((target("avx2,fma")))
+#define LANES 4
 #define DENSE dense_double_avx2
 #include "_kernels_dense.h"
 #define PROCESSOR __attribute__((target("avx512f")))
+#define LANES 8
 #define DENSE dense_double_avx512
 #include "_kernels_dense.h"
 #endif
 #undef FEATURE
-#undef LOAD
 #define FEATURE float
-#define LOAD(p) __builtin_convertvector(*(const narrow *)(p), vector)
 #define PROCESSOR
+#define LANES 2
 #define DENSE dense_float_any
 #include "_kernels_dense.h"
 #if PROCESSORS > 1
 #define PROCESSOR __attribute__((target("avx2,fma")))
+#define LANES 4
 #define DENSE dense_float_avx2
 #include "_kernels_dense.h"
 #define PROCESSOR __attribute__((target("avx512f")))
+#define LANES 8
 #define DENSE dense_float_avx512
 #include "_kernels_dense.h"
 #endif
 #undef FEATURE
-#undef LOAD
 
 #define FEATURE double
 #define INDEX int32_t
