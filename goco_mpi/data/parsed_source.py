@@ -15,7 +15,6 @@ from typing import Any, Generic, Protocol, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core import threads
 from goco_mpi.data.block_source import BlockSource
 from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError
 from goco_mpi.data.reader_group import ReaderGroup
@@ -173,14 +172,12 @@ class ParsedSource(BlockSource, Generic[P]):
         return itertools.chain.from_iterable(results.values())
 
     def _tasks_per_rank(self) -> int:
-        """Return the number of tasks per rank; 0 if the files are read in order. Collective."""
-        group, files = self._group, self.content.files
-        if group.share is None or group.size == 1 or self._streaming or self._sample:
+        """Return the number of tasks per rank; 0 if the files are read in order."""
+        content = self.content
+        if not content.task_threads or content.from_beginning or self._streaming or self._sample:
             return 0
-        if group.from_root(lambda: any(map(self.content.is_stream, range(len(files))))):
-            return 0
-        task_bytes = TASK_BYTES * max(group.gather(threads.count()))
-        return min(MAX_TASKS, sum(file.size for file in files) // (group.size * task_bytes))
+        task_bytes = TASK_BYTES * content.task_threads
+        return min(MAX_TASKS, sum(file.size for file in content.files) // (self._group.size * task_bytes))
 
     def _parse_all(
         self, blocks: Iterable[tuple[Block, float]], progress: Progress

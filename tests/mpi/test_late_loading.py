@@ -11,6 +11,7 @@ from goco_mpi.cli.main import main
 from goco_mpi.data import parsed_source, readers
 from goco_mpi.data.files import text_files
 from goco_mpi.errors import InputError
+from goco_mpi.mpi import large_messages, shared_tasks
 from goco_mpi.mpi.run import late_loading
 
 pytestmark = pytest.mark.mpi(min_size=2)
@@ -84,6 +85,26 @@ def test_parsing_in_shared_tasks_finds_the_same_rows(table, monkeypatch):
     np.testing.assert_array_equal(train(table()).x, expected.x)
     with pytest.raises(InputError, match="2 missing values in 900 rows, the first in row 280 "):
         train(table(unlabelled=(280, 890)))
+
+
+def test_no_rank_waits_between_importing_arrow_and_parsing(table, monkeypatch):
+    experiment, calls = table(), []
+
+    def note(module, name):
+        function = getattr(module, name)
+
+        def noted(*arguments):
+            calls.append(arguments[0] if name == "_reader" else name)
+            return function(*arguments)
+
+        monkeypatch.setattr(module, name, noted)
+
+    note(readers, "_reader")
+    note(large_messages, "all_values")
+    note(shared_tasks, "share_tasks")
+    monkeypatch.setattr(parsed_source, "TASK_BYTES", 100)
+    train(experiment)
+    assert calls[calls.index("share_tasks") - 1] == "tables:TableSource"
 
 
 def test_a_slow_first_read_makes_a_rank_late(session, monkeypatch, capsys):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
+from goco_mpi.core import threads
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.input_file import InputFile
 from goco_mpi.data.reader_group import ReaderGroup
@@ -39,10 +40,13 @@ class BlockFiles(ABC):
         The bytes of each read.
     left_out : float
         The part of the bytes that `sample` has left out.
+    task_threads : int
+        Threads for which the tasks of all ranks are sized, from `threads_for`. 0: each rank parses an equal part.
     """
 
     from_beginning = False
     left_out = 0.0
+    task_threads = 0
 
     def __init__(self, files: Sequence[DataFile]) -> None:
         self.files = files
@@ -60,6 +64,11 @@ class BlockFiles(ABC):
     def is_stream(self, file: int) -> bool:
         """Return whether a block can only be reached through those before it."""
         return False
+
+    def threads_for(self, group: ReaderGroup) -> int:
+        """Return the threads of this rank if the ranks can parse for each other, otherwise 0."""
+        can_share = group.share is not None and group.size > 1
+        return threads.count() if can_share and not any(map(self.is_stream, range(len(self.files)))) else 0
 
     def share(self, group: ReaderGroup) -> Iterator[tuple[Block, float]]:
         """Yield the blocks that begin in a rank's equal part of all bytes, and how much of the part is before each."""

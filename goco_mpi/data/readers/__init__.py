@@ -12,7 +12,7 @@ from goco_mpi.config.data_source import BUNDLED, GENERATED, NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.config.store_manifest import read_manifest
 from goco_mpi.data.reader_group import ReaderGroup
-from goco_mpi.data.readers.formats import PARSED, STORE, find_files
+from goco_mpi.data.readers.formats import PARSED, STORE, TABLES, find_files
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
 
@@ -31,12 +31,13 @@ FILE_OPENERS = {
     "npz": "numpy_files:read_npz",
     "npy": "numpy_files:open_npy",
     "hdf5": "hdf5:Hdf5Source",
-    "parquet": "tables:open_parquet",
-    "csv": "tables:open_csv",
+    "parquet": "tables:TableSource",
+    "csv": "tables:TableSource",
 }
 """By format: a module of this package, and its function (config, labelled).
 
 For the formats in `PARSED` the function is collective, and takes (config, files, group, streaming, sample).
+A table takes the result of ``tables.describe`` instead of its files.
 """
 
 READ_BY_ALL = {*GENERATED, "npy", "hdf5"}
@@ -95,7 +96,7 @@ def open_source(
     if kind == STORE:
         return _reader("store_reader:open_store")(config, group)
     if kind in PARSED and by_all:
-        return _reader(FILE_OPENERS[kind])(config, files, group, streaming, sample)
+        return _open_parsed(kind, config, files, group, streaming, sample)
     source: Source | None = None
 
     def open_here() -> tuple[int, int] | None:
@@ -103,7 +104,7 @@ def open_source(
         if group.rank != 0 and not by_all:
             return None
         if kind in PARSED:
-            source = _reader(FILE_OPENERS[kind])(config, files, ReaderGroup(), streaming, sample)
+            source = _open_parsed(kind, config, files, ReaderGroup(), streaming, sample)
         elif config.target == NO_TARGET and kind in FILE_OPENERS:
             source = open_unlabelled(kind, config)
         else:
@@ -148,6 +149,14 @@ def shared_bytes(config: DataConfig, seed: int) -> int | None:
         return estimated_bytes(kind, config, files)
     with open_source(config, seed) as source:
         return source.n_samples * source.row_bytes
+
+
+def _open_parsed(
+    kind: str, config: DataConfig, files: list[DataFile], group: ReaderGroup, streaming: bool, sample: bool
+) -> Source:
+    # The last collective call comes before the import of Arrow, so that fast ranks parse while a slow one imports it.
+    given = group.from_root(lambda: _reader("tables:describe")(kind, config, files, group)) if kind in TABLES else files
+    return _reader(FILE_OPENERS[kind])(config, given, group, streaming, sample)
 
 
 def _reader(name: str) -> Callable[..., Source]:

@@ -123,7 +123,9 @@ class SvmlightSource(ParsedSource[Lines]):
         self, config: DataConfig, files: Sequence[DataFile], group: ReaderGroup, streaming: bool, sample: bool
     ) -> None:
         self.name, self.dtype = config.source, np.dtype(config.dtype)
-        super().__init__(TextFiles(files), group, streaming, sample)
+        content = TextFiles(files)
+        content.task_threads = group.from_root(lambda: content.threads_for(group))
+        super().__init__(content, group, streaming, sample)
         parts = self.survey(_Numbering)
         smallest, largest = min(part.smallest for part in parts), max(part.largest for part in parts)
         self.first_feature = int(0 < smallest <= largest)

@@ -103,21 +103,22 @@ class Columns:
         return found
 
 
+def describe(kind: str, config: DataConfig, files: Sequence[DataFile], group: ReaderGroup) -> tuple[str, bytes]:
+    """Return what all ranks need to know to parse a table in the format ``kind``. They need no Arrow to receive it."""
+    columns = Columns(open_table(kind, config, files))
+    columns.table.task_threads = columns.table.threads_for(group)
+    return kind, pickle.dumps(columns)
+
+
 class TableSource(ParsedSource[TableRows]):
-    """Samples in the files of a table, in the format ``kind``. All ranks get the same encoding. Collective."""
+    """Samples in the files of a table, given the result of `describe`. All ranks get the same encoding. Collective."""
 
     def __init__(
-        self,
-        kind: str,
-        config: DataConfig,
-        files: Sequence[DataFile],
-        group: ReaderGroup,
-        streaming: bool,
-        sample: bool,
+        self, config: DataConfig, described: tuple[str, bytes], group: ReaderGroup, streaming: bool, sample: bool
     ) -> None:
+        kind, sent = described
         self.name, self.dtype, self._config = config.source, np.dtype(config.dtype), config
         self._subject, self.quick_to_read = f"data.source {config.source!r}", kind == "parquet"
-        sent = group.from_root(lambda: pickle.dumps(Columns(open_table(kind, config, files))))
         self._columns: Columns = pickle.loads(sent)  # a copy of its own for each rank
         self._table = self._columns.table
         if group.rank:
@@ -278,7 +279,3 @@ class TableSource(ParsedSource[TableRows]):
         """See `Source`."""
         super().forget()
         pa.default_memory_pool().release_unused()
-
-
-open_csv = functools.partial(TableSource, "csv")
-open_parquet = functools.partial(TableSource, "parquet")

@@ -6,6 +6,7 @@ The other holders of their shards compute the scaling and the loss of these, and
 from __future__ import annotations
 
 import contextlib
+import importlib
 import time
 from collections.abc import Callable
 from dataclasses import fields
@@ -70,6 +71,8 @@ def load_without(
     if rank == 0:
         notify(f"slow to read: {ranks_text(sorted(late))}. The others begin with their copies.")
     comm = cast("MPI.Intracomm", session.comm.Split(rank in late, rank))
+    if rank in late and source.sparse:  # in the rounds it could not notice their end during this long import
+        importlib.import_module("scipy.sparse")
     try:
         loaded = session.on_all_ranks(lambda: None if rank in late else _load(late, rank, source, layout, comm))
     finally:
