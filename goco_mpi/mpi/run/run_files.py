@@ -16,6 +16,7 @@ from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.status_writer import StatusWriter
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.shrink import retry_without_failed_ranks
 from goco_mpi.mpi.stop.stop_requests import check_no_stop_file, stop_file
 from goco_mpi.record import atomic_files, status_files
 from goco_mpi.record.outcome import Outcome
@@ -102,12 +103,7 @@ class RunDirectory:
             environment = session.environment()
             session.from_root(lambda: write_once(environment))
 
-        if session.fault_tolerant:
-            from goco_mpi.mpi.shrink import retry_without_failed_ranks
-
-            retry_without_failed_ranks(session, write, config.stop.shutdown_s)
-        else:
-            write()
+        retry_without_failed_ranks(session, write, config.stop.shutdown_s)
         return written[0] if written else None
 
     def _write_run(self, config: RunConfig, environment: dict[str, Any], outcome: Outcome) -> dict[str, Any]:

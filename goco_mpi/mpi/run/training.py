@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-import functools
 import time
 from pathlib import Path
 
@@ -20,6 +19,7 @@ from goco_mpi.mpi.run.finish import evaluate_run
 from goco_mpi.mpi.run.loading import load
 from goco_mpi.mpi.run.setup import Control, Problem, Run, set_up
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.shrink import retry_without_failed_ranks, shrink
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.protocol.standby.standby_exchange import StandbyExchange
@@ -95,14 +95,12 @@ def minimize_problem(session: Session, problem: Problem, control: Control) -> Ou
     if problem.loading.late and not run.rank.exchange.stopped:
         run.rank.exchange.stop()  # also after the last round, as late ranks may still read
     run.transport.close(run.rank.round, run.rank.counts.rounds, run.rank.diverged, config.stop.shutdown_s)
+    if session.fault_tolerant:
+        shrink(session, config.stop.shutdown_s)
     scratch = None if control.resume_point is None else control.resume_point.directory.parent
-    finish = functools.partial(evaluate_run, session, run, losses.by_round, scratch)
-    if not session.fault_tolerant:
-        return finish()
-    from goco_mpi.mpi.shrink import retry_without_failed_ranks, shrink
-
-    shrink(session, config.stop.shutdown_s)
-    return retry_without_failed_ranks(session, finish, config.stop.shutdown_s)
+    return retry_without_failed_ranks(
+        session, lambda: evaluate_run(session, run, losses.by_round, scratch), config.stop.shutdown_s
+    )
 
 
 def _read_late(run: Run) -> None:
