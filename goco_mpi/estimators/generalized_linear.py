@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from numbers import Real
 from typing import Any, Self
@@ -20,12 +21,13 @@ from goco_mpi.estimators.linear_solver import Task
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
-class _LinkedRegressor(LinearRegressor):
+class _LinkedRegressor(LinearRegressor, ABC):
     alpha: float = 1.0
     solver: str = "lbfgs"
 
+    @abstractmethod
     def _task(self, l2: float) -> Task:
-        raise NotImplementedError
+        """Return the function to minimise, with this penalty."""
 
     def _loss(self) -> Objective:
         try:

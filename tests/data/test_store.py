@@ -113,7 +113,6 @@ def test_any_range_of_a_store_can_be_read(tmp_path, sparse):
 
 
 def test_a_store_by_column_keeps_each_site_in_one_shard(tmp_path):
-    pytest.importorskip("pyarrow")
     sites = np.random.default_rng(1).choice(["oslo", "bonn", "rome"], N)
     lines = [f"{row},{site},{row % 2}" for row, site in enumerate(sites)]
     (tmp_path / "data.csv").write_text("\n".join(["number,site,target", *lines]) + "\n")
