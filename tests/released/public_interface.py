@@ -2,7 +2,7 @@
 
 The description of a release is written once, in its clone and with its Python::
 
-    python tests/released/public_interface.py > tests/released/interface-0.1.0.json
+    python tests/released/public_interface.py > tests/released/interface-RELEASE.json
 """
 
 import argparse

@@ -1,23 +1,59 @@
-"""The archive of files that version 0.1.0 wrote. ``write_files.py`` lists its contents."""
+"""The archives of files that releases wrote. ``write_files.py`` and ``write_table_files.py`` list their contents."""
 
 import json
 import tarfile
 from pathlib import Path
 
-with tarfile.open(Path(__file__).with_name("files-0.1.0.tar.xz")) as archive:
-    CONTENTS = {entry.name: archive.extractfile(entry).read() for entry in archive}
+import numpy as np
 
-EXPECTED = json.loads(CONTENTS["expected.json"])
-RUNS = [*EXPECTED["runs"], "stopped", "resumed", "warm"]
-CHECKPOINTS = sorted({name.partition(".")[0] for name in CONTENTS if "@" in name})
+from goco_mpi import load_model
+from goco_mpi.cli.main import main
 
 
-def method_of(run):
-    return json.loads(CONTENTS[f"{run}/run.json"])["config"]["method"]["kind"]
+class Release:
+    def __init__(self, name, other_runs):
+        with tarfile.open(Path(__file__).with_name(f"files-{name}.tar.xz")) as archive:
+            self.contents = {entry.name: archive.extractfile(entry).read() for entry in archive}
+        self.expected = json.loads(self.contents["expected.json"])
+        self.runs = [*self.expected["runs"], *other_runs]
+        self.checkpoints = sorted(
+            {name.partition(".")[0] for name in self.contents if ".checkpoints/" in name and "@" in name}
+        )
+        self.fit_directories = sorted({name.split("/")[1] for name in self.contents if name.startswith("fits/")})
+
+    def method_of(self, run):
+        return json.loads(self.contents[f"{run}/run.json"])["config"]["method"]["kind"]
+
+    def unpack(self, directory):
+        for name, content in self.contents.items():
+            (directory / name).parent.mkdir(parents=True, exist_ok=True)
+            (directory / name).write_bytes(content)
+        return directory
 
 
-def unpack(directory):
-    for name, content in CONTENTS.items():
-        (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_bytes(content)
-    return directory
+FIRST = Release("0.1.0", ["stopped", "resumed", "warm"])
+WITH_TABLES = Release("3e35bb6", ["resumed"])
+
+
+def check_predictions(release, run, capsys):
+    expected, model = release.expected["runs"][run], load_model(run)
+    np.testing.assert_allclose(model.coef_, expected["coef"], rtol=1e-12)
+    np.testing.assert_allclose(model.intercept_, expected["intercept"], rtol=1e-12)
+    assert main(["predict", run, expected["data"]]) == 0
+    now, before = capsys.readouterr().out.splitlines(), expected["printed"].splitlines()
+    if hasattr(model, "classes_"):
+        assert now == before
+    else:
+        assert now[0] == before[0]
+        np.testing.assert_allclose(np.array(now[1:], float), np.array(before[1:], float), atol=1e-11)
+
+
+def assert_same_model(release, out, run):
+    """The default method must find the same optimum. All others must take the same steps."""
+    tolerance = 1e-4 if release.method_of(run) == "lbfgs" else 1e-8
+    model, expected = load_model(out), release.expected["runs"][run]
+    np.testing.assert_allclose(model.coef_, expected["coef"], rtol=tolerance, atol=tolerance / 100)
+    found, old = np.ravel(model.intercept_), np.ravel(expected["intercept"])
+    if len(old) > 1:  # the same number added to all classes gives the same model
+        found, old = found - found.mean(), old - old.mean()
+    np.testing.assert_allclose(found, old, rtol=tolerance, atol=tolerance)

@@ -7,10 +7,9 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from released_files import EXPECTED, RUNS, method_of, unpack
+from released_files import FIRST, check_predictions
 from sklearn.base import clone
 
-from goco_mpi import load_model
 from goco_mpi.cli.main import main
 
 pytestmark = pytest.mark.filterwarnings("ignore::sklearn.exceptions.InconsistentVersionWarning")
@@ -18,25 +17,16 @@ pytestmark = pytest.mark.filterwarnings("ignore::sklearn.exceptions.Inconsistent
 
 @pytest.fixture(scope="module", autouse=True)
 def among_the_files(tmp_path_factory):
-    with contextlib.chdir(unpack(tmp_path_factory.mktemp("released"))):
+    with contextlib.chdir(FIRST.unpack(tmp_path_factory.mktemp("released"))):
         yield
 
 
-@pytest.mark.parametrize("run", EXPECTED["runs"])
+@pytest.mark.parametrize("run", FIRST.expected["runs"])
 def test_an_old_run_predicts_the_same(run, capsys):
-    expected, model = EXPECTED["runs"][run], load_model(run)
-    np.testing.assert_allclose(model.coef_, expected["coef"], rtol=1e-12)
-    np.testing.assert_allclose(model.intercept_, expected["intercept"], rtol=1e-12)
-    assert main(["predict", run, expected["data"]]) == 0
-    now, before = capsys.readouterr().out.splitlines(), expected["printed"].splitlines()
-    if hasattr(model, "classes_"):
-        assert now == before
-    else:
-        assert now[0] == before[0]
-        np.testing.assert_allclose(np.array(now[1:], float), np.array(before[1:], float), atol=1e-11)
+    check_predictions(FIRST, run, capsys)
 
 
-@pytest.mark.parametrize("run", RUNS)
+@pytest.mark.parametrize("run", FIRST.runs)
 def test_an_old_run_is_reported(run, capsys):
     assert main(["report", run]) == 0
     assert run.split("_")[0] in capsys.readouterr().out
@@ -53,11 +43,11 @@ def test_old_runs_give_a_page_and_a_timeline():
     assert "node1" in Path("times.json").read_text()
 
 
-@pytest.mark.parametrize("run", RUNS)
+@pytest.mark.parametrize("run", FIRST.runs)
 def test_an_old_run_replays_unless_its_solver_was_replaced(run, capsys):
     code = main(["replay", run])
     printed = "".join(capsys.readouterr())
-    if method_of(run) == "lbfgs" and "another version of the solver" in printed:
+    if FIRST.method_of(run) == "lbfgs" and "another version of the solver" in printed:
         assert not any(word in printed for word in ("damaged", "were changed", "beyond"))
     else:
         assert code == 0, printed
@@ -71,12 +61,12 @@ def test_an_old_job_can_be_watched(capsys):
     assert "of 12" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize("estimator", EXPECTED["estimators"])
+@pytest.mark.parametrize("estimator", FIRST.expected["estimators"])
 def test_a_pickled_estimator_predicts_the_same(estimator):
     model = pickle.loads(Path(f"{estimator}.pickle").read_bytes())
     rows = pd.read_csv("labels.csv").drop(columns="churn")[:20]
     assert clone(model).get_params() == model.get_params()
     assert repr(model).startswith(type(model).__name__)
-    for call, expected in EXPECTED["estimators"][estimator].items():
+    for call, expected in FIRST.expected["estimators"][estimator].items():
         for one in (model, model.to_sklearn()) if estimator != "pca" else (model,):
             assert getattr(one, call)(rows).ravel().tolist() == pytest.approx(np.ravel(expected).tolist(), abs=1e-9)

@@ -6,7 +6,10 @@ from pathlib import Path
 import public_interface
 import pytest
 
-RELEASED = json.loads(Path(__file__).with_name("interface-0.1.0.json").read_text())
+
+@pytest.fixture(params=["0.1.0", "3e35bb6"])
+def released(request):
+    return json.loads(Path(__file__).with_name(f"interface-{request.param}.json").read_text())
 
 
 def accepts_old_calls(old, new):
@@ -33,28 +36,28 @@ def test_only_compatible_signatures_are_accepted():
         assert not accepts_old_calls(old, new)
 
 
-def test_documented_names_keep_their_import_paths_and_signatures():
+def test_documented_names_keep_their_import_paths_and_signatures(released):
     now = {}
-    for name in RELEASED["names"]:
+    for name in released["names"]:
         if "." not in name.partition(":")[2]:
             now |= public_interface.members(name)
-    assert sorted(RELEASED["names"].keys() - now.keys()) == []
-    assert {name: now[name] for name, old in RELEASED["names"].items() if not accepts_old_calls(old, now[name])} == {}
+    assert sorted(released["names"].keys() - now.keys()) == []
+    assert {name: now[name] for name, old in released["names"].items() if not accepts_old_calls(old, now[name])} == {}
 
 
 @pytest.mark.parametrize("part", ["flags", "keys"])
-def test_flags_and_keys_keep_their_defaults_and_values(part):
+def test_flags_and_keys_keep_their_defaults_and_values(released, part):
     now = getattr(public_interface, part)()
-    assert sorted(RELEASED[part].keys() - now.keys()) == []
-    for name, old in RELEASED[part].items():
+    assert sorted(released[part].keys() - now.keys()) == []
+    for name, old in released[part].items():
         assert now[name]["default"] == old["default"], name
         assert accepts_old_values(old, now[name]), name
 
 
-def test_old_commands_need_no_further_arguments():
+def test_old_commands_need_no_further_arguments(released):
     for name, new in public_interface.flags().items():
-        if old := RELEASED["flags"].get(name):
+        if old := released["flags"].get(name):
             assert old["required"] or not new["required"], name
             assert new["nargs"] == old["nargs"] or (old["nargs"] is None and new["nargs"] in ("?", "+", "*")), name
-        elif f"{name.split()[0]} --help" in RELEASED["flags"]:
+        elif f"{name.split()[0]} --help" in released["flags"]:
             assert not new["required"], name

@@ -11,9 +11,9 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from released_files import CHECKPOINTS, EXPECTED, method_of, unpack
+from released_files import FIRST, assert_same_model
 
-from goco_mpi import load_model, train
+from goco_mpi import train
 from goco_mpi.cli.main import main
 
 pytestmark = [
@@ -28,42 +28,33 @@ def rank(tmp_path_factory):
     from mpi4py import MPI
 
     world = MPI.COMM_WORLD
-    with contextlib.chdir(world.bcast(unpack(tmp_path_factory.mktemp("released")) if world.rank == 0 else None)):
+    with contextlib.chdir(world.bcast(FIRST.unpack(tmp_path_factory.mktemp("released")) if world.rank == 0 else None)):
         yield world.rank
         world.Barrier()
 
 
-def assert_same_model(out, run):
-    """The default method must find the same optimum. All others must take the same steps."""
-    tolerance = 1e-4 if method_of(run) == "lbfgs" else 1e-8
-    model, expected = load_model(out), EXPECTED["runs"][run]
-    np.testing.assert_allclose(model.coef_, expected["coef"], rtol=tolerance, atol=tolerance / 100)
-    found, old = np.ravel(model.intercept_), np.ravel(expected["intercept"])
-    if len(old) > 1:  # the same number added to all classes gives the same model
-        found, old = found - found.mean(), old - old.mean()
-    np.testing.assert_allclose(found, old, rtol=tolerance, atol=tolerance)
-
-
-@pytest.mark.parametrize("checkpoint", CHECKPOINTS)
+@pytest.mark.parametrize("checkpoint", FIRST.checkpoints)
 def test_an_old_checkpoint_resumes_to_the_same_model(checkpoint, rank):
     run = checkpoint.partition("@")[0]
     assert train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=checkpoint, resume=True).success
     if rank == 0:
         assert pd.read_csv(f"{checkpoint}/history.csv")["round"][0] > 0
-        assert_same_model(checkpoint, run)
+        assert_same_model(FIRST, checkpoint, run)
         assert main(["replay", checkpoint]) == 0
 
 
-@pytest.mark.parametrize("run", [run for run in EXPECTED["runs"] if run != "slow_rank"])  # which depends on the clock
+@pytest.mark.parametrize(
+    "run", [run for run in FIRST.expected["runs"] if run != "slow_rank"]
+)  # which depends on the clock
 def test_old_experiment_files_and_stores_give_the_same_model(run, rank):
     assert train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=f"{run}-again").success
     if rank == 0:
-        assert_same_model(f"{run}-again", run)
+        assert_same_model(FIRST, f"{run}-again", run)
 
 
 def test_an_old_run_that_ended_early_gets_more_rounds():
     assert train("lbfgs_standardized.toml", out="stopped", resume=True).success
-    assert_same_model("stopped", "lbfgs_standardized")
+    assert_same_model(FIRST, "stopped", "lbfgs_standardized")
 
 
 @pytest.mark.parametrize("run", ["goco", "lbfgs"])

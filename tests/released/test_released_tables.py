@@ -1,0 +1,86 @@
+"""The files of commit 3e35bb6 open and continue, and its calls on frames and files give the same results."""
+
+import contextlib
+import pickle
+import shutil
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+from released_files import WITH_TABLES as RELEASE
+from released_files import assert_same_model, check_predictions
+from sklearn.base import clone
+from table_calls import CALLS, ESTIMATORS, FITS, fitted, predictions
+
+from goco_mpi import load_model, train
+from goco_mpi.cli.main import main
+
+pytestmark = pytest.mark.filterwarnings("ignore::sklearn.exceptions.InconsistentVersionWarning")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def among_the_files(tmp_path_factory):
+    with contextlib.chdir(RELEASE.unpack(tmp_path_factory.mktemp("released"))):
+        yield
+
+
+def assert_same(found, expected, accuracy):
+    assert found.keys() == expected.keys()
+    for name, values in expected.items():
+        if np.asarray(values).dtype.kind == "f":
+            np.testing.assert_allclose(found[name], values, rtol=accuracy, atol=accuracy / 100, err_msg=name)
+        else:
+            assert found[name] == values, name
+
+
+@pytest.mark.parametrize("run", RELEASE.expected["runs"])
+def test_a_run_on_a_table_predicts_and_replays(run, capsys):
+    check_predictions(RELEASE, run, capsys)
+    assert main(["report", run]) == 0
+    assert main(["replay", run]) == 0
+    assert "within" in capsys.readouterr().out
+
+
+def test_a_resumed_run_replays_or_names_the_solver(capsys):
+    assert main(["report", "resumed"]) == 0
+    assert main(["replay", "resumed"]) == 0 or "another version of the solver" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ESTIMATORS)
+def test_a_pickled_model_of_a_table_predicts_the_same(name):
+    model, columns = pickle.loads(Path(f"{name}.pickle").read_bytes()), ESTIMATORS[name][2]
+    assert clone(model).get_params() == model.get_params()
+    assert_same(predictions(model, columns), RELEASE.expected["estimators"][name], 1e-10)
+    assert_same(predictions(fitted(*ESTIMATORS[name]), columns), RELEASE.expected["estimators"][name], 1e-6)
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_calls_on_frames_and_files_give_the_same_results(name):
+    assert_same(CALLS[name](), RELEASE.expected["calls"][name], 1e-6)
+
+
+@pytest.mark.parametrize("directory", RELEASE.fit_directories)
+def test_the_directory_of_a_fit_continues_to_its_model(directory, tmp_path, capsys):
+    name, out = directory.partition("@")[0], shutil.copytree(f"fits/{directory}", tmp_path / "fit")
+    expected = RELEASE.expected["fits"][name]
+    if name == directory:
+        assert load_model(out).coef_.ravel().tolist() == np.ravel(expected).tolist()
+    np.testing.assert_allclose(fitted(*FITS[name], out=out, verbose=1).coef_, expected, rtol=1e-5, atol=1e-7)
+    assert "resumed after" in capsys.readouterr().out
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.quick(sizes=(3,), names=())  # 3 ranks wrote the checkpoints
+@pytest.mark.parametrize("checkpoint", RELEASE.checkpoints)
+def test_a_checkpoint_of_a_table_resumes_to_its_model(checkpoint):
+    from mpi4py import MPI
+
+    world, run = MPI.COMM_WORLD, checkpoint.partition("@")[0]
+    with contextlib.chdir(world.bcast(Path.cwd())):
+        assert train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=checkpoint, resume=True).success
+        if world.rank == 0:
+            assert pd.read_csv(f"{checkpoint}/history.csv")["round"][0] > 0
+            assert_same_model(RELEASE, checkpoint, run)
+            assert main(["replay", checkpoint]) == 0
+        world.Barrier()
