@@ -11,13 +11,17 @@ from __future__ import annotations
 import contextlib
 import functools
 import math
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from importlib.machinery import ExtensionFileLoader
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 R = TypeVar("R")
+Libraries = tuple[Any, ...]
+"""threadpoolctl's controllers of BLAS libraries."""
 
 MIN_TASK_BYTES = 1 << 20
 """Data for which it pays to wake a thread."""
@@ -28,7 +32,7 @@ DATA_PER_RESULT = 16
 _n_threads = 1
 _workers: list[_Worker] = []
 _pool_in_use = threading.Lock()
-_blas_limited = threading.Lock()
+_this_thread = threading.local()
 
 
 def use(n_threads: int) -> None:
@@ -67,8 +71,8 @@ def each(function: Callable[[T], R], tasks: Sequence[T]) -> list[R]:
         return [function(task) for task in tasks]
     try:
         _workers.extend(_Worker(number) for number in range(len(_workers) + 1, n))
-        batch = _Batch(function, tasks, n)
-        with single_blas():
+        with single_blas() as libraries:
+            batch = _Batch(function, tasks, n, libraries)
             for worker in _workers[: n - 1]:
                 worker.give(batch)
             batch.work(0)
@@ -92,33 +96,55 @@ def touch(array: Any) -> None:
 
 
 @contextlib.contextmanager
-def single_blas() -> Iterator[None]:
-    """Limit BLAS to one thread meanwhile. A process with one thread has limited it at its start."""
-    if _n_threads == 1 or not _blas_limited.acquire(blocking=False):
-        yield
-        return
+def single_blas() -> Iterator[Libraries]:
+    """Limit the BLAS libraries that are loaded now to one thread meanwhile, and yield them."""
+    # A rank with one thread has limited BLAS through its environment, and saves the import.
+    libraries = () if _n_threads == 1 and "threadpoolctl" not in sys.modules else _loaded_blas(len(sys.modules))
+    limited = [(library, n) for library in libraries if (n := library.get_num_threads()) not in (1, None)]
+    for library, _ in limited:
+        library.set_num_threads(1)
     try:
-        with _blas().limit(limits=1):
-            yield
+        yield libraries
     finally:
-        _blas_limited.release()
+        for library, n in limited:
+            library.set_num_threads(n)
 
 
-@functools.cache
-def _blas() -> Any:
+def _limit_this_thread(libraries: Libraries) -> None:
+    """Repeat the caller's limit in a worker: MKL and OpenMP keep one for each thread.
+
+    Other libraries have one for the process. The limit is therefore set within a task, before the caller lifts its own.
+    """
+    if getattr(_this_thread, "libraries", ()) is not libraries:
+        for library in libraries:
+            library.set_num_threads(1)
+        _this_thread.libraries = libraries
+
+
+@functools.lru_cache(maxsize=1)
+def _loaded_blas(n_modules: int) -> Libraries:
+    """Return the libraries after so many imports. The search is slow, and only compiled modules load one."""
+    specs = (getattr(module, "__spec__", None) for module in list(sys.modules.values()))
+    return _found_blas(sum(isinstance(getattr(spec, "loader", None), ExtensionFileLoader) for spec in specs))
+
+
+@functools.lru_cache(maxsize=1)
+def _found_blas(n_compiled_modules: int) -> Libraries:
     import threadpoolctl
 
-    return threadpoolctl.ThreadpoolController().select(user_api="blas")
+    return tuple(threadpoolctl.ThreadpoolController().select(user_api="blas").lib_controllers)
 
 
 class _Batch:
     """The tasks of one call. It ends with its last task, also if a thread never takes part, as after a fork."""
 
-    def __init__(self, function: Callable[[Any], Any], tasks: Sequence[Any], n_threads: int) -> None:
+    def __init__(
+        self, function: Callable[[Any], Any], tasks: Sequence[Any], n_threads: int, libraries: Libraries
+    ) -> None:
         import numpy as np
 
         n = len(tasks)
-        self._function, self._tasks = function, tasks
+        self._function, self._tasks, self._libraries = function, tasks, libraries
         self._error_state = functools.partial(np.errstate, **np.geterr())
         self._queues = [deque(range(n * k // n_threads, n * (k + 1) // n_threads)) for k in range(n_threads)]
         self._results: dict[int, Any] = {}
@@ -137,6 +163,7 @@ class _Batch:
         result = None
         try:
             if not self._errors:
+                _limit_this_thread(self._libraries)
                 result = self._function(self._tasks[number])
         except BaseException as error:
             self._errors.append(error)

@@ -1,5 +1,7 @@
 """Passes and solvers use all threads, and their bits do not depend on the number of threads."""
 
+import subprocess
+import sys
 import threading
 import tracemalloc
 
@@ -123,3 +125,49 @@ def test_centring_needs_no_copy_of_the_rows():
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < 0.15 * rows.features.nbytes
+
+
+class PerThreadBlas(threading.local):
+    """Stands in for MKL, whose limit holds for the thread that sets it."""
+
+    n_threads = 8
+
+    def get_num_threads(self):
+        return self.n_threads
+
+    def set_num_threads(self, n_threads):
+        self.n_threads = n_threads
+
+
+def test_every_worker_limits_a_blas_with_limits_per_thread(monkeypatch):
+    def limits(_):
+        all_there.wait(60)
+        return [library.n_threads for library in loaded]
+
+    threads.use(3)
+    all_there, loaded = threading.Barrier(3), ()
+    monkeypatch.setattr(threads, "_loaded_blas", lambda n_modules: loaded)
+    for n_libraries in (1, 2):  # the second one is loaded when the workers exist
+        loaded = (*loaded, PerThreadBlas())
+        assert threads.each(limits, range(3)) == [[1] * n_libraries] * 3
+        assert [library.n_threads for library in loaded] == [8] * n_libraries
+
+
+LATE_IMPORT = """
+import numpy, threadpoolctl
+from goco_mpi.core import threads
+
+def limits(_=None):
+    return [one["num_threads"] for one in threadpoolctl.threadpool_info() if one["user_api"] == "blas"]
+
+threads.use(2)
+threads.each(limits, range(2))
+import scipy.linalg
+threadpoolctl.threadpool_limits(2)
+print({n for found in threads.each(limits, range(4)) for n in found}, set(limits()))
+"""
+
+
+def test_a_blas_that_is_loaded_later_is_limited():
+    printed = subprocess.run([sys.executable, "-c", LATE_IMPORT], capture_output=True, text=True, check=True).stdout
+    assert printed == "{1} {2}\n"
