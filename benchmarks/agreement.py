@@ -22,7 +22,7 @@ from sklearn import datasets, linear_model, metrics
 
 import goco_mpi
 from benchmarks.measuring import Row, Setup
-from goco_mpi.core.solvers.solver import Solver
+from goco_mpi.core.sums import Computation
 from goco_mpi.errors import InputError
 
 Model = tuple[str, float, float]
@@ -83,8 +83,8 @@ def fit_all(session: Any, path: str) -> dict[str, Any]:
         time.sleep(9.0 * (time.process_time() - began_s))
         return value
 
-    term = Solver.term
-    with mock.patch.object(Solver, "term", slowly if session.rank == 2 else term):
+    term = Computation.term
+    with mock.patch.object(Computation, "term", slowly if session.rank == 2 else term):
         return {
             name: [_table(_estimator(goco_mpi, model, len(y)).fit(x, y)).tolist() for model in DATA[name]]
             for name, (x, y) in pickle.loads(Path(path).read_bytes()).items()

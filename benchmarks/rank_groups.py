@@ -75,7 +75,7 @@ def disturb(session: Session) -> tuple[float, float]:
                 sums()
             times.append(time.perf_counter() - begin)
             slowness = 1.0
-    sums.close()
+    sums.end()
     return times[0], times[1]
 
 
@@ -93,7 +93,7 @@ def rounds_s(session: Session, n_groups: int) -> float:
     begin = time.perf_counter()
     total = [sums() for _ in range(40)][-1]
     seconds = time.perf_counter() - begin
-    sums.close()
+    sums.end()
     assert total.tobytes() == holders.total(work).tobytes()
     return seconds
 

@@ -61,7 +61,7 @@ def long_sums(session: Session, length: int, work_s: float, n_sums: int) -> list
         began_s = time.perf_counter()
         sums(copy=False)
         seconds.append(time.perf_counter() - began_s)
-    sums.close()
+    sums.end()
     own = median(seconds), sums.bytes_sent / n_sums / value.nbytes, (peak_mib() - before_mib) * 2**20 / value.nbytes
     return [max(of_ranks) for of_ranks in zip(*session.comm.allgather(own), strict=True)]
 
@@ -93,5 +93,5 @@ def disturb(session: Session) -> tuple[float, float, float]:
     if session.rank == DISTURBED:
         slowness = SLOWNESS
     slow_s = median(seconds(10))
-    sums.close()
+    sums.end()
     return slow_s / usual_s, max(delays), sum(delays)

@@ -18,6 +18,7 @@ import numpy as np
 from benchmarks.measuring import Row, Setup, figure
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.data.problem import load_problem
 from goco_mpi.data.readers import open_source
 from goco_mpi.mpi import launcher
@@ -152,6 +153,7 @@ def loaded(session: Session, path: str) -> Any:
     with ExitStack() as stack:
         local, loading = load(session, lay_out(_config(Path(path)), session.size), stack)
     share = Path(path).stat().st_size * local.n_rows / sum(loading.sizes or ())
+    assert isinstance(local, ModelObjective)  # sparse rows are read at once
     matrices: list[Any] = [local.coded.features, local.test.features]
     encoded = sum(one.data.nbytes + one.indices.nbytes + one.indptr.nbytes for one in matrices)
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)

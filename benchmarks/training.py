@@ -24,7 +24,7 @@ import goco_mpi
 from benchmarks.freezing import Freeze
 from benchmarks.measuring import Row, Setup
 from goco_mpi.core.solvers import optimum
-from goco_mpi.data.problem import Problem, load_problem
+from goco_mpi.data.problem import PooledProblem, load_problem
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
@@ -150,7 +150,7 @@ def seconds(setup: Setup, gaps: Gaps, options: Tables, situation: str, n_skipped
 class Gaps:
     """The relative gap [F(x) - F*] / [F(0) - F*] of a problem."""
 
-    def __init__(self, problem: Problem) -> None:
+    def __init__(self, problem: PooledProblem) -> None:
         self._problem = problem
         self.optimum = optimum.minimize(problem.objective, problem.pooled_rows())[0]
         self._least, self._start = self._losses(np.stack([self.optimum, np.zeros_like(self.optimum)]))

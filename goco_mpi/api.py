@@ -219,7 +219,7 @@ def minimize(
     with StopSignals() as signals, Session(comm) as session:
         from goco_mpi.config.compatibility import with_ranks
         from goco_mpi.config.layout import lay_out
-        from goco_mpi.mpi.run.setup import Control, Problem
+        from goco_mpi.mpi.run.setup import Control, RankInput
         from goco_mpi.mpi.run.training import minimize_problem
         from goco_mpi.mpi.stop.stop_requests import StopRequests
         from goco_mpi.protocol.observer import CallAfterRound
@@ -233,7 +233,7 @@ def minimize(
         local = session.on_all_ranks(lambda: _custom_objective(objective, start, shards, layout, session.rank))
         requests = StopRequests(session.rank, session.size, signals, margin_s=config.stop.margin_s)
         control = Control([] if callback is None else [CallAfterRound(callback)], requests)
-        outcome = minimize_problem(session, Problem(layout, local, start), control)
+        outcome = minimize_problem(session, RankInput(layout, local, start), control)
         return _result(session, config, outcome)
 
 

@@ -80,12 +80,12 @@ def standby_sum(
         try:
             yield sums
         except SystemExit as end:
-            _leave(session, end, sums.close)
+            _leave(session, end, sums.end)
             raise
         except BaseException:
             sums.stop_answering()
             raise
-        sums.close()
+        sums.end()
 
 
 @contextlib.contextmanager

@@ -183,15 +183,15 @@ def test_test_samples_are_shared_out_each_once(n_workers):
     config = configure(placement="uncoded")
     layout, problem = lay_out(config, n_workers), load_problem(config)
     rows = [problem.local_objective(layout, worker) for worker in range(n_workers)]
-    assert sum(part.test.n_rows for part in rows) == problem.test.n_samples
+    assert sum(part.test.n_rows for part in rows) == problem.test.n_rows
     shared = np.sort(np.concatenate([part.test.targets for part in rows]))
     np.testing.assert_array_equal(shared, np.sort(problem.test.targets))
 
 
 def test_shards_cover_the_training_samples():
     problem = load_problem(configure())
-    assert sorted(np.concatenate(problem.shards).tolist()) == list(range(problem.train.n_samples))
-    assert problem.train.n_samples + problem.test.n_samples == 121
+    assert sorted(np.concatenate(problem.shards).tolist()) == list(range(problem.train.n_rows))
+    assert problem.train.n_rows + problem.test.n_rows == 121
 
 
 def test_sparse_files_stay_sparse_through_the_whole_preparation(tmp_path):
@@ -227,7 +227,7 @@ def test_labels_become_classes_for_classifiers_and_stay_numbers_for_regression()
 
 def test_intercept_and_standardisation_follow_the_config():
     bare = load_problem(parse_config({"data": {"intercept": False}}))
-    assert bare.train.n_features == 64
+    assert bare.train.features.shape[1] == 64
     scaled = load_problem(parse_config({"data": {"standardize": True}})).train.features
     np.testing.assert_allclose(scaled[:, :-1].mean(axis=0), 0.0, atol=1e-12)
     assert (scaled[:, -1] == 1.0).all()

@@ -122,10 +122,15 @@ def counted_sums(tool: str) -> Iterator[list[None]]:
     if tool != "goco":
         yield []
         return
-    from goco_mpi.core.solvers.solver import Solver
+    from goco_mpi.core.sums import Computation, Sum
 
-    sums, take_sum = list[None](), Solver.take_sum
-    with mock.patch.object(Solver, "take_sum", lambda *arguments: sums.append(take_sum(*arguments))):
+    def counted(computation: Computation[Any], value: Any) -> None:
+        if isinstance(computation.request, Sum) and computation.name == "fit":
+            sums.append(None)
+        answer(computation, value)
+
+    sums, answer = list[None](), Computation.answer
+    with mock.patch.object(Computation, "answer", counted):
         yield sums
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import functools
 import math
 import zlib
-from collections.abc import Callable, Collection
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -16,14 +16,17 @@ from goco_mpi.config.compatibility import has_own_steps, with_ranks
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import codes, encoding, mixing, mixing_matrix, objectives, placement, step_size, topology
 from goco_mpi.core.codes import Code
-from goco_mpi.core.local_objective import LocalObjective
+from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import Method, WorkerContext, method_class
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.mixing import Mixing
+from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.placement import Placement
+from goco_mpi.core.problem import Problem
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.stragglers import StragglerModel
+from goco_mpi.core.sums import Computation
 from goco_mpi.core.survivors import Survivors, survivors
 from goco_mpi.core.topology import Topology
 from goco_mpi.errors import InputError
@@ -32,6 +35,7 @@ if TYPE_CHECKING:
     import scipy.sparse as sp
 
     from goco_mpi.core.minibatches import Batch
+    from goco_mpi.core.solvers.fixed_preconditioner import FixedPreconditioner
 
 Array = NDArray[np.float64]
 
@@ -119,6 +123,26 @@ class Layout:
             self.piece_holders,
         )
 
+    def contexts(self, local_objectives: Sequence[LocalObjective], n_samples: int = 0) -> list[WorkerContext]:
+        """Return the contexts of all workers in one process. They share one problem with the pieces of all."""
+        own = [self.context(worker, local, n_samples) for worker, local in enumerate(local_objectives)]
+        first = local_objectives[0]
+        if not isinstance(first, ModelObjective):
+            return own
+
+        def rows(shard: int) -> WeightedRows:
+            return cast("Problem", own[self.placement.holders(shard)[0]].terms).rows(shard)
+
+        problem = Problem(first.objective, rows, self.placement.n_shards, first.intercept, self.config.seed)
+        return [replace(context, problem=problem) for context in own]
+
+    def preconditioning(self, problem: Problem) -> Computation[tuple[FixedPreconditioner, StepSchedule]]:
+        """Return the computation of the preconditioner and the learning rates of ``method.preconditioned``."""
+        from goco_mpi.core.methods.preconditioned import precondition
+
+        arguments = problem, self.config.method, self.placement, self.encoding_weights
+        return Computation("preconditioner", functools.partial(precondition, *arguments))
+
     @functools.cached_property
     def mixing_matrix(self) -> sp.csr_array:
         """The whole mixing matrix, shape (n_workers, n_workers). Ranks do not need it."""
@@ -170,7 +194,7 @@ def lay_out(config: RunConfig, n_workers: int) -> Layout:
 
         chosen = AdaptiveWeights(chosen, options.weights, str(options.rates), n_workers, _max_growth(config))
     if options.preconditioned:
-        from goco_mpi.core.preconditioning.recent_params import RecentParams
+        from goco_mpi.core.methods.preconditioned import RecentParams
 
         chosen = RecentParams(chosen)
     stragglers = StragglerModel(

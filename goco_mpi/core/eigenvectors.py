@@ -5,7 +5,8 @@ from __future__ import annotations
 import numpy as np
 
 from goco_mpi.core import threads
-from goco_mpi.core.solvers.columns import EPSILON
+from goco_mpi.core.problem import EPSILON
+from goco_mpi.core.sums import Sums, agreed
 from goco_mpi.core.vectors import Array
 
 MAX_BLOCKS, KEPT_BLOCKS = 6, 3
@@ -57,8 +58,8 @@ class LeadingEigenvectors:
         self.is_done = False
         self.block = self._orthonormal(self._rng.random((size, width)) - 0.5)
 
-    def take_product(self, product: Array) -> None:
-        """Continue with the matrix times ``block``."""
+    def take_product(self, product: Array) -> Sums[None]:
+        """Continue with the matrix times ``block``. Other processors may find other directions, so the ranks agree."""
         width, start = self._width, len(self._projected)
         basis, products = self._basis[:, : start + width], self._products[:, : start + width]
         self._projected = np.pad(self._projected, (0, width))
@@ -68,7 +69,7 @@ class LeadingEigenvectors:
             return product[part].T @ basis[part]
 
         self._projected[start:] = threads.added(extend, self._parts)
-        values, rotation = np.linalg.eigh(-self._projected)  # it reads the lower triangle
+        values, rotation = yield from agreed(tuple(np.linalg.eigh(-self._projected)))  # it reads the lower triangle
         self.values, leading = np.maximum(-values[:width], 0.0), rotation[:, :width]
         self.vectors, residuals = np.empty(product.shape), np.empty(product.shape)
         n_kept = KEPT_BLOCKS * width if len(values) == MAX_BLOCKS * width else 0
@@ -85,8 +86,8 @@ class LeadingEigenvectors:
         if n_kept:
             self._projected = np.diag(-values[:n_kept])
         limits = self._tolerance * self.values / largest + 200.0 * EPSILON
-        self.is_done = bool((norms <= limits)[: self._n_wanted].all())
-        self.block = self._orthonormal(residuals)
+        is_done = bool((norms <= limits)[: self._n_wanted].all())
+        self.is_done, self.block = yield from agreed((is_done, self._orthonormal(residuals)))
 
     def _orthonormal(self, block: Array) -> Array:
         """Make a block orthonormal, and orthogonal to the basis. Random directions replace those that it lacks."""

@@ -14,6 +14,8 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.objectives import Objective, WeightedRows
 from goco_mpi.core.preparation import Preparation
+from goco_mpi.core.problem import CustomProblem, Problem
+from goco_mpi.errors import InputError
 
 Array = NDArray[np.float64]
 
@@ -158,8 +160,38 @@ class DeferredShards:
             self._places.discard(place)
 
 
-class ModelObjective(LocalObjective):
-    """Local objective of a built-in model on rows of data.
+class RowObjective(LocalObjective):
+    """Local objective of a built-in model. Its shards are the pieces of a `Problem`.
+
+    Attributes
+    ----------
+    objective : Objective
+    intercept : bool
+        Whether the last column is an intercept.
+    """
+
+    objective: Objective
+    intercept = False
+
+    @abstractmethod
+    def rows_of(self, shard: int) -> WeightedRows:
+        """Return the rows of a shard that this worker owns, with their weights in the loss."""
+
+    @abstractmethod
+    def loss_and_gradient(self, params: Array) -> tuple[float, Array]:
+        """Return this worker's part of F and its gradient; the parts of all workers add up."""
+
+    def term(self, params: Array, shard: int, out: Array) -> float:
+        """Return one shard's part of the loss, and write its gradient into ``out``."""
+        return self.objective.loss_and_gradient(params, self.rows_of(shard), out)
+
+    def _scores(self, params: Array, test: WeightedRows) -> tuple[float, int] | None:
+        scores = self.objective.scores(params, test.features, test.targets)
+        return None if scores is None else (float(scores.sum()), test.n_rows)
+
+
+class ModelObjective(RowObjective):
+    """Local objective of a built-in model whose shards are in one array, for one pass over all of them.
 
     Parameters
     ----------
@@ -180,7 +212,7 @@ class ModelObjective(LocalObjective):
     Attributes
     ----------
     row_weights : ndarray of shape (n_rows,) or None
-        The weight of each row in F, if they are not all 1 / n_samples.
+        The weight of each row in F. Without them all rows have the same weight, which follows from ``coded``.
     """
 
     row_weights: Array | None = None
@@ -295,10 +327,6 @@ class ModelObjective(LocalObjective):
         if self._deferred is not None:
             self._deferred.need(places)
 
-    def term(self, params: Array, shard: int, out: Array) -> float:
-        """Return one shard's part of the loss, and write its gradient into ``out``."""
-        return self.objective.loss_and_gradient(params, self.rows_of(shard), out)
-
     def loss_and_gradient(self, params: Array) -> tuple[float, Array]:
         """Return this worker's part of F and its gradient; the parts of all workers add up."""
         self._need(self._owned_places)
@@ -318,5 +346,27 @@ class ModelObjective(LocalObjective):
 
     def test_scores(self, params: Array) -> tuple[float, int] | None:
         """Return the sum of the scores of this worker's test samples, and their number."""
-        scores = self.objective.scores(params, self.test.features, self.test.targets)
-        return None if scores is None else (float(scores.sum()), self.test.n_rows)
+        return self._scores(params, self.test)
+
+
+def problem_of_shards(
+    local: LocalObjective, shards: Sequence[int], n_shards: int, seed: int
+) -> Problem | CustomProblem:
+    """Return the problem whose pieces are the shards, as a worker that holds these ``shards`` has it.
+
+    Raises
+    ------
+    InputError
+        If the objective has no loss of single shards.
+    """
+    try:
+        every = local.owning(np.ones(len(shards), dtype=np.bool_), n_shards)
+    except ValueError:
+        raise InputError(
+            f"method.kind = 'lbfgs' needs the loss of each shard. {type(local).__name__} only has that of all "
+            "shards of a rank. Use another method."
+        ) from None
+    places = {shard: place for place, shard in enumerate(shards)}
+    if isinstance(every, RowObjective):
+        return Problem(every.objective, lambda shard: every.rows_of(places[shard]), n_shards, every.intercept, seed)
+    return CustomProblem(lambda params, shard, out: every.term(params, places[shard], out))

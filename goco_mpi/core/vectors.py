@@ -66,8 +66,3 @@ def zeros(length: int) -> Array:
     result = empty(length)
     each(lambda part: part.fill(0.0), result)
     return result
-
-
-def checksum(vector: Array) -> int:
-    """Return a whole number that different vectors only share by chance. Sums of them have no rounding errors."""
-    return int(vector.view(np.uint64).sum()) % 2**32

@@ -5,18 +5,18 @@ Both use the same steps (labels, split, reading, scaling), so that a worker has 
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
-from dataclasses import dataclass
+import functools
+from collections.abc import Callable, Container, Sequence
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.local_objective import DeferredShards, ModelObjective
+from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.core.objectives import Objective, WeightedRows
 from goco_mpi.core.preparation import Preparation
-from goco_mpi.data.dataset import Dataset
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.samples import Samples, prepare
@@ -25,67 +25,58 @@ from goco_mpi.data.split import are_close
 
 if TYPE_CHECKING:
     from goco_mpi.config.layout import Layout
+    from goco_mpi.core.piece_objective import PieceObjective
 
 
 def model_objective(
-    objective: Objective,
-    layout: Layout,
-    worker: int,
-    held: Dataset,
-    sizes: Sequence[int],
-    n_train: int,
-    test: Dataset,
-    deferred: DeferredShards | None = None,
+    objective: Objective, layout: Layout, worker: int, held: WeightedRows, sizes: Sequence[int], test: WeightedRows
 ) -> ModelObjective:
-    """Return the data of one worker: the rows of its shards with their weights, and its part of the test rows.
+    """Return the local objective of a worker. Its coded weights are those of the rows in F, times N a_ik.
 
     Parameters
     ----------
     objective : Objective
     layout : Layout
     worker : int
-    held : Dataset
-        The rows of the worker's shards, one after the other.
+    held : WeightedRows
+        The rows of the worker's shards, one after the other, with their weights in F.
     sizes : sequence of int
         Number of rows of every shard.
-    n_train : int
-        Number of training rows.
-    test : Dataset
-    deferred : DeferredShards, optional
+    test : WeightedRows
+        The worker's part of the test rows.
     """
-    shards = layout.placement.shards_of(worker)
-    lengths = [sizes[k] for k in shards]
-    encoding_weights = layout.encoding_weights[worker, shards]
-    owned = np.isin(shards, layout.placement.owned_by(worker)).astype(np.float64)
-    n_shards, n_workers = len(sizes), layout.n_workers
-    l2_weights = encoding_weights * n_workers / n_shards
+    shards, n_shards = layout.placement.shards_of(worker), len(sizes)
+    lengths, factors = [sizes[k] for k in shards], layout.encoding_weights[worker, shards] * layout.n_workers
+    owned, weights = np.isin(shards, layout.placement.owned_by(worker)), factors / n_shards
     local = ModelObjective(
         objective,
-        coded=WeightedRows(
-            held.features,
-            held.targets,
-            held.weighted(np.repeat(encoding_weights * n_workers / n_train, lengths)),
-            float(l2_weights.sum()),
-        ),
-        owned=WeightedRows(
-            held.features,
-            held.targets,
-            held.weighted(np.repeat(owned / n_train, lengths)),
-            float(owned.sum()) / n_shards,
-        ),
+        coded=replace(held, weights=held.weights * np.repeat(factors, lengths), l2_weight=float(weights.sum())),
+        owned=replace(held, weights=held.weights * np.repeat(owned, lengths), l2_weight=float(owned.sum()) / n_shards),
         sizes=lengths,
-        weights=l2_weights,
-        test=WeightedRows(test.features, test.targets, np.empty(0), 0.0),
-        deferred=deferred,
+        weights=weights,
+        test=test,
     )
-    if held.weights is not None:
-        local.row_weights = held.weights * (1.0 / n_train)
+    local.row_weights, local.intercept = held.weights, layout.config.data.intercept
+    return local
+
+
+def piece_objective(
+    samples: Samples, layout: Layout, worker: int, rows: Callable[[int], WeightedRows], test: WeightedRows | None
+) -> PieceObjective:
+    """Return the local objective of a worker that gets the ``rows`` of a shard when it first needs them."""
+    from goco_mpi.core.piece_objective import PieceObjective
+
+    held, n_shards = layout.placement.shards_of(worker), layout.placement.n_shards
+    weights = layout.encoding_weights[worker, held] * layout.n_workers / n_shards
+    sizes, piece = [samples.split.sizes[shard] for shard in held], functools.cache(lambda place: rows(held[place]))
+    local = PieceObjective(samples.objective, sizes, weights, piece, n_shards, test)
+    local.intercept = layout.config.data.intercept
     return local
 
 
 def load_share(
     source: Source, layout: Layout, worker: int, group: ReaderGroup, defer: bool = False
-) -> tuple[ModelObjective, list[int]]:
+) -> tuple[RowObjective, list[int]]:
     """Read the data of one worker, and no other features. Collective.
 
     Parameters
@@ -98,11 +89,11 @@ def load_share(
     group : ReaderGroup
         One rank for each worker.
     defer : bool
-        Whether to read the features of shards that others own only when they are used. The source must stay open then.
+        Whether to read the shards that others own only when they are used. The source must stay open then.
 
     Returns
     -------
-    local : ModelObjective
+    local : RowObjective
     sizes : list of int
         Number of rows of every shard.
 
@@ -118,61 +109,53 @@ def load_share(
 
 def read_share(
     samples: Samples, layout: Layout, worker: int, group: ReaderGroup, summed: Container[int], defer: bool = False
-) -> ModelObjective:
+) -> RowObjective:
     """Read the shards of a worker as `load_share`; it measures the ``summed`` ones for the scaling. Collective."""
     source, split, held = samples.source, samples.split, layout.placement.shards_of(worker)
-    test_part = group.local_slice(split.n_test)
-    parts: list[Dataset] = []
-    own = [place for place, shard in enumerate(held) if shard in summed]
-    defer = defer and not source.sparse and bool(own) and own == list(range(own[0], own[0] + len(own)))
-    defer = defer and source.quick_to_read and all(are_close(split.shard_rows(shard)) for shard in held)
+    own = [shard for shard in held if shard in summed]
+    defer = defer and bool(own) and not source.sparse and source.quick_to_read
+    defer = defer and all(are_close(split.shard_rows(shard)) for shard in held)
+    places, parts = samples.places(own if defer else held), list[WeightedRows]()
 
     def read() -> None:
-        parts.append(samples.read([split.test_rows(test_part)]))
-        if defer:
-            parts.append(samples.read_some(held, slice(own[0], own[-1] + 1)))
-        else:
-            parts.append(samples.read([split.shard_rows(shard) for shard in held], last_use=True))
+        parts.append(samples.read([split.test_rows(group.local_slice(split.n_test))]))
+        parts.append(samples.read([split.shard_rows(shard) for shard in places], last_use=True))
 
     group.gather_or_raise(read)
     source.forget()
     test, train = parts
     samples.objective.prepare_scores(test.targets, group.gather)
-    ends = np.cumsum([split.sizes[shard] for shard in held])
-    owned = {
-        shard: slice(int(end) - split.sizes[shard], int(end))
-        for shard, end in zip(held, ends, strict=True)
-        if shard in summed
-    }
-    starts = [0, *ends.tolist()]
-    loaded = slice(starts[own[0]], starts[own[-1] + 1]) if defer else None
-    preparation = samples.standardize(train, test, owned, group, loaded)
+    preparation = samples.standardize(train, test, {shard: places[shard] for shard in own}, group)
 
-    def read_place(place: int) -> None:
-        samples.read_shard(held[place], preparation, train.features[starts[place] : starts[place + 1]])
+    def rows(shard: int) -> WeightedRows:
+        return train.part(places[shard]) if shard in places else samples.read_later([shard], preparation, False)[shard]
 
-    deferred = DeferredShards(set(range(len(held))) - set(own), read_place) if defer else None
-    local = model_objective(samples.objective, layout, worker, train, split.sizes, split.n_train, test, deferred)
+    local: RowObjective
+    if defer:
+        local = piece_objective(samples, layout, worker, rows, test).owning(np.isin(held, own), len(split.sizes))
+    else:
+        local = model_objective(samples.objective, layout, worker, train, split.sizes, test)
     local.preparation = preparation
     return local
 
 
 @dataclass(frozen=True, eq=False)
-class Problem:
-    """All data of a run, divided into shards, and the objective on them.
+class PooledProblem:
+    """All data of a run in one process, divided into shards, and the objective on them.
 
     Attributes
     ----------
     objective : Objective
-    train, test : Dataset
+    train, test : WeightedRows
+        With the weights of the rows in F.
     shards : sequence of ndarray
         For each shard, row numbers in ``train``.
     preparation : Preparation
     """
 
     objective: Objective
-    train: Dataset
-    test: Dataset
+    train: WeightedRows
+    test: WeightedRows
     shards: Sequence[NDArray[np.intp]]
     preparation: Preparation
 
@@ -183,16 +166,14 @@ class Problem:
 
     def pooled_rows(self) -> WeightedRows:
         """Return all training samples, with weights that make their objective F."""
-        n = self.train.n_samples
-        return WeightedRows(self.train.features, self.train.targets, self.train.weighted(np.full(n, 1.0 / n)), 1.0)
+        return replace(self.train, l2_weight=1.0)
 
     def local_objective(self, layout: Layout, worker: int) -> ModelObjective:
         """Return the data of one worker: the rows of its shards with their weights, and its part of the test rows."""
         index = [self.shards[shard] for shard in layout.placement.shards_of(worker)]
-        held = self.train.rows(np.concatenate(index) if index else np.empty(0, np.intp))
-        part = ReaderGroup(worker, layout.n_workers).local_slice(self.test.n_samples)
-        test = self.test.rows(np.r_[part])
-        local = model_objective(self.objective, layout, worker, held, self.sizes, self.train.n_samples, test)
+        held = self.train.chosen(np.concatenate(index) if index else np.empty(0, np.intp))
+        test = self.test.chosen(np.r_[ReaderGroup(worker, layout.n_workers).local_slice(self.test.n_rows)])
+        local = model_objective(self.objective, layout, worker, held, self.sizes, test)
         local.preparation = self.preparation
         return local
 
@@ -200,13 +181,11 @@ class Problem:
         """Return how much the shards' gradients at 0 differ (`goco_mpi.core.metrics.gradient_dissimilarity`)."""
         from goco_mpi.core import metrics
 
-        n, n_shards, start = self.train.n_samples, len(self.shards), np.zeros(self.objective.n_params)
+        n_shards, start = len(self.shards), np.zeros(self.objective.n_params)
         mean, mean_square = np.zeros(self.objective.n_params), 0.0
         for index in self.shards:
-            rows = self.train.rows(index)
-            # f_k is M / n times the sum over the rows of shard k, so that F is the mean of the f_k.
-            weights = rows.weighted(np.full(len(index), n_shards / n))
-            gradient = self.objective.gradient(start, WeightedRows(rows.features, rows.targets, weights, 1.0))
+            # f_k is M times the part of F of shard k, so that F is the mean of the f_k.
+            gradient = n_shards * self.objective.gradient(start, self.train.chosen(index))
             mean += gradient / n_shards
             mean_square += float(gradient @ gradient) / n_shards
         return metrics.gradient_dissimilarity(mean_square, mean)
@@ -218,7 +197,7 @@ class Problem:
         return minimize(self.objective, self.pooled_rows())[1]
 
 
-def problem_of(config: RunConfig, source: Source) -> Problem:
+def problem_of(config: RunConfig, source: Source) -> PooledProblem:
     """Read all samples of a source, divide them into shards and scale them.
 
     Raises
@@ -231,10 +210,10 @@ def problem_of(config: RunConfig, source: Source) -> Problem:
     samples.objective.prepare_scores(test.targets, ReaderGroup().gather)
     preparation = samples.standardize(train, test, dict(enumerate(samples.split.shards)), ReaderGroup())
     shards = [np.r_[positions] for positions in samples.split.shards]
-    return Problem(samples.objective, train, test, shards, preparation)
+    return PooledProblem(samples.objective, train, test, shards, preparation)
 
 
-def load_problem(config: RunConfig) -> Problem:
+def load_problem(config: RunConfig) -> PooledProblem:
     """Read the data that ``config`` names, divide them into shards and scale them.
 
     Raises

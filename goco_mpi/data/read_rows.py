@@ -36,9 +36,7 @@ class _Range(NamedTuple):
     """Positions of the wanted rows in the result."""
 
 
-def read_features(
-    source: Source, parts: Sequence[Rows], intercept: bool, out: NDArray[Any] | None = None, last_use: bool = False
-) -> Any:
+def read_features(source: Source, parts: Sequence[Rows], intercept: bool, last_use: bool = False) -> Any:
     """Read the features of several selections of rows, one after the other.
 
     Parameters
@@ -47,8 +45,6 @@ def read_features(
     parts : sequence of Rows
     intercept : bool
         Whether to append a column of ones.
-    out : ndarray, optional
-        Receives dense features.
     last_use : bool
         Whether the source may free these rows.
 
@@ -64,8 +60,7 @@ def read_features(
     if source.sparse:
         return _read_sparse(source, parts, intercept, last_use)
     n_features = source.n_features
-    if out is None:
-        out = np.empty((sum(map(count, parts)), n_features + intercept), source.dtype)
+    out = np.empty((sum(map(count, parts)), n_features + intercept), source.dtype)
     if source.cuts is None and threads.count() > 1:  # otherwise the threads write the rows themselves
         for start, stop in itertools.pairwise(np.cumsum([0, *map(count, parts)])):
             threads.touch(out[start:stop])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -11,15 +12,14 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import objectives
-from goco_mpi.core.objectives import Objective
+from goco_mpi.core.objectives import Objective, WeightedRows
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.data import labels, standardize
-from goco_mpi.data.dataset import Dataset
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.read_rows import read_features, read_targets
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.source import Source
-from goco_mpi.data.split import PARTITIONS_BY_TARGET, Rows, Split, count, split
+from goco_mpi.data.split import PARTITIONS_BY_TARGET, Rows, Split, split
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError
 from goco_mpi.record import hardware
@@ -54,68 +54,52 @@ class Samples:
     total_weight: float
     weights: Array | None
 
-    def read(self, parts: Sequence[Rows], last_use: bool = False) -> Dataset:
-        """Read several selections of rows, one after the other. The features are not scaled yet.
+    def read(self, parts: Sequence[Rows], last_use: bool = False) -> WeightedRows:
+        """Read several selections of rows, one after the other, with their weights in F. They are not scaled yet.
 
         Raises
         ------
         InputError
             If they cannot be read, or a target is not one of the labels.
         """
-        return self._with_targets(read_features(self.source, parts, self.config.data.intercept, None, last_use), parts)
-
-    def _with_targets(self, features: Any, parts: Sequence[Rows]) -> Dataset:
-        targets, weights = read_targets(self.source, parts), None  # second: some sources get them with the features
+        features = read_features(self.source, parts, self.config.data.intercept, last_use=last_use)
+        targets = read_targets(self.source, parts)  # second: some sources get them with the features
         if error := self.objective.target_error(targets):
             raise InputError(
                 f"The targets of model.kind = '{self.objective.name}' {error} Leave out these samples, or use "
                 "'least_squares'."
             )
+        weights = np.full(len(targets), 1.0 / self.split.n_train)
         if self.weights is not None:
-            weights = np.concatenate([np.empty(0), *(self.weights[rows] for rows in parts)])
-            weights *= self.split.n_train / self.total_weight
-        return Dataset(features, targets if self.labels is None else self.labels.encode(targets), weights)
+            own = np.concatenate([np.empty(0), *(self.weights[rows] for rows in parts)])
+            weights *= own * (self.split.n_train / self.total_weight)
+        return WeightedRows(features, targets if self.labels is None else self.labels.encode(targets), weights)
 
-    def read_some(self, shards: Sequence[int], wanted: slice) -> Dataset:
-        """Read several shards, but the features of only some of them. Their rows are next to each other.
+    def places(self, shards: Sequence[int]) -> dict[int, slice]:
+        """Return where the rows of each shard are, if these are read one after the other."""
+        ends = itertools.accumulate((self.split.sizes[shard] for shard in shards), initial=0)
+        return dict(zip(shards, itertools.starmap(slice, itertools.pairwise(ends)), strict=True))
 
-        The place of the other features is reserved, so that `read_shard` can read them later. They are 0 until then, as
-        a loss may include these rows with a weight of 0.
-
-        Parameters
-        ----------
-        shards : sequence of int
-        wanted : slice
-            Which of them.
-        """
-        rows = [self.split.shard_rows(shard) for shard in shards]
-        ends = np.cumsum([0, *map(count, rows)])
-        intercept = self.config.data.intercept
-        features = np.zeros((ends[-1], self.source.n_features + intercept), self.source.dtype)
-        read_features(self.source, rows[wanted], intercept, features[ends[wanted.start] : ends[wanted.stop]], True)
-        return self._with_targets(features, rows)
-
-    def read_shard(self, shard: int, prepared: Preparation, out: NDArray[Any]) -> None:
-        """Read the features of a shard, and prepare them as the others."""
-        read_features(self.source, [self.split.shard_rows(shard)], self.config.data.intercept, out)
-        if prepared.shift is not None and prepared.scale is not None:
-            standardize.apply(Scaling(prepared.shift, prepared.scale), out)
+    def read_later(self, shards: Sequence[int], prepared: Preparation, last_use: bool) -> dict[int, WeightedRows]:
+        """Read shards after the others, and prepare them in the same way."""
+        rows = self.read([self.split.shard_rows(shard) for shard in shards], last_use)
         self.source.forget()
+        if prepared.shift is not None and prepared.scale is not None:
+            standardize.apply(Scaling(prepared.shift, prepared.scale), rows.features)
+        return {shard: rows.part(place) for shard, place in self.places(shards).items()}
 
     def standardize(
-        self, train: Dataset, test: Dataset, owned: Mapping[int, Rows], group: ReaderGroup, read: slice | None = None
+        self, train: WeightedRows, test: WeightedRows, owned: Mapping[int, Rows], group: ReaderGroup
     ) -> Preparation:
         """Scale the features in place if ``data.standardize`` is set, and return how they were prepared. Collective.
 
         Parameters
         ----------
-        train, test : Dataset
+        train, test : WeightedRows
             The rows of this rank.
         owned : mapping of int to Rows
             For each shard that this rank sums up, where its rows are in ``train``. Each shard is summed up by one rank.
         group : ReaderGroup
-        read : slice, optional
-            The rows of ``train`` whose features have been read. Default: all.
         """
         source = self.source
         labels: NDArray[Any] | None = None if self.labels is None else self.labels.values
@@ -133,7 +117,7 @@ class Samples:
         if scaling is None:
             n_shards, n_train = len(self.split.shards), self.split.n_train
             scaling = standardize.measure(train.features, owned, source.n_features, n_shards, n_train, group)
-        for features in (train.features if read is None else train.features[read], test.features):
+        for features in (train.features, test.features):
             standardize.apply(scaling, features)
         return replace(prepared, shift=scaling.shift, scale=scaling.scale)
 
@@ -178,22 +162,10 @@ def prepare(config: RunConfig, source: Source, group: ReaderGroup) -> Samples:
             f"A model must have at most {MAX_PARAMS} parameters. Got {len(found.values)} classes and "
             f"{source.n_features} features. Choose another target, or use fewer features."
         )
-    l2 = np.full(source.n_features, default_l2(kind, total_weight) if config.model.l2 is None else config.model.l2)
-    if config.data.intercept:
-        l2 = np.append(l2, 0.0)
-    n_classes = None if found is None else len(found.values)
-    cache = hardware.block_bytes(hardware.cache_bytes(2))
-    model, penalised = config.model, np.arange(len(l2)) < source.n_features
-    objective = objectives.build(
-        kind,
-        len(l2),
-        l2,
-        n_classes,
-        cache,
-        l1=np.where(penalised, model.l1, 0.0),
-        positive=model.positive & penalised,
-        **model.options,
-    )
+    model, n_classes = config.model, None if found is None else len(found.values)
+    l2 = default_l2(kind, total_weight) if model.l2 is None else model.l2
+    loss = objectives.LinearLoss(kind, l2, model.l1, model.positive, n_classes, model.options)
+    objective = loss.objective(source.n_features, config.data.intercept, hardware.block_bytes(hardware.cache_bytes(2)))
     return Samples(config, source, rows, found, objective, total_weight, weights)
 
 

@@ -9,15 +9,14 @@ import numpy as np
 import scipy.sparse as sp
 
 from goco_mpi.core import threads, vectors
-from goco_mpi.core.objectives import LeastSquares, WeightedRows
+from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.objectives.features import view_of
 from goco_mpi.core.objectives.matrix import CACHED_BYTES, Matrix
-from goco_mpi.core.objectives.passes import moments
-from goco_mpi.core.solvers.columns import MAX_SQUARE
+from goco_mpi.core.problem import MAX_SQUARE, column_sums
+from goco_mpi.core.sums import Sums, agreed
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_input import FitInput
-from goco_mpi.estimators.training_rows import Rows
 
 MAX_PART_OF_MEAN = 0.8
 """Part of a column's mean square that its mean may explain. Otherwise a second sum is taken about that mean."""
@@ -47,7 +46,7 @@ class Moments:
         return self.offsets if self.shift is None else self.shift + self.offsets
 
 
-def without_duplicates(rows: Rows) -> Rows:
+def without_duplicates(rows: WeightedRows) -> WeightedRows:
     """Return rows that store each entry once, as squares need them. Only others are copied."""
 
     def has_duplicates(task: slice) -> bool:
@@ -62,35 +61,36 @@ def without_duplicates(rows: Rows) -> Rows:
     return replace(rows, features=x)
 
 
-def column_moments(data: FitInput, allow_nan: bool, shift: Array | None = None) -> Moments:
+def column_moments(data: FitInput, allow_nan: bool, shift: Array | None = None) -> Sums[Moments]:
     """Measure rows `without_duplicates` in one or two sums.
 
     Raises
     ------
     ArgumentError
-        If the rows have no weight, or values that are not finite; on all ranks.
+        If the rows have no weight, or values that are not finite.
     """
-    with np.errstate(all="ignore"), threads.single_blas():
-        weights, sums, squares = data.total(lambda rows: _sums(rows, shift, allow_nan))
-        if np.isnan(squares).any():
-            raise ArgumentError(f"X contains NaN in feature {np.isnan(squares).argmax()}. Fill in the missing values.")
-        offsets, squares = sums / weights, squares / weights
+    weights, sums, squares = yield from agreed(
+        (yield data.sum("moments", lambda rows, _: _sums(rows, shift, allow_nan)))
+    )
+    if np.isnan(squares).any():
+        raise ArgumentError(f"X contains NaN in feature {np.isnan(squares).argmax()}. Fill in the missing values.")
+    offsets, squares = sums / weights, squares / weights
     if (squares > MAX_SQUARE).any():
         raise ArgumentError(f"X contains infinity or exceeds 1e140 in feature {np.nanargmax(squares)}. Scale it.")
-    if not weights.any() and not data.total(lambda rows: rows.weights.sum()).any():
+    if not weights.any() and not (yield data.sum("weight", lambda rows, _: rows.weights.sum())).any():
         raise ArgumentError("sample_weight must have a value above 0. Got only zeros.")
     is_far = offsets**2 > MAX_PART_OF_MEAN * squares
     if shift is None and is_far.any():
-        return column_moments(data, allow_nan, np.where(is_far, offsets, 0.0))
+        return (yield from column_moments(data, allow_nan, np.where(is_far, offsets, 0.0)))
     return Moments(weights, np.maximum(squares - offsets**2, 0.0), shift, offsets)
 
 
-def _sums(rows: Rows, shift: Array | None, allow_nan: bool) -> Array:
+def _sums(rows: WeightedRows, shift: Array | None, allow_nan: bool) -> Array:
     """Return the weighted sums of the powers 0, 1 and 2 of each shifted column."""
     weighted = WeightedRows(rows.features, rows.weights, rows.weights, shift=shift)
     matrix, out = weighted.matrix, np.zeros((3, rows.features.shape[1]))
     out[0] = vectors.total(np.sum, rows.weights)
-    out[1:, matrix.columns] = moments(LeastSquares(1, 0.0), np.zeros((matrix.n_columns, 1)), weighted)[:, :, 0]
+    out[1:, matrix.columns] = column_sums(weighted)
     if not (allow_nan and np.isnan(out).any()):
         return out
 

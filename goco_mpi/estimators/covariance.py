@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import warnings
 from functools import cache
 
 import numpy as np
-from sklearn.exceptions import ConvergenceWarning
 
-from goco_mpi.core import threads, vectors
+from goco_mpi.core import vectors
 from goco_mpi.core.eigenvectors import MAX_BLOCKS, LeadingEigenvectors, all_eigenvectors
 from goco_mpi.core.objectives.gram import gram
 from goco_mpi.core.objectives.matrix import Matrix
-from goco_mpi.core.standby.terms import SparseTerm
+from goco_mpi.core.sums import Sum, Sums, agreed
 from goco_mpi.core.vectors import Array
-from goco_mpi.errors import ArgumentError, RunError
-from goco_mpi.estimators.column_moments import column_moments, without_duplicates
+from goco_mpi.errors import ArgumentError
+from goco_mpi.estimators.column_moments import Moments, column_moments, without_duplicates
 from goco_mpi.estimators.fit_input import FitInput
 
 MIN_WIDE, MAX_WHOLE = 1024, 32_768
@@ -27,73 +25,76 @@ MIN_RESOLVED = 1e-11
 """Eigenvalue, relative to the largest one, that products still resolve."""
 
 
+def covariance_of(data: FitInput) -> Sums[Covariance]:
+    """Return the covariance, after the sums for its means.
+
+    Raises
+    ------
+    ArgumentError
+        If there are too few rows, or values that are not finite.
+    """
+    rows = data.changed(without_duplicates)
+    moments = yield from column_moments(rows, allow_nan=False)
+    n_rows = round((yield data.sum("rows", lambda rows, _: rows.n_rows))[0])
+    if n_rows < 2:
+        raise ArgumentError("X must have at least 2 rows for a variance. Got 1 sample.")
+    return Covariance(rows, moments, n_rows)
+
+
 class Covariance:
-    """The sample covariance. Collective, as are its methods.
+    """The sample covariance.
 
     Attributes
     ----------
     n_rows, n_features : int
     means : ndarray of shape (n_features,)
     trace : float
+    warning : str or None
+        A doubt about the last `eigenvectors`.
     """
 
-    def __init__(self, data: FitInput) -> None:
-        self._data = rows = data.changed(without_duplicates)
-        found = column_moments(rows, allow_nan=False)
-        self.n_rows, self.n_features = round(data.total(lambda rows: rows.n_rows)[0]), len(found.means)
-        if self.n_rows < 2:
-            raise ArgumentError("X must have at least 2 rows for a variance. Got 1 sample.")
-        self._weight, self._correction = float(found.weights[0]), self.n_rows / (self.n_rows - 1)
-        self.means, self._offsets = found.means, found.offsets
-        self.trace = self._correction * float(found.variances.sum())
-        self._matrix = cache(lambda piece: Matrix(rows.piece(piece).features, shift=found.shift))
+    def __init__(self, data: FitInput, moments: Moments, n_rows: int) -> None:
+        self._data, self.n_rows, self.n_features = data, n_rows, len(moments.means)
+        self._weight, self._correction = float(moments.weights[0]), n_rows / (n_rows - 1)
+        self.means, self._offsets = moments.means, moments.offsets
+        self.trace = self._correction * float(moments.variances.sum())
+        self.warning: str | None = None
+        self._matrix = cache(lambda piece: Matrix(data.piece(piece).features, shift=moments.shift))
 
-    def eigenvectors(self, n_wanted: int, n_spare: int, tolerance: float) -> tuple[Array, Array]:
+    def eigenvectors(self, n_wanted: int, n_spare: int, tolerance: float) -> Sums[tuple[Array, Array]]:
         """Return at least ``n_wanted`` of the largest eigenvalues, and their vectors as rows."""
         size, width = self.n_features, min(n_wanted + n_spare, self.n_rows)
         pays = PRODUCTS_PER_SEARCH * width <= size or 4 * self.n_rows <= size or size > 8 * MIN_WIDE
-        with threads.single_blas():
-            if size > MIN_WIDE and MAX_BLOCKS * width <= size and pays:
-                return self._search(n_wanted, width, tolerance)
-            if size > MAX_WHOLE:
-                raise ArgumentError(f"n_components must be far below the {size} features. Got {n_wanted}.")
-            products = self._data.sums(self._gram, copy=False) / self._weight
-            return all_eigenvectors(self._correction * (products - np.outer(self._offsets, self._offsets)))
+        self.warning = None
+        if size > MIN_WIDE and MAX_BLOCKS * width <= size and pays:
+            return (yield from self._search(n_wanted, width, tolerance))
+        if size > MAX_WHOLE:
+            raise ArgumentError(f"n_components must be far below the {size} features. Got {n_wanted}.")
+        products = (yield Sum("covariance", self._gram)) / self._weight
+        return all_eigenvectors(self._correction * (products - np.outer(self._offsets, self._offsets)))
 
     def _gram(self, piece: int) -> Array:
         weights = self._data.piece(piece).weights
         return gram(self._matrix(piece), np.arange(self.n_features), np.arange(len(weights)), weights)
 
-    def _search(self, n_wanted: int, width: int, tolerance: float) -> tuple[Array, Array]:
+    def _search(self, n_wanted: int, width: int, tolerance: float) -> Sums[tuple[Array, Array]]:
         search = LeadingEigenvectors(self.n_features, n_wanted, width, tolerance)
+        search.block = yield from agreed(search.block)
         for _ in range(MAX_SUMS):
-            self._agree(search)
+            yield from search.take_product((yield self._product_with(search.block)))
             if search.is_done:
                 break
-            search.take_product(self._times(search.block))
         values = search.values[:n_wanted]
         if not search.is_done:
-            warnings.warn(
-                f"fit did not converge in {MAX_SUMS} iterations. Raise tol.", ConvergenceWarning, stacklevel=5
-            )
+            self.warning = f"fit did not converge in {MAX_SUMS} iterations. Raise tol."
         elif (is_lost := values[: self.n_rows - 1] < MIN_RESOLVED * values[0]).any():
-            warnings.warn(
+            self.warning = (
                 f"Only {is_lost.argmax()} components are larger than the rounding errors of the first one. Scale the "
-                "features, or lower n_components.",
-                ConvergenceWarning,
-                stacklevel=5,
+                "features, or lower n_components."
             )
         return values, search.vectors.T[:n_wanted]
 
-    def _agree(self, search: LeadingEigenvectors) -> None:
-        """Continue with the block of one rank. Other processors may round differently, and find other directions."""
-        if self._data.sums.holders.n_ranks > 1:
-            nothing = SparseTerm(np.empty(0, np.intp), np.empty(0), search.block.size + 1)
-            total = self._data.sums(lambda piece: nothing if piece else np.append(search.block, search.is_done), False)
-            search.block, search.is_done = total[:-1].reshape(search.block.shape), bool(total[-1])
-
-    def _times(self, block: Array) -> Array:
-        sums, checksum = self._data.sums, vectors.checksum(block.reshape(-1))
+    def _product_with(self, block: Array) -> Sum:
         centre, factor = vectors.total(np.matmul, self._offsets, block), self._correction / self._weight
 
         def weigh(outputs: Array, weights: Array) -> None:
@@ -101,15 +102,10 @@ class Covariance:
             outputs *= factor * weights[:, None]
 
         def term(piece: int) -> Array:
-            matrix, out = self._matrix(piece), vectors.zeros(block.size + 1)
+            matrix, out = self._matrix(piece), vectors.zeros(block.size).reshape(block.shape)
             outputs = matrix.times(block[matrix.columns])
             vectors.each(weigh, outputs, self._data.piece(piece).weights)
-            out[:-1].reshape(block.shape)[matrix.columns], out[-1] = matrix.pull_back(outputs)[0], checksum
+            out[matrix.columns] = matrix.pull_back(outputs)[0]
             return out
 
-        total = sums(term, copy=False)
-        if total[-1] != checksum * sums.holders.n_pieces:
-            error = RunError("The ranks round differently, and have found other directions. Use nodes of one kind.")
-            sums.end_job(error)
-            raise error
-        return total[:-1].reshape(block.shape)
+        return Sum("product", term)

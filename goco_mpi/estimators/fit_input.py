@@ -8,7 +8,7 @@ from dataclasses import dataclass, fields, replace
 from functools import cache
 from itertools import zip_longest
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 import numpy as np
 import scipy.sparse as sp
@@ -16,11 +16,14 @@ from numpy.typing import NDArray
 from sklearn.utils.validation import check_is_fitted, validate_data
 
 from goco_mpi.core import vectors
+from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.core.sums import Computation, Sum, Sums
 from goco_mpi.core.vectors import Array
 from goco_mpi.data.labels import Labels
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators import checks, table_input
-from goco_mpi.estimators.training_rows import Rows, fit_sums, pieces_of_parts, pieces_of_same
+from goco_mpi.estimators.same_rows import check_same
+from goco_mpi.estimators.training_rows import fit_sums, pieces_of_parts, pieces_of_same
 from goco_mpi.mpi.standby.job_sums import JobSums
 
 Targets = Literal["none", "classes", "number", "numbers"]
@@ -36,26 +39,34 @@ class FitInput:
     Attributes
     ----------
     sums : JobSums
-    piece : callable (piece) -> Rows
+    piece : callable (piece) -> WeightedRows
         Returns a piece that this rank holds. Classes are numbered as by `Labels`.
     dtype : dtype
         The type of the results: float32 if the features of all ranks have it.
     """
 
     sums: JobSums
-    piece: Callable[[int], Rows]
+    piece: Callable[[int], WeightedRows]
     dtype: np.dtype[Any]
 
     @property
-    def first(self) -> Rows:
+    def first(self) -> WeightedRows:
         """A piece of this rank, perhaps without rows."""
         return self.piece(self.sums.holders.own(self.sums.rank)[0])
 
-    def total(self, function: Callable[[Rows], Any]) -> Array:
-        """Return the sum of a function over all pieces, with at least one dimension."""
-        return self.sums(lambda piece: np.array(function(self.piece(piece)), np.float64, ndmin=1))
+    def sum(self, name: str, function: Callable[[WeightedRows, int], Any]) -> Sum:
+        """Return the sum of a function of the rows of each piece and its number, with at least one dimension."""
+        return Sum(name, lambda piece: np.array(function(self.piece(piece), piece), np.float64, ndmin=1))
 
-    def changed(self, change: Callable[[Rows], Rows]) -> FitInput:
+    def total(self, name: str, function: Callable[[WeightedRows, int], Any]) -> Array:
+        """Return the total of one `sum`, with the same bits on all ranks. Collective."""
+
+        def one_sum() -> Sums[Array]:
+            return cast("Array", (yield self.sum(name, function)))
+
+        return self.sums.run(Computation(name, one_sum))
+
+    def changed(self, change: Callable[[WeightedRows], WeightedRows]) -> FitInput:
         """Return changed rows. A piece is changed when this rank first computes it."""
         return replace(self, piece=cache(lambda piece: change(self.piece(piece))))
 
@@ -88,7 +99,7 @@ def fit_input(
     else:
         table_input.learn_encoding(model, sums, x)
 
-    def check() -> tuple[Rows, Any]:
+    def check() -> tuple[WeightedRows, Any]:
         features = _features(model, x, reset=True, ensure_all_finite=False, ensure_min_samples=int(not is_divided))
         n_rows = features.shape[0]
         targets = np.empty(0) if kind == "none" else checks.checked_targets(y, n_rows, kind == "numbers")
@@ -96,17 +107,22 @@ def fit_input(
             targets = checks.finite_numbers(targets)
         if check_range is not None and n_rows:
             vectors.each(check_range, targets)
-        rows = Rows(features, targets, checks.checked_weights(weights, n_rows))
+        rows = WeightedRows(features, targets, checks.checked_weights(weights, n_rows))
         return rows, checks.classes_in(targets) if kind == "classes" else np.empty(0)
 
-    rows, classes = sums.agreed(check) if is_divided else check()
+    rows, classes = sums.on_all_ranks(check) if is_divided else check()
     facts, dtype = _facts(model, rows), rows.features.dtype
     if is_divided:
         _check_alike(sums, facts, "other ones")
         dtype, classes = _of_all_ranks(sums, rows, classes)
     if kind == "classes":
         model.classes_, rows = classes, _numbered(rows, classes)
-    pieces = pieces_of_parts(sums, rows) if is_divided else pieces_of_same(sums, rows, (facts, names, classes.tolist()))
+    if not is_divided and sums.holders.n_ranks > 1:
+        # The means in an encoding may be rounded differently, too.
+        encoding = check_same(sums, rows, (facts, names, classes.tolist()), getattr(model, "encoding_", None))
+        if encoding is not None:
+            model.encoding_ = encoding
+    pieces = pieces_of_parts(sums, rows) if is_divided else pieces_of_same(sums, rows)
     return FitInput(sums, pieces.__getitem__, dtype)
 
 
@@ -140,7 +156,7 @@ def _features(model: Any, x: Any, **options: Any) -> Any:
     return validate_data(model, x, accept_sparse="csr", dtype=[np.float64, np.float32], **options)
 
 
-def _numbered(rows: Rows, classes: NDArray[Any]) -> Rows:
+def _numbered(rows: WeightedRows, classes: NDArray[Any]) -> WeightedRows:
     return replace(rows, targets=vectors.mapped(Labels(classes, signed=len(classes) == 2).encode, rows.targets))
 
 
@@ -152,25 +168,25 @@ def _of_source(
         raise ArgumentError(f"{other} does not go with the path of a file. Leave it out, or pass arrays.")
     if not (y is None or isinstance(y, str | Path)):
         raise ArgumentError("y must be the name of the target column if X is the path of a file, such as 'price'.")
-    found = table_input.read_source(model, sums, x, str(y) if y is not None else "" if kind == "none" else None)
-    own = [found.pieces[piece] for piece in sums.holders.own(sums.rank)]
+    pieces, words = table_input.read_source(model, sums, x, str(y) if y is not None else "" if kind == "none" else None)
+    own = [pieces[piece] for piece in sums.holders.own(sums.rank)]
     _check_alike(sums, _facts(model, own[0]), "other ones")
-    data = FitInput(sums, found.pieces.__getitem__, own[0].features.dtype)
+    data = FitInput(sums, pieces.__getitem__, own[0].features.dtype)
     if kind == "classes":
-        values = sums.agreed(lambda: np.concatenate([checks.classes_in(rows.targets) for rows in own]))
+        values = sums.on_all_ranks(lambda: np.concatenate([checks.classes_in(rows.targets) for rows in own]))
         values = np.unique(np.concatenate(sums.gather(values)))
-        labels = values if found.words is None else found.words[values.astype(np.intp)]
+        labels = values if words is None else words[values.astype(np.intp)]
         model.classes_ = table_input.classes_of(model, labels)
         return data.changed(lambda rows: _numbered(rows, values))
-    if kind != "none" and found.words is not None:
-        raise ArgumentError(f"y must be a column of numbers. Got words, such as {str(found.words[0])!r}.")
+    if kind != "none" and words is not None:
+        raise ArgumentError(f"y must be a column of numbers. Got words, such as {str(words[0])!r}.")
 
     def check() -> None:
         for rows in own:
             if check_range is not None and rows.n_rows:
                 vectors.each(check_range, rows.targets)
 
-    sums.agreed(check)
+    sums.on_all_ranks(check)
     return data
 
 
@@ -182,7 +198,7 @@ def _like_others(sums: JobSums, x: Any, y: Any) -> tuple[Any, Any]:
     if not any(empty):
         return x, y
     first = empty.index(False)
-    found = sums.gather(sums.agreed(lambda: (_no_rows(x), _no_rows(y)) if sums.rank == first else (None, None)))
+    found = sums.gather(sums.on_all_ranks(lambda: (_no_rows(x), _no_rows(y)) if sums.rank == first else (None, None)))
     return found[first] if empty[sums.rank] else (x, y)
 
 
@@ -194,7 +210,7 @@ def _no_rows(table: Any) -> Any:
     return None if table is None else getattr(table, "iloc", table)[:0]
 
 
-def _facts(model: Any, rows: Rows) -> list[str]:
+def _facts(model: Any, rows: WeightedRows) -> list[str]:
     """Return all that must be the same on every rank."""
     is_warm = getattr(model, "warm_start", False) and hasattr(model, "coef_")
     return [
@@ -217,7 +233,7 @@ def _check_alike(sums: JobSums, facts: list[str], absent: str) -> None:
             )
 
 
-def _of_all_ranks(sums: JobSums, rows: Rows, classes: NDArray[Any]) -> tuple[np.dtype[Any], NDArray[Any]]:
+def _of_all_ranks(sums: JobSums, rows: WeightedRows, classes: NDArray[Any]) -> tuple[np.dtype[Any], NDArray[Any]]:
     """Return the type of the features and the classes of all ranks together."""
     found = sums.gather((rows.features.dtype, classes, _is_standardized(rows.features)) if rows.n_rows else None)
     dtypes, labels, standardized = zip(*filter(None, found), strict=True)

@@ -1,30 +1,38 @@
-"""The state of a fit between two sums, and the lines that ``verbose`` prints."""
+"""The state of a fit between two iterations, and the lines that ``verbose`` prints."""
 
 from __future__ import annotations
 
 import time
-from typing import Any, Self
+from collections.abc import Callable
+from typing import Any, Self, TypeVar
 
 from goco_mpi.core import threads
-from goco_mpi.core.solvers.solver import Solver
+from goco_mpi.core.solvers.state import SolverState
+from goco_mpi.core.sums import Computation, Sums
 from goco_mpi.core.vectors import Array
-from goco_mpi.mpi.standby.job_sums import JobSums, Term
+from goco_mpi.mpi.standby.job_sums import JobSums
+
+T = TypeVar("T")
+Iteration = tuple[int, int, float, float]
+"""Target, iteration, seconds and loss."""
+FitState = tuple[dict[int, Any], list[Iteration]]
+"""The ``states`` and the ``history`` of a `FitProgress`."""
 
 
 class FitProgress:
-    """Follows the sums of a fit. Use it as a context manager.
+    """Follows the iterations of a fit. Use it as a context manager.
 
     Attributes
     ----------
     states : dict
-        For each target that has begun, its solver, or at its end the fields of its solution.
+        For each target that has begun, the state of its solver, or at its end the fields of its model.
     history : list of tuple
         Target, iteration, seconds and loss of each iteration.
     """
 
     def __init__(self, sums: JobSums, verbose: bool) -> None:
         self.states: dict[int, Any] = {}
-        self.history: list[tuple[int, int, float, float]] = []
+        self.history: list[Iteration] = []
         self._sums, self._prints = sums, verbose and sums.rank == 0
         self._begin_s = time.perf_counter()
 
@@ -42,17 +50,36 @@ class FitProgress:
         """The duration of the fit so far."""
         return time.perf_counter() - self._begin_s
 
-    def total(self, term: Term) -> Array:
-        """Return the sum of a term over all pieces, read-only."""
-        return self._sums(term, copy=False)
+    def run(self, algorithm: Callable[[FitState], Sums[T]]) -> T:
+        """Return the result of an algorithm that continues from the present state. Collective."""
+        return self._run(Computation("fit", algorithm, (self.states, self.history)))
 
-    def observe(self, target: int, solver: Solver) -> None:
-        """Note that a solver has taken a sum."""
-        loss = solver.loss()
+    def _run(self, computation: Computation[T]) -> T:
+        return self._sums.run(computation)
+
+    def observe(self, target: int, solver: SolverState) -> FitState:
+        """Note an iteration of a solver, and return the state of the fit."""
+        self.states[target], loss = solver, solver.loss()
         if loss is not None and not (self.history and self.history[-1][:2] == (target, solver.n_passes)):
             self.history.append((target, int(solver.n_passes), self.seconds, float(loss)))
-            prefix = f"target {target}, " if target else ""
-            self._print(f"{prefix}iteration {solver.n_passes}: loss {loss:.12g} after {self.seconds:.3g} s")
+            self._print_iteration(self.history[-1])
+        return self.states, self.history
+
+    def final_state(self) -> FitState:
+        """Return the state for the other ranks at the end. Each keeps its own solver of an unfinished target."""
+        return {target: state for target, state in self.states.items() if isinstance(state, dict)}, self.history
+
+    def continue_from(self, state: FitState, is_final: bool = False) -> None:
+        """Take over the state of a rank, which may be ahead of this one or behind it."""
+        states, history = state
+        for iteration in history[len(self.history) :]:
+            self._print_iteration(iteration)
+        self.states, self.history = self.states | states if is_final else states, history
+
+    def _print_iteration(self, iteration: Iteration) -> None:
+        target, number, seconds, loss = iteration
+        prefix = f"target {target}, " if target else ""
+        self._print(f"{prefix}iteration {number}: loss {loss:.12g} after {seconds:.3g} s")
 
     def finish(self, table: Array, warnings: list[str]) -> None:
         """Note the parameters at the end, and the doubts about them."""

@@ -1,6 +1,7 @@
 """A fit with a directory: checkpoints, the status for ``goco watch``, and the record for ``goco report``.
 
-All ranks have the same state, so that rank 0 alone reads and writes it. They only meet at the start and at the end.
+All ranks go through the same iterations, so that rank 0 alone reads and writes its state. They only meet at
+the start and at the end.
 """
 
 from __future__ import annotations
@@ -17,14 +18,16 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.core import threads
+from goco_mpi.core.objectives import LinearLoss
 from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.solvers.solver import Solver
+from goco_mpi.core.solvers.retired import Retired, start_of_fit
+from goco_mpi.core.solvers.state import SolverState
+from goco_mpi.core.standby.terms import Term
+from goco_mpi.core.sums import Computation
 from goco_mpi.core.vectors import Array
 from goco_mpi.estimators.fit_input import FitInput, settings_of
-from goco_mpi.estimators.fit_progress import FitProgress
-from goco_mpi.estimators.linear_solver import Task
-from goco_mpi.estimators.training_rows import fingerprint
-from goco_mpi.mpi.standby.job_sums import Term
+from goco_mpi.estimators.fit_progress import FitProgress, FitState, T
+from goco_mpi.estimators.same_rows import fingerprint
 from goco_mpi.mpi.status_file import StatusFile
 from goco_mpi.record import fit_directory, status_files
 from goco_mpi.record.fit_directory import FitRecord, RankWork
@@ -46,20 +49,21 @@ class FitRun(FitProgress):
         On all ranks, if the directory cannot be written or has anything but this fit.
     """
 
-    def __init__(self, model: Any, data: FitInput, tasks: Sequence[Task], max_rounds: int) -> None:
+    def __init__(self, model: Any, data: FitInput, losses: Sequence[LinearLoss], max_rounds: int) -> None:
         sums, n_ranks = data.sums, data.sums.holders.n_ranks
         super().__init__(sums, bool(model.verbose))
         self._out, self._preparation = Path(model.out), _preparation(model)
         self._status_directory = status_files.directory_of(self._out)
+        n_rows, checksum = data.total("checksum", lambda rows, piece: [rows.n_rows, fingerprint(rows, piece)])
         self._record = FitRecord(
             estimator=type(model).__name__,
             parameters={name: text for name, text in settings_of(model).items() if name not in CHANGEABLE},
             n_ranks=n_ranks,
-            n_rows=round(data.total(lambda rows: rows.n_rows)[0]),
+            n_rows=round(n_rows),
             n_features=int(data.first.features.shape[1]),
-            checksum=round(sums(lambda piece: np.array([float(fingerprint(data.piece(piece), piece))]))[0]),
-            kind=tasks[0].kind,
-            options=tasks[0].options,
+            checksum=round(checksum),
+            kind=losses[0].kind,
+            options=losses[0].options,
             intercept=bool(model.fit_intercept),
         )
 
@@ -68,18 +72,22 @@ class FitRun(FitProgress):
             job = {
                 "n_ranks": n_ranks,
                 "method": "lbfgs",
-                "rounds": max_rounds * len(tasks),
+                "rounds": max_rounds * len(losses),
                 "first_rounds": [len(saved[1]) if saved else 0] * n_ranks,
                 "period_s": status_files.period_s(n_ranks),
             }
             status_files.begin(self._status_directory, job)
             return saved
 
-        if saved := sums.gather(sums.agreed(lambda: None if sums.rank else begin()))[0]:
-            self.states, self.history, earlier_s = saved
+        if saved := sums.gather(sums.on_all_ranks(lambda: None if sums.rank else begin()))[0]:
+            states, self.history, earlier_s = saved
+            self.states = {
+                target: start_of_fit(one) if isinstance(one, Retired) else one for target, one in states.items()
+            }
             self._begin_s -= earlier_s
         self._work = RankWork(socket.gethostname(), threads.count())
-        self._n_sums, self._due_s = 0, 0.0
+        self._computation: Computation[Any] | None = None
+        self._due_s, self._earlier_wait_s = 0.0, sums.wait_s
         self._writer: threading.Thread | None = None
         self._has_warned = False
         self._status = StatusFile(self._status_directory, sums.rank, n_ranks, self._work.host)
@@ -92,30 +100,28 @@ class FitRun(FitProgress):
             status_files.end(self._status_directory)
         super().__exit__(*error)
 
-    def total(self, term: Term) -> Array:
-        """See `FitProgress`."""
+    def _run(self, computation: Computation[T]) -> T:
+        """Run a computation, and count this rank's pieces and seconds in it."""
         work, own = self._work, self._sums.holders.own(self._sums.rank)
 
-        def timed(piece: int) -> Any:
+        def timed(piece: int) -> Term:
             began_s = time.perf_counter()
-            value = term(piece)
+            value = computation.term(piece)
             work.compute_s += time.perf_counter() - began_s
             work.own_pieces += piece in own
             work.standby_pieces += piece not in own
             return value
 
-        before_s = self.seconds - work.compute_s
-        total = super().total(timed)
-        work.wait_s += self.seconds - work.compute_s - before_s
-        self._n_sums += 1
-        return total
+        self._computation = computation
+        return self._sums.run(computation, timed)
 
-    def observe(self, target: int, solver: Solver) -> None:
+    def observe(self, target: int, solver: SolverState) -> FitState:
         """See `FitProgress`."""
-        super().observe(target, solver)
+        state = super().observe(target, solver)
         self._status.update("running", **self._numbers())
         if self._sums.rank == 0 and self.history and self.seconds >= self._due_s:
             self._save(self._record)
+        return state
 
     def finish(self, table: Array, warnings: list[str]) -> None:
         """See `FitProgress`. The directory is complete when any rank returns."""
@@ -124,7 +130,7 @@ class FitRun(FitProgress):
         ranks = self._sums.gather(self._work)
         if self._sums.rank == 0:
             # A fit that had ended before keeps its account of the work.
-            earlier = fit_directory.read(self._out) if not self._n_sums else self._record
+            earlier = fit_directory.read(self._out) if not any(rank.own_pieces for rank in ranks) else self._record
             self._save(earlier if earlier.ranks else replace(earlier, ranks=ranks, warnings=warnings), table)
             self._await_writer()
         self._sums.gather(None)
@@ -156,11 +162,12 @@ class FitRun(FitProgress):
 
     def _numbers(self) -> dict[str, Any]:
         work, holders = self._work, self._sums.holders
-        n_own = len(holders.own(self._sums.rank))
+        n_own, n_sums = len(holders.own(self._sums.rank)), 0 if self._computation is None else self._computation.n_sums
+        work.wait_s = self._sums.wait_s - self._earlier_wait_s
         return {
             "round": len(self.history),
             "gradients": (work.own_pieces + work.standby_pieces) / n_own,
-            "late": self._n_sums - work.own_pieces // n_own,
+            "late": n_sums - work.own_pieces // n_own,
             "wait_s": round(work.wait_s, 3),
             **({"loss": self.history[-1][3] / holders.n_ranks} if self.history else {}),
         }

@@ -11,13 +11,12 @@ from typing import Any, Self
 import numpy as np
 from numpy.typing import ArrayLike
 
-from goco_mpi.core.objectives import LeastSquares, Objective
+from goco_mpi.core.objectives import LeastSquares, LinearLoss, Objective
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators import checks
 from goco_mpi.estimators.fit_input import fit_input
 from goco_mpi.estimators.linear_regression import LinearRegression, LinearRegressor, total_weight
-from goco_mpi.estimators.linear_solver import Task
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -26,12 +25,12 @@ class _LinkedRegressor(LinearRegressor, ABC):
     solver: str = "lbfgs"
 
     @abstractmethod
-    def _task(self, l2: float) -> Task:
+    def _penalised_loss(self, l2: float) -> LinearLoss:
         """Return the function to minimise, with this penalty."""
 
     def _loss(self) -> Objective:
         try:
-            return self._task(0.0).objective(1, intercept=False)
+            return self._penalised_loss(0.0).objective(1, intercept=False)
         except InputError as error:
             raise ArgumentError(str(error).replace("model.", "")) from None
 
@@ -53,7 +52,7 @@ class _LinkedRegressor(LinearRegressor, ABC):
         self._loss()
         alpha = checks.checked_strength(self.alpha)
         data = fit_input(self, X, y, sample_weight, "number", self._check_range)
-        self.n_iter_ = self._solve(data, [self._task(alpha * total_weight(data))])[0].n_rounds
+        self.n_iter_ = self._solve(data, [self._penalised_loss(alpha * total_weight(data))])[0].n_rounds
         return self
 
     def predict(self, X: Any) -> Array:  # noqa: N803
@@ -92,8 +91,8 @@ class PoissonRegressor(_LinkedRegressor):
 
     _counterpart = "PoissonRegressor"
 
-    def _task(self, l2: float) -> Task:
-        return Task("poisson", l2)
+    def _penalised_loss(self, l2: float) -> LinearLoss:
+        return LinearLoss("poisson", l2)
 
 
 class GammaRegressor(_LinkedRegressor):
@@ -101,8 +100,8 @@ class GammaRegressor(_LinkedRegressor):
 
     _counterpart = "GammaRegressor"
 
-    def _task(self, l2: float) -> Task:
-        return Task("gamma", l2)
+    def _penalised_loss(self, l2: float) -> LinearLoss:
+        return LinearLoss("gamma", l2)
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -122,10 +121,10 @@ class TweedieRegressor(_LinkedRegressor):
 
     _counterpart = "TweedieRegressor"
 
-    def _task(self, l2: float) -> Task:
+    def _penalised_loss(self, l2: float) -> LinearLoss:
         if not (isinstance(self.power, Real) and math.isfinite(self.power)):
             raise ArgumentError(f"power must be a number. Got {self.power!r}.")
-        return Task("tweedie", l2, options={"power": float(self.power), "link": self.link})
+        return LinearLoss("tweedie", l2, options={"power": float(self.power), "link": self.link})
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -135,8 +134,8 @@ class LossRegressor(_LinkedRegressor):
     kind: str = "poisson"
     options: dict[str, Any] | None = None
 
-    def _task(self, l2: float) -> Task:
-        return Task(self.kind, l2, options=self.options or {})
+    def _penalised_loss(self, l2: float) -> LinearLoss:
+        return LinearLoss(self.kind, l2, options=self.options or {})
 
     def _new_counterpart(self) -> Any:
         raise ArgumentError(f"scikit-learn has no model for the loss {self.kind!r}. Use coef_ and intercept_.")

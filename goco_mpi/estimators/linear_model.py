@@ -19,12 +19,13 @@ from sklearn.exceptions import ConvergenceWarning
 from sklearn.utils.extmath import safe_sparse_dot
 from sklearn.utils.validation import check_is_fitted
 
+from goco_mpi.core.objectives import LinearLoss
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import check_positive
 from goco_mpi.estimators.fit_input import FitInput, new_features
 from goco_mpi.estimators.fit_progress import FitProgress
-from goco_mpi.estimators.linear_solver import Solution, Task, solve
+from goco_mpi.estimators.linear_solver import TargetFit, solve
 from goco_mpi.estimators.table_input import with_encoding
 
 TOLERANCE = 1e-9
@@ -88,20 +89,31 @@ class LinearModel(BaseEstimator):  # type: ignore[misc]  # scikit-learn has no t
         if not isinstance(self.out, str | Path | None) or self.out == "":
             raise ArgumentError(f"out must be the path of a directory, or None. Got {self.out!r}.")
 
-    def _solve(self, data: FitInput, tasks: Sequence[Task]) -> list[Solution]:
-        """Fit the model to the rows, with one task for each target."""
-        n_classes, intercept = tasks[0].n_classes or 0, bool(self.fit_intercept)
-        start = self._start(n_classes if n_classes > 2 else len(tasks), data.first.features.shape[1])
+    def _solve(
+        self, data: FitInput, losses: Sequence[LinearLoss], with_singular_values: bool = False
+    ) -> list[TargetFit]:
+        """Fit the model to the rows, with one loss for each target."""
+        n_classes, intercept = losses[0].n_classes or 0, bool(self.fit_intercept)
+        start = self._start(n_classes if n_classes > 2 else len(losses), data.first.features.shape[1])
         max_rounds = MAX_ITERATIONS if self.max_iter is None else self.max_iter
         progress = FitProgress(data.sums, bool(self.verbose))
         if self.out is not None:
             from goco_mpi.estimators.fit_run import FitRun
 
-            progress = FitRun(self, data, tasks, max_rounds)
+            progress = FitRun(self, data, losses, max_rounds)
         with progress:
-            found = solve(data, tasks, start, progress, intercept=intercept, tolerance=self.tol, max_rounds=max_rounds)
-            table = np.hstack([solution.table for solution in found])
-            doubts = list(dict.fromkeys(solution.warning for solution in found if solution.warning))
+            found = solve(
+                data,
+                losses,
+                start,
+                progress,
+                intercept=intercept,
+                tolerance=self.tol,
+                max_rounds=max_rounds,
+                with_singular_values=with_singular_values,
+            )
+            table = np.hstack([fit.table for fit in found])
+            doubts = list(dict.fromkeys(fit.warning for fit in found if fit.warning))
             self._take_params(table, data.dtype, data.first.targets.ndim)
             progress.finish(table, doubts)
         for doubt in doubts:

@@ -13,13 +13,13 @@ from sklearn.base import MultiOutputMixin, RegressorMixin
 from sklearn.utils.metadata_routing import UNUSED
 
 from goco_mpi.core import vectors
-from goco_mpi.core.objectives import LeastSquares
+from goco_mpi.core.objectives import LeastSquares, LinearLoss
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import checked_ratio, checked_strength
 from goco_mpi.estimators.fit_input import FitInput, fit_input
 from goco_mpi.estimators.linear_model import TOLERANCE, LinearModel
-from goco_mpi.estimators.linear_solver import Solution, Task
+from goco_mpi.estimators.linear_solver import TargetFit
 
 
 class LinearRegressor(RegressorMixin, LinearModel):  # type: ignore[misc]
@@ -46,7 +46,7 @@ class LinearRegressor(RegressorMixin, LinearModel):  # type: ignore[misc]
 
 def total_weight(data: FitInput) -> float:
     """Return the sum of all weights. It turns a penalty on the mean loss into one on the sum of the losses."""
-    return float(data.total(lambda rows: vectors.total(np.sum, rows.weights))[0])
+    return float(data.total("weight", lambda rows, _: vectors.total(np.sum, rows.weights))[0])
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -60,12 +60,12 @@ class _LeastSquares(MultiOutputMixin, LinearRegressor):  # type: ignore[misc]
         data = fit_input(self, features, targets, weights, "numbers")
         return data, int(np.prod(data.first.targets.shape[1:]))
 
-    def _task(self, **fields: Any) -> Task:
-        return Task(LeastSquares.name, positive=bool(self.positive), **fields)
+    def _loss(self, **fields: Any) -> LinearLoss:
+        return LinearLoss(LeastSquares.name, positive=bool(self.positive), **fields)
 
 
-def _per_target(solutions: list[Solution], name: str) -> Any:
-    values = [getattr(solution, name) for solution in solutions]
+def _per_target(fits: list[TargetFit], name: str) -> Any:
+    values = [getattr(fit, name) for fit in fits]
     return values[0] if len(values) == 1 else np.array(values)
 
 
@@ -103,11 +103,11 @@ class LinearRegression(_LeastSquares):
         """Fit one target or several, with the arguments of `LogisticRegression.fit`."""
         data, n_targets = self._input(X, y, sample_weight)
         is_dense = not sp.issparse(data.first.features)
-        solutions = self._solve(data, [self._task(with_singular_values=is_dense and not k) for k in range(n_targets)])
-        self.n_iter_ = _per_target(solutions, "n_rounds")
+        fits = self._solve(data, [self._loss()] * n_targets, with_singular_values=is_dense)
+        self.n_iter_ = _per_target(fits, "n_rounds")
         for name in ("rank_", "singular_"):
             self.__dict__.pop(name, None)
-        if (values := solutions[0].singular_values) is not None:
+        if (values := fits[0].singular_values) is not None:
             self.rank_, self.singular_ = int(np.count_nonzero(values)), values.astype(data.dtype)
             if self.tol > TOLERANCE and (values[: self.rank_] < self.tol * values[0]).any():
                 warnings.warn(
@@ -147,11 +147,11 @@ class Ridge(_LeastSquares):
 
     def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803
         """Fit one target or several, with the arguments of `LogisticRegression.fit`."""
-        tasks = [self._task(l2=checked_strength(alpha)) for alpha in np.ravel(self.alpha).tolist()]
+        losses = [self._loss(l2=checked_strength(alpha)) for alpha in np.ravel(self.alpha).tolist()]
         data, n_targets = self._input(X, y, sample_weight)
-        if len(tasks) not in (1, n_targets):
-            raise ArgumentError(f"alpha must be one number, or one for each of {n_targets} targets. Got {len(tasks)}.")
-        self.n_iter_ = _per_target(self._solve(data, tasks * (n_targets // len(tasks))), "n_rounds")
+        if len(losses) not in (1, n_targets):
+            raise ArgumentError(f"alpha must be one number, or one for each of {n_targets} targets. Got {len(losses)}.")
+        self.n_iter_ = _per_target(self._solve(data, losses * (n_targets // len(losses))), "n_rounds")
         self.solver_ = "lbfgs"
         return self
 
@@ -191,10 +191,10 @@ class ElasticNet(_LeastSquares):
         alpha, ratio = checked_strength(self.alpha), checked_ratio(self.l1_ratio)
         data, n_targets = self._input(X, y, sample_weight)
         weight = total_weight(data)
-        task = self._task(l2=weight * alpha * (1.0 - ratio), l1=weight * alpha * ratio)
-        solutions = self._solve(data, [task] * n_targets)
-        self.n_iter_ = np.asarray(_per_target(solutions, "n_rounds")).tolist()
-        self.dual_gap_ = _per_target(solutions, "gap") / weight
+        loss = self._loss(l2=weight * alpha * (1.0 - ratio), l1=weight * alpha * ratio)
+        fits = self._solve(data, [loss] * n_targets)
+        self.n_iter_ = np.asarray(_per_target(fits, "n_rounds")).tolist()
+        self.dual_gap_ = _per_target(fits, "gap") / weight
         return self
 
     @property

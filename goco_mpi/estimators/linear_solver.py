@@ -3,62 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import cache, partial
-from typing import Any
 
 import numpy as np
 
-from goco_mpi.core import objectives, threads
-from goco_mpi.core.objectives import Objective, WeightedRows
-from goco_mpi.core.solvers.choice import solver_for
-from goco_mpi.core.solvers.preconditioned_lbfgs import PreconditionedLbfgs
-from goco_mpi.core.solvers.shard_terms import RowTerms
-from goco_mpi.core.solvers.solver import Solver
+from goco_mpi.core.objectives import LinearLoss, WeightedRows
+from goco_mpi.core.problem import Problem
+from goco_mpi.core.solvers.solver import Start, minimize
+from goco_mpi.core.solvers.state import Solution
+from goco_mpi.core.sums import Sums
 from goco_mpi.core.vectors import Array
-from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import as_floats
 from goco_mpi.estimators.fit_input import FitInput
-from goco_mpi.estimators.fit_progress import FitProgress
-
-
-@dataclass(frozen=True)
-class Task:
-    """The function that is minimised for one target.
-
-    Attributes
-    ----------
-    kind, n_classes, options, positive
-        See `goco_mpi.core.objectives.build`.
-    l2, l1 : float
-        Strengths of the penalties (l2 / 2) ||coefficients||^2 + l1 |coefficients| on the sum of the weighted losses.
-    intercept_scaling : float
-        The intercept, divided by this number, has the penalties of a coefficient.
-    with_singular_values : bool
-        Whether the solution should have those of the features.
-    """
-
-    kind: str
-    l2: float = 0.0
-    l1: float = 0.0
-    positive: bool = False
-    n_classes: int | None = None
-    options: dict[str, Any] = field(default_factory=dict)
-    intercept_scaling: float = np.inf
-    with_singular_values: bool = False
-
-    def objective(self, n_features: int, intercept: bool) -> Objective:
-        """Return the loss with its penalties."""
-        factors = np.ones(n_features + intercept)
-        factors[n_features:] = 1.0 / self.intercept_scaling
-        l2, l1 = self.l2 * factors**2, self.l1 * factors if self.l1 else 0.0
-        positive = self.positive and np.arange(len(l2)) < n_features
-        return objectives.build(self.kind, len(l2), l2, self.n_classes, l1=l1, positive=positive, **self.options)
+from goco_mpi.estimators.fit_progress import FitProgress, FitState
 
 
 @dataclass(frozen=True, eq=False)
-class Solution:
-    """The model of one target.
+class TargetFit:
+    """The model of one target, as an estimator needs it. The directory of a fit stores these fields.
 
     Attributes
     ----------
@@ -82,83 +45,80 @@ class Solution:
 
 def solve(
     data: FitInput,
-    tasks: Sequence[Task],
+    losses: Sequence[LinearLoss],
     start: Array | None,
     progress: FitProgress,
     *,
     intercept: bool,
     tolerance: float,
     max_rounds: int,
-) -> list[Solution]:
-    """Fit a linear model for each target. ``start`` has the tables of earlier solutions side by side.
+    with_singular_values: bool,
+) -> list[TargetFit]:
+    """Fit a linear model for each target, the same on all ranks. ``start`` has earlier tables side by side.
 
     Raises
     ------
     ArgumentError
         If the rows have no weight, or values that are not finite; on all ranks.
     """
-    n_features, states = data.first.features.shape[1], progress.states
-
-    @cache
-    def shared(piece: int) -> WeightedRows:
-        own = data.piece(piece)
-        return WeightedRows(own.features, own.targets, own.weights, intercept=intercept)
+    n_features = data.first.features.shape[1]
+    unfinished = f"fit did not converge in {max_rounds} iterations. Raise max_iter or tol."
+    shared = data.changed(lambda rows: replace(rows, intercept=intercept))
 
     def rows(target: int, piece: int) -> WeightedRows:
-        own = shared(piece)
+        own = shared.piece(piece)
         return own if own.targets.ndim == 1 else own.changed(targets=as_floats(own.targets[:, target]))
 
-    solutions, hessian = [], None
-    for target, task in enumerate(tasks):
-        if isinstance(states.get(target), dict):
-            solutions.append(Solution(**states[target]))
-            continue
-        objective = task.objective(n_features, intercept)
-        terms = RowTerms(objective, cache(partial(rows, target)), data.sums.holders.n_pieces, seed=0)
-        terms.may_have_intercept = intercept or not objective.quadratic
-        if target not in states:
-            params = np.zeros(objective.n_params) if start is None else np.hsplit(start, len(tasks))[target].flatten()
-            states[target] = solver_for(terms, params, tolerance)
-        solver: Solver = states[target]
-        if isinstance(solver, PreconditionedLbfgs):
-            is_alike = len(tasks) > 1 and task.l2 == tasks[target - 1].l2
-            solver.needs_exact_hessian = is_alike or task.with_singular_values
-            solver.known_hessian = hessian if is_alike else None
-        while solver.end_reason is None and solver.n_passes <= max_rounds:
-            solver.take_sum(terms, progress.total(partial(solver.term, terms)))
-            if solver.error is not None:
-                raise ArgumentError(solver.error)
-            progress.observe(target, solver)
-        hessian = solver.exact_hessian() if isinstance(solver, PreconditionedLbfgs) else None
-        unfinished = f"fit did not converge in {max_rounds} iterations. Raise max_iter or tol."
-        solution = Solution(
-            table=solver.params().reshape(n_features + intercept, -1),
-            n_rounds=min(max(solver.n_passes, 1), max_rounds),
-            gap=_gap(solver),
-            warning=unfinished if solver.end_reason is None else solver.warning,
-            singular_values=_singular_values(solver, n_features) if task.with_singular_values else None,
-        )
-        solutions.append(solution)
-        if solver.end_reason is not None:  # otherwise a larger max_iter continues it
-            states[target] = asdict(solution)
-    return solutions
+    def fit_targets(state: FitState) -> Sums[tuple[list[TargetFit], FitState]]:
+        progress.continue_from(state)
+        fits, hessian = [], None
+        for target, loss in enumerate(losses):
+            solver = progress.states.get(target)
+            if isinstance(solver, dict):
+                fits.append(TargetFit(**solver))
+                continue
+            objective = loss.objective(n_features, intercept)
+            problem = Problem(objective, cache(partial(rows, target)), data.sums.holders.n_pieces, intercept)
+            if solver is None:
+                solver = Start(np.zeros(objective.n_params) if start is None else _part(start, len(losses), target))
+            is_alike = len(losses) > 1 and loss.l2 == losses[target - 1].l2
+            is_measured = with_singular_values and target == 0
+            if isinstance(solver, Start):
+                solver = replace(
+                    solver, needs_hessian=is_alike or is_measured, known_hessian=hessian if is_alike else None
+                )
+            solution = yield from minimize(problem, solver, tolerance, max_rounds, partial(progress.observe, target))
+            hessian = solution.hessian
+            fits.append(
+                TargetFit(
+                    table=solution.params.reshape(n_features + intercept, -1),
+                    n_rounds=min(max(solution.n_passes, 1), max_rounds),
+                    gap=solution.gap,
+                    warning=unfinished if solution.ending is None else solution.ending.warning,
+                    singular_values=_singular_values(solution, n_features) if is_measured else None,
+                )
+            )
+            if solution.ending is not None:  # otherwise a larger max_iter continues it
+                progress.states[target] = vars(fits[-1])
+        return fits, progress.final_state()
+
+    fits, state = progress.run(fit_targets)
+    progress.continue_from(state, is_final=True)
+    return fits
 
 
-def _gap(solver: Solver) -> float:
-    if isinstance(solver, PreconditionedLbfgs):
-        return 0.0 if solver.loss() is None else 0.5 * abs(solver.search.slope)
-    return float(getattr(solver, "gap", np.nan))
+def _part(tables: Array, n_targets: int, target: int) -> Array:
+    return np.hsplit(tables, n_targets)[target].flatten()
 
 
-def _singular_values(solver: Solver, n_features: int) -> Array | None:
+def _singular_values(solution: Solution, n_features: int) -> Array | None:
     """Return them from the inverse Hessian, whose block of the features is the inverse of their covariance."""
-    if not isinstance(solver, PreconditionedLbfgs) or (hessian := solver.exact_hessian()) is None:
+    if solution.hessian is None or solution.columns is None:
         return None
-    columns, factor = replace(solver.columns, target_shift=0.0), hessian.factors[0]
+    columns, factor = replace(solution.columns, target_shift=0.0), solution.hessian.factors[0]
     table = columns.params(factor.T.flatten(), len(factor)).reshape(columns.n_all, -1)[:n_features]
     values = np.zeros(min(n_features, columns.n_rows))
     rank = min(len(factor) - (columns.n_all - n_features), len(values))
-    with threads.single_blas(), np.errstate(divide="ignore"):
-        graded = table[np.argsort(-np.abs(table).max(axis=1))]  # small values keep their digits in this order
-        values[:rank] = 1.0 / np.linalg.svd(graded.T, compute_uv=False)[:rank][::-1]
+    graded = table[np.argsort(-np.abs(table).max(axis=1))]  # small values keep their digits in this order
+    values[:rank] = 1.0 / np.linalg.svd(graded.T, compute_uv=False)[:rank][::-1]
     return values

@@ -15,13 +15,12 @@ from sklearn.utils import compute_class_weight
 from sklearn.utils.validation import check_is_fitted
 
 from goco_mpi.core import vectors
-from goco_mpi.core.objectives import Logistic, Softmax
+from goco_mpi.core.objectives import LinearLoss, Logistic, Softmax
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import check_positive, checked_ratio
 from goco_mpi.estimators.fit_input import FitInput, fit_input
 from goco_mpi.estimators.linear_model import LinearModel
-from goco_mpi.estimators.linear_solver import Task
 
 
 @dataclass(eq=False, repr=False)
@@ -96,7 +95,7 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         if n_classes < 2:
             raise ArgumentError(f"y must have at least two classes. Got one class: {self.classes_.tolist()}.")
         kind = Logistic.name if n_classes == 2 else Softmax.name
-        task = Task(kind, (1.0 - ratio) / inverse, ratio / inverse, n_classes=n_classes)
+        loss = LinearLoss(kind, (1.0 - ratio) / inverse, ratio / inverse, n_classes=n_classes)
         if self.solver == "liblinear" and n_classes > 2:
             warnings.warn(
                 "solver = 'liblinear' is for two classes, and this fit is multinomial. Leave out solver, or use "
@@ -105,9 +104,9 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
             )
         elif self.solver == "liblinear" and self.fit_intercept:
             check_positive("intercept_scaling", self.intercept_scaling)
-            task = replace(task, intercept_scaling=self.intercept_scaling)
-        (solution,) = self._solve(data if self.class_weight is None else self._weighted(data), [task])
-        self.n_iter_ = np.array([solution.n_rounds], dtype=np.int32)
+            loss = replace(loss, intercept_scaling=self.intercept_scaling)
+        (fit,) = self._solve(data if self.class_weight is None else self._weighted(data), [loss])
+        self.n_iter_ = np.array([fit.n_rounds], dtype=np.int32)
         return self
 
     def _penalty(self) -> tuple[float, float]:
@@ -128,7 +127,7 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
             return np.bincount(classes(targets), weights, len(self.classes_))
 
         if self.class_weight == "balanced":
-            totals = data.total(lambda rows: vectors.total(counts, rows.targets, rows.weights))
+            totals = data.total("class weights", lambda rows, _: vectors.total(counts, rows.targets, rows.weights))
             factors = totals.mean() / np.where(totals > 0.0, totals, np.inf)
         else:
             factors = compute_class_weight(self.class_weight, classes=self.classes_, y=self.classes_)

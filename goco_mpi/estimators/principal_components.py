@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from dataclasses import KW_ONLY, dataclass
 from numbers import Integral, Real
 from typing import Any, Self
@@ -9,16 +10,18 @@ from typing import Any, Self
 import numpy as np
 import scipy.sparse as sp
 import sklearn.decomposition
+from sklearn.exceptions import ConvergenceWarning
 from sklearn.utils import check_array
 from sklearn.utils.validation import check_is_fitted
 
 from goco_mpi.core.objectives.gram import row_norms
 from goco_mpi.core.objectives.matrix import Matrix
+from goco_mpi.core.sums import Computation, Sums, agreed
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import check_positive
-from goco_mpi.estimators.covariance import Covariance
-from goco_mpi.estimators.fit_input import fit_input, new_features
+from goco_mpi.estimators.covariance import Covariance, covariance_of
+from goco_mpi.estimators.fit_input import FitInput, fit_input, new_features
 
 TOLERANCE = 1e-9
 FIRST_COMPONENTS = 16
@@ -90,28 +93,40 @@ class PCA(sklearn.decomposition.PCA):  # type: ignore[misc]
         check_positive("tol", self.tol, or_zero=True)
         check_positive("n_oversamples", self.n_oversamples)
         data = fit_input(self, X, y, None, "none")
-        covariance, dtype = Covariance(data), data.dtype
-        n, values, rows = self._decompose(covariance, sp.issparse(data.first.features))
+        computation = Computation("PCA", lambda: self._components(data, sp.issparse(data.first.features)))
+        attributes, unexplained, warning = data.sums.run(computation)
+        self.__dict__.update(attributes)
+        self._set_noise(unexplained)
+        if warning is not None:
+            warnings.warn(warning, ConvergenceWarning, stacklevel=2)
+        return self
+
+    def _components(self, data: FitInput, is_sparse: bool) -> Sums[tuple[dict[str, Any], float, str | None]]:
+        """Return the attributes of the model, the variance that it does not explain, and a doubt about it."""
+        covariance, dtype = (yield from covariance_of(data)), data.dtype
+        n, values, rows = yield from self._decompose(covariance, is_sparse)
         rest = values[n:].sum() if len(values) == covariance.n_features else covariance.trace - values[:n].sum()
         values, rows = values[:n], rows[:n]
         signs = np.sign(rows[np.arange(n), np.abs(rows).argmax(axis=1)])
-        self.n_components_, self.n_samples_ = n, covariance.n_rows
-        self.components_: Array = np.ascontiguousarray(rows * signs[:, None], dtype)
-        self.explained_variance_: Array = values.astype(dtype)
-        self.explained_variance_ratio_: Array = (values / (covariance.trace or 1.0)).astype(dtype)
-        self.singular_values_: Array = np.sqrt(values * (covariance.n_rows - 1)).astype(dtype)
-        self.mean_: Array = covariance.means.astype(dtype)
-        self._set_noise(rest)
-        return self
+        attributes = {
+            "n_components_": n,
+            "n_samples_": covariance.n_rows,
+            "components_": np.ascontiguousarray(rows * signs[:, None], dtype),
+            "explained_variance_": values.astype(dtype),
+            "explained_variance_ratio_": (values / (covariance.trace or 1.0)).astype(dtype),
+            "singular_values_": np.sqrt(values * (covariance.n_rows - 1)).astype(dtype),
+            "mean_": covariance.means.astype(dtype),
+        }
+        return attributes, rest, covariance.warning
 
     def _set_noise(self, unexplained: float) -> None:
         n_others = min(self.n_samples_, len(self.mean_)) - self.n_components_
         self.noise_variance_ = self.mean_.dtype.type(max(unexplained, 0.0) / n_others if n_others else 0.0)
 
-    def _decompose(self, covariance: Covariance, is_sparse: bool) -> tuple[int, Array, Array]:
+    def _decompose(self, covariance: Covariance, is_sparse: bool) -> Sums[tuple[int, Array, Array]]:
         """Return the number of components, and at least as many eigenvalues and vectors."""
 
-        def largest(n: int) -> tuple[Array, Array]:
+        def largest(n: int) -> Sums[tuple[Array, Array]]:
             return covariance.eigenvectors(min(max(n, 1), most), int(self.n_oversamples), self.tol or TOLERANCE)
 
         most = min(covariance.n_rows, covariance.n_features)
@@ -119,16 +134,20 @@ class PCA(sklearn.decomposition.PCA):  # type: ignore[misc]
         if wanted is None:
             wanted = max(most - (self.svd_solver == "arpack" or (is_sparse and self.svd_solver == "auto")), 1)
         if isinstance(wanted, Integral) and 0 <= int(wanted) <= most:
-            return int(wanted), *largest(int(wanted))
+            return int(wanted), *(yield from largest(int(wanted)))
         if isinstance(wanted, Real) and 0.0 < float(wanted) < 1.0:
-            needed, (values, rows) = float(wanted) * covariance.trace, largest(FIRST_COMPONENTS)
-            while values.sum() <= needed and len(values) < most and values[-1] > 0.0:
-                values, rows = largest(2 * len(values) + int((needed - values.sum()) / values[-1]))
+            needed, n_next = float(wanted) * covariance.trace, FIRST_COMPONENTS
+            while n_next:
+                values, rows = yield from largest(n_next)
+                is_short = values.sum() <= needed and len(values) < most and values[-1] > 0.0
+                n_next = yield from agreed(
+                    2 * len(values) + int((needed - values.sum()) / values[-1]) if is_short else 0
+                )
             return min(int(np.searchsorted(values.cumsum(), needed, "right")) + 1, len(values), most), values, rows
         if wanted == "mle" and most == covariance.n_features:
             from sklearn.decomposition._pca import _infer_dimension
 
-            values, rows = largest(most)
+            values, rows = yield from largest(most)
             return int(_infer_dimension(values, covariance.n_rows)), values, rows
         raise ArgumentError(
             f"n_components must be a whole number from 0 to {most}, a part above 0 and below 1, or with as many rows "

@@ -11,7 +11,8 @@ import sklearn.preprocessing
 from numpy.typing import ArrayLike
 from sklearn.utils.validation import validate_data
 
-from goco_mpi.core.solvers.columns import EPSILON
+from goco_mpi.core.problem import EPSILON
+from goco_mpi.core.sums import Computation
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.column_moments import column_moments, without_duplicates
 from goco_mpi.estimators.fit_input import fit_input, is_empty, new_features
@@ -66,7 +67,8 @@ class StandardScaler(sklearn.preprocessing.StandardScaler):  # type: ignore[misc
         data = fit_input(self, X, None, sample_weight, "none")
         if self.with_mean and sp.issparse(data.first.features):
             raise ArgumentError("with_mean must be False for sparse features, as centring would fill them.")
-        found = column_moments(data.changed(without_duplicates), allow_nan=True)
+        rows = data.changed(without_duplicates)
+        found = data.sums.run(Computation("scaler", lambda: column_moments(rows, allow_nan=True)))
         weights, means, variances = found.weights, found.means, found.variances
         if earlier is not None:
             weights = weights + earlier

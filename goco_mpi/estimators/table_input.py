@@ -11,12 +11,12 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
+from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.data.read_rows import read_features, read_targets
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import keys_of_source, open_source
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import ArgumentError, InputError
-from goco_mpi.estimators.training_rows import FileRows, Rows
 from goco_mpi.mpi.standby.job_sums import JobSums
 
 KEYS_OF_RUNS = ("partition", "shards", "standardize", "intercept", "test_fraction")
@@ -27,11 +27,19 @@ def is_source(features: Any) -> bool:
     return isinstance(features, str | Path) or (type(features) is dict and "source" in features)
 
 
-def read_source(model: Any, sums: JobSums, source: str | Path | Mapping[str, Any], target: str | None) -> FileRows:
+def read_source(
+    model: Any, sums: JobSums, source: str | Path | Mapping[str, Any], target: str | None
+) -> tuple[dict[int, WeightedRows], NDArray[np.str_] | None]:
     """Read the pieces that this rank holds from files or a shard store, and describe the model's columns. Collective.
 
     A table is read as ``goco init`` would choose. The test rows of a shard store are left out.
     With an empty ``target`` the source needs none.
+
+    Returns
+    -------
+    pieces : dict of int to WeightedRows
+    words : ndarray of str or None
+        If the targets are words: the different ones. The targets are then their positions.
 
     Raises
     ------
@@ -43,7 +51,7 @@ def read_source(model: Any, sums: JobSums, source: str | Path | Mapping[str, Any
         group.from_root(lambda: _keys(source, NO_TARGET if target == "" else target)), 0, group
     ) as samples:
         weights = samples.weights(ReaderGroup() if samples.on_root else group)
-        read: dict[int, Rows] = {}
+        read: dict[int, WeightedRows] = {}
 
         def read_pieces() -> Any:
             if samples.on_root and sums.rank > 0:
@@ -52,7 +60,7 @@ def read_source(model: Any, sums: JobSums, source: str | Path | Mapping[str, Any
             for piece in range(n_pieces) if samples.on_root else sums.holders.held(sums.rank):
                 part = slice(n_rows * piece // n_pieces, n_rows * (piece + 1) // n_pieces)
                 features, targets = read_features(samples, [part], False, last_use=True), read_targets(samples, [part])
-                read[piece] = Rows(
+                read[piece] = WeightedRows(
                     features, targets, np.ones(len(targets)) if weights is None else weights[part].copy()
                 )
             return (
@@ -63,7 +71,7 @@ def read_source(model: Any, sums: JobSums, source: str | Path | Mapping[str, Any
 
         n_features, names, encoding, words = group.gather_or_raise(read_pieces)[0]
         describe_columns(model, n_features, names, encoding)
-        return FileRows(sums.send_copies(read) if samples.on_root else read, n_features, names, words)
+        return sums.send_copies(read) if samples.on_root else read, words
 
 
 def _keys(source: str | Path | Mapping[str, Any], target: str | None) -> DataConfig:

@@ -39,8 +39,13 @@ CLOSING_POLL_S = 1e-4, 1e-2
 class BroadcastRules(Protocol):
     """The rules of one rank that sends messages to all others."""
 
-    outboxes: dict[int, deque[Message]]
-    counts: ExchangeCounts
+    @property
+    def outboxes(self) -> dict[int, deque[Message]]:
+        """The messages to each rank."""
+
+    @property
+    def counts(self) -> ExchangeCounts:
+        """The counts of the messages, which the transport updates."""
 
     @property
     def n_unanswered(self) -> int:
@@ -91,12 +96,19 @@ class BroadcastTransport:
         Sleep between two tests of the requests, in seconds.
     limit : str
         Name of the option with the time limit of `close`, for its error.
+    looked : callable (bool) -> None
+        Called after each look for messages, with whether one or a part of one has arrived.
     """
 
     def __init__(
-        self, comm: MPI.Intracomm, protocol: BroadcastRules, poll_s: float, limit: str = "stop.shutdown_s"
+        self,
+        comm: MPI.Intracomm,
+        protocol: BroadcastRules,
+        poll_s: float,
+        limit: str = "stop.shutdown_s",
+        looked: Callable[[bool], None] = lambda found: None,
     ) -> None:
-        self._limit = limit
+        self._limit, self._looked = limit, looked
         self._comm = comm.Dup()
         self._comm.Set_name("goco_mpi.standby_sum")
         self._protocol = protocol
@@ -114,19 +126,8 @@ class BroadcastTransport:
             pause(n_tests, self.poll_s)
         return arrived
 
-    def take_in_all(self) -> None:
-        """Take in what has arrived, and start to send what is due."""
-        self.progress()
-
-    def close(self, round_: int = 0, step: int = 0, diverged: bool = False, time_limit_s: float = math.inf) -> None:
+    def close(self, time_limit_s: float = math.inf) -> None:
         """Answer the other ranks until all have ended. Collective.
-
-        Parameters
-        ----------
-        round_, step : int
-        diverged : bool
-            Not used: this transport sends no last vector.
-        time_limit_s : float
 
         Raises
         ------
@@ -135,11 +136,11 @@ class BroadcastTransport:
         """
         end = time.perf_counter() + time_limit_s
         self._transfer_until(lambda: not (self.receivers() or self._protocol.n_unanswered), end, time_limit_s)
-        self._transfer_until(self._barrier(), end, time_limit_s)
+        self._transfer_until(self.barrier(), end, time_limit_s)
         # Now no rank needs anything more, but some messages may be on their way. A rank leaves when all have arrived.
         self._is_over = True
         self._transfer_until(lambda: not self.receivers(), end, time_limit_s)
-        self._transfer_until(self._barrier(), end, time_limit_s)
+        self._transfer_until(self.barrier(), end, time_limit_s)
         self._transfer_until(lambda: not self._arriving, end, time_limit_s)
         self._free()
 
@@ -189,14 +190,14 @@ class BroadcastTransport:
 
     def _receive(self) -> bool:
         """Take in the messages that have arrived; return whether there was one."""
-        status, sources, n_empty = MPI.Status(), self._sources(), 0
+        status, sources, n_empty, n_before = MPI.Status(), self._sources(), 0, len(self._arriving)
         while sources and n_empty < EMPTY_TESTS:  # there are none when all others have failed
             for source in sources:
                 n_empty += 1
                 if (found := self._comm.Improbe(source, HEADER_TAG, status)) is not None:
                     numbers, n_empty = np.empty(status.Get_count(MPI.DOUBLE)), 0
                     self._arriving.append(_Arriving(status.Get_source(), [found.Irecv(numbers)], numbers))
-        arrived = False
+        arrived, has_begun = False, len(self._arriving) > n_before
         for one in list(self._arriving):
             if (message := self._completed(one)) is not None:
                 self._arriving.remove(one)
@@ -204,6 +205,8 @@ class BroadcastTransport:
                     self._protocol.receive(one.sender, message)
                 self._protocol.counts.messages_received += 1
                 arrived = True
+        if not self._is_over:
+            self._looked(arrived or has_begun)
         return arrived
 
     def _completed(self, one: _Arriving) -> Message | None:
@@ -221,7 +224,7 @@ class BroadcastTransport:
         """Return the arguments with which the arrival of messages is tested."""
         return (MPI.ANY_SOURCE,)
 
-    def _barrier(self) -> Callable[[], bool]:
+    def barrier(self) -> Callable[[], bool]:
         """Enter a barrier; return a function that returns whether all ranks have."""
         return self._comm.Ibarrier().Test
 
@@ -265,7 +268,7 @@ class FaultTolerantBroadcast(BroadcastTransport):
             self._arriving.remove(one)  # a second test would report the broken message as complete
             return None
 
-    def _barrier(self) -> Callable[[], bool]:
+    def barrier(self) -> Callable[[], bool]:
         """Enter an agreement, which ends on all remaining ranks, also if some have failed."""
         agreement = self._comm.Iagree(array("i", [1]))
 

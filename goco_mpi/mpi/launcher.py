@@ -179,8 +179,9 @@ def limit_threads(launch: Launch) -> int:
     threads.use(n_threads)
     if _threads_in("OMP_NUM_THREADS"):  # every BLAS reads it
         return n_threads
-    os.environ.update({variable: str(n_threads) for variable in _THREAD_VARIABLES if not _threads_in(variable)})
-    if "numpy" in sys.modules:  # its BLAS has already read the environment; scipy's may still do so
+    if "numpy" not in sys.modules:
+        os.environ.update({variable: str(n_threads) for variable in _THREAD_VARIABLES if not _threads_in(variable)})
+    else:  # numpy was imported first, and its BLAS has already read the environment
         import threadpoolctl
 
         threadpoolctl.threadpool_limits(n_threads, user_api="blas")

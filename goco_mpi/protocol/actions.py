@@ -57,4 +57,11 @@ class ComputePiece:
         return self.needs(self.piece)
 
 
-Action = Compute | Wait | ComputePiece
+@dataclass(slots=True)
+class Call:
+    """Call a function that may take long, and answer other ranks meanwhile."""
+
+    function: Callable[[], object]
+
+
+Action = Compute | Wait | ComputePiece | Call

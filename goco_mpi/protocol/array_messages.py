@@ -12,8 +12,9 @@ from numpy.typing import NDArray
 Array = NDArray[np.float64]
 
 N_FIXED_FIELDS = 7
-"""Fields of a message before the shape of its value: kind, round, number, answers, number of parts, bytes per number,
-dimensions."""
+"""Fields of a message before the shape of its value: kind with label, round, number, answers, number of parts, bytes
+per number, dimensions."""
+MAX_KINDS = 64
 NO_VALUE = -1
 """Number of dimensions of a message without a value."""
 
@@ -35,6 +36,8 @@ class Message(NamedTuple):
         Number of parts into which a vector was divided. The value is one of them.
     shape : tuple of int
         Shape of the whole array, if it was divided. The value is then a vector.
+    label : int
+        A number below 2^40 that says to what the message belongs.
     """
 
     kind: int
@@ -44,6 +47,7 @@ class Message(NamedTuple):
     answers: bool = False
     n_parts: int = 1
     shape: tuple[int, ...] = ()
+    label: int = 0
 
 
 def n_bytes(message: Message) -> int:
@@ -57,7 +61,8 @@ def header(message: Message) -> Array:
     value = message.value
     shape = () if value is None else value.shape + message.shape
     size, n_dimensions = (0, NO_VALUE) if value is None else (value.itemsize, len(shape))
-    fixed = (message.kind, message.round, message.number, message.answers, message.n_parts, size, n_dimensions)
+    kind = message.kind + MAX_KINDS * message.label
+    fixed = (kind, message.round, message.number, message.answers, message.n_parts, size, n_dimensions)
     return np.array((*fixed, *shape), dtype=np.float64)
 
 
@@ -76,11 +81,12 @@ def encode(message: Message) -> Array:
 def decode(numbers: Array, empty: Callable[[tuple[int, ...], str], NDArray[Any]] = np.empty) -> Message:
     """Return the message that a vector of numbers stands for. After only a `header`, its value is from ``empty``."""
     kind, round_, number, answers, n_parts, size, n_dimensions = map(int, numbers[:N_FIXED_FIELDS].tolist())
+    label, kind = divmod(kind, MAX_KINDS)
     if n_dimensions == NO_VALUE:
-        return Message(kind, round_, number, None, bool(answers), n_parts)
+        return Message(kind, round_, number, None, bool(answers), n_parts, label=label)
     end, dtype = N_FIXED_FIELDS + n_dimensions, "u2" if size == 2 else f"f{size}"
     lengths = tuple(map(int, numbers[N_FIXED_FIELDS:end].tolist()))
     shape, whole = (lengths[:1], lengths[1:]) if n_parts > 1 else (lengths, ())
     data = numbers[end:].view(dtype)
     value = data[: math.prod(shape)].reshape(shape) if len(data) else empty(shape, dtype)
-    return Message(kind, round_, number, value, bool(answers), n_parts, whole)
+    return Message(kind, round_, number, value, bool(answers), n_parts, whole, label)

@@ -11,7 +11,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.mixing import Received
-from goco_mpi.protocol.actions import ComputePiece, Wait
+from goco_mpi.core.sums import Computation
+from goco_mpi.protocol.actions import Action, Wait
 from goco_mpi.protocol.counters import ExchangeCounts
 
 Array = NDArray[np.float64]
@@ -67,12 +68,21 @@ class Exchange(ABC):
         """Whether no rank needs the gradient that this rank is computing."""
         return False
 
+    @property
+    def is_mixed(self) -> bool:
+        """Whether the ranks of exact sums have found that they round differently."""
+        return False
+
+    def begin(self, computation: Computation[Any] | None, round_: int) -> None:
+        """Begin the rounds with this one. A method on exact sums has a computation."""
+        return
+
     def begin_round(self, round_: int, step: int, params: Array) -> None:
         """Begin a round, before its gradient is computed at ``params``; ``step`` counts the rounds of this rank."""
         return
 
     @abstractmethod
-    def wait(self, round_: int, action: Wait) -> Iterator[Wait | ComputePiece]:
+    def wait(self, round_: int, action: Wait) -> Iterator[Action]:
         """Wait for what the rank receives in a round; ``action`` is the object to yield for that."""
 
     @abstractmethod
@@ -152,7 +162,7 @@ class VectorExchange(Exchange):
     def start_send(self, round_: int, step: int) -> None:
         """Start to send the vector that `send_buffer` returned."""
 
-    def wait(self, round_: int, action: Wait) -> Iterator[Wait | ComputePiece]:
+    def wait(self, round_: int, action: Wait) -> Iterator[Action]:
         """Wait for the vectors of a round; ``action`` is the object to yield for that."""
         until: float | None = self.begin_wait(round_)
         while until is not None:

@@ -89,6 +89,6 @@ class CallAfterRound(Observer):
     def after_round(self, rank: RankRounds) -> None:
         """Call the function."""
         try:
-            self._function(rank.round, rank.params)
+            rank.run_callback(self._function, rank.round, rank.params)
         except StopIteration:
             rank.stop("callback")

@@ -113,8 +113,9 @@ class RankRounds:
         Factor of the step size; set when ranks fail.
     local_loss : callable (ndarray of shape (n_params,)) -> float
         This rank's part of F; the parts of all ranks add up to F.
-    run_step : callable (function, *arguments)
-        Calls a function of the method that may take long. A driver may replace it, to transfer messages meanwhile.
+    run_step, run_callback : callable (function, *arguments)
+        Call a function that may take long: one of the method, and one of the user, which may use MPI. A driver may
+        replace them, to transfer messages meanwhile.
     """
 
     def __init__(
@@ -140,6 +141,7 @@ class RankRounds:
         self.step_scale = 1.0
         self.local_loss = worker.context.local.loss
         self.run_step: Callable[..., Any] = operator.call
+        self.run_callback: Callable[..., Any] = operator.call
         self._state = state
         self._observers = observers
         self._poll = _overridden(observers, "poll")
@@ -218,6 +220,10 @@ class RankRounds:
         gradient_s = self.worker.gradients.duration_s(self.round)
         return gradient_s * self.work() * context.n_workers / context.n_shards if gradient_s else 0.0
 
+    def restart(self) -> None:
+        """Begin the method again at the parameters, before the first round."""
+        self._state = self.worker.method.start(self.params, self.worker.context)
+
     def adopt(self, params: Array) -> None:
         """Continue with the parameters of another rank, which has completed more rounds."""
         self._state.params = params
@@ -253,7 +259,7 @@ class RankRounds:
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore what `state_dict` returned, before `run`."""
         self._state = self.worker.method.resumed(state["state"], self.worker.context)
-        self.round = state["round"]
+        self.round = state["round"] - self.worker.method.repeated_rounds(state["state"])
         self.counts = state["counts"]
         self.worker.gradients.load_state_dict(state["gradients"])
         vars(self.worker.deadline).update(vars(state["deadline"]))
@@ -265,6 +271,7 @@ class RankRounds:
         """Go through all rounds. At the end, the exchange has the vector for this rank's last message."""
         exchange, worker = self.exchange, self.worker
         self._started_s = self.clock() - self.counts.wall_s
+        exchange.begin(worker.method.computation(self._state), self.round)
         for observer in self._observers:
             observer.start(self)
         while not self._is_over():

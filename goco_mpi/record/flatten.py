@@ -17,7 +17,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-NOT_SAVED = ("WorkerContext", "Codec")
+NOT_SAVED = ("WorkerContext", "Codec", "Computation")
 """Classes of constant objects that follow from the experiment: `restore` takes one of each from a new state.
 
 They are given by name, so that ranks import the codecs only if their method uses them."""
@@ -27,6 +27,27 @@ _MOVED = {
     for name in ("channels", "failure_detector", "gossip_exchange", "master_exchange", "messages", "wait_policy")
 }
 """The present names of modules that checkpoints of version 0.1.0 refer to."""
+_RETIRED = (
+    "methods.lbfgs:LbfgsState",
+    "methods.lbfgs:SolverState",
+    "solvers.columns:ColumnSums",
+    "solvers.curvature_check:CurvatureCheck",
+    "solvers.hessian_sums:HessianSums",
+    "solvers.l1_solver:L1Solver",
+    "solvers.plain_lbfgs:PlainLbfgs",
+    "solvers.preconditioned_lbfgs:PreconditionedLbfgs",
+    "solvers.solver:Progress",
+)
+_RENAMED = {
+    f"goco_mpi.core.{old}": f"goco_mpi.core.{new}"
+    for old, new in {
+        "methods.lbfgs_solver:SolverState": "methods.allreduce_lbfgs:TrialState",
+        "preconditioning.recent_params:RecentParamsState": "methods.preconditioned:RecentParamsState",
+        "solvers.columns:Columns": "problem:Columns",
+        **dict.fromkeys(_RETIRED, "solvers.retired:Retired"),
+    }.items()
+}
+"""The present classes for those that the checkpoints of earlier releases refer to."""
 _PLAIN = (bool, int, float, str, type(None))
 _CONTAINERS: dict[type, str] = {list: "list", tuple: "tuple", deque: "deque"}
 
@@ -170,6 +191,8 @@ class _Decoder:
                 return tuple(self.value(item) for item in content)
             case "deque":
                 return deque((self.value(item) for item in content), node["maxlen"])
+            case "not_saved" if content == "WorkerContext" and "Computation" in self._not_saved:
+                return None  # a retired state of lbfgs had one
             case "not_saved":
                 return self._not_saved[content]
             case "reference":
@@ -184,7 +207,7 @@ class _Decoder:
 
 def _class(name: str) -> type[Any]:
     """Return a class of the packages that may be saved, by its name ``module:qualname``."""
-    module, _, qualname = name.partition(":")
+    module, _, qualname = _RENAMED.get(name, name).partition(":")
     module = _MOVED.get(module, module)
     found = getattr(importlib.import_module(module), qualname) if module.startswith(_PACKAGES) else None
     if not isinstance(found, type) or found.__module__ != module:

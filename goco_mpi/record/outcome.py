@@ -80,6 +80,8 @@ class Outcome:
         How the samples were prepared, for a built-in model.
     warning : str, optional
         The method's doubt about the final parameters, with its cause.
+    mixed_ranks : bool
+        Whether the ranks of exact sums have found that they round differently.
     """
 
     history: TableRows
@@ -99,6 +101,7 @@ class Outcome:
     resumed_from: CompleteCheckpoint | None = None
     preparation: Preparation | None = None
     warning: str | None = None
+    mixed_ranks: bool = False
 
 
 def needs_more_rounds(stopped_by: str, config: Mapping[str, Any]) -> bool:

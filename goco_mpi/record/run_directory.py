@@ -151,6 +151,8 @@ def write_run(
     }
     if outcome.warning:
         result["warning"] = outcome.warning
+    if outcome.mixed_ranks:
+        result["mixed_ranks"] = True
     if outcome.failures:
         result |= {"failed_ranks": [failure.as_dict() for failure in outcome.failures], "lost": outcome.lost}
     document = {

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi import __version__
-from goco_mpi.core.methods.lbfgs import SOLVER_VERSION
+from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION
 from goco_mpi.core.objectives import kernels
 
 LIBRARIES = ("mpi4py", "msgspec", "networkx", "numpy", "scikit-learn", "scipy", "threadpoolctl")
@@ -25,6 +25,7 @@ def software() -> dict[str, Any]:
         "libraries": dict(_library_versions()),
         "gradients": kernels.name(),
         "solver": SOLVER_VERSION,
+        "solver_state": STATE_VERSION,
         "command": sys.argv,
     }
 

@@ -17,15 +17,15 @@ from goco_mpi.config.layout import batch, lay_out, step_schedule
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import State, WorkerContext
-from goco_mpi.core.methods.lbfgs import SOLVER_VERSION
+from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.survivors import ranks_text
-from goco_mpi.data.problem import Problem, load_problem
+from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record.checkpoint_files import DamagedError, read_rank
 from goco_mpi.record.events import Events
 from goco_mpi.record.run_directory import START, RunRecord, events_checksum, read_first_params, read_params, read_tables
-from goco_mpi.simulate.preconditioner_sums import PreconditionerSums
+from goco_mpi.simulate.preconditioner_set_up import PreconditionerSetUp
 from goco_mpi.simulate.replay_events import Start, replay_allreduce, replay_gossip
 from goco_mpi.simulate.standby_rounds import replay_sums
 
@@ -93,7 +93,12 @@ def replay(run: RunRecord) -> Replay:
         raise RunError(f"The events of {str(run.path)!r} were changed after the run: their checksum differs.")
     recorded = read_params(run.path)
     config = parse_config(run.run["config"])
-    if config.method.kind == "lbfgs" and run.run["environment"].get("solver") != SOLVER_VERSION:
+    if run.run["result"].get("mixed_ranks"):
+        raise InputError(
+            f"{str(run.path)!r} cannot be replayed: its ranks rounded differently, and the events do not say whose "
+            "numbers each step took. Run the experiment on nodes of one kind to replay it."
+        )
+    if config.method.kind == "lbfgs" and not _has_this_solver(run):
         raise InputError(
             f"{str(run.path)!r} cannot be replayed: another version of the solver has made it, with other steps. Its "
             "events are intact, and goco report and goco predict work. Run the experiment again to replay it."
@@ -117,8 +122,15 @@ def replay(run: RunRecord) -> Replay:
     return Replay(differences, sum(len(table) - 1 for table in tables), grown)
 
 
+def _has_this_solver(run: RunRecord) -> bool:
+    """Return whether this solver takes the steps of a run: from the start, or from the state that the run resumed."""
+    environment, is_resumed = run.run["environment"], run.run["result"].get("resumed_from") is not None
+    has_state = not is_resumed or environment.get("solver_state") == STATE_VERSION
+    return environment.get("solver") == SOLVER_VERSION and has_state
+
+
 def _parameters(
-    run: RunRecord, config: RunConfig, problem: Problem, tables: list[NDArray[np.int32]], schedule: StepSchedule
+    run: RunRecord, config: RunConfig, problem: PooledProblem, tables: list[NDArray[np.int32]], schedule: StepSchedule
 ) -> tuple[Array, Array]:
     """Return the final parameters of all ranks, and for a sensitive method those with other rounding errors."""
     n_workers = len(tables)
@@ -127,8 +139,7 @@ def _parameters(
     first_params = read_first_params(run.path)
     start = np.zeros(problem.objective.n_params) if first_params is None else first_params
     drawn = batch(config)
-    n_samples = problem.train.n_samples
-    contexts = [layout.context(worker, local, n_samples) for worker, local in enumerate(local_objectives)]
+    contexts = layout.contexts(local_objectives, problem.train.n_rows)
 
     def starts() -> list[Start] | None:
         path = run.path / START
@@ -160,7 +171,7 @@ def _parameters(
     mixings = [layout.mixing(worker) for worker in range(n_workers)]
     events = [Events(table, len(topology.neighbors(worker))) for worker, table in enumerate(tables)]
     if config.method.preconditioned:
-        both = (PreconditionerSums(layout, local_objectives, disturbed) for disturbed in (False, True))
+        both = (PreconditionerSetUp(layout, local_objectives, disturbed) for disturbed in (False, True))
         found, other = (
             replay_gossip(sums.method, contexts, mixings, sums.schedule, events, start, drawn, starts())
             for sums in both

@@ -25,7 +25,7 @@ from goco_mpi.simulate.matrix import StackedMethod, links_of, matrix_form, stack
 from goco_mpi.simulate.matrix.matrix_adaptive_weights import StackedAdaptiveWeights
 from goco_mpi.simulate.matrix.matrix_gradients import StackedGradients
 from goco_mpi.simulate.matrix_rounds import Count, Observe, simulate
-from goco_mpi.simulate.preconditioner_sums import PreconditionerSums
+from goco_mpi.simulate.preconditioner_set_up import PreconditionerSetUp
 from goco_mpi.simulate.standby_rounds import simulate_sums
 
 Array = NDArray[np.float64]
@@ -46,7 +46,7 @@ class Simulation:
     ----------
     method : Method
         That of the layout, with its preconditioner if it has one.
-    preconditioner_sums : PreconditionerSums or None
+    preconditioner_set_up : PreconditionerSetUp or None
     end_reason : str or None
         The reason for which the method has ended the rounds before the last one.
 
@@ -66,9 +66,9 @@ class Simulation:
         self.local_objectives = [self.problem.local_objective(self.layout, worker) for worker in range(n_workers)]
         self.step_size = step_schedule(config, self._curvature() if needs_curvature(config) else 1.0)
         self.method = self.layout.method
-        self.preconditioner_sums: PreconditionerSums | None = None
+        self.preconditioner_set_up: PreconditionerSetUp | None = None
         if config.method.preconditioned:
-            sums = self.preconditioner_sums = PreconditionerSums(self.layout, self.local_objectives)
+            sums = self.preconditioner_set_up = PreconditionerSetUp(self.layout, self.local_objectives)
             self.method, self.step_size = sums.method, sums.schedule
 
     def _curvature(self) -> float:
@@ -135,8 +135,7 @@ class Simulation:
     @property
     def contexts(self) -> list[WorkerContext]:
         """The context of every worker for the method."""
-        n_samples = self.problem.train.n_samples
-        return [self.layout.context(worker, local, n_samples) for worker, local in enumerate(self.local_objectives)]
+        return self.layout.contexts(self.local_objectives, self.problem.train.n_rows)
 
     @property
     def mixings(self) -> list[Mixing]:

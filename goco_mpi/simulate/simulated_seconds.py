@@ -102,10 +102,10 @@ def simulate_in_time(
     if measured:
         stragglers = stragglers.without_seconds()
     if cost is None:
-        cost = cost_model(config, simulation.problem.train.n_samples / n_workers)
+        cost = cost_model(config, simulation.problem.train.n_rows / n_workers)
     history: list[dict[str, Any]] = []
     reason = "rounds"
-    sums = simulation.preconditioner_sums
+    sums = simulation.preconditioner_set_up
     set_up_s = 0.0 if sums is None else sums.seconds(stragglers, cost)
 
     def row(round_: int, now: float, stacked_params: Array, spent: CumulativeCost) -> dict[str, Any]:

@@ -87,6 +87,8 @@ def replay_sums(
     """
     first = min(int(own.rounds[0]) for own in events)
     for round_ in range(first, max(int(own.rounds[-1]) for own in events)):
+        if method.end_reason(state) is not None:  # a run that resumed after its end has a round without a sum
+            break
         _check_complete(contexts, events, round_)
         advance(method, state, contexts, disturbed)
     return np.tile(state.params, (len(contexts), 1))
@@ -107,10 +109,10 @@ def _check_complete(contexts: Sequence[WorkerContext], events: Sequence[Events],
 def advance(
     method: Method[Any], state: State, contexts: Sequence[WorkerContext], disturbed: bool = False
 ) -> NDArray[Any]:
-    """Go through one round, and return its sum over all shards. The owner of each shard computes its term."""
+    """Go through one round, and return its sum over all shards."""
     holders = contexts[0].holders
     assert holders is not None  # every context of a layout has them
-    total = holders.total(lambda shard: method.term(state, contexts[holders.owner(shard)], shard))
+    total = holders.total(lambda shard: method.term(state, contexts[0], shard))
     if disturbed:
         signs = 1 - 2 * (np.arange(total.size) % 2)
         total = total * (1 + signs * np.finfo(total.dtype).eps).astype(total.dtype)

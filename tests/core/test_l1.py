@@ -4,16 +4,15 @@ import scipy.sparse as sp
 from scipy.optimize import nnls
 from scipy.special import expit, softmax
 from sklearn import datasets, linear_model
+from solving import solution_of
 
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core import objectives
 from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.core.problem import Problem
 from goco_mpi.core.solvers import l1_solver, optimum
-from goco_mpi.core.solvers.choice import solver_for
-from goco_mpi.core.solvers.shard_terms import RowTerms
-from goco_mpi.core.standby.terms import added
+from goco_mpi.core.solvers.state import Ending
 from goco_mpi.errors import InputError
-from goco_mpi.record.flatten import flatten, restore
 
 RESIDUALS = {
     "least_squares": lambda z, y: z - y,
@@ -45,23 +44,18 @@ def terms_of(kind, x, y, l1, l2=0.0, positive=False, intercept=True):
     objective = objectives.build(kind, len(padded(0)), padded(l2), n_classes, l1=padded(l1), positive=padded(positive))
     parts = np.array_split(np.arange(len(y)), 3)
     pieces = [WeightedRows(x[part], y[part] * 1.0, np.ones(len(part)), intercept=intercept) for part in parts]
-    return RowTerms(objective, pieces.__getitem__, 3, 0)
+    return Problem(objective, pieces.__getitem__, 3, intercept)
 
 
-def solved(terms, start=None, between=lambda solver: solver, warning=None, max_sums=150):
-    solver = solver_for(terms, np.zeros(terms.objective.n_params) if start is None else start, 1e-7)
-    for _ in range(max_sums):
-        solver.take_sum(terms, added([solver.term(terms, piece) for piece in range(3)]))
-        solver = between(solver)
-        if solver.end_reason:
-            break
-    assert warning in solver.warning if warning else (solver.end_reason, solver.warning) == ("tolerance", None)
-    return solver
+def solved(terms, start=None, resumes=False, warning=None, max_sums=150):
+    found = solution_of(terms, np.zeros(terms.objective.n_params) if start is None else start, 1e-7, max_sums, resumes)
+    assert warning in found.ending.warning if warning else found.ending == Ending(converged=True)
+    return found
 
 
 def check_optimal(kind, x, y, l1, l2=0.0, positive=False, accuracy=1e-6, **options):
     """Check the conditions of Karush, Kuhn and Tucker."""
-    table = solved(terms_of(kind, x, y, l1, l2, positive), **options).params().reshape(x.shape[1] + 1, -1)
+    table = solved(terms_of(kind, x, y, l1, l2, positive), **options).params.reshape(x.shape[1] + 1, -1)
     w, residuals = table[:-1], RESIDUALS[kind](x @ table[:-1] + table[-1], y[:, None])
     gradient = x.T @ (residuals - residuals.mean(axis=0)) + l2 * w
     at_zero = (-gradient if positive else np.abs(gradient)) - l1
@@ -104,21 +98,21 @@ def test_more_columns_than_rows(l1):
 @pytest.mark.parametrize("alpha", [0.01, 0.5, 100.0])
 def test_the_lasso_has_the_zeros_of_least_angle_regression(alpha):
     x, y = datasets.load_diabetes(return_X_y=True)
-    found = solved(terms_of("least_squares", x, y, alpha * len(y)), max_sums=6).params()
+    found = solved(terms_of("least_squares", x, y, alpha * len(y)), max_sums=6).params
     np.testing.assert_allclose(found[:-1], linear_model.LassoLars(alpha).fit(x, y).coef_, rtol=1e-8)
 
 
 def test_positive_least_squares_agree_with_scipy():
     x, y = sample("least_squares")
     x[:, -1], y = 1.0, y - 3.0  # this column is no intercept
-    found = solved(terms_of("least_squares", x, y, 0.0, positive=True, intercept=False)).params()
+    found = solved(terms_of("least_squares", x, y, 0.0, positive=True, intercept=False)).params
     np.testing.assert_allclose(found, nnls(x, y)[0], rtol=1e-9)
 
 
 @pytest.mark.parametrize("kind", ["least_squares", "logistic", "poisson"])
 def test_units_and_offsets_change_nothing(kind):
     (x, y), units = sample(kind), np.geomspace(1e-30, 1e30, 12)
-    found = solved(terms_of(kind, (x + 1e6) * units, y, 15.0 * units)).params()
+    found = solved(terms_of(kind, (x + 1e6) * units, y, 15.0 * units)).params
     np.testing.assert_allclose(found[:-1] * units, check_optimal(kind, x, y, 15.0)[:, 0], rtol=1e-6)
 
 
@@ -132,7 +126,7 @@ def test_an_outlier_does_not_hide_its_column():
     x, y = sample("logistic")
     w = check_optimal("logistic", x[1:], y[1:], 1.0)[:, 0]
     x[0, w.argmax()] = 1e15 * y[0]
-    np.testing.assert_allclose(solved(terms_of("logistic", x, y, 1.0)).params()[:-1], w, rtol=1e-6)
+    np.testing.assert_allclose(solved(terms_of("logistic", x, y, 1.0)).params[:-1], w, rtol=1e-6)
 
 
 def test_a_coefficient_without_bound_is_named():
@@ -147,37 +141,24 @@ def test_poisson_converges_for_any_mean_count(mean, l1, intercept):
     x = np.column_stack([np.ones(3000), rng.standard_normal((3000, 3))])
     y = rng.poisson(mean * np.exp(x @ [-0.2, 0.5, -0.3, 0.2]))
     expected = linear_model.PoissonRegressor(alpha=0, solver="newton-cholesky", tol=1e-12).fit(x[:, 1:], y / mean)
-    found = solved(terms_of("poisson", x, y, l1, intercept=intercept), max_sums=60).params()
+    found = solved(terms_of("poisson", x, y, l1, intercept=intercept), max_sums=60).params
     np.testing.assert_allclose(found[1:4], expected.coef_, rtol=1e-6)
 
 
 @pytest.mark.parametrize("factor", [1.0, -300.0])
 def test_any_start_leads_to_the_optimum(factor):
     terms = terms_of("logistic", *sample("logistic"), 5.0)
-    expected = solved(terms).params()
-    found = solved(terms, factor * expected, max_sums=4 if factor == 1.0 else 150).params()
+    expected = solved(terms).params
+    found = solved(terms, factor * expected, max_sums=4 if factor == 1.0 else 150).params
     np.testing.assert_allclose(found, expected, rtol=1e-7)
 
 
 @pytest.mark.parametrize("most", [20, 2048])
-def test_a_checkpoint_after_each_sum_changes_no_bit(most, monkeypatch):
+def test_a_checkpoint_after_each_iteration_changes_no_bit(most, monkeypatch):
     monkeypatch.setattr(l1_solver, "MAX_WHOLE", most)
     terms = terms_of("logistic", *sample("logistic", 200, 3000, 0.02), 1.2)
-    found = solved(terms, between=lambda solver: restore(*flatten(solver)))
-    np.testing.assert_array_equal(found.params(), solved(terms).params())
-
-
-def test_ranks_that_round_differently_end_with_one_model():
-    terms = terms_of("logistic", *sample("logistic", 200, 400), 2.0)
-    ranks = [solver_for(terms, np.zeros(401), 1e-7) for _ in range(3)]
-    while not ranks[0].end_reason:
-        total = sum(solver.term(terms, piece) for piece, solver in enumerate(ranks))
-        for rank, solver in enumerate(ranks):
-            solver.take_sum(terms, total)
-            solver._trial = solver._trial * (1.0 + rank * 1e-14)
-    assert {(solver.end_reason, solver.params().tobytes()) for solver in ranks} == {
-        ("tolerance", ranks[0].params().tobytes())
-    }
+    found = solved(terms, resumes=True)
+    np.testing.assert_array_equal(found.params, solved(terms).params)
 
 
 @pytest.mark.parametrize("positive", [False, True])
@@ -187,7 +168,8 @@ def test_the_recorded_optimum_includes_the_penalty(positive):
     expected = 0.5 * np.square(model.predict(x) - y).sum() + 15.0 * np.abs(model.coef_).sum()
     terms = terms_of("least_squares", x, y, 15.0, positive=positive)
     _, value = optimum.minimize(terms.objective, WeightedRows(x, y, np.ones(300), 1.0, True))
-    assert [value, solved(terms).loss()] == pytest.approx([expected] * 2, rel=1e-10)
+    found = terms.objective.loss(solved(terms).params, WeightedRows(x, y, np.ones(300), 1.0, True))
+    assert [value, found] == pytest.approx([expected] * 2, rel=1e-10)
 
 
 @pytest.mark.parametrize("model", [{"l1": 0.1}, {"positive": True}])

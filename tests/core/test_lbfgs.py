@@ -84,15 +84,23 @@ def test_the_defaults_converge(name: str) -> None:
 )
 def test_both_holders_of_a_shard_compute_the_same_bits(n_ranks: int, n_shards: int, name: str) -> None:
     simulation = Simulation(parse_config(changed(changed(RAW, **PROBLEMS[name]), data={"shards": n_shards})), n_ranks)
-    method, holders, contexts = simulation.layout.method, PieceHolders(n_shards, n_ranks), simulation.contexts
-    state, stages = method.start(np.zeros(simulation.problem.objective.n_params), contexts[0]), set()
-    while method.end_reason(state) is None:
-        stages.add(state.solver.stage)
+    layout, holders, stages = simulation.layout, PieceHolders(n_shards, n_ranks), set()
+    method, start = layout.method, np.zeros(simulation.problem.objective.n_params)
+    contexts = [layout.context(rank, local) for rank, local in enumerate(simulation.local_objectives)]
+    states = [method.start(start, context) for context in contexts]
+
+    def term(shard: int, holder: int = 0) -> np.ndarray:
+        rank = holders.holders(shard)[holder]
+        return method.term(states[rank], contexts[rank], shard)
+
+    while method.end_reason(state := states[0]) is None:
+        stages.add(state.computation.next_sum.name)
         for shard in range(0, n_shards, 3):
-            one, other = (method.term(state, contexts[rank], shard) for rank in holders.holders(shard))
-            assert one.tobytes() == other.tobytes()
-        advance(method, state, contexts)
-    assert stages == {"columns", "gradient", "hessian", "check"}
+            assert term(shard).tobytes() == term(shard, 1).tobytes()
+        total = holders.total(term)
+        for one in states:
+            method.receive(one, np.empty(0), [Received(total, 0)], Mixing(np.empty(0), 0), 0.0)
+    assert stages == {"moments", "gradient", "hessian", "check"}
     objective, rows = simulation.problem.objective, simulation.problem.pooled_rows()
     assert method.loss(state) == pytest.approx(objective.loss(state.params, rows), rel=1e-13)
 
@@ -179,41 +187,6 @@ def test_a_loss_that_is_not_finite_ends_the_run() -> None:
     assert np.isnan(state.params).all()
 
 
-def test_ranks_that_decide_differently_notice_it_and_end() -> None:
-    simulation = Simulation(parse_config(RAW), 4)
-    method, contexts = simulation.layout.method, simulation.contexts
-    holders = contexts[0].holders
-    assert holders is not None
-    states = [method.start(np.zeros(simulation.problem.objective.n_params), contexts[0]) for _ in range(4)]
-    for round_ in range(5):
-        if round_ == 4:
-            states[2].solver.search.n_rejected += 1  # as after a trial that only rank 2 has rejected
-        total = holders.total(lambda k: method.term(states[holders.owner(k)], contexts[holders.owner(k)], k))
-        before = [state.params for state in states]
-        for state in states:
-            method.receive(state, np.empty(0), [Received(total, 0)], Mixing(np.empty(0), 0), 0.0)
-    assert [method.end_reason(state) for state in states] == ["no_progress"] * 4
-    assert all((state.params == last).all() for state, last in zip(states, before, strict=True))
-
-
-def test_ranks_that_round_differently_continue_at_the_same_point() -> None:
-    simulation = Simulation(parse_config(RAW), 4)
-    method, contexts = simulation.layout.method, simulation.contexts
-    holders = contexts[0].holders
-    assert holders is not None
-    states = [method.start(np.zeros(simulation.problem.objective.n_params), contexts[0]) for _ in range(4)]
-    n_different = []
-    for _ in range(8):
-        total = holders.total(lambda k: method.term(states[holders.owner(k)], contexts[holders.owner(k)], k))
-        for rank, state in enumerate(states):
-            method.receive(state, np.empty(0), [Received(total, 0)], Mixing(np.empty(0), 0), 0.0)
-            search = state.solver.search
-            if search.slope:  # as solving with the Hessian rounds differently
-                search.propose((search.trial - search.point) * (1.0 + 1e-10 * rank))
-        n_different.append(len({state.params.tobytes() for state in states}))
-    assert n_different == [1, 1, 1, 4, 1, 1, 1, 1]
-
-
 def test_without_standby_holders_the_result_is_the_same() -> None:
     tables = changed(RAW, data={"shards": 16})
     both = [simulate_experiment(parse_config(changed(tables, placement={"replication": n})), 4) for n in (1, 2)]
@@ -267,6 +240,6 @@ class WholeLoss:
 
 
 def test_an_objective_without_the_loss_of_single_shards_is_refused() -> None:
-    context = dataclasses.replace(Simulation(parse_config(RAW), 2).contexts[0], local=WholeLoss())  # type: ignore[arg-type]
+    context = dataclasses.replace(Simulation(parse_config(RAW), 2).contexts[0], local=WholeLoss(), problem=None)  # type: ignore[arg-type]
     with pytest.raises(InputError, match=r"needs the loss of each shard\. WholeLoss only has"):
         lbfgs.Lbfgs(1e-9).start(np.zeros(1), context)

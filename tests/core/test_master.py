@@ -12,8 +12,8 @@ from goco_mpi.config.schema import to_dict
 from goco_mpi.core import codes, encoding, objectives, placement
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import Gradient, WorkerContext
+from goco_mpi.core.methods.allreduce_lbfgs import AllreduceLbfgs
 from goco_mpi.core.methods.gradient_coding import GradientCoding
-from goco_mpi.core.methods.lbfgs_solver import LbfgsSolver
 from goco_mpi.core.methods.sgc import Sgc
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.objectives import WeightedRows
@@ -127,10 +127,10 @@ def test_decoded_gradient_is_exact_for_any_tolerated_stragglers(kind):
     problem = Problem(n_workers=6, n=30, n_params=5, kind="logistic", l2=0.1)
     local_objectives, code = coded(problem, GradientCoding(), kind, 3)
     star = Star(GradientCoding(), local_objectives, code)
-    step, alone = 1.0 / smoothness(problem), LbfgsSolver().start(np.zeros(5), star.states[0].context)
+    step, alone = 1.0 / smoothness(problem), AllreduceLbfgs().start(np.zeros(5), star.states[0].context)
     for late in itertools.combinations(range(6), 2):
         star.round(finished=lambda i, late=late: i not in late, step_size=step)
-        LbfgsSolver().advance(alone, problem.objective.gradient(alone.params, problem.pooled), step)
+        AllreduceLbfgs().advance(alone, problem.objective.gradient(alone.params, problem.pooled), step)
         np.testing.assert_allclose(star.x, np.tile(alone.params, (6, 1)), rtol=0, atol=1e-13)
 
 

@@ -9,15 +9,13 @@ import numpy as np
 import pytest
 import scipy.sparse as sp
 from scipy.special import expit
+from solving import solution_of
 from threadpoolctl import threadpool_limits
 
 from goco_mpi.core import objectives, threads
 from goco_mpi.core.objectives import WeightedRows, kernels
 from goco_mpi.core.objectives.gram import gram
-from goco_mpi.core.solvers.choice import solver_for
-from goco_mpi.core.solvers.shard_terms import RowTerms
-from goco_mpi.core.standby.terms import added
-from goco_mpi.record.flatten import flatten, restore
+from goco_mpi.core.problem import Problem
 
 
 @pytest.fixture(autouse=True)
@@ -41,15 +39,10 @@ def make(kind, shape, n_rows=6000):
     return objective, WeightedRows(x, targets, rng.random(n_rows), intercept=True)
 
 
-def solved(objective, rows, n_pieces=1, n_sums=100, between=lambda solver: solver):
+def solved(objective, rows, n_pieces=1, n_sums=100, resumes=False):
     ends = np.linspace(0, rows.n_rows, n_pieces + 1).astype(int).tolist()
-    terms = RowTerms(objective, lambda piece: rows.part(slice(*ends[piece : piece + 2]), 0.0), n_pieces, 0)
-    solver = solver_for(terms, np.zeros(objective.n_params), 1e-9)
-    for _ in range(n_sums):
-        if solver.end_reason is None:
-            solver.take_sum(terms, added(solver.term(terms, piece) for piece in range(n_pieces)))
-            solver = between(solver)
-    return solver.params()
+    problem = Problem(objective, lambda piece: rows.part(slice(*ends[piece : piece + 2])), n_pieces, intercept=True)
+    return solution_of(problem, np.zeros(objective.n_params), 1e-9, n_sums, resumes).params
 
 
 def test_tasks_run_at_the_same_time():
@@ -106,14 +99,14 @@ def test_sparse_terms_of_pieces_give_the_same_model(monkeypatch):
     np.testing.assert_allclose(solved(objective, rows, n_pieces=7), solved(objective, rows), atol=1e-7)
 
 
-def test_a_solver_continues_from_a_checkpoint_after_any_sum():
+def test_a_solver_continues_from_a_checkpoint_after_any_iteration():
     objective, rows = make("logistic", "dense", 300)
     rows.features[:, 0], rows.features[:, 1], rows.features[:, 2] = (
         7.0,
         1e9 * rows.features[:, 3],
         1e9 * rows.features[:, 3],
     )
-    restored = solved(objective, rows, between=lambda solver: restore(*flatten(solver)))
+    restored = solved(objective, rows, resumes=True)
     assert restored.tobytes() == solved(objective, rows).tobytes()
 
 

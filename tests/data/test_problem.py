@@ -103,6 +103,10 @@ def test_features_not_read_yet_do_not_change_the_loss(monkeypatch):
     monkeypatch.setattr(np, "empty", with_old_values)
     shares = run_on_ranks(N_WORKERS, lambda group: load_share(source("logistic"), layout, group.rank, group, True))
     assert sum(local.loss(x) for local, _ in shares) == pytest.approx(problem.objective.loss(x, problem.pooled_rows()))
+    for worker, (local, _) in enumerate(shares):
+        expected = problem.local_objective(layout, worker)
+        np.testing.assert_allclose(local.loss_and_gradient(x)[1], expected.loss_and_gradient(x)[1], rtol=1e-10)
+        np.testing.assert_allclose(local.gradient(x), expected.gradient(x), rtol=1e-10)
 
 
 @pytest.mark.parametrize(
@@ -159,7 +163,7 @@ def test_known_splits_scalings_and_labels_are_used():
     config = configure(test_fraction=0.9)
     layout = lay_out(config, N_WORKERS)
     problem, sources = problem_of(config, prepared()), [prepared() for _ in range(N_WORKERS)]
-    assert (problem.train.n_samples, problem.test.n_samples) == (110, 33)
+    assert (problem.train.n_rows, problem.test.n_rows) == (110, 33)
     found = run_on_ranks(N_WORKERS, lambda group: load_share(sources[group.rank], layout, group.rank, group))
     for worker, (local, sizes) in enumerate(found):
         assert_same(local, problem.local_objective(layout, worker))

@@ -20,7 +20,8 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 
 from goco_mpi import LinearRegression, LogisticRegression, Ridge, TweedieRegressor
-from goco_mpi.estimators.training_rows import Rows, fingerprint
+from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.estimators.same_rows import fingerprint
 
 
 @pytest.mark.parametrize("name", samples.CASES)
@@ -128,6 +129,6 @@ def test_the_fingerprint_sees_any_change_but_not_the_layout():
     changed = x.copy()
     changed[77, 2] += 1e-15
     forms = [(np.asfortranarray(x), y), (x, y), (-x, y), (x, -y), (x[::-1], y), (x[:, ::-1], y), (changed, y)]
-    found = [fingerprint(Rows(*form, np.ones(4096)), None) for form in forms]
+    found = [fingerprint(WeightedRows(*form, np.ones(4096)), None) for form in forms]
     assert found[0] == found[1]
     assert len(set(found)) == len(forms) - 1

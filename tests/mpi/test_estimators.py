@@ -20,9 +20,9 @@ from sklearn.pipeline import make_pipeline
 import goco_mpi
 from goco_mpi import PCA, LogisticRegression, Ridge
 from goco_mpi.config.schema import DataConfig, replace
-from goco_mpi.core.solvers.shard_terms import RowTerms
+from goco_mpi.core.sums import Computation
 from goco_mpi.data.store_writer import make_store
-from goco_mpi.estimators import training_rows
+from goco_mpi.estimators import fit_input
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.job_sums import RankSums
 from goco_mpi.record import fit_directory
@@ -43,15 +43,15 @@ def check(session: Session, found: np.ndarray, wanted: np.ndarray) -> None:
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("name", model_samples.CASES)
 def test_a_slow_rank_does_not_change_the_coefficients(session: Session, monkeypatch, name: str) -> None:
-    def slowly(terms: RowTerms, *arguments: object) -> float:
+    def slowly(computation: Computation, *arguments: object) -> float:
         began = time.perf_counter()
-        value = compute(terms, *arguments)
+        value = compute(computation, *arguments)
         time.sleep(1e-3 + 9 * (time.perf_counter() - began))  # ten times slower
         return value
 
-    compute = RowTerms.value_and_gradient
+    compute = Computation.term
     if session.rank == session.size - 1:
-        monkeypatch.setattr(RowTerms, "value_and_gradient", slowly)
+        monkeypatch.setattr(Computation, "term", slowly)
     model = model_samples.fitted(name)
     model_samples.check_same(model, model_samples.expected(name))
     assert len(set(session.comm.allgather(model.coef_.tobytes()))) == 1
@@ -76,15 +76,15 @@ def test_the_next_fit_does_not_wait_for_a_stopped_rank(session: Session, monkeyp
     directory = Path(session.comm.bcast(str(tmp_path)))
     stopped = session.size - 1
 
-    def stopping(terms: RowTerms, *arguments: object) -> float:
+    def stopping(computation: Computation, *arguments: object) -> float:
         end = time.monotonic() + TIMEOUT_S
         while len(list(directory.iterdir())) < stopped and time.monotonic() < end:
             time.sleep(0.001)
-        return compute(terms, *arguments)
+        return compute(computation, *arguments)
 
-    compute = RowTerms.value_and_gradient
+    compute = Computation.term
     if session.rank == stopped:
-        monkeypatch.setattr(RowTerms, "value_and_gradient", stopping)
+        monkeypatch.setattr(Computation, "term", stopping)
     began = time.monotonic()
     features, labels = load_breast_cancer(return_X_y=True)
     models = [Ridge(alpha=alpha).fit(features, labels) for alpha in (1.0, 2.0, 3.0)]
@@ -165,8 +165,8 @@ def test_columns_in_another_order_are_refused(session, monkeypatch, name):
         check_same(*arguments)
         raise ValueError("ended by another rank")
 
-    check_same = training_rows.check_same
-    monkeypatch.setattr(training_rows, "check_same", check_and_leave)
+    check_same = fit_input.check_same
+    monkeypatch.setattr(fit_input, "check_same", check_and_leave)
     with pytest.raises(ValueError, match=r"columns in one order|another rank"):
         getattr(goco_mpi, name)().fit(table.to_numpy(), y + 1)
     assert any(session.comm.allgather(len(ended)))

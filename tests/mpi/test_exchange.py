@@ -21,7 +21,7 @@ from goco_mpi.errors import RunError
 from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
 from goco_mpi.mpi.run.driver import drive
 from goco_mpi.mpi.run.loading import load
-from goco_mpi.mpi.run.setup import Control, Problem, set_up
+from goco_mpi.mpi.run.setup import Control, RankInput, set_up
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
@@ -349,7 +349,7 @@ def test_neighbours_do_not_wait_for_a_slow_rank(session: Session) -> None:
     )
     layout = lay_out(config, session.size)
     local, loading = load(session, layout, ExitStack())
-    run = set_up(session, Problem(layout, local, np.zeros(local.n_params), loading), Control())
+    run = set_up(session, RankInput(layout, local, np.zeros(local.n_params), loading), Control())
     graph = run.transport._graph
     assert graph.Get_topology() == MPI.DIST_GRAPH
     sources, destinations, _ = graph.Get_dist_neighbors()

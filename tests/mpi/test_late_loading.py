@@ -2,6 +2,7 @@
 
 import time
 from types import SimpleNamespace
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -10,6 +11,7 @@ from goco_mpi import train
 from goco_mpi.cli.main import main
 from goco_mpi.data import parsed_source, readers
 from goco_mpi.data.files import text_files
+from goco_mpi.data.samples import Samples
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import large_messages, shared_tasks
 from goco_mpi.mpi.run import late_loading
@@ -42,15 +44,20 @@ def test_a_late_rank_does_not_change_the_result(session, table, tmp_path, monkey
     read_until, late = late_loading.read_until, []
 
     def read(has_ended, local, source):
-        late.append(local)
+        late.append(reads.call_count)
         while not joins and not has_ended():
             time.sleep(0.001)
         read_until(lambda: not joins, local, source)
+        late[-1] = reads.call_count - late[-1]
 
     monkeypatch.setattr(late_loading, "_probe", lambda source, group: 100.0 if group.rank == slow else 1.0)
     monkeypatch.setattr(late_loading, "read_until", read)
+    reads, read_later = mock.Mock(), Samples.read_later
+    monkeypatch.setattr(
+        Samples, "read_later", lambda *arguments, **named: (read_later(*arguments, **named), reads())[0]
+    )
     found = train(experiment, out=out)
-    assert [local.read.cache_info().currsize for local in late] == [joins] * (session.rank == slow)
+    assert late == [joins] * (session.rank == slow)
     assert found.status == expected.status
     np.testing.assert_array_equal(found.x, expected.x)
     for name in ("round", "loss", "test_score"):

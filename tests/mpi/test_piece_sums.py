@@ -42,7 +42,7 @@ def test_all_ranks_have_the_same_bits_after_random_delays(session: Session, n_pi
     holders = PieceHolders(n_pieces, session.size, n_groups=min(n_groups, session.size))
     sums = PieceSums(session, slowly, data, LIMIT_S, holders)
     totals = np.array([sums(power) for power in range(1, 16)])
-    sums.close()
+    sums.end()
     expected = [np.sum([piece**power for piece in data], axis=0) for power in range(1, 16)]
     np.testing.assert_allclose(totals, expected, rtol=1e-10, atol=1e-12)
     assert len(set(session.comm.allgather(totals.tobytes()))) == 1
@@ -65,7 +65,7 @@ def test_changing_a_total_does_not_affect_a_late_rank(session: Session, tmp_path
     total *= -1.0
     if session.rank != late:
         (directory / str(session.rank)).touch()
-    sums.close()
+    sums.end()
     assert len(set(session.comm.allgather(expected.tobytes()))) == 1
 
 
@@ -98,7 +98,7 @@ def test_only_waiting_counts_for_the_time_limit(session: Session) -> None:
 
     sums = PieceSums(session, slowly, pieces(2 * session.size), 1.0)
     sums(1)  # the pieces of each rank take as long as the limit
-    sums.close(LIMIT_S)
+    sums.end(LIMIT_S)
 
 
 @pytest.mark.mpi(min_size=2)
@@ -119,7 +119,7 @@ def test_the_others_finish_all_rounds_without_a_stopped_rank(session: Session, t
     totals = np.array([sums(power) for power in range(10)])
     if session.rank != stopped:
         (directory / str(session.rank)).touch()
-    sums.close()
+    sums.end()
     assert len(set(session.comm.allgather(totals.tobytes()))) == 1
     # Two ranks hold all pieces, so that the other one computes every piece of the stopped one.
     computed = session.comm.allgather(sums.n_standby)
@@ -136,13 +136,13 @@ def test_a_rank_that_finds_all_sums_does_not_wait(session: Session, monkeypatch:
     stages, wait = [], sums._wait
 
     def recorded_wait(until: float) -> None:
-        stages.append(sums._protocol.stage)
+        stages.append(sums.rules.sums.stage)
         wait(until)
 
     monkeypatch.setattr(sums, "_wait", recorded_wait)
     for power in range(5):
         sums(power)
-    sums.close()
+    sums.end()
     assert 3 not in stages
 
 
@@ -183,7 +183,7 @@ def test_long_sparse_and_short_sums_follow_each_other(session, monkeypatch, copi
         for dtype in (np.float32, np.float64)
     ]
     totals = [sums(pattern, np.empty_like(pattern)) for pattern in patterns]
-    sums.close()
+    sums.end()
     for total, pattern in zip(totals, patterns, strict=True):
         np.testing.assert_array_equal(total, pattern * pattern.dtype.type(sum(range(n_pieces + 1))), strict=True)
 
@@ -202,7 +202,7 @@ def test_a_pass_ends_when_another_rank_delivers_its_piece(session):
 
     sums = PieceSums(session, term, range(session.size), LIMIT_S)
     total = sums()
-    sums.close()
+    sums.end()
     assert total.tolist() == (session.size * rows.sum(axis=0)).tolist()
     assert session.rank > 0 or not finished
 
@@ -218,7 +218,7 @@ def test_messages_arrive_while_a_piece_is_computed(session):
 
     sums = PieceSums(session, term, range(session.size), LIMIT_S)
     total = sums()
-    sums.close()
+    sums.end()
     assert (total == session.size).all()
 
 
@@ -226,7 +226,7 @@ def test_messages_arrive_while_a_piece_is_computed(session):
 def test_copies_of_pieces_reach_their_holders(session):
     sums = RankSums(session)
     held = sums.send_copies({piece: np.full(50_000, piece) for piece in sums.holders.own(session.rank)})
-    sums._sums.close()
+    sums._sums.end()
     assert list(held) == sums.holders.held(session.rank)
     assert all((part == piece).all() and part.flags.writeable for piece, part in held.items())
 
@@ -237,4 +237,4 @@ def test_a_sum_fails_when_all_holders_have_ended(session):
     if session.rank == 0:
         with pytest.raises(RunError, match="needs ranks that have ended"):
             sums(1)
-    sums.close()
+    sums.end()

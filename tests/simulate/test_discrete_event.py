@@ -262,7 +262,7 @@ def experiment(cost, **tables):
     config = parse_config({**BASE, **tables})
     simulation = Simulation(config, 6)
     layout = simulation.layout
-    places = [layout.context(worker, held) for worker, held in enumerate(simulation.local_objectives)]
+    places = layout.contexts(simulation.local_objectives)
     mixings = [layout.mixing(worker) for worker in range(6)]
     simulated = Network(
         layout.method,
@@ -324,7 +324,7 @@ def allreduce(cost, stragglers):
     layout = simulation.layout
     simulated = Network(
         layout.method,
-        [layout.context(worker, held) for worker, held in enumerate(simulation.local_objectives)],
+        layout.contexts(simulation.local_objectives),
         [layout.mixing(worker) for worker in range(6)],
         simulation.step_size,
         stragglers,

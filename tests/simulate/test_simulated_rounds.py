@@ -189,7 +189,7 @@ def test_one_worker_is_plain_gradient_descent():
     x = np.zeros(5)
     for _ in range(45):
         x -= size * (
-            train.features.T @ (train.features @ x - train.targets) / train.n_samples + l2 * np.append(x[:-1], 0.0)
+            train.features.T @ (train.features @ x - train.targets) / train.n_rows + l2 * np.append(x[:-1], 0.0)
         )
     np.testing.assert_allclose(outcome.stacked_params[0], x, rtol=0, atol=1e-12)
 

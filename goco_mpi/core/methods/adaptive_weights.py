@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.core import completion_rates, encoding
 from goco_mpi.core.latest_values import LatestValues
-from goco_mpi.core.methods.base import Array, Encoding, Gradient, Method, State, WorkerContext
+from goco_mpi.core.methods.base import Array, Encoding, Gradient, Method, State, WorkerContext, Wrapper
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.errors import InputError
 
@@ -39,8 +39,8 @@ class AdaptiveWeightsState(State):
     alive: NDArray[np.bool_] | None = field(default=None, init=False)
 
 
-class AdaptiveWeights(Method[AdaptiveWeightsState]):
-    """See the module.
+class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
+    """Gives another method the encoding weights for the completion rates that are known by now.
 
     Parameters
     ----------
@@ -66,13 +66,14 @@ class AdaptiveWeights(Method[AdaptiveWeightsState]):
                 f"every round. Got {type(inner).__name__}, which decides in needs_gradient. Use method.rates = "
                 "'stated'."
             )
-        self._inner = inner
-        self.sensitive, self.in_step = inner.sensitive, inner.in_step
-        self.survives, self.restarts = inner.survives, inner.restarts
+        super().__init__(inner)
         self._weights = weights
         self._kind = kind
         self._max_growth = max_growth
         self._table_size = 2 * n_workers
+
+    def _inner_state(self, state: AdaptiveWeightsState) -> State:
+        return state.inner
 
     def message_size(self, n_params: int) -> int:
         """Return the length of the method's own message and the table."""
@@ -101,10 +102,6 @@ class AdaptiveWeights(Method[AdaptiveWeightsState]):
         if state.encoding is None or not np.array_equal(weights, state.encoding.weights):
             state.encoding = Encoding(weights)
         return state.encoding
-
-    def counts(self, state: AdaptiveWeightsState) -> dict[str, int]:
-        """Return what the inner method counts."""
-        return self._inner.counts(state.inner)
 
     def lose(self, state: AdaptiveWeightsState, context: WorkerContext, alive: NDArray[np.bool_]) -> None:
         """Make up for failed workers, and let the inner method continue without them."""

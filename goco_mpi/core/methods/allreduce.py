@@ -45,9 +45,9 @@ class Allreduce(Method[S]):
         """Return the solver that the options name."""
         if options.solver == "descent":
             return GradientDescent()
-        from goco_mpi.core.methods.lbfgs_solver import LbfgsSolver  # which extends this class
+        from goco_mpi.core.methods.allreduce_lbfgs import AllreduceLbfgs  # which extends this class
 
-        return LbfgsSolver()
+        return AllreduceLbfgs()
 
     def send(self, state: S, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
         """Send the gradient."""

@@ -1,4 +1,4 @@
-"""The base classes of all methods: `Method`, and `Descent` for those that mix their neighbours' parameters."""
+"""The base classes of all methods: `Method`, and `Wrapper` for those that change another method."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.codes import Code
-from goco_mpi.core.local_objective import LocalObjective
+from goco_mpi.core.local_objective import LocalObjective, problem_of_shards
 from goco_mpi.core.methods.options import GossipOptions, MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.solvers.shard_terms import Terms, terms_of
+from goco_mpi.core.problem import CustomProblem, Problem
 from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.core.sums import Computation
 from goco_mpi.core.topology import Topology
 
 Array = NDArray[np.float64]
@@ -59,6 +60,8 @@ class WorkerContext:
         The experiment's seed.
     holders : PieceHolders, optional
         The holders of all shards, for methods with ``exchange = 'standby'``.
+    problem : Problem, optional
+        In a simulation: the problem with the pieces of all workers.
     """
 
     worker: int
@@ -72,11 +75,12 @@ class WorkerContext:
     n_samples: int = 0
     seed: int = 0
     holders: PieceHolders | None = None
+    problem: Problem | None = None
 
     @functools.cached_property
-    def terms(self) -> Terms:
-        """The terms of F of the shards that this worker holds."""
-        return terms_of(self.local, self.shards, self.n_shards, self.seed)
+    def terms(self) -> Problem | CustomProblem:
+        """F as a sum with one term for each shard, of which this worker can compute those that it holds."""
+        return self.problem or problem_of_shards(self.local, self.shards, self.n_shards, self.seed)
 
 
 @dataclass(frozen=True, eq=False)
@@ -207,6 +211,10 @@ class Method(ABC, Generic[S]):
         """
         return
 
+    def computation(self, state: S) -> Computation[Any] | None:
+        """Return the algorithm whose sums are the rounds, with ``exchange = 'standby'``."""
+        return None
+
     def term(self, state: S, context: WorkerContext, shard: int) -> Array:
         """Return what a shard adds to the sum of this round, with ``exchange = 'standby'``."""
         raise NotImplementedError
@@ -229,6 +237,10 @@ class Method(ABC, Generic[S]):
     def resumed(self, state: S, context: WorkerContext) -> S:
         """Return the state with which a checkpoint's state continues. An older version may have written it."""
         return state
+
+    def repeated_rounds(self, state: S) -> int:
+        """Return how many of its last rounds a run repeats that resumes from a checkpoint's state."""
+        return 0
 
     def loss(self, state: S) -> float | None:
         """Return F at the parameters if the method knows it."""
@@ -266,21 +278,54 @@ class Method(ABC, Generic[S]):
         """
 
 
-class Descent(Method[State]):
-    """The local step v = x - eta g (v = x without a gradient), then the average with the neighbours."""
+class Wrapper(Method[S]):
+    """Passes calls on to another method."""
 
-    def start(self, params: Array, context: WorkerContext) -> State:
-        """Return a state with the parameters alone."""
-        return State(params.copy())
+    def __init__(self, inner: Method[Any]) -> None:
+        self._inner = inner
+        self.sensitive, self.in_step = inner.sensitive, inner.in_step
+        self.survives, self.restarts = inner.survives, inner.restarts
 
-    def send(self, state: State, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
-        """Send v."""
-        if gradient is None:
-            np.copyto(out, state.params)
-        else:
-            np.multiply(gradient.vector, -step_size, out=out)
-            out += state.params
+    def _inner_state(self, state: S) -> Any:
+        return state
 
-    def receive(self, state: State, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float) -> None:
-        """Average with the neighbours."""
-        mixing.mix(own, inbox, state.params)
+    def receive(self, state: S, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float) -> None:
+        """See `Method`."""
+        self._inner.receive(self._inner_state(state), own, inbox, mixing, step_size)
+
+    def message_size(self, n_params: int) -> int:
+        """See `Method`."""
+        return self._inner.message_size(n_params)
+
+    def needs_gradient(self, state: S, round_: int) -> bool:
+        """See `Method`."""
+        return self._inner.needs_gradient(self._inner_state(state), round_)
+
+    def encoding(self, state: S) -> Encoding | None:
+        """See `Method`."""
+        return self._inner.encoding(self._inner_state(state))
+
+    def counts(self, state: S) -> dict[str, int]:
+        """See `Method`."""
+        return self._inner.counts(self._inner_state(state))
+
+    def lose(self, state: S, context: WorkerContext, alive: NDArray[np.bool_]) -> None:
+        """See `Method`."""
+        self._inner.lose(self._inner_state(state), context, alive)
+
+    def end_reason(self, state: S) -> str | None:
+        """See `Method`."""
+        return self._inner.end_reason(self._inner_state(state))
+
+    def warning(self, state: S) -> str | None:
+        """See `Method`."""
+        return self._inner.warning(self._inner_state(state))
+
+
+def __getattr__(name: str) -> Any:
+    """Return `Descent`, which programs import from here. Its file imports this one."""
+    if name != "Descent":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from goco_mpi.core.methods.goco import Descent
+
+    return Descent

@@ -9,7 +9,7 @@ Nedic & Ozdaglar, "Distributed subgradient methods for multi-agent optimization"
 Yuan, Ling & Yin, "On the convergence of decentralized gradient descent", SIAM J. Optim. 2016.
 """
 
-from goco_mpi.core.methods.base import Descent
+from goco_mpi.core.methods.goco import Descent
 from goco_mpi.core.methods.options import GossipOptions
 
 

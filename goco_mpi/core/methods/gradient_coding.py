@@ -4,7 +4,7 @@
     grad F = (1/N) sum_{i finished} a_i g_i                a' B = (1, ..., 1)
 
 With every shard on d workers the master does not wait for the d - 1 slowest. The gradient is exact, so that it can use
-L-BFGS (`goco_mpi.core.methods.lbfgs_solver`).
+L-BFGS (`goco_mpi.core.methods.allreduce_lbfgs`).
 
 References
 ----------
@@ -17,8 +17,8 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.methods.allreduce_lbfgs import AllreduceLbfgs
 from goco_mpi.core.methods.base import Array, WorkerContext
-from goco_mpi.core.methods.lbfgs_solver import LbfgsSolver
 from goco_mpi.core.methods.master import MasterMethod
 from goco_mpi.core.methods.options import MethodOptions
 
@@ -38,7 +38,7 @@ class GradientCoding(MasterMethod):
     options = GradientCodingOptions
     exact = True
     steps = False
-    solver = LbfgsSolver()
+    solver = AllreduceLbfgs()
 
     def weights(self, context: WorkerContext, finished: NDArray[np.bool_]) -> Array | None:
         """Return the decoding vector; None if the gradient cannot be decoded."""

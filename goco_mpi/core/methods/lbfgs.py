@@ -6,6 +6,7 @@ import copy
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import numpy as np
@@ -13,14 +14,18 @@ import numpy as np
 from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.sums import Computation, Sum
 from goco_mpi.core.table import POSITIVE, Number
 from goco_mpi.core.topology import Topology
+from goco_mpi.errors import InputError
 
 if TYPE_CHECKING:
-    from goco_mpi.core.solvers.solver import Solver
+    from goco_mpi.core.solvers.state import Solution, SolverState
 
 SOLVER_VERSION = 2
 """Recorded with each run. It rises when the solver takes other steps, as older runs then cannot be replayed."""
+STATE_VERSION = 3
+"""Recorded, too. It rises when checkpoints store other fields; see `goco_mpi.core.solvers.retired`."""
 
 
 class LbfgsOptions(MethodOptions, frozen=True):
@@ -32,30 +37,33 @@ class LbfgsOptions(MethodOptions, frozen=True):
 
 
 @dataclass
-class SolverState(State):
-    """The best parameters so far, and the solver that has found them."""
+class RoundState(State):
+    """The best parameters so far, and the solver that has found them.
 
-    solver: Solver
-    context: WorkerContext
+    Attributes
+    ----------
+    solver : SolverState
+        Its state after the last iteration.
+    n_repeated : int
+        Rounds of the iteration in progress. A resumed run repeats them.
+    computation : Computation
+        That iteration and the later ones. A checkpoint leaves it out.
+    """
+
+    solver: SolverState
+    n_repeated: int
+    computation: Computation[Solution]
 
     def __getstate__(self) -> dict[str, Any]:
-        """Leave out the rows of this rank when the state is sent to another one."""
-        return {"params": self.params, "solver": self.solver}
+        """Leave out the computation, which has the rows of this rank, when the state is sent to another one."""
+        return {"params": self.params, "solver": self.solver, "n_repeated": self.n_repeated}
 
-    def __copy__(self) -> SolverState:
-        return SolverState(self.params, self.solver, self.context)
-
-    def __deepcopy__(self, memo: dict[int, Any]) -> SolverState:
-        return SolverState(self.params.copy(), copy.deepcopy(self.solver, memo), self.context)
+    def __copy__(self) -> RoundState:
+        """Return a state with the same request. Only one of the two may continue."""
+        return RoundState(self.params, self.solver, self.n_repeated, copy.copy(self.computation))
 
 
-class LbfgsState(State):
-    """The state in checkpoints of solver version 1. A new solver continues from its parameters."""
-
-    first_norm: float
-
-
-class Lbfgs(Method[SolverState]):
+class Lbfgs(Method[RoundState]):
     """Takes the rounds of a run through the sums of a solver."""
 
     options = LbfgsOptions
@@ -75,7 +83,7 @@ class Lbfgs(Method[SolverState]):
         """Return the method with these options."""
         return cls(options.tolerance)
 
-    def start(self, params: Array, context: WorkerContext) -> SolverState:
+    def start(self, params: Array, context: WorkerContext) -> RoundState:
         """Return a state before the first sum.
 
         Raises
@@ -83,55 +91,83 @@ class Lbfgs(Method[SolverState]):
         InputError
             If the objective has no loss of single shards.
         """
-        from goco_mpi.core.solvers.choice import solver_for  # ranks of other methods do not need the solvers
+        from goco_mpi.core.solvers.solver import Start  # ranks of other methods do not need the solvers
 
-        return SolverState(params.copy(), solver_for(context.terms, params, self.tolerance), context)
+        return self._continued(Start(params.copy()), context)
 
-    def resumed(self, state: Any, context: WorkerContext) -> SolverState:
-        """Return the state with which a checkpoint's state continues."""
-        from goco_mpi.core.solvers.plain_lbfgs import PlainLbfgs
+    def resumed(self, state: Any, context: WorkerContext) -> RoundState:
+        """Return the state at the beginning of the iteration in which a checkpoint was made."""
+        if isinstance(state, RoundState):
+            return self._continued(state.solver, context)
+        from goco_mpi.core.solvers.retired import start_of_run
 
-        if isinstance(state, SolverState):
-            state.context, state.solver.tolerance = context, self.tolerance
-            return state
-        new = self.start(state.params, context)
-        if isinstance(new.solver, PlainLbfgs):
-            new.solver = PlainLbfgs(state.params, self.tolerance, state.first_norm)
-        return new
+        return self._continued(start_of_run(state), context)
 
-    def needs_gradient(self, state: SolverState, round_: int) -> bool:
+    def _continued(self, solver: SolverState, context: WorkerContext) -> RoundState:
+        from goco_mpi.core.solvers.solver import minimize
+
+        computation = Computation("lbfgs", partial(minimize, context.terms, tolerance=self.tolerance), solver)
+        computation.start()
+        state = RoundState(solver.params(), solver, 0, computation)
+        _update(state)
+        return state
+
+    def repeated_rounds(self, state: Any) -> int:
+        """Return the rounds of the iteration in progress."""
+        return state.n_repeated if isinstance(state, RoundState) else 0
+
+    def needs_gradient(self, state: RoundState, round_: int) -> bool:
         """Return False: the gradient is a sum over the shards."""
         return False
 
-    def term(self, state: SolverState, context: WorkerContext, shard: int) -> Any:
+    def computation(self, state: RoundState) -> Computation[Solution]:
+        """Return the solver in progress."""
+        return state.computation
+
+    def term(self, state: RoundState, context: WorkerContext, shard: int) -> Any:
         """Return what a shard adds to the solver's next sum."""
-        return state.solver.term(context.terms, shard)
+        return state.computation.term(shard)
 
-    def work(self, state: SolverState, context: WorkerContext) -> float:
+    def work(self, state: RoundState, context: WorkerContext) -> float:
         """Return the work of this round's terms, relative to a gradient on all rows."""
-        return state.solver.work()
+        request = state.computation.request
+        return request.work if isinstance(request, Sum) else 0.0
 
-    def end_reason(self, state: SolverState) -> str | None:
+    def end_reason(self, state: RoundState) -> str | None:
         """Return the reason for which the solver has ended."""
-        return state.solver.end_reason
+        if isinstance(state.computation.outcome, InputError):
+            return "no_progress"
+        ending = state.solver.ending
+        return None if ending is None else "tolerance" if ending.converged else "no_progress"
 
-    def warning(self, state: SolverState) -> str | None:
+    def warning(self, state: RoundState) -> str | None:
         """Return the solver's doubt about its result, or the reason for which it has none."""
-        return state.solver.error or state.solver.warning
+        if isinstance(state.computation.outcome, InputError):
+            return str(state.computation.outcome)
+        return None if state.solver.ending is None else state.solver.ending.warning
 
-    def loss(self, state: SolverState) -> float | None:
+    def loss(self, state: RoundState) -> float | None:
         """Return F at the parameters; None before it has been computed on all rows."""
         return state.solver.loss()
 
-    def send(self, state: SolverState, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
+    def send(self, state: RoundState, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
         """Do nothing: the terms are the messages."""
 
     def receive(
-        self, state: SolverState, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float
+        self, state: RoundState, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float
     ) -> None:
-        """Continue with the sum over all shards."""
-        (total,), solver = inbox, state.solver
-        assert total.value is not None  # a sum is always complete
-        if solver.end_reason is None:
-            solver.take_sum(state.context.terms, total.value)
-            state.params = solver.params() if solver.error is None else np.full_like(state.params, math.nan)
+        """Continue with the sum over all shards. There is none if the solver has ended."""
+        (total,) = inbox
+        if state.computation.request is not None:
+            state.computation.answer(total.value)
+        _update(state)
+
+
+def _update(state: RoundState) -> None:
+    """Take over the last iteration of the computation."""
+    computation = state.computation
+    (solver,), state.n_repeated = computation.state, computation.n_sums_of_iteration
+    if isinstance(computation.outcome, InputError):
+        state.params = np.full_like(state.params, math.nan)
+    elif solver is not state.solver:
+        state.solver, state.params = solver, solver.params()

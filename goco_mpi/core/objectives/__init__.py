@@ -5,6 +5,7 @@ Features are dense or CSR, and float64 or float32. `goco_mpi.core.objectives.bas
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
@@ -24,6 +25,7 @@ __all__ = [
     "BLOCK_BYTES",
     "KINDS",
     "LeastSquares",
+    "LinearLoss",
     "Logistic",
     "Objective",
     "Softmax",
@@ -49,6 +51,37 @@ def is_regression(kind: str) -> bool:
 def score_name(kind: str) -> str:
     """Return the name of the test score of a kind of model."""
     return _CLASSES[kind].score_name
+
+
+@dataclass(frozen=True)
+class LinearLoss:
+    """The loss and the penalty of a linear model, before its number of features is known.
+
+    Attributes
+    ----------
+    kind, n_classes, options, positive
+        See `build`.
+    l2, l1 : float
+        Strengths of the penalties (l2 / 2) ||coefficients||^2 + l1 |coefficients|, beside the weighted losses.
+    intercept_scaling : float
+        The intercept, divided by this number, has the penalties of a coefficient.
+    """
+
+    kind: str
+    l2: float = 0.0
+    l1: float = 0.0
+    positive: bool = False
+    n_classes: int | None = None
+    options: dict[str, Any] = field(default_factory=dict)
+    intercept_scaling: float = np.inf
+
+    def objective(self, n_features: int, intercept: bool, block_bytes: int | None = None) -> Objective:
+        """Return the objective for so many features, and perhaps a last column for the intercept."""
+        factors = np.ones(n_features + intercept)
+        factors[n_features:] = 1.0 / self.intercept_scaling
+        l2, l1 = self.l2 * factors**2, self.l1 * factors if self.l1 else 0.0
+        positive = self.positive and np.arange(len(l2)) < n_features
+        return build(self.kind, len(l2), l2, self.n_classes, block_bytes, l1=l1, positive=positive, **self.options)
 
 
 def build(

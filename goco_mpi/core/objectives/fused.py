@@ -1,4 +1,4 @@
-"""Sums of products of long vectors in one sweep, without temporary arrays and without the interpreter's lock."""
+"""Sums of products of long vectors in one pass, without temporary arrays and without the interpreter's lock."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ Product = tuple[Any, ...]
 """A number, and one to three contiguous vectors."""
 
 
-def sweep(*assignments: tuple[Array, Sequence[Product]], totals: Sequence[Product] = ()) -> Array:
+def combine(*assignments: tuple[Array, Sequence[Product]], totals: Sequence[Product] = ()) -> Array:
     """Set vectors to sums of products, one after the other, and return the sums over the elements of more products.
 
     Examples
     --------
     >>> x, out = np.array([1.0, 2.0]), np.empty(2)
-    >>> sweep((out, [(3.0, x), (-1.0, x, x)]), totals=[(1.0, out, x)]).tolist(), out.tolist()
+    >>> combine((out, [(3.0, x), (-1.0, x, x)]), totals=[(1.0, out, x)]).tolist(), out.tolist()
     ([6.0], [2.0, 2.0])
     """
     steps: list[Product]

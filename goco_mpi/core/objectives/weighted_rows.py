@@ -21,6 +21,7 @@ class WeightedRows:
     features : ndarray or csr_array of shape (n_rows, n_features), float64 or float32
     targets : ndarray of shape (n_rows,)
         Real numbers (least squares), -1 and 1 (logistic), or classes 0, 1, ... (softmax).
+        The rows of an estimator may have none, or a column for each of several targets.
     weights : ndarray of shape (n_rows,)
         c_s, the weight of each row's loss.
     l2_weight : float
@@ -46,7 +47,7 @@ class WeightedRows:
         """Number of samples."""
         return int(self.features.shape[0])
 
-    def part(self, index: slice, l2_weight: float) -> WeightedRows:
+    def part(self, index: slice, l2_weight: float = 0.0) -> WeightedRows:
         """Return some of the rows as views. The same arguments return the same object."""
         key = (index.start, index.stop, l2_weight)
         part: WeightedRows | None = self.cache.get(key)

@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.objectives.gram import MATRIX_SPEED, row_cost
-from goco_mpi.core.solvers.columns import MAX_WHOLE, Columns
+from goco_mpi.core.problem import MAX_WHOLE, Columns
 from goco_mpi.core.vectors import Array
 
 ROUND_WORK = 5e5
@@ -76,7 +76,7 @@ class HessianPlan:
 def plan_hessian(
     columns: Columns, l2: Array, n_outputs: int, quadratic: bool, whole: bool = False, joint: bool = True
 ) -> HessianPlan:
-    """Return the plan for these columns, with the penalty ``l2`` on each. All ranks find the same."""
+    """Return the plan for these columns, with the penalty ``l2`` on each."""
     n_columns, per_row = len(columns.used), columns.n_entries / columns.n_rows
     round_work = ROUND_WORK + columns.n_entries * math.sqrt(n_outputs) + WORK_PER_PARAMETER * n_columns * n_outputs
     size = n_columns if whole else min(n_columns, MAX_WHOLE, math.isqrt(MAX_ENTRIES // n_outputs))
@@ -137,6 +137,6 @@ def _heaviest(columns: Columns, l2: Array, size: int) -> NDArray[np.intp]:
     scores = data / (data + l2) * (columns.counts if len(columns.counts) else 1.0)
     if columns.has_intercept:
         scores[-1] = math.inf
-    # The order of equal scores in a partition depends on the processor.
+    # The order of equal scores in a partition depends on the processor, which a replay must not.
     candidates = np.flatnonzero(scores >= np.partition(scores, -size)[-size])
     return np.sort(candidates[np.lexsort((data[candidates], scores[candidates]))[-size:]])

@@ -9,19 +9,19 @@ If a coefficient of the head reaches 0, the others make up for it. Any other coe
 from __future__ import annotations
 
 import contextlib
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.objectives.fused import sweep
-from goco_mpi.core.solvers.columns import MAX_WHOLE
+from goco_mpi.core.objectives.fused import combine
+from goco_mpi.core.problem import MAX_WHOLE, Problem
 from goco_mpi.core.solvers.hessian_plan import HessianPlan, plan_hessian
-from goco_mpi.core.solvers.hessian_sums import TINY, HessianSums
 from goco_mpi.core.solvers.l1_faces import Face, Mask, inverse_of, linear_change, steepest
-from goco_mpi.core.solvers.l1_working_set import WorkingSet, WorkingTerms, largest
-from goco_mpi.core.solvers.shard_terms import RowTerms, Term
+from goco_mpi.core.solvers.l1_working_set import WorkingProblem, WorkingSet, largest
+from goco_mpi.core.solvers.preconditioner import TINY, preconditioner
+from goco_mpi.core.sums import Sums, agreed
 from goco_mpi.core.vectors import Array
 
 RIDGE = 1e-6
@@ -42,91 +42,103 @@ HEAD_GROWTH = 128
 """Columns that the head gains with each later working set."""
 
 
-class OrthantSteps:
-    """The sums for the preconditioner at a point of a working set, and steps from it.
+def orthant_steps(
+    problem: Problem, working: WorkingSet, point: Array, curvature: float, before: OrthantSteps | None
+) -> Sums[OrthantSteps]:
+    """Return the steps from a point of a working set, after the sums for their preconditioner.
 
-    Parameters
-    ----------
-    working : WorkingSet
-    point : ndarray
-    curvature : float
-        The second derivative of the loss for a model with only an intercept.
-    before : OrthantSteps or None
-        Those of the last working set.
+    ``curvature`` is the second derivative of the loss for a model with only an intercept, and ``before`` has the steps
+    of the last working set.
+    """
+    number, movement, pairs = 0, np.zeros_like(point), []
+    if before is not None:
+        converted = working.converter_from(before.working)
+        number, pairs = before.number + 1, [(converted(step), converted(change)) for step, change in before.pairs]
+        moved = (point - converted(before.start)) ** 2 * converted(before.diagonal) * (point != 0.0)
+        movement = moved / (moved.sum() + TINY) + MEMORY * converted(before.movement) * (point != 0.0)
+    columns, l2 = working.columns, working.penalty.l2[:: working.n_outputs]
+    counts = columns.counts.astype(np.float64) if len(columns.counts) else np.full(len(l2), float(columns.n_rows))
+    ridge = (RIDGE + FIRST_DAMPING * DAMPING_FACTOR**number / counts) * columns.squares * curvature * columns.weight
+    plan = yield from agreed(_plan(working, point, counts, movement, number))
+    matrix, _ = yield from preconditioner(WorkingProblem(problem, working), columns, l2 + ridge, plan, point)
+    assert matrix is not None  # only a sample of each piece may give none
+    zeros = np.zeros_like(matrix.diagonal)
+    return OrthantSteps(
+        working=working,
+        number=number,
+        n_steps=min(number + 3, MAX_STEPS),
+        start=point,
+        movement=movement,
+        pairs=pairs,
+        diagonal=matrix.diagonal.reshape(-1),
+        ridge=np.repeat(ridge, working.n_outputs),
+        head=matrix.head,
+        blocks=[inverse_of(factor) for factor in matrix.factors],
+        inverses=zeros if matrix.inverses is None else matrix.inverses,
+        means=zeros if matrix.means is None else matrix.means,
+    )
+
+
+def _plan(working: WorkingSet, point: Array, counts: Array, movement: Array, number: int) -> HessianPlan:
+    n_outputs = working.n_outputs
+    plan = plan_hessian(working.columns, np.zeros(len(counts)), n_outputs, quadratic=False)
+    plan, size = replace(plan, is_joint=False, is_single=False), len(plan.head)
+    if size == len(counts):
+        return plan
+    scores = np.where(point.reshape(-1, n_outputs).any(axis=1), counts, counts / 4.0)
+    scores[-1] = np.inf
+    head = largest(scores, size // 2)
+    if number >= N_EARLY_SETS:
+        scores = np.where(head, np.inf, movement.reshape(-1, n_outputs).sum(axis=1))
+        most = max(size, int(MAX_WHOLE / n_outputs**0.5))
+        head = largest(scores, min(size + HEAD_GROWTH * (number - N_EARLY_SETS), most))
+        plan = replace(plan, fraction=1.0)
+    return replace(plan, head=np.flatnonzero(head))
+
+
+@dataclass(eq=False, kw_only=True)
+class OrthantSteps:
+    """Steps in a working set. Its fields are replaced and never changed, so that copies share them.
 
     Attributes
     ----------
-    diagonal : ndarray like the point, or None before the sums are complete
-    ridge : ndarray like the point
-        The part of ``diagonal`` that is not in the Hessian.
+    working : WorkingSet
+    number : int
+        Number of the working sets with such steps before this one.
     n_steps : int
         Number of steps until the next working set is due.
+    start, movement : ndarray like the point
+        The first point in this set, and the part of each coefficient in the recent steps.
+    pairs : list of tuple
+        The last steps, and the changes of the gradient.
+    diagonal, ridge : ndarray like the point
+        The diagonal of the preconditioner, and the part of it that is not in the Hessian.
+    head, inverses, means
+        See `Preconditioner`.
+    blocks : list of ndarray
+        The inverse of the head's Hessian for each output.
     """
 
-    def __init__(self, working: WorkingSet, point: Array, curvature: float, before: OrthantSteps | None) -> None:
-        self.diagonal: Array | None = None
-        self._working: WorkingSet = working
-        self._start: Array = point
-        self._number: int = 0 if before is None else before._number + 1
-        self._movement: Array = np.zeros_like(point)
-        self._pairs: list[tuple[Array, Array]] = []
-        self.n_steps = min(self._number + 3, MAX_STEPS)
-        if before is not None and before.diagonal is not None:
-            carried = working.carrier(before._working)
-            self._pairs = [(carried(step), carried(change)) for step, change in before._pairs]
-            moved = (point - carried(before._start)) ** 2 * carried(before.diagonal) * (point != 0.0)
-            self._movement = moved / (moved.sum() + TINY) + MEMORY * carried(before._movement) * (point != 0.0)
-        columns, l2 = working.columns, working.penalty.l2[:: working.n_outputs]
-        counts = columns.counts.astype(np.float64) if len(columns.counts) else np.full(len(l2), float(columns.n_rows))
-        ridge = (RIDGE + FIRST_DAMPING * DAMPING_FACTOR**self._number / counts) * columns.squares
-        self.ridge = np.repeat(ridge * curvature * columns.weight, working.n_outputs)
-        self._sums = HessianSums(columns, l2 + self.ridge[:: working.n_outputs], self._plan(counts), point)
-
-    def _plan(self, counts: Array) -> HessianPlan:
-        columns, n_outputs = self._working.columns, self._working.n_outputs
-        plan = plan_hessian(columns, np.zeros(len(counts)), n_outputs, quadratic=False)
-        plan, size = replace(plan, is_joint=False, is_single=False), len(plan.head)
-        if size == len(counts):
-            return plan
-        scores = np.where(self._start.reshape(-1, n_outputs).any(axis=1), counts, counts / 4.0)
-        scores[-1] = np.inf
-        head = largest(scores, size // 2)
-        if self._number >= N_EARLY_SETS:
-            scores = np.where(head, np.inf, self._movement.reshape(-1, n_outputs).sum(axis=1))
-            most = max(size, int(MAX_WHOLE / n_outputs**0.5))
-            head, plan = (
-                largest(scores, min(size + HEAD_GROWTH * (self._number - N_EARLY_SETS), most)),
-                replace(plan, fraction=1.0),
-            )
-        return replace(plan, head=np.flatnonzero(head))
-
-    @property
-    def work(self) -> float:
-        """The work of the next sum, relative to a gradient."""
-        return self._sums.work
-
-    def term(self, terms: RowTerms, piece: int) -> Term:
-        """Return what a piece adds to the next sum."""
-        return self._sums.term(WorkingTerms(terms, self._working), piece)
-
-    def take_sum(self, terms: RowTerms, total: Array) -> None:
-        """Continue with the sum over all pieces."""
-        self._sums.take_sum(terms, total)
-        matrix = self._sums.result
-        if self._sums.is_done and matrix is not None:
-            self.diagonal, self._head = matrix.diagonal.reshape(-1), matrix.head
-            self._blocks = [inverse_of(factor) for factor in matrix.factors]
-            zeros = np.zeros_like(matrix.diagonal)
-            self._inverses, self._means = (zeros if own is None else own for own in (matrix.inverses, matrix.means))
-            del self._sums
+    working: WorkingSet
+    number: int
+    n_steps: int
+    start: Array
+    movement: Array
+    pairs: list[tuple[Array, Array]]
+    diagonal: Array
+    ridge: Array
+    head: NDArray[np.intp]
+    blocks: list[Array]
+    inverses: Array
+    means: Array
 
     def remember(self, step: Array, change: Array) -> None:
         """Add a step, and the change of the gradient."""
-        self._pairs = [*self._pairs[1 - N_PAIRS :], (step, change)]
+        self.pairs = [*self.pairs[1 - N_PAIRS :], (step, change)]
 
     def trial(self, point: Array, gradient: Array, accuracy: float) -> Array:
         """Return the next point to try. F falls in its direction."""
-        penalty = self._working.penalty
+        penalty = self.working.penalty
         slopes, signs, moves = steepest(point, gradient, penalty)
         with contextlib.suppress(np.linalg.LinAlgError):
             for _ in range(2):
@@ -135,19 +147,18 @@ class OrthantSteps:
                 trial = self._within_signs(point, to_face + step, signs, faces)
                 if linear_change(point, trial, gradient, penalty) <= 0.0:
                     return trial
-                self._pairs = []
-        assert self.diagonal is not None
+                self.pairs = []
         trial = point - slopes / self.diagonal
         return np.where(trial * signs < 0.0, 0.0, trial)
 
     def _table(self, vector: NDArray[Any]) -> NDArray[Any]:
-        return vector.reshape(self._means.shape)
+        return vector.reshape(self.means.shape)
 
     def _faces(self, point: Array, slopes: Array, signs: Array, moves: Mask) -> tuple[list[Face], Mask, Array]:
         """Return the faces on which a step of the head alone ends, the coefficients that move there, and the way."""
         faces, moves, way = [], moves.copy(), np.zeros_like(point)
-        for k, block in enumerate(self._blocks):
-            head = self._head * len(self._blocks) + k
+        for k, block in enumerate(self.blocks):
+            head = self.head * len(self.blocks) + k
             face = Face(block, moves[head])
             step = -face.solve(slopes[head])
             if ((point[head] + step) * signs[head] < 0.0).any():
@@ -158,39 +169,38 @@ class OrthantSteps:
 
     def _step(self, slopes: Array, moves: Mask, faces: list[Face]) -> Array:
         """Return the step of L-BFGS for the coefficients that move. `StepHistory` needs these to stay the same."""
-        assert self.diagonal is not None
         mask, fixed = moves.astype(np.float64), self.diagonal * ~moves
-        inverses, step, used = self._inverses * self._table(mask), -slopes * mask, []
+        inverses, step, used = self.inverses * self._table(mask), -slopes * mask, []
 
         def solve(vector: Array) -> Array:
             table = self._table(vector)
-            out: Array = (table - self._means * table[-1]) * inverses
-            moved = np.einsum("ik,ik->k", self._means, out)
+            out: Array = (table - self.means * table[-1]) * inverses
+            moved = np.einsum("ik,ik->k", self.means, out)
             for k, face in enumerate(faces):
-                out[self._head, k] = face.solve(table[self._head, k])
+                out[self.head, k] = face.solve(table[self.head, k])
             out[-1] -= moved
             return out.reshape(-1)
 
-        for s, y in reversed(self._pairs):
+        for s, y in reversed(self.pairs):
             products = [(1.0, s, y, mask), (1.0, s, y), (1.0, s, s, fixed), (1.0, s, step)]
-            curvature, whole, off_face, along = sweep(totals=products)
+            curvature, whole, off_face, along = combine(totals=products)
             if curvature > MIN_CURVATURE_ON_FACE * whole and whole > off_face:
                 used.append((s, y, curvature, along))
-                sweep((step, [(1.0, step), (-along / curvature, y, mask)]))
+                combine((step, [(1.0, step), (-along / curvature, y, mask)]))
         step = solve(step)
         if used:
             _, y, curvature, _ = used[0]
             step *= min(curvature / (y @ solve(y)), MAX_SCALE)
         for s, y, curvature, along in reversed(used):
-            sweep((step, [(1.0, step), ((along - y @ step) / curvature, s, mask)]))
+            combine((step, [(1.0, step), ((along - y @ step) / curvature, s, mask)]))
         return step
 
     def _within_signs(self, point: Array, step: Array, signs: Array, faces: list[Face]) -> Array:
         """Return the end of a step that changes no sign."""
         trial = self._table(point + step)
         for k, face in enumerate(faces):
-            trial[self._head, k] = face.walk(*(self._table(own)[self._head, k] for own in (point, step, signs)))
+            trial[self.head, k] = face.walk(*(self._table(own)[self.head, k] for own in (point, step, signs)))
         beyond = trial * (trial * self._table(signs) < 0.0)
         trial -= beyond
-        trial[-1] += np.einsum("ik,ik->k", self._means, beyond)
+        trial[-1] += np.einsum("ik,ik->k", self.means, beyond)
         return trial.reshape(-1)

@@ -6,25 +6,30 @@ orthant-wise steps. The last of them takes the gradient of all columns again. A 
 The solver ends when no coefficient outside the working set would leave 0, and the estimated remaining error is
 ``tolerance``^2 of the loss.
 
-Ranks with different processors round differently, but must choose the same working set. Each sum therefore includes the
-trial of the first piece, with which all ranks continue.
+`L1State.iterate` is the algorithm. The functions below it follow in the order of their use.
 """
 
 from __future__ import annotations
 
+import copy
 import math
+from dataclasses import dataclass, field, replace
 
 import numpy as np
 
-from goco_mpi.core.solvers import doubts
-from goco_mpi.core.solvers.columns import EPSILON, MAX_WHOLE, Columns, ColumnSums
+from goco_mpi.core.objectives.penalties import Penalty
+from goco_mpi.core.problem import EPSILON, MAX_WHOLE, Columns, Problem
+from goco_mpi.core.solvers import checks
+from goco_mpi.core.solvers.checks import IdleCount
 from goco_mpi.core.solvers.l1_faces import Mask, linear_change, steepest, would_leave_zero
-from goco_mpi.core.solvers.l1_newton import NewtonSteps
-from goco_mpi.core.solvers.l1_orthants import OrthantSteps
-from goco_mpi.core.solvers.l1_working_set import WorkingSet, WorkingTerms, most_promising
-from goco_mpi.core.solvers.shard_terms import RowTerms, Term, Terms
-from goco_mpi.core.solvers.solver import ROUNDING, Progress, Solver
+from goco_mpi.core.solvers.l1_newton import NewtonSteps, newton_steps
+from goco_mpi.core.solvers.l1_orthants import OrthantSteps, orthant_steps
+from goco_mpi.core.solvers.l1_working_set import WorkingProblem, WorkingSet, most_promising
+from goco_mpi.core.solvers.line_search import parabola_minimum
+from goco_mpi.core.solvers.state import Ending, Solution, SolverState
+from goco_mpi.core.sums import Sums, agreed
 from goco_mpi.core.vectors import Array
+from goco_mpi.errors import ArgumentError
 
 FIRST_SIZE = 128
 """Number of parameters by which a working set may always grow."""
@@ -51,251 +56,305 @@ STALLED = (
 )
 
 
-class L1Solver(Solver):
-    """Minimises the loss of `RowTerms` plus their penalty, from these parameters.
+@dataclass
+class Course:
+    """The numbers that decide the next working set and the end. The ranks agree on all of them in each iteration.
 
     Attributes
     ----------
     gap : float
         The estimated remaining error of F.
+    value_of_set : float
+        F when the working set was chosen.
+    output_size : float
+        Size of the products in the outputs, from which rounding errors follow.
+    n_steps_left : int
+        Steps in the working set before the one that takes the gradient of all columns.
+    n_rejected : int
+        Rejected steps in a row.
+    n_vanishing, vanishing : int
+        Working sets in a row in which a curvature has halved, and the column of one that has.
+    is_complete : bool
+        Whether the working set has all coefficients that would leave 0.
     """
 
-    _working: WorkingSet
-    _point: Array
-    _trial: Array
+    gap: float = math.inf
+    value_of_set: float = math.inf
+    output_size: float = 0.0
+    n_steps_left: int = 0
+    n_rejected: int = 0
+    n_vanishing: int = 0
+    vanishing: int = 0
+    is_complete: bool = False
+    idle: IdleCount = field(default_factory=IdleCount)
 
-    def __init__(self, terms: RowTerms, params: Array, tolerance: float) -> None:
-        objective = terms.objective
-        self.tolerance = tolerance
-        self._n_outputs, self._quadratic = objective.n_outputs, objective.quadratic
-        assert objective.penalty.positive is not None
-        self._statistics = ColumnSums(objective.n_features)
-        self._reset(np.where(objective.penalty.positive & (params < 0.0), 0.0, params) if params.any() else None)
 
-    def _reset(self, start: Array | None) -> None:
-        self._start, self._is_warm = start, start is not None
-        self.gap, self.end_reason = math.inf, None
-        self._steps: NewtonSteps | OrthantSteps | None = None
-        self._progress = Progress()
-        self._value: float | None = None
-        self._value_of_set = math.inf
-        self._gradient = self._old_diagonal = np.empty(0)
-        self._size = 0.0
-        self._n_steps_left = self._n_rejected = self._n_vanishing = self._vanishing = 0
-        self._is_complete = False
+@dataclass(frozen=True, eq=False)
+class NextSet:
+    """The parameters of the next working set, or None to keep its columns; and whether its steps are orthant-wise."""
 
-    @property
-    def columns(self) -> Columns:
-        """The columns that are used."""
-        return self._statistics.columns
+    chosen: Mask | None
+    is_large: bool
+
+
+@dataclass(eq=False, kw_only=True)
+class L1State(SolverState):
+    """The state of the solver between two iterations. Points and gradients are those of the working set.
+
+    Attributes
+    ----------
+    penalty : Penalty
+        That of all columns that are used.
+    quadratic, is_warm : bool
+        Whether the Hessian is constant, and whether the first parameters were given.
+    curvature : float
+        The second derivative of the loss for a model with only an intercept.
+    working : WorkingSet
+    point, gradient : ndarray
+    value : float or None
+        F at the point; None before the first sum.
+    trial : ndarray or None
+        The point to try next, if it is the first one or that of a shortened step.
+    steps : NewtonSteps, OrthantSteps or None
+    next_set : NextSet or None
+        Set while ``steps`` are still those of the working set before.
+    old_diagonal : ndarray
+        The diagonal of the Hessian in that set.
+    course : Course
+    """
+
+    penalty: Penalty
+    quadratic: bool
+    is_warm: bool
+    curvature: float
+    working: WorkingSet
+    point: Array
+    gradient: Array = field(default_factory=lambda: np.empty(0))
+    value: float | None = None
+    trial: Array | None = None
+    steps: NewtonSteps | OrthantSteps | None = None
+    next_set: NextSet | None = None
+    old_diagonal: Array = field(default_factory=lambda: np.empty(0))
+    course: Course = field(default_factory=Course)
+
+    def iterate(self, problem: Problem, tolerance: float) -> Sums[L1State]:
+        """See `SolverState`."""
+        state = replace(self, course=copy.copy(self.course), steps=copy.copy(self.steps))
+        working = state.working
+        if state.next_set is not None:
+            yield from _prepare_steps(state, state.next_set, problem)
+            return state
+
+        trial = _proposed_trial(state) if state.trial is None else state.trial
+        trial, state.course = yield from agreed((trial + 0.0, state.course))  # without negative zeros
+        course, within_set = state.course, state.course.n_steps_left > 0
+        if within_set:
+            total = yield WorkingProblem(problem, working).gradient_sum(trial, working.columns)
+        else:
+            total = yield problem.gradient_sum(working.spread(trial), working.every)
+        state.n_passes += 1
+        of_loss = total[:-1]
+        gradient = working.penalty.plus_gradient(trial, of_loss if within_set else working.taken(of_loss))
+        value = float(total[-1]) + working.penalty.value(trial)
+        is_finite = math.isfinite(value) and bool(np.isfinite(of_loss).all())
+        rise = 0.0 if state.value is None else value - state.value
+        value, accepted = yield from agreed((value, is_finite and rise <= state.noise))
+
+        if not accepted:
+            if state.is_warm and (state.value is None or course.n_rejected + 1 >= MAX_WARM_REJECTIONS):
+                cold = yield from first_state(problem, working.every, None)
+                return replace(cold, n_passes=state.n_passes)
+            if state.value is None:
+                raise ArgumentError(checks.INFINITE_LOSS)
+            _shorten(state, trial, rise)
+            return state
+        _accept(state, trial, value, gradient)
+        if within_set:
+            course.n_steps_left -= 1
+            return state
+
+        move = _move_after_set(state, value, of_loss, tolerance)
+        move, state.course = yield from agreed((move, course))
+        if isinstance(move, Ending):
+            state.ending = move
+        elif move is not None:
+            _change_set(state, move, of_loss)
+        return state
 
     def params(self) -> Array:
-        """See `Solver`."""
-        if self._value is None:
-            return np.zeros(self.columns.n_all * self._n_outputs) if self._start is None else self._start
-        params = self._working.params(self._point)
-        if self._n_outputs > 1 and self.columns.has_intercept:
-            params[-self._n_outputs :] -= params[-self._n_outputs :].mean()
+        """See `SolverState`."""
+        params, n_outputs = self.working.params(self.point), self.working.n_outputs
+        if n_outputs > 1 and self.working.every.has_intercept:
+            params[-n_outputs:] -= params[-n_outputs:].mean()
         return params
 
     def loss(self) -> float | None:
-        """See `Solver`."""
-        return self._value
+        """See `SolverState`."""
+        return self.value
 
-    def work(self) -> float:
-        """See `Solver`."""
-        return self._steps.work if self._steps is not None and self._steps.diagonal is None else 1.0
-
-    def _term(self, terms: Terms, piece: int) -> Term:
-        assert isinstance(terms, RowTerms)
-        if not self._statistics.is_done:
-            return self._statistics.term(terms, piece)
-        if self._steps is not None and self._steps.diagonal is None:
-            return self._steps.term(terms, piece)
-        working, extra = self._working, np.zeros(len(self._trial)) if piece else self._trial
-        if self._n_steps_left:
-            return WorkingTerms(terms, working).value_and_gradient(self._trial, piece, working.columns, 1.0, extra)
-        return terms.value_and_gradient(working.spread(self._trial), piece, self.columns, 1.0, extra)
-
-    def _take_sum(self, terms: Terms, total: Array) -> None:
-        assert isinstance(terms, RowTerms)
-        if not self._statistics.is_done:
-            self._statistics.take_sum(terms, total)
-            if self._statistics.is_done:
-                self._begin(terms)
-        elif self._steps is not None and self._steps.diagonal is None:
-            self._steps.take_sum(terms, total)
-            if self._steps.diagonal is not None:
-                self._take_diagonal(self._steps.diagonal - self._steps.ridge)
-                self._propose()
-        else:
-            size = len(total) - len(self._trial) - 1
-            self._trial = total[size + 1 :] + 0.0
-            self._take_gradient(float(total[size]), total[:size])
-            if self._is_warm and (self.error or self._n_rejected >= MAX_WARM_REJECTIONS):
-                self._reset(None)
-                self._begin(terms)
-
-    def _begin(self, terms: RowTerms) -> None:
-        columns, objective, self.error = self.columns, terms.objective, self._statistics.error
-        if self.error is not None or not len(columns.used):
-            self._start, self.gap = None, 0.0
-            self._end(converged=self.error is None)
-            return
-        self._penalty = objective.penalty.of_columns(columns.used, self._n_outputs)
-        intercept = np.full((1, self._n_outputs), objective.first_intercept(columns.mean_target))
-        point = np.zeros(len(self._penalty.l2)) if self._start is None else columns.point(self._start)
-        if self._start is None and columns.has_intercept:
-            point[-self._n_outputs :] = intercept[0]
-        self._curvature = float(
-            objective.curvatures(objective.shaped(intercept), np.array([columns.mean_target])).mean()
-        )
-        self._working = self._working_set(self._kept(point))
-        self._point = self._trial = self._working.taken(point)
-
-    def _kept(self, point: Array) -> Mask:
-        """Return the parameters that every working set has: those that are not 0, and those of the last column."""
-        kept: Mask = point != 0.0
-        kept[-self._n_outputs :] = True
-        return kept
-
-    def _working_set(self, chosen: Mask) -> WorkingSet:
-        places = np.flatnonzero(chosen.reshape(-1, self._n_outputs).any(axis=1))
-        return WorkingSet(self.columns, places, self._penalty, self._n_outputs)
+    def solution(self) -> Solution:
+        """See `SolverState`."""
+        return Solution(self.params(), self.n_passes, self.course.gap, self.ending, self.working.every)
 
     @property
-    def _noise(self) -> float:
-        """The possible rounding error of F. It grows with the products that cancel in an output."""
-        value, of_outputs = abs(self._value or 0.0), 4.0 * EPSILON * self._size
-        of_logarithms = EPSILON * self.columns.weight * (self._n_outputs > 1)
-        return ROUNDING * value + of_outputs * (math.sqrt(value) + of_outputs) + of_logarithms
+    def noise(self) -> float:
+        """The possible rounding error of F."""
+        return checks.loss_noise(self.value, self.course.output_size, self.working.every, self.working.n_outputs)
 
-    def _is_within(self, error: float) -> bool:
-        return self.gap <= error * abs(self._value or 0.0) + (100.0 * EPSILON * self._size) ** 2
+    def is_within(self, error: float) -> bool:
+        """Return whether the remaining error is at most this part of F, or as small as some rounding errors."""
+        return self.course.gap <= error * abs(self.value or 0.0) + (100.0 * EPSILON * self.course.output_size) ** 2
 
-    def _take_gradient(self, loss: float, total: Array) -> None:
-        """Accept the trial, or shorten its step."""
-        self.n_passes += 1
-        point, trial, penalty = self._point, self._trial, self._working.penalty
-        value = loss + penalty.value(trial)
-        gradient = penalty.plus_gradient(trial, total if self._n_steps_left else self._working.taken(total))
-        is_finite = math.isfinite(value) and bool(np.isfinite(total).all())
-        if self._value is not None:
-            slope, rise = linear_change(point, trial, self._gradient, penalty), value - self._value
-            if not (is_finite and rise <= self._noise):
-                self._shorten(slope, rise)
-                return
-            self.gap = abs(slope) if not self._n_rejected else self.gap
-            if isinstance(self._steps, OrthantSteps):
-                self._steps.remember(trial - point, gradient - self._gradient)
-        elif not is_finite:
-            self.error = "The targets, weights or first parameters must have smaller values: the loss is infinite."
-            self._end(converged=False)
-            return
-        self._point, self._value, self._gradient, self._n_rejected, self._start = trial, value, gradient, 0, None
-        if self._n_steps_left:
-            self._n_steps_left -= 1
-            self._propose()
-        else:
-            self._review(value, total)
+    def column_of(self, place: int) -> int:
+        """Return the column of a parameter of the working set."""
+        working = self.working
+        return int(working.every.used[working.places[place // working.n_outputs]])
 
-    def _shorten(self, slope: float, rise: float) -> None:
-        """Go to the minimum of the parabola along the step. Each rejection in a row allows a greater reduction."""
-        self.gap = self.gap if self._n_rejected else abs(slope)
-        self._n_rejected += 1
-        best = 0.5 * slope / (slope - rise) if rise > 0.0 > slope > -math.inf else 0.0
-        length, step = max(best, 0.2**self._n_rejected), self._trial - self._point
-        if not self._quadratic:
-            squares = np.repeat(self._working.columns.squares, self._n_outputs)
-            length = min(length, math.sqrt((SAFE_CHANGE**2 + 0.1 * squares @ self._point**2) / (squares @ step**2)))
-        self._trial = self._point + length * step
-        if self._n_rejected >= MAX_REJECTIONS:
-            self._end(False, STALLED)
 
-    def _review(self, value: float, gradient: Array) -> None:
-        """End, or choose the next working set, given the gradient of the loss for all columns."""
-        point, steps = self._working.spread(self._point), self._steps
-        moves = (point != 0.0) | would_leave_zero(gradient, self._penalty)
-        slopes = steepest(self._point, self._gradient, self._working.penalty)[0]
-        aim = self.tolerance**2
-        if steps is not None and steps.diagonal is not None:
-            # A step that rounding errors have spoilt must not look like the end: a single coefficient gains this much.
-            known = steps.diagonal > 0.0
-            self.gap = max(self.gap, float(np.max(slopes[known] ** 2 / steps.diagonal[known])))
-            self._notice_saturated(slopes, steps.diagonal - steps.ridge)
-            if isinstance(steps, OrthantSteps):
-                self.gap = ERROR_PER_FALL * max(self.gap, self._value_of_set - value)
-                aim = max(aim, MIN_ERROR_OF_LARGE)
-            self._progress.observe(value, self._noise, self.gap)
-        self.gap, self._value_of_set = min(self.gap, abs(value)), value
-        is_idle = self._progress.n_idle >= MAX_IDLE_SETS
-        is_complete = self._is_complete or value <= self._noise
-        if self._n_vanishing >= MAX_VANISHING or (is_idle and self._n_vanishing):
-            self._end(self._is_within(ROUNDED_ERROR), doubts.unbounded(self._vanishing, self.columns))
-        elif is_complete and not self._n_vanishing and self._is_within(max(aim, ROUNDED_ERROR * is_idle)):
-            self._end(converged=True)
-        elif is_idle:
-            self._end(False, STALLED)
-        else:
-            self._choose(point, gradient, moves)
+def first_state(problem: Problem, columns: Columns, params: Array | None) -> Sums[L1State]:
+    """Return the state before the first gradient, at these parameters or at those of a model with only an intercept."""
+    objective, n_outputs = problem.objective, problem.objective.n_outputs
+    if params is not None:
+        params = np.where(np.asarray(objective.penalty.positive) & (params < 0.0), 0.0, params)
+    penalty = objective.penalty.of_columns(columns.used, n_outputs)
+    intercept = np.full((1, n_outputs), objective.first_intercept(columns.mean_target))
+    curvature = float(objective.curvatures(objective.shaped(intercept), np.array([columns.mean_target])).mean())
+    point, curvature = yield from agreed((columns.first_point(objective, params), curvature))
+    working = _working_set(columns, _kept(point, n_outputs), penalty, n_outputs)
+    return L1State(
+        penalty=penalty,
+        quadratic=objective.quadratic,
+        is_warm=params is not None,
+        curvature=curvature,
+        working=working,
+        point=working.taken(point),
+        trial=working.taken(point),
+    )
 
-    def _choose(self, point: Array, gradient: Array, moves: Mask) -> None:
-        """Choose a working set, and the kind of its steps."""
-        kept, steps, before = self._kept(point), self._steps, self._working
-        n_kept, n_wanted = int(np.count_nonzero(kept)), int(np.count_nonzero(kept | moves))
-        if self._quadratic and isinstance(steps, NewtonSteps) and steps.chosen[moves].all():
-            self._is_complete = True
-            self._propose()
-            return
-        size = min(n_kept + max(n_kept, FIRST_SIZE), n_wanted + max(n_kept // 8, FIRST_SIZE))
-        if self._progress.n_idle:
-            size = max(size, n_wanted)
-        columns = self.columns
-        is_sparse = 4 * columns.n_entries < columns.n_rows * len(columns.used)
-        is_large = size > MAX_WHOLE or (is_sparse and n_wanted > 2 * MAX_WHOLE and 2 * n_kept > FIRST_SIZE)
-        if is_large:
-            size = min(max(GROWTH * n_kept, 2 * MAX_WHOLE), n_wanted + n_kept)
-        self._is_complete = size >= n_wanted
-        has_all = np.count_nonzero(before.taken(moves)) == np.count_nonzero(moves)
-        if not (is_large and has_all and len(before.places) <= 1.5 * size):
-            chosen = most_promising(kept | (moves & self._is_complete), gradient, self._penalty, columns, size)
-            self._working = self._working_set(chosen)
-        working = self._working
-        self._point = working.taken(point)
-        self._gradient = working.penalty.plus_gradient(self._point, working.taken(gradient))
-        if steps is not None and steps.diagonal is not None:
-            self._old_diagonal = working.carrier(before)(steps.diagonal - steps.ridge)
-        if is_large:
-            self._steps = OrthantSteps(
-                working, self._point, self._curvature, steps if isinstance(steps, OrthantSteps) else None
-            )
-            self._n_steps_left = self._steps.n_steps - 1
-        else:
-            self._steps = NewtonSteps(working, chosen, self._point)
 
-    def _take_diagonal(self, diagonal: Array) -> None:
-        """Notice a curvature that vanishes, as that of an outlier does. The remaining error then looks too small."""
-        if len(self._old_diagonal):
-            fallen = np.flatnonzero((self._old_diagonal > 2.0 * diagonal) & (self._point != 0.0))
-            self._n_vanishing = self._n_vanishing + 1 if len(fallen) else 0
-            if len(fallen):
-                self._vanishing = self._column_of(fallen[0])
+def _kept(point: Array, n_outputs: int) -> Mask:
+    """Return the parameters that every working set has: those that are not 0, and those of the last column."""
+    kept: Mask = point != 0.0
+    kept[-n_outputs:] = True
+    return kept
 
-    def _notice_saturated(self, slopes: Array, diagonal: Array) -> None:
-        """Notice a coefficient that has lost its curvature and still moves, also if rounding has spoilt a step."""
-        first = self._curvature * self.columns.weight * np.repeat(self._working.columns.squares, self._n_outputs)
-        table = self._point.reshape(-1, self._n_outputs)
-        sizes = np.abs(table - table.mean(axis=1, keepdims=True) * (self._n_outputs > 1)).reshape(-1)
-        moves = (self._point != 0.0) & (np.abs(slopes) > UNSETTLED * diagonal * sizes)
-        found = np.flatnonzero(moves & (diagonal < SATURATED * first))
-        if len(found) and not self._n_vanishing:
-            self._n_vanishing, self._vanishing = 1, self._column_of(found[0])
 
-    def _column_of(self, place: int) -> int:
-        return int(self.columns.used[self._working.places[place // self._n_outputs]])
+def _working_set(columns: Columns, chosen: Mask, penalty: Penalty, n_outputs: int) -> WorkingSet:
+    return WorkingSet(columns, np.flatnonzero(chosen.reshape(-1, n_outputs).any(axis=1)), penalty, n_outputs)
 
-    def _propose(self) -> None:
-        assert self._steps is not None and self._steps.diagonal is not None
-        self._size = math.sqrt(np.sum(self._steps.diagonal * self._point * self._point))
-        accuracy = 1e-6 if self._is_complete and (self._quadratic or self._is_within(1e-3)) else 0.05
-        self._trial = self._steps.trial(self._point, self._gradient, accuracy)
+
+def _prepare_steps(state: L1State, next_set: NextSet, problem: Problem) -> Sums[None]:
+    """Take the sums for the curvature in a new working set."""
+    course, state.next_set = state.course, None
+    if next_set.is_large or next_set.chosen is None:
+        before = state.steps if isinstance(state.steps, OrthantSteps) else None
+        state.steps = large = yield from orthant_steps(problem, state.working, state.point, state.curvature, before)
+        course.n_steps_left = large.n_steps - 1
+    else:
+        state.steps = yield from newton_steps(problem, state.working, next_set.chosen, state.point)
+    # If a curvature vanishes, as that of an outlier does, the remaining error looks too small.
+    if len(state.old_diagonal):
+        diagonal = state.steps.diagonal - state.steps.ridge
+        fallen = np.flatnonzero((state.old_diagonal > 2.0 * diagonal) & (state.point != 0.0))
+        course.n_vanishing = course.n_vanishing + 1 if len(fallen) else 0
+        if len(fallen):
+            course.vanishing = state.column_of(fallen[0])
+
+
+def _proposed_trial(state: L1State) -> Array:
+    assert state.steps is not None  # the first trial is given
+    state.course.output_size = math.sqrt(np.sum(state.steps.diagonal * state.point * state.point))
+    accuracy = 1e-6 if state.course.is_complete and (state.quadratic or state.is_within(1e-3)) else 0.05
+    return state.steps.trial(state.point, state.gradient, accuracy)
+
+
+def _shorten(state: L1State, trial: Array, rise: float) -> None:
+    """Go to the minimum of the parabola along the step. Each rejection in a row allows a greater reduction."""
+    course, working, step = state.course, state.working, trial - state.point
+    slope = linear_change(state.point, trial, state.gradient, working.penalty)
+    course.gap = course.gap if course.n_rejected else abs(slope)
+    course.n_rejected += 1
+    length = max(parabola_minimum(slope, rise), 0.2**course.n_rejected)
+    if not state.quadratic:
+        squares = np.repeat(working.columns.squares, working.n_outputs)
+        length = min(length, math.sqrt((SAFE_CHANGE**2 + 0.1 * squares @ state.point**2) / (squares @ step**2)))
+    state.trial = state.point + length * step
+    if course.n_rejected >= MAX_REJECTIONS:
+        state.ending = Ending(False, STALLED)
+
+
+def _accept(state: L1State, trial: Array, value: float, gradient: Array) -> None:
+    course = state.course
+    if state.value is not None and not course.n_rejected:
+        course.gap = abs(linear_change(state.point, trial, state.gradient, state.working.penalty))
+    if isinstance(state.steps, OrthantSteps):
+        state.steps.remember(trial - state.point, gradient - state.gradient)
+    state.point, state.value, state.gradient, state.trial, course.n_rejected = trial, value, gradient, None, 0
+
+
+def _move_after_set(state: L1State, value: float, gradient: Array, tolerance: float) -> Ending | NextSet | None:
+    """Return the end, the next working set, or None to keep the steps; given the loss's gradient for all columns."""
+    course, steps, aim = state.course, state.steps, tolerance**2
+    if steps is not None:
+        # A step that rounding errors have spoilt must not look like the end: a single coefficient gains this much.
+        slopes, known = steepest(state.point, state.gradient, state.working.penalty)[0], steps.diagonal > 0.0
+        course.gap = max(course.gap, float(np.max(slopes[known] ** 2 / steps.diagonal[known])))
+        _notice_saturated(state, slopes, steps.diagonal - steps.ridge)
+        if isinstance(steps, OrthantSteps):
+            course.gap = ERROR_PER_FALL * max(course.gap, course.value_of_set - value)
+            aim = max(aim, MIN_ERROR_OF_LARGE)
+        course.idle = course.idle.after(value, state.noise, course.gap)
+    course.gap, course.value_of_set = min(course.gap, abs(value)), value
+    is_idle, is_complete = course.idle.n >= MAX_IDLE_SETS, course.is_complete or value <= state.noise
+    if course.n_vanishing >= MAX_VANISHING or (is_idle and course.n_vanishing):
+        return Ending(state.is_within(ROUNDED_ERROR), checks.unbounded(course.vanishing, state.working.every))
+    if is_complete and not course.n_vanishing and state.is_within(max(aim, ROUNDED_ERROR * is_idle)):
+        return Ending(converged=True)
+    return Ending(False, STALLED) if is_idle else _next_set(state, gradient)
+
+
+def _notice_saturated(state: L1State, slopes: Array, diagonal: Array) -> None:
+    """Notice a coefficient that has lost its curvature and still moves, also if rounding has spoilt a step."""
+    working, n_outputs = state.working, state.working.n_outputs
+    first = state.curvature * working.every.weight * np.repeat(working.columns.squares, n_outputs)
+    table = state.point.reshape(-1, n_outputs)
+    sizes = np.abs(table - table.mean(axis=1, keepdims=True) * (n_outputs > 1)).reshape(-1)
+    moves = (state.point != 0.0) & (np.abs(slopes) > UNSETTLED * diagonal * sizes)
+    found = np.flatnonzero(moves & (diagonal < SATURATED * first))
+    if len(found) and not state.course.n_vanishing:
+        state.course.n_vanishing, state.course.vanishing = 1, state.column_of(found[0])
+
+
+def _next_set(state: L1State, gradient: Array) -> NextSet | None:
+    course, working, columns = state.course, state.working, state.working.every
+    point = working.spread(state.point)
+    kept, moves = _kept(point, working.n_outputs), (point != 0.0) | would_leave_zero(gradient, state.penalty)
+    if state.quadratic and isinstance(state.steps, NewtonSteps) and state.steps.chosen[moves].all():
+        course.is_complete = True
+        return None
+    n_kept, n_wanted = int(np.count_nonzero(kept)), int(np.count_nonzero(kept | moves))
+    size = min(n_kept + max(n_kept, FIRST_SIZE), n_wanted + max(n_kept // 8, FIRST_SIZE))
+    if course.idle.n:
+        size = max(size, n_wanted)
+    is_sparse = 4 * columns.n_entries < columns.n_rows * len(columns.used)
+    is_large = size > MAX_WHOLE or (is_sparse and n_wanted > 2 * MAX_WHOLE and 2 * n_kept > FIRST_SIZE)
+    if is_large:
+        size = min(max(GROWTH * n_kept, 2 * MAX_WHOLE), n_wanted + n_kept)
+    course.is_complete = size >= n_wanted
+    has_all = np.count_nonzero(working.taken(moves)) == np.count_nonzero(moves)
+    if is_large and has_all and len(working.places) <= 1.5 * size:
+        return NextSet(None, is_large)
+    return NextSet(
+        most_promising(kept | (moves & course.is_complete), gradient, state.penalty, columns, size), is_large
+    )
+
+
+def _change_set(state: L1State, next_set: NextSet, gradient: Array) -> None:
+    """Carry the point and its gradient over to the next working set."""
+    before = working = state.working
+    if next_set.chosen is not None:
+        working = _working_set(before.every, next_set.chosen, state.penalty, before.n_outputs)
+    state.working, state.next_set, state.point = working, next_set, working.taken(before.spread(state.point))
+    state.gradient = working.penalty.plus_gradient(state.point, working.taken(gradient))
+    if state.steps is not None:
+        state.old_diagonal = working.converter_from(before)(state.steps.diagonal - state.steps.ridge)

@@ -9,9 +9,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.objectives.penalties import Penalty
-from goco_mpi.core.solvers.columns import Columns
+from goco_mpi.core.problem import Columns, Piece, Problem
 from goco_mpi.core.solvers.l1_faces import Mask
-from goco_mpi.core.solvers.shard_terms import Piece, RowTerms
 from goco_mpi.core.vectors import Array
 
 MAX_COPIED = 0.6
@@ -26,7 +25,7 @@ class WorkingSet:
     places : ndarray of int
         Their places in ``every.used``.
     every, columns : Columns
-        All columns of the solver, and these as `WorkingTerms` has them.
+        All columns of the solver, and these as `WorkingProblem` has them.
     penalty : Penalty
     is_copied : bool
         Whether passes read a copy of these columns.
@@ -53,7 +52,7 @@ class WorkingSet:
         """Return the part of a vector for all columns."""
         return np.asarray(vector.reshape(-1, self.n_outputs).take(self.places, axis=0).ravel(), np.float64)
 
-    def carrier(self, before: WorkingSet) -> Callable[[Array], Array]:
+    def converter_from(self, before: WorkingSet) -> Callable[[Array], Array]:
         """Return a function that makes a vector of an earlier set one of this set, with 0 for new columns."""
         if before is self:
             return lambda vector: vector
@@ -68,15 +67,15 @@ class WorkingSet:
         return table.reshape(-1)
 
 
-class WorkingTerms(RowTerms):
+class WorkingProblem(Problem):
     """The pieces with the columns of a working set. Each piece keeps its copy for the newest one."""
 
-    def __init__(self, terms: RowTerms, working: WorkingSet) -> None:
-        vars(self).update(vars(terms))
+    def __init__(self, problem: Problem, working: WorkingSet) -> None:
+        vars(self).update(vars(problem))
         self._working = working
 
     def piece(self, piece: int, columns: Columns, fraction: float = 1.0) -> Piece:
-        """See `RowTerms`."""
+        """See `Problem`."""
         working = self._working
         rows = super().piece(piece, working.every, fraction).rows
         found: Piece | None = rows.cache.pop("working set", None)
@@ -94,10 +93,7 @@ class WorkingTerms(RowTerms):
 
 
 def most_promising(kept: Mask, gradient: Array, penalty: Penalty, columns: Columns, n: int) -> Mask:
-    """Return ``n`` parameters: those that are kept, and those whose slopes exceed their penalty most, or nearly.
-
-    All ranks must find the same, and so no operation here depends on the processor.
-    """
+    """Return ``n`` parameters: those that are kept, and those whose slopes exceed their penalty most, or nearly."""
     assert penalty.l1 is not None and penalty.positive is not None
     excess = np.where(penalty.positive, -gradient, np.abs(gradient)) - penalty.l1
     scores = (excess.reshape(len(columns.squares), -1) / np.sqrt(columns.squares)[:, None]).ravel()

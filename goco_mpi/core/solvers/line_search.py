@@ -1,19 +1,17 @@
-"""The best point so far and the next one to try. A trial is accepted only after its loss is known.
-
-Ranks with different processors round differently, and their trials would drift apart. Each sum shows whether the trials
-are equal. If they are not, the next sums include them, and all ranks continue with their mean.
-"""
+"""The best point so far, and the step from it. A step is accepted only after its loss is known."""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 
 import numpy as np
 
 from goco_mpi.core import vectors
-from goco_mpi.core.objectives.fused import sweep
-from goco_mpi.core.objectives.penalties import Penalty
+from goco_mpi.core.objectives.fused import combine
 from goco_mpi.core.solvers.step_history import StepHistory
+from goco_mpi.core.sums import Sum, Sums, agreed
 from goco_mpi.core.vectors import Array
 
 NO_CURVATURE = 1e-10
@@ -24,104 +22,119 @@ SHORTEST = 0.03
 """Smallest part of a step that is tried next. The parabola through an exponential loss asks for far less."""
 
 
+@dataclass(eq=False)
 class LineSearch:
-    """The points of a descent.
+    """The point of a descent. Its vectors are replaced and never changed, so that copies share them.
 
     Attributes
     ----------
-    point, trial : ndarray
+    point : ndarray
+    history : StepHistory
     value : float or None
-        F at the point; None before the first sum.
+        F at the point; None before `evaluate`.
     gradient : ndarray
         Its gradient there.
-    history : StepHistory
+    step : ndarray or None
+        The step to try next. Between two iterations there is one only after a rejection.
     slope : float
-        The derivative of F along the step to the trial.
+        The derivative of F along the step.
     n_rejected : int
-        Number of trials that were not accepted. It is part of each sum, so that ranks notice if they disagree.
-    disagrees : bool
-        Whether one rank has accepted a trial that another one has rejected. Only rounding causes that.
+        Number of steps that were not accepted.
+    shortest : float
+        Smallest part of a rejected step that is tried next.
+    growth : float
+        Factor by which interpolations have enlarged the rounding errors of the gradient.
     """
 
-    def __init__(self, point: Array, n_entries: int) -> None:
-        self.history = StepHistory(len(point), n_entries)
-        self.n_rejected = 0
-        self.disagrees = False
-        self._sends_trial = False
-        self.restart(point)
+    point: Array
+    history: StepHistory
+    value: float | None = None
+    gradient: Array = field(default_factory=lambda: np.empty(0))
+    step: Array | None = None
+    slope: float = 0.0
+    n_rejected: int = 0
+    shortest: float = 1.0
+    growth: float = 1.0
 
-    def restart(self, point: Array) -> None:
-        """Forget all values, and try this point next."""
-        self.point = self.trial = point
-        self.value: float | None = None
-        self.gradient = self._step = np.empty(0)
-        self.slope = 0.0
-        self._checksum = vectors.checksum(point)
-        self._shortest = self._growth = 1.0
-        self.history.clear()
+    def copy(self) -> LineSearch:
+        """Return a search whose changes do not affect this one."""
+        return replace(self, history=self.history.copy())
+
+    def restarted(self, point: Array) -> LineSearch:
+        """Return a search at another point, without values and steps."""
+        search = LineSearch(point, self.history.copy(), n_rejected=self.n_rejected)
+        search.history.clear()
+        return search
+
+    def evaluate(self, gradient_sum: Callable[[Array], Sum], l2: Array | None) -> Sums[float]:
+        """Return F at the first point, and keep it with its gradient. ``l2`` is the penalty that the sums lack."""
+        self.point = yield from agreed(self.point)
+        self.gradient, value, _ = _with_penalty((yield gradient_sum(self.point)), self.point, l2, self.point)
+        self.value = value = yield from agreed(value)
+        return value
 
     def propose(self, step: Array) -> None:
-        """Try this step from the point next."""
-        self.trial, self._step = vectors.empty(len(step)), step
-        (self.slope,) = sweep(
-            (self.trial, [(1.0, self.point), (1.0, step)]), totals=[(1.0, self.gradient, step)]
-        ).tolist()
-        self._checksum = vectors.checksum(self.trial)
+        """Try this step next."""
+        self.step, (self.slope,) = step, combine(totals=[(1.0, self.gradient, step)]).tolist()
 
-    def extra(self, n_pieces: int) -> Array:
-        """Return the numbers that each piece adds behind its gradient and loss."""
-        numbers = np.array([self._checksum, self.n_rejected], dtype=np.float64)
-        return np.append(self.trial / n_pieces, numbers) if self._sends_trial else numbers
-
-    def take_sum(
-        self, total: Array, n_pieces: int, penalty: Penalty | None, noise: float, quadratic: bool = False
-    ) -> bool:
-        """Accept the trial, or choose a shorter step. Return whether it was accepted.
+    def try_step(
+        self, gradient_sum: Callable[[Array], Sum], l2: Array | None, noise: float, quadratic: bool = False
+    ) -> Sums[bool]:
+        """Accept the step, or shorten it. Return whether it was accepted. The ranks must have agreed on the step.
 
         ``noise`` is the possible rounding error of F. Within it the slopes at both ends of the step decide. For a
         ``quadratic`` loss they give the minimum along the step, with which L-BFGS is the conjugate gradient method.
         """
-        size = len(self.point)
-        if round(total[-1]) != n_pieces * self.n_rejected:
-            self.disagrees = True
-            return False
-        if self._sends_trial:
-            self.trial = total[size + 1 : -2].copy()
+        assert self.step is not None and self.value is not None
+        step, trial = self.step, vectors.empty(len(self.step))
+        combine((trial, [(1.0, self.point), (1.0, step)]))
+        gradient, value, slope = _with_penalty((yield gradient_sum(trial)), trial, l2, step)
+        # Sums, products and quotients of single numbers are the same on every processor.
+        value, first_slope, slope, noise = yield from agreed((value, self.slope, slope, noise))
+
+        length = first_slope / (first_slope - slope) if quadratic and first_slope < min(slope, 0.0) else math.inf
+        self.growth = abs(1.0 - length) * self.growth + length
+        if length > 1.0 / MAX_GROWTH and self.growth < MAX_GROWTH:
+            value -= 0.5 * (1.0 - length) * slope
+            first_slope, slope = length * first_slope, 0.0
+            minimum, shorter = vectors.empty(len(step)), vectors.empty(len(step))
+            combine(
+                (gradient, [(length, gradient), (1.0 - length, self.gradient)]),
+                (minimum, [(length, trial), (1.0 - length, self.point)]),
+                (shorter, [(length, step)]),
+            )
+            trial, step = minimum, shorter
         else:
-            self._sends_trial = round(total[-2]) != n_pieces * self._checksum
-        gradient, of_penalty = vectors.empty(size), [] if penalty is None else [(1.0, penalty.l2, self.trial)]
-        step = self.trial if self.value is None else self._step
-        totals = [(1.0, gradient, step), *((*one, self.trial) for one in of_penalty)]
-        slope, *squares = sweep((gradient, [(1.0, total[:size]), *of_penalty]), totals=totals).tolist()
-        value = float(total[size]) + 0.5 * sum(squares)
-        if self.value is not None:
-            length = self.slope / (self.slope - slope) if quadratic and self.slope < min(slope, 0.0) else math.inf
-            self._growth = abs(1.0 - length) * self._growth + length
-            if length > 1.0 / MAX_GROWTH and self._growth < MAX_GROWTH:
-                value -= 0.5 * (1.0 - length) * slope
-                self.slope, slope = length * self.slope, 0.0
-                sweep(
-                    (gradient, [(length, gradient), (1.0 - length, self.gradient)]),
-                    (self.trial, [(length, self.trial), (1.0 - length, self.point)]),
-                    (step, [(length, step)]),
-                )
-            else:
-                self._growth = 1.0
-            rise = value - self.value
-            if abs(rise) <= noise:
-                rise = 0.5 * (self.slope + slope)
-            if not (rise <= 0.0 and math.isfinite(slope)):
-                self._shorten(rise)
-                return False
-            if slope - self.slope > NO_CURVATURE * abs(self.slope):
-                self.history.add(self._step, self.gradient, gradient, slope - self.slope)
-        self.point, self.value, self.gradient = self.trial, value, gradient
-        self._step, self._shortest = np.empty(0), 1.0
+            self.growth = 1.0
+
+        rise = value - self.value
+        if abs(rise) <= noise:
+            rise = 0.5 * (first_slope + slope)
+        if not (rise <= 0.0 and math.isfinite(slope)):
+            self.n_rejected += 1
+            self.shortest = max(0.2 * self.shortest, SHORTEST)  # each rejection in a row allows a greater reduction
+            self.propose(step * max(parabola_minimum(first_slope, rise), self.shortest))
+            return False
+        if slope - first_slope > NO_CURVATURE * abs(first_slope):
+            self.history.add(step, self.gradient, gradient, slope - first_slope)
+        self.point, self.value, self.gradient, self.step, self.shortest = trial, value, gradient, None, 1.0
         return True
 
-    def _shorten(self, rise: float) -> None:
-        """Go to the minimum of the parabola along the step. Each rejection in a row allows a greater reduction."""
-        self.n_rejected += 1
-        self._shortest = max(0.2 * self._shortest, SHORTEST)
-        best = 0.5 * self.slope / (self.slope - rise) if rise > 0.0 > self.slope > -math.inf else 0.0
-        self.propose(self._step * max(best, self._shortest))
+
+def parabola_minimum(slope: float, rise: float) -> float:
+    """Return the part of a step at which F is lowest, given its first slope and its rise; 0 if they give no parabola.
+
+    Examples
+    --------
+    >>> parabola_minimum(-1.0, 1.0)
+    0.25
+    """
+    return 0.5 * slope / (slope - rise) if rise > 0.0 > slope > -math.inf else 0.0
+
+
+def _with_penalty(total: Array, point: Array, l2: Array | None, step: Array) -> tuple[Array, float, float]:
+    """Return the gradient of F at a point, F, and its slope along a step, from the gradient and value of the loss."""
+    gradient, of_penalty = vectors.empty(len(point)), [] if l2 is None else [(1.0, l2, point)]
+    totals = [(1.0, gradient, step), *((*one, point) for one in of_penalty)]
+    slope, *squares = combine((gradient, [(1.0, total[:-1]), *of_penalty]), totals=totals).tolist()
+    return gradient, float(total[-1]) + 0.5 * sum(squares), slope

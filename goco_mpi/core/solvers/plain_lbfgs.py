@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import math
-
-import numpy as np
+from dataclasses import dataclass, field, replace
 
 from goco_mpi.core import vectors
+from goco_mpi.core.problem import CustomProblem
+from goco_mpi.core.solvers.checks import ROUNDING, IdleCount
 from goco_mpi.core.solvers.line_search import LineSearch
-from goco_mpi.core.solvers.shard_terms import Term, Terms
-from goco_mpi.core.solvers.solver import ROUNDING, Progress, Solver
+from goco_mpi.core.solvers.state import Ending, SolverState
+from goco_mpi.core.solvers.step_history import StepHistory
+from goco_mpi.core.sums import Sums, agreed
 from goco_mpi.core.vectors import Array
+from goco_mpi.errors import ArgumentError
 
 ROUNDED_GRADIENT = 1e-6
 """Norm of the gradient, relative to the first one, at which the loss may stop falling because of rounding errors."""
@@ -19,46 +22,56 @@ ASSUMED_ENTRIES = 1 << 28
 """Size of the data from which the number of remembered steps follows."""
 
 
-class PlainLbfgs(Solver):
-    """Ends when the norm of the gradient has fallen to ``tolerance`` times ``first_norm``, by default the first one."""
+@dataclass(eq=False, kw_only=True)
+class PlainLbfgsState(SolverState):
+    """The state between two iterations. They end when the gradient has fallen to ``tolerance`` times ``first_norm``.
 
-    def __init__(self, params: Array, tolerance: float, first_norm: float = 0.0) -> None:
-        self.tolerance = tolerance
-        self.search = LineSearch(params.copy(), ASSUMED_ENTRIES)
-        self._progress = Progress()
-        self._first_norm = first_norm
+    Attributes
+    ----------
+    search : LineSearch
+    first_norm, norm : float
+        The norm of the gradient at the start, and at the point.
+    idle : IdleCount
+    """
+
+    search: LineSearch
+    first_norm: float
+    norm: float = math.inf
+    idle: IdleCount = field(default_factory=IdleCount)
+
+    def iterate(self, problem: CustomProblem, tolerance: float) -> Sums[PlainLbfgsState]:
+        """See `SolverState`."""
+        state = replace(self, search=self.search.copy(), n_passes=self.n_passes + 1)
+        search, noise = state.search, ROUNDING * abs(self.search.value or 0.0)
+        if search.value is None:
+            yield from search.evaluate(problem.gradient_sum, None)
+        else:
+            if search.step is None:
+                solve, squared_norm = (lambda v: v / self.norm), (lambda v: vectors.dot(v, v) / self.norm)
+                search.propose(search.history.direction(search.gradient, solve, squared_norm))
+            search.step = yield from agreed(search.step)
+            yield from search.try_step(problem.gradient_sum, None, noise)
+
+        state.norm = norm = yield from agreed(math.sqrt(vectors.dot(search.gradient, search.gradient)))
+        if search.value is None or not (math.isfinite(search.value) and math.isfinite(norm)):
+            raise ArgumentError("The loss or its gradient is infinite or NaN at the first parameters.")
+        state.first_norm, state.idle = self.first_norm or norm, self.idle.after(search.value, noise, norm * norm)
+        if norm <= tolerance * state.first_norm:
+            state.ending = Ending(converged=True)
+        elif state.idle.n >= MAX_IDLE_SUMS:
+            state.ending = Ending(converged=norm <= ROUNDED_GRADIENT * state.first_norm)
+        return state
 
     def params(self) -> Array:
-        """See `Solver`."""
+        """See `SolverState`."""
         return self.search.point
 
     def loss(self) -> float | None:
-        """See `Solver`."""
+        """See `SolverState`."""
         return self.search.value
 
-    def term(self, terms: Terms, piece: int) -> Term:
-        """See `Solver`. The user's code keeps the threads of BLAS and the warnings of numpy."""
-        return self._term(terms, piece)
 
-    def _term(self, terms: Terms, piece: int) -> Term:
-        return terms.value_and_gradient(self.search.trial, piece, None, 1.0, self.search.extra(terms.n_pieces))
-
-    def _take_sum(self, terms: Terms, total: Array) -> None:
-        search, noise = self.search, ROUNDING * abs(self.search.value or 0.0)
-        accepted = search.take_sum(total, terms.n_pieces, None, noise)
-        self.n_passes += 1
-        norm = math.sqrt(vectors.dot(search.gradient, search.gradient))
-        if search.value is None or not np.isfinite([search.value, norm]).all():
-            self.error = "The loss or its gradient is infinite or NaN at the first parameters."
-            self._end(converged=False)
-            return
-        self._first_norm = self._first_norm or norm
-        self._progress.observe(search.value, noise, norm * norm)
-        if norm <= self.tolerance * self._first_norm:
-            self._end(converged=True)
-        elif search.disagrees or self._progress.n_idle >= MAX_IDLE_SUMS:
-            self._end(converged=norm <= ROUNDED_GRADIENT * self._first_norm)
-        elif accepted:
-            search.propose(
-                search.history.direction(search.gradient, lambda v: v / norm, lambda v: vectors.dot(v, v) / norm)
-            )
+def first_state(params: Array, first_norm: float) -> PlainLbfgsState:
+    """Return the state before the first gradient."""
+    search = LineSearch(params.copy(), StepHistory.empty(len(params), ASSUMED_ENTRIES))
+    return PlainLbfgsState(search=search, first_norm=first_norm)

@@ -1,85 +1,104 @@
-"""The interface of solvers: they ask for one sum over all pieces after the other."""
+"""Minimise a problem. `fit`, ``goco run`` and simulations all start here."""
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, cast
 
 import numpy as np
 
-from goco_mpi.core import threads
-from goco_mpi.core.solvers.shard_terms import Term, Terms
+from goco_mpi.core.problem import CustomProblem, Problem, measure_columns
+from goco_mpi.core.solvers import lbfgs
+from goco_mpi.core.solvers.state import Ending, Solution, SolverState
+from goco_mpi.core.sums import Reached, Sum, Sums
 from goco_mpi.core.vectors import Array
 
-ROUNDING = 1e-13
-"""Relative change of the loss that may be a rounding error."""
+if TYPE_CHECKING:
+    from goco_mpi.core.solvers.preconditioner import Preconditioner
 
 
-class Solver(ABC):
-    """The state of a minimisation. It holds no rows, and can be saved in a checkpoint.
+def minimize(
+    problem: Problem | CustomProblem,
+    state: SolverState,
+    tolerance: float,
+    max_passes: float = math.inf,
+    observe: Callable[[SolverState], object] = lambda state: state,
+) -> Sums[Solution]:
+    """Iterate from a `Start` or a later state until the solver ends, or would take a sum beyond ``max_passes``.
 
-    Until ``end_reason`` is set, the caller adds up `term` over all pieces and passes the result to `take_sum`. All
-    ranks get the same sums, so that they take the same steps and end together.
+    ``observe`` gets the state after each iteration. It returns the state of the computation, which may have more.
+
+    Raises
+    ------
+    ArgumentError
+        If no model can be fitted to the data.
+    """
+    while state.ending is None:
+        iteration = state.iterate(problem, tolerance)
+        following = yield from iteration if state.n_passes <= max_passes else _unless_it_needs_a_sum(iteration)
+        if following is None:
+            break
+        state = following
+        yield Reached(observe(state))
+    return state.solution()
+
+
+def _unless_it_needs_a_sum(iteration: Sums[SolverState]) -> Sums[SolverState | None]:
+    """Return the state after an iteration that only judges the last sum, and None for any other."""
+    try:
+        request = next(iteration)
+        while not isinstance(request, Sum):
+            request = iteration.send((yield request))
+    except StopIteration as end:
+        return cast("SolverState", end.value)
+    return None
+
+
+@dataclass(eq=False)
+class Start(SolverState):
+    """The state before the first sum. Its iteration measures the columns, and chooses the solver.
 
     Attributes
     ----------
-    tolerance : float
-    n_passes : int
-        Number of gradients on all rows.
-    end_reason : {'tolerance', 'no_progress', None}
-    warning : str or None
-        A doubt about the result, with its cause.
-    error : str or None
-        The reason for which there is no result.
+    first_params : ndarray of shape (n_params,)
+    needs_hessian : bool
+        Whether the solution of a quadratic loss should have the exact Hessian, unless the data are wide.
+    known_hessian : Preconditioner or None
+        That of a solution for the same rows and penalty, with other targets.
+    first_norm : float
+        For a custom problem, the norm of the gradient to which the tolerance refers; 0: that of the first gradient.
     """
 
-    tolerance: float
-    n_passes = 0
-    end_reason: str | None = None
-    warning: str | None = None
-    error: str | None = None
+    first_params: Array
+    needs_hessian: bool = False
+    known_hessian: Preconditioner | None = None
+    first_norm: float = 0.0
 
-    def term(self, terms: Terms, piece: int) -> Term:
-        """Return what a piece adds to the next sum."""
-        with threads.single_blas(), np.errstate(all="ignore"):  # a trial whose loss overflows is rejected
-            return self._term(terms, piece)
+    def iterate(self, problem: Problem | CustomProblem, tolerance: float) -> Sums[SolverState]:
+        """See `SolverState`."""
+        state: SolverState
+        if isinstance(problem, CustomProblem):
+            from goco_mpi.core.solvers import plain_lbfgs
 
-    def take_sum(self, terms: Terms, total: Array) -> None:
-        """Continue with the sum over all pieces, which is not changed."""
-        with threads.single_blas(), np.errstate(all="ignore"):
-            self._take_sum(terms, total)
-
-    @abstractmethod
-    def _term(self, terms: Terms, piece: int) -> Term: ...
-
-    @abstractmethod
-    def _take_sum(self, terms: Terms, total: Array) -> None: ...
-
-    @abstractmethod
-    def params(self) -> Array:
-        """Return the best parameters so far."""
-
-    @abstractmethod
-    def loss(self) -> float | None:
-        """Return F at `params`; None before it has been computed on all rows."""
-
-    def work(self) -> float:
-        """Return the work of the next sum, relative to a gradient on all rows."""
-        return 1.0
-
-    def _end(self, converged: bool, warning: str | None = None) -> None:
-        self.end_reason, self.warning = "tolerance" if converged else "no_progress", warning
-
-
-class Progress:
-    """Counts the sums in a row in which neither the loss nor the measure of convergence has fallen."""
-
-    def __init__(self) -> None:
-        self.n_idle = 0
-        self._value = self._measure = np.inf
-
-    def observe(self, value: float, noise: float, measure: float) -> None:
-        """Take the loss after a sum, its possible rounding error, and a squared norm of its gradient."""
-        if value < self._value - noise or measure < 0.5 * self._measure:
-            self.n_idle, self._value, self._measure = 0, value, measure
+            return plain_lbfgs.first_state(self.first_params, self.first_norm)
+        columns = yield from measure_columns(problem)
+        params = self.first_params if self.first_params.any() else None
+        if not len(columns.used):
+            return Start(np.zeros_like(self.first_params), ending=Ending(converged=True))
+        if problem.objective.penalty.is_smooth:
+            state = yield from lbfgs.first_state(problem, columns, params, self.needs_hessian, self.known_hessian)
         else:
-            self.n_idle += 1
+            from goco_mpi.core.solvers import l1_solver
+
+            state = yield from l1_solver.first_state(problem, columns, params)
+        return replace(state, n_passes=self.n_passes)
+
+    def params(self) -> Array:
+        """See `SolverState`."""
+        return self.first_params
+
+    def solution(self) -> Solution:
+        """See `SolverState`."""
+        return replace(super().solution(), gap=0.0)

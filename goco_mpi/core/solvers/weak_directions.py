@@ -9,9 +9,16 @@ Steps are kept orthogonal to that null space. This gives the solution of smalles
 
 from __future__ import annotations
 
-import numpy as np
+from collections.abc import Callable
+from functools import partial
 
-from goco_mpi.core.solvers.columns import EPSILON
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.core import threads
+from goco_mpi.core.objectives.gram import products_along
+from goco_mpi.core.problem import EPSILON, Columns, Piece
+from goco_mpi.core.sums import Sum, Sums, agreed
 from goco_mpi.core.vectors import Array
 
 WEAK = 1e-9
@@ -20,6 +27,39 @@ NULL = 100 * EPSILON
 """Singular value, relative to the largest one, up to which a direction is taken for a rounding error."""
 MAX_PREFERENCE = 1e5
 """Largest factor by which small columns are preferred as the dependent ones."""
+MAX_SUMS = 10
+
+
+def measure_weak_directions(
+    products: dict[int, Array],
+    columns: Columns,
+    head: NDArray[np.intp],
+    curvatures: Callable[[int], tuple[Piece, Array]],
+    work: float,
+) -> Sums[dict[int, WeakDirections]]:
+    """Return the directions of some outputs, given the ``products`` X' X of the ``head`` columns for each.
+
+    Another processor may find another basis of the same space, so that the ranks agree on all of it.
+    """
+
+    def term(directions: dict[int, Array], piece: int) -> Array:
+        found, weights = curvatures(piece)
+        matrix = found.rows.matrix
+        return np.concatenate(
+            [products_along(matrix, head, own, weights[:, k]).ravel() for k, own in directions.items()]
+        )
+
+    weak = yield from agreed({k: WeakDirections(own, columns.resolution) for k, own in products.items()})
+    for _ in range(MAX_SUMS):
+        if not (directions := {k: own.directions for k, own in weak.items() if not own.is_done}):
+            break
+        total = yield Sum("weak directions", partial(term, directions), work)
+        for k, own in directions.items():
+            size, n = own.shape
+            table, total = np.split(total, [(size + n) * n])
+            weak[k].take(own, *np.split(table.reshape(-1, n), [size]))
+        weak = yield from agreed(weak)
+    return weak
 
 
 class WeakDirections:
@@ -52,15 +92,11 @@ class WeakDirections:
         """N, the directions to measure, for the columns as they are."""
         return np.asarray(self._weak / self._norms[:, None])
 
-    def adopt(self, directions: Array) -> None:
-        """Take the `directions` of another rank. They span the same space, but its processor found another basis."""
-        self._weak = directions * self._norms[:, None]
-
-    def take(self, with_columns: Array, with_themselves: Array) -> None:
-        """Continue with X' (X N) and (X N)' (X N)."""
+    def take(self, directions: Array, with_columns: Array, with_themselves: Array) -> None:
+        """Continue with N, X' (X N) and (X N)' (X N)."""
         overlap = self._strong.T @ (with_columns / self._norms[:, None])
         values, vectors = np.linalg.eigh(with_themselves - overlap.T @ overlap)
-        weak = (self._weak - self._strong @ overlap) @ vectors
+        weak = (directions * self._norms[:, None] - self._strong @ overlap) @ vectors
         uncertain = WEAK * float(with_themselves.trace())
         is_strong = values > max(uncertain, self._null**2)
         self._strong = np.hstack([self._strong, weak[:, is_strong] / np.sqrt(values[is_strong])])
@@ -91,7 +127,8 @@ class WeakDirections:
         preference = np.exp(-logs / max(1.0, logs.max() / np.log(MAX_PREFERENCE)))
         errors = np.minimum(self._null * np.linalg.norm(self._strong, axis=1), 1e-3)[:, None]
         certain = np.where(np.abs(self._weak) > errors, self._weak, 0.0)
-        dependent = scipy.linalg.qr((certain.T * preference)[:, counted], mode="r", pivoting=True)[1][:n_null]
+        with threads.single_blas():  # scipy has just loaded a BLAS of its own
+            dependent = scipy.linalg.qr((certain.T * preference)[:, counted], mode="r", pivoting=True)[1][:n_null]
         null = np.linalg.solve(self._weak[dependent].T, self._weak.T).T
         null[np.abs(null) <= errors * np.linalg.norm(null, axis=0)] = 0.0
         null[dependent] = np.eye(n_null)

@@ -5,16 +5,16 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.local_objective import ModelObjective
+from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.solvers.optimum import minimize_sum
-from goco_mpi.data.problem import Problem
+from goco_mpi.data.problem import PooledProblem
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.session import Session
 
 Array = NDArray[np.float64]
 
 
-def optimum(session: Session, local: ModelObjective, problem: Problem | None) -> float | None:
+def optimum(session: Session, local: RowObjective, problem: PooledProblem | None) -> float | None:
     """Return F at its optimum, on `Session.root`; None on the others. Collective.
 
     If that rank has all samples it computes the optimum alone: the data are small then, and some hundred evaluations by
@@ -23,9 +23,9 @@ def optimum(session: Session, local: ModelObjective, problem: Problem | None) ->
     Parameters
     ----------
     session : Session
-    local : ModelObjective
+    local : RowObjective
         This rank's part of F; the parts of all ranks add up to F.
-    problem : Problem or None
+    problem : PooledProblem or None
         All samples, if this rank has them.
     """
     if session.comm.bcast(problem is not None):

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.compatibility import has_own_steps
 from goco_mpi.config.schema import to_dict
-from goco_mpi.core.local_objective import ModelObjective
+from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
 from goco_mpi.errors import RunError, divergence
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
@@ -25,6 +25,8 @@ from goco_mpi.record.outcome import Outcome, RankFailure, needs_more_rounds
 
 Array = NDArray[np.float64]
 
+SOLVER_ENDS = ("tolerance", "no_progress")
+
 
 class _End(NamedTuple):
     """The state of one rank after its last round."""
@@ -34,6 +36,7 @@ class _End(NamedTuple):
     reason: str | None
     diverged: bool
     warning: str | None
+    is_mixed: bool
 
 
 def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: Path | None) -> Outcome | None:
@@ -51,15 +54,18 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     layout, config = problem.layout, problem.layout.config
     # Each collective call waits for the slowest rank, so that one carries all of this.
     ends: list[_End] = session.comm.allgather(
-        _End(session.rank, rank.round, rank.stop_reason, rank.diverged, rank.warning())
+        _End(session.rank, rank.round, rank.stop_reason, rank.diverged, rank.warning(), rank.exchange.is_mixed)
     )
     _check_divergence(session, run, ends)
     equal = layout.method.exchange == "standby"
-    newest = int(np.argmax([end.round for end in ends]))
+    # A solver that has ended has the result, even if a rank that rounds differently has taken more rounds.
+    newest = max(range(len(ends)), key=lambda place: (ends[place].reason in SOLVER_ENDS, ends[place].round))
     if equal:
         losses, params = broadcast(session.comm, (losses, rank.params), newest)
         rank.adopt(params)
     stopped_by, last_round = _first_reason(ends, config.rounds)
+    if equal and last_round != ends[newest].round:  # the last row of the history has these parameters
+        losses[last_round] = losses.get(ends[newest].round, np.nan)
     if recorders.checkpoints is not None:
         unfinished = stopped_by in STOPPED_EARLY or needs_more_rounds(stopped_by, to_dict(config))
         recorders.checkpoints.complete(unfinished, config.stop.shutdown_s)
@@ -78,7 +84,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(problem.start))
     events = [] if recorders.events is None else list(one_by_one(session.comm, recorders.events.table()))
     loss_optimum = None
-    if config.record.optimum and isinstance(local, ModelObjective) and not lost:  # without a shard F is different
+    if config.record.optimum and isinstance(local, RowObjective) and not lost:  # without a shard F is different
         from goco_mpi.mpi.run.distributed_optimum import optimum
 
         loss_optimum = optimum(session, local, problem.loading.problem)
@@ -99,6 +105,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         loss_optimum=loss_optimum,
         stopped_by=stopped_by,
         warning=ends[newest].warning,
+        mixed_ranks=any(end.is_mixed for end in ends),
         # Without the events of every rank the run cannot be replayed.
         events=None if recorders.events is None or failed else events,
         timeline=None if recorders.timeline is None or failed else times,

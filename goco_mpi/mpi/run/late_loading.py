@@ -6,21 +6,21 @@ The other holders of their shards compute the scaling and the loss of these, and
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib
 import time
 from collections.abc import Callable
 from dataclasses import fields
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import numpy as np
 from mpi4py import MPI
 
 from goco_mpi.config.layout import Layout
-from goco_mpi.core.local_objective import ModelObjective
+from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.survivors import ranks_text
-from goco_mpi.data import standardize
-from goco_mpi.data.problem import model_objective, read_share
+from goco_mpi.data.problem import piece_objective, read_share
 from goco_mpi.data.read_rows import read_features
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.samples import Samples, prepare
@@ -29,9 +29,6 @@ from goco_mpi.data.tasks import notify
 from goco_mpi.mpi import large_messages
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.session import Session
-
-if TYPE_CHECKING:
-    from goco_mpi.core.late_objective import LateObjective
 
 SLOW_FACTOR, MIN_DELAY_S = 3.0, 2.0
 """A rank is late if it reads this many times as long as the median rank, and would delay the start by this time."""
@@ -65,7 +62,7 @@ def _probe(source: Source, group: ReaderGroup) -> float:
 
 def load_without(
     late: frozenset[int], session: Session, source: Source, layout: Layout
-) -> tuple[ModelObjective, list[int]]:
+) -> tuple[RowObjective, list[int]]:
     """Do as `goco_mpi.data.problem.load_share`, but read nothing on the ``late`` ranks. Collective."""
     rank, first = session.rank, min(set(range(session.size)) - late)
     if rank == 0:
@@ -100,7 +97,7 @@ def reader_group(comm: MPI.Intracomm) -> ReaderGroup:
 
 def _load(
     late: frozenset[int], rank: int, source: Source, layout: Layout, comm: MPI.Intracomm
-) -> tuple[Samples, ModelObjective]:
+) -> tuple[Samples, RowObjective]:
     """Load the shards of a rank that is on time. Collective over these ranks, which are ``comm``."""
     group, placement = reader_group(comm), layout.placement
     samples = prepare(layout.config, source, group)
@@ -112,21 +109,10 @@ def _load(
     return samples, local.owning(np.isin(held, own), placement.n_shards)
 
 
-def _unread(samples: Samples, preparation: Preparation, layout: Layout, rank: int) -> LateObjective:
-    from goco_mpi.core.late_objective import LateObjective
-
-    split, held, n_shards = samples.split, layout.placement.shards_of(rank), layout.placement.n_shards
-
-    def read() -> ModelObjective:
-        train = samples.read([split.shard_rows(shard) for shard in held], last_use=True)
-        samples.source.forget()
-        if preparation.shift is not None and preparation.scale is not None:
-            standardize.apply(standardize.Scaling(preparation.shift, preparation.scale), train.features)
-        local = model_objective(samples.objective, layout, rank, train, split.sizes, split.n_train, samples.read([]))
-        return local.owning(np.zeros(len(held), np.bool_), n_shards)
-
-    weights = layout.encoding_weights[rank, held] * layout.n_workers / n_shards
-    local = LateObjective(samples.objective, [split.sizes[shard] for shard in held], weights, read)
+def _unread(samples: Samples, preparation: Preparation, layout: Layout, rank: int) -> RowObjective:
+    """Return the objective of a late rank. It reads all its shards at once, and again if that was interrupted."""
+    shards = functools.cache(lambda: samples.read_later(layout.placement.shards_of(rank), preparation, last_use=True))
+    local = piece_objective(samples, layout, rank, lambda shard: shards()[shard], test=None)
     local.preparation = preparation
     return local
 
@@ -135,7 +121,7 @@ class _RunEndedError(Exception):
     """The other ranks have ended the run."""
 
 
-def read_until(has_ended: Callable[[], bool], local: LateObjective, source: Source) -> None:
+def read_until(has_ended: Callable[[], bool], local: RowObjective, source: Source) -> None:
     """Read the shards of a late rank, unless the run ends before that."""
 
     def check() -> None:
@@ -144,5 +130,6 @@ def read_until(has_ended: Callable[[], bool], local: LateObjective, source: Sour
 
     source.before_block = check
     with contextlib.suppress(_RunEndedError):
-        local.read()
+        for place in range(local.n_shards):
+            local.rows_of(place)
     source.before_block = None

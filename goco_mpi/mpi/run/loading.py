@@ -11,8 +11,8 @@ from typing import Any
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.local_objective import ModelObjective
-from goco_mpi.data.problem import Problem, load_share, problem_of
+from goco_mpi.core.local_objective import ModelObjective, RowObjective
+from goco_mpi.data.problem import PooledProblem, load_share, problem_of
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_source, shared_bytes
 from goco_mpi.data.source import Source
@@ -45,7 +45,7 @@ class Loading:
     source : Source or None
     load_s : float
         Duration in seconds.
-    problem : Problem or None
+    problem : PooledProblem or None
         All data, on rank 0 if it has read them and the optimum is to be computed.
     late : frozenset of int
         Ranks that read their shards while the others begin the rounds.
@@ -54,7 +54,7 @@ class Loading:
     sizes: list[int] | None = None
     source: Source | None = None
     load_s: float = 0.0
-    problem: Problem | None = None
+    problem: PooledProblem | None = None
     late: frozenset[int] = frozenset()
 
     @property
@@ -63,7 +63,7 @@ class Loading:
         return 0 if self.source is None else self.source.bytes_read
 
 
-def load(session: Session, layout: Layout, stack: ExitStack) -> tuple[ModelObjective, Loading]:
+def load(session: Session, layout: Layout, stack: ExitStack) -> tuple[RowObjective, Loading]:
     """Load the shards of this rank. Collective.
 
     If the copies of other ranks' shards are only needed when these ranks are late, they are read then. ``stack`` closes
@@ -79,7 +79,8 @@ def load(session: Session, layout: Layout, stack: ExitStack) -> tuple[ModelObjec
     try:
         with ExitStack() as opened:
             source = opened.enter_context(open_source(config.data, config.seed, group))
-            problem: Problem | None = None
+            problem: PooledProblem | None = None
+            local: RowObjective
             late: frozenset[int] = frozenset()
             if source.on_root:
                 local, sizes, problem = _distribute(session, layout, source)
@@ -106,7 +107,9 @@ def _reader_group(session: Session) -> ReaderGroup:
     return replace(late_loading.reader_group(session.comm), share=share)
 
 
-def _distribute(session: Session, layout: Layout, source: Source) -> tuple[ModelObjective, list[int], Problem | None]:
+def _distribute(
+    session: Session, layout: Layout, source: Source
+) -> tuple[ModelObjective, list[int], PooledProblem | None]:
     """Send every rank the rows of its shards from rank 0, which has all data. Collective."""
     problem = session.on_all_ranks(lambda: problem_of(layout.config, source) if session.rank == 0 else None)
     sizes: list[int] = session.comm.bcast(None if problem is None else problem.sizes)

@@ -21,7 +21,6 @@ from goco_mpi.core.methods import State
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, check_storable
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
@@ -29,15 +28,14 @@ from goco_mpi.mpi.run.driver import Transport
 from goco_mpi.mpi.run.loading import Loading
 from goco_mpi.mpi.run.timed_gradients import TimedGradientWork
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.exchange import Exchange
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
-from goco_mpi.protocol.standby.patience import latency_s
 from goco_mpi.protocol.standby.standby_exchange import StandbyExchange
-from goco_mpi.protocol.standby.standby_sum import StandbySum
 from goco_mpi.record.checkpoint_files import CheckpointFiles, CompleteCheckpoint
 from goco_mpi.record.recorders import EventRecorder, Snapshots, TimelineRecorder
 
@@ -49,8 +47,8 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, eq=False)
-class Problem:
-    """The problem that a run solves, as one rank has it.
+class RankInput:
+    """The layout and the data of a run, as one rank has them.
 
     Attributes
     ----------
@@ -121,7 +119,7 @@ class Run:
 
     Attributes
     ----------
-    problem : Problem
+    problem : RankInput
     rank : RankRounds
     transport : Transport
     recorders : Recorders
@@ -130,7 +128,7 @@ class Run:
         Time of this rank's clock minus that of rank 0's, for the timeline.
     """
 
-    problem: Problem
+    problem: RankInput
     rank: RankRounds
     transport: Transport
     recorders: Recorders
@@ -138,7 +136,7 @@ class Run:
     clock_offset_s: float
 
 
-def set_up(session: Session, problem: Problem, control: Control) -> Run:
+def set_up(session: Session, problem: RankInput, control: Control) -> Run:
     """Set up this rank's run. Collective.
 
     Raises
@@ -179,9 +177,9 @@ def set_up(session: Session, problem: Problem, control: Control) -> Run:
     )
     observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
     if config.method.preconditioned:
-        from goco_mpi.mpi.run.preconditioner_sums import PreconditionerSums
+        from goco_mpi.mpi.run.preconditioner_set_up import PreconditionerSetUp
 
-        transport = sums = PreconditionerSums(session, layout, state, transport)
+        transport = sums = PreconditionerSetUp(session, layout, transport, is_new=resumed_from is None)
         worker = dataclasses.replace(worker, method=sums.method, step_size=sums.step_size)
         observers.append(sums)
     rank = RankRounds(worker, state, exchange, config.rounds, observers, time.perf_counter)
@@ -205,7 +203,7 @@ def _check_options(config: RunConfig, local: LocalObjective) -> None:
         )
 
 
-def _step_schedule(session: Session, problem: Problem, stored: dict[str, Any]) -> StepSchedule:
+def _step_schedule(session: Session, problem: RankInput, stored: dict[str, Any]) -> StepSchedule:
     """Return the step sizes; a resumed run has the ``stored`` ones of its checkpoint. Collective."""
     config = problem.layout.config
     if stored:
@@ -215,7 +213,7 @@ def _step_schedule(session: Session, problem: Problem, stored: dict[str, Any]) -
     return step_schedule(config, _curvature(session, problem))
 
 
-def _curvature(session: Session, problem: Problem) -> float:
+def _curvature(session: Session, problem: RankInput) -> float:
     """Return the curvature at the start, from which the automatic step size follows. Collective.
 
     Gossip is stable if the step of each worker alone is stable, and therefore needs the largest curvature of all
@@ -254,7 +252,7 @@ def _checkpoint_files(
     return files
 
 
-def _recorders(session: Session, problem: Problem, exchange: Exchange, files: CheckpointFiles | None) -> Recorders:
+def _recorders(session: Session, problem: RankInput, exchange: Exchange, files: CheckpointFiles | None) -> Recorders:
     layout, config = problem.layout, problem.layout.config
     single = config.method.late_gradients == "partial" or layout.method.exchange == "standby"
     failures: RankFailureHandler | None = None
@@ -286,10 +284,8 @@ def _connect(session: Session, layout: Layout, message_size: int, with_loss: boo
         reductions = AllreduceTransport(session.comm, message_size, session.poll_s)
         return reductions.exchange, reductions
     if kind == "standby":
-        sums = StandbySum(session.rank, layout.piece_holders, time.perf_counter, latency_s(session.share_cores))
-        exchange = StandbyExchange(sums, layout.placement.shards_of(session.rank))
-        open_transport = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
-        return exchange, open_transport(session.comm, sums, session.poll_s)
+        driver = SumDriver(session, layout.piece_holders)
+        return StandbyExchange(driver.rules.sums, layout.placement.shards_of(session.rank), driver.rules), driver
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip  # the default method needs none of its modules
 
     return connect_gossip(session, layout, message_size, with_loss)

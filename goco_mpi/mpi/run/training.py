@@ -12,12 +12,13 @@ from mpi4py import MPI
 
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.mpi.run import evaluate, late_loading
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.driver import drive
 from goco_mpi.mpi.run.finish import evaluate_run
 from goco_mpi.mpi.run.loading import load
-from goco_mpi.mpi.run.setup import Control, Problem, Run, set_up
+from goco_mpi.mpi.run.setup import Control, RankInput, Run, set_up
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import retry_without_failed_ranks, shrink
 from goco_mpi.mpi.stop.stop_requests import StopRequests
@@ -62,16 +63,17 @@ def train_experiment(
         local, loading = load(session, layout, stack)
         dissimilarity = None
         if layout.method.exchange != "standby" and not config.method.preconditioned:  # these wait for no slow rank
+            assert isinstance(local, ModelObjective)  # only exact sums read shards later
             dissimilarity = evaluate.gradient_dissimilarity(session, local, layout.placement.n_shards)
         warm = None if warm_start is None else resume.warm_start(session, warm_start, local.n_params)
         start = np.zeros(local.n_params) if warm is None else warm
-        outcome = minimize_problem(session, Problem(layout, local, start, loading), control)
+        outcome = minimize_problem(session, RankInput(layout, local, start, loading), control)
     if outcome is None:
         return None
     return dataclasses.replace(outcome, first_params=warm, gradient_dissimilarity=dissimilarity)
 
 
-def minimize_problem(session: Session, problem: Problem, control: Control) -> Outcome | None:
+def minimize_problem(session: Session, problem: RankInput, control: Control) -> Outcome | None:
     """Minimise the objective of a problem, of which every rank has its part. Collective.
 
     Results and errors are those of `train_experiment`.
@@ -105,10 +107,8 @@ def minimize_problem(session: Session, problem: Problem, control: Control) -> Ou
 
 def _read_late(run: Run) -> None:
     """Read this rank's shards, while the others begin without it."""
-    from goco_mpi.core.late_objective import LateObjective
-
     local, source, exchange = run.problem.local, run.problem.loading.source, run.rank.exchange
-    if isinstance(local, LateObjective) and source is not None and isinstance(exchange, StandbyExchange):
+    if isinstance(local, RowObjective) and source is not None and isinstance(exchange, StandbyExchange):
         last_s = time.perf_counter()
 
         def has_ended() -> bool:

@@ -12,19 +12,17 @@ import multiprocessing
 import os
 import threading
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
-from numpy.typing import NDArray
-
-from goco_mpi.core.standby import terms
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies, default_n_pieces
+from goco_mpi.core.standby.terms import Term
+from goco_mpi.core.sums import Computation, computed_alone
 from goco_mpi.errors import ArgumentError
 from goco_mpi.mpi import job_end, launcher
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
-Term = Callable[[int], terms.Term]
 T = TypeVar("T")
 
 TIME_LIMIT_S = 3600.0
@@ -34,7 +32,9 @@ PIECES_OF_TWO_RANKS = 4
 
 
 class JobSums:
-    """Adds up functions of pieces of data, in this process alone.
+    """Runs computations on pieces of data. This class is for a job of one process, and `RankSums` for more.
+
+    Every rank must make the same calls in the same order.
 
     Attributes
     ----------
@@ -49,18 +49,26 @@ class JobSums:
         n_pieces = PIECES_OF_TWO_RANKS if n_ranks == 2 else default_n_pieces(n_ranks)
         self.holders = PieceHolders(n_pieces, n_ranks, copies, ranks_per_node=ranks_per_node)
 
-    def __call__(self, term: Term, copy: bool = True) -> NDArray[Any]:
-        """Return the sum of ``term(piece)`` over all pieces, with the same bits on every rank.
+    @property
+    def wait_s(self) -> float:
+        """Seconds that this rank has waited for others in its computations."""
+        return 0.0
 
-        Every rank must ask for the same sums in the same order. Without a ``copy`` the sum is read-only.
+    def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
+        """Return the result of a computation, with the same bits on every rank. ``term`` may wrap its own.
 
         Raises
         ------
+        InputError
+            That of the computation, on every rank.
         RunError
             If a piece is missing for too long.
         """
-        total = self.holders.total(term)
-        return total if copy else terms.read_only(total)
+        return computed_alone(computation, lambda own: self.holders.total(term or own))
+
+    def agree(self, name: str, value: T) -> T:
+        """Return the value that one of the ranks has passed, the same one on every rank. It waits for no slow one."""
+        return value
 
     def gather(self, part: T) -> list[T]:
         """Return the objects of all ranks in their order. Collective, and waits for all ranks."""
@@ -76,7 +84,7 @@ class JobSums:
         """
         return dict(pieces)
 
-    def agreed(self, action: Callable[[], T]) -> T:
+    def on_all_ranks(self, action: Callable[[], T]) -> T:
         """Run an action on every rank, and return its result. If it fails on one rank, it fails on all. Collective."""
         return action()
 
@@ -85,21 +93,35 @@ class JobSums:
 
 
 class RankSums(JobSums):
-    """Adds up functions of pieces of data on all ranks, without waiting for slow ones. Collective."""
+    """Runs computations on all ranks, without waiting for slow ones. Collective."""
 
     def __init__(self, session: Session) -> None:
-        from goco_mpi.mpi.standby.piece_sums import PieceSums
+        from goco_mpi.mpi.standby.piece_sums import ProgramSums
 
         super().__init__(session.rank, session.size, session.ranks_per_node())
         self._session = session
-        self._sums = PieceSums(session, _call, range(self.holders.n_pieces), TIME_LIMIT_S, self.holders)
+        self._sums = ProgramSums(session, self.holders, TIME_LIMIT_S)
         self._ended = False
 
-    def __call__(self, term: Term, copy: bool = True) -> NDArray[Any]:
+    @property
+    def wait_s(self) -> float:
+        """See `JobSums`."""
+        return self._sums.wait_s
+
+    def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
         """See `JobSums`."""
         try:
-            return self._sums(term, copy=copy)
-        except Exception as error:  # the next sum of this rank would not be that of the others
+            return self._sums.run(computation, lambda action: self._sums.compute(action, term or computation.term))
+        except Exception as error:
+            if not computation.is_agreed:  # the next sum of this rank would not be that of the others
+                self.end_job(error)
+            raise
+
+    def agree(self, name: str, value: T) -> T:
+        """See `JobSums`."""
+        try:
+            return self._sums.agree(value, name)
+        except Exception as error:
             self.end_job(error)
             raise
 
@@ -131,7 +153,7 @@ class RankSums(JobSums):
             send.wait()
         return held
 
-    def agreed(self, action: Callable[[], T]) -> T:
+    def on_all_ranks(self, action: Callable[[], T]) -> T:
         """See `JobSums`."""
         result: list[T] = []
         own: Exception | None = None
@@ -157,13 +179,9 @@ class RankSums(JobSums):
             return
         self._ended = True
         try:
-            self._sums.close(math.inf)
+            self._sums.end(math.inf)
         except Exception as error:
             self.end_job(error)
-
-
-def _call(piece: int, term: Term) -> terms.Term:
-    return term(piece)
 
 
 def job_sums() -> JobSums:

@@ -1,41 +1,238 @@
-"""Add up a function over pieces of data on all ranks, without waiting for slow ones."""
+"""Drive standby sums on MPI: compute pieces and transfer messages when their rules ask for it.
+
+The estimators, ``goco run``, the set-up of preconditioned gossip and `goco_mpi.standby_sum` all use this driver.
+"""
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, TypeVar, cast
 
-import numpy as np
 from mpi4py import MPI
-from numpy.typing import NDArray
 
 from goco_mpi.core import spare_memory
 from goco_mpi.core.abandoning import while_needed
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
 from goco_mpi.core.standby.terms import Term, as_term, read_only
+from goco_mpi.core.sums import Computation
 from goco_mpi.core.survivors import ranks_text
+from goco_mpi.core.vectors import Array
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import shrink
-from goco_mpi.mpi.standby.answering import answering_thread
-from goco_mpi.protocol.actions import ComputePiece
+from goco_mpi.protocol.actions import Call, ComputePiece
+from goco_mpi.protocol.standby.computations import Actions, Computations
 from goco_mpi.protocol.standby.patience import latency_s
-from goco_mpi.protocol.standby.standby_sum import StandbySum
 
-Array = NDArray[np.float64]
+T = TypeVar("T")
 
+ANSWER_EVERY_S = 2e-3
+"""Time between two looks for messages while a rank computes."""
+POLLS_PER_ANSWER = 30
+"""The same as a multiple of the sleep of a waiting rank, where ranks share cores."""
 ROUNDING = 1e-6
 """Relative error of a sum of durations."""
+FROZEN = "They are frozen, or much slower than the others. Raise time_limit_s if that is expected."
 
 
-class PieceSums:
-    """Sums of a function over all pieces. Collective.
+class SumDriver:
+    """Performs the actions of one rank's sums and agreements. Collective.
 
-    A thread transfers messages while a piece is computed. It also answers late ranks between the sums, as the program
-    may be in a call of MPI that waits for them.
+    A thread transfers messages while the rank computes, if MPI allows that.
+
+    Parameters
+    ----------
+    session : Session
+    holders : PieceHolders
+    time_limit_s : float
+        Time without a new piece after which the missing ones are an error.
+    limit : str
+        Name of the option with the time limit of `close`, for its error.
+
+    Attributes
+    ----------
+    rules : Computations
+    transport : BroadcastTransport
+    wait_s : float
+        Seconds that `drive` has waited for other ranks.
+    """
+
+    def __init__(
+        self, session: Session, holders: PieceHolders, time_limit_s: float = math.inf, limit: str = "stop.shutdown_s"
+    ) -> None:
+        self.rules = Computations(session.rank, holders, time.perf_counter, latency_s(session.share_cores))
+        connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
+        self.transport = connect(session.comm, self.rules, session.poll_s, limit, self.rules.looked)
+        self._session, self._holders, self._time_limit_s = session, holders, time_limit_s
+        self.wait_s = self._waited_s = self._overslept_s = 0.0
+        self._thread: ProgressThread | None = None
+        if session.size > 1 and MPI.Query_thread() >= MPI.THREAD_SERIALIZED:
+            period_s = max(ANSWER_EVERY_S, POLLS_PER_ANSWER * session.poll_s)
+            self._thread = ProgressThread(self._answer, period_s).__enter__()
+
+    def _answer(self) -> None:
+        while self.transport.progress():
+            self.rules.sums.pass_on()
+
+    def run(self, computation: Computation[T], compute: Callable[[ComputePiece], None]) -> T:
+        """Return the result of a computation, or raise its error: the same on all ranks."""
+        self.drive(self.rules.run(computation), compute)
+        return computation.result()
+
+    def drive(self, actions: Actions[T], compute: Callable[[ComputePiece], None]) -> T:
+        """Perform the actions of the rules, and return their result. ``compute`` calls `compute` with a term.
+
+        Raises
+        ------
+        RunError
+            If pieces are missing, and none has arrived for the time limit, or all ranks that hold them have failed.
+        """
+        self._waited_s, sums = 0.0, self.rules.sums
+        while True:
+            try:
+                action = next(actions)
+            except StopIteration as end:
+                self.transport.progress()
+                return cast("T", end.value)
+            if isinstance(action, ComputePiece):
+                compute(action)
+            elif isinstance(action, Call):
+                self.call(action.function)
+            else:
+                self._wait(action.until)
+            if sums.ended and (lost := sums.lost()):
+                raise self._loss(lost[0])
+
+    def compute(self, action: ComputePiece, term: Callable[[int], Term], duration_s: float = 0.0) -> None:
+        """Compute a piece, unless another rank finishes it before. It lasts at least an artificial ``duration_s``."""
+        self.transport.progress()
+        if not action.is_needed:
+            return
+        self._waited_s, end_s = 0.0, time.perf_counter() + max(duration_s - self._overslept_s, 0.0)
+        value = self.call(while_needed, lambda: action.is_needed, lambda: term(action.piece))
+        if duration_s > 0.0:
+            while time.perf_counter() < end_s:
+                self.transport.progress(end_s)
+                if not action.is_needed:
+                    return
+            self._overslept_s = time.perf_counter() - end_s  # the next sleep is shorter by that
+        action.value = value
+
+    def call(self, function: Callable[..., T], *arguments: object) -> T:
+        """Return the result of a function that does not use MPI, and answer other ranks meanwhile."""
+        if self._thread is None:
+            return function(*arguments)
+        self.transport.progress()  # so that the last messages leave at once
+        return self._thread.run(function, *arguments)
+
+    def _wait(self, until: float) -> None:
+        """Wait until a message arrives or a time."""
+        sums, agreement, began_s = self.rules.sums, self.rules.agreement, time.perf_counter()
+        awaited, end_s = (sums.missing(), agreement.number), min(until, began_s + self._time_limit_s - self._waited_s)
+        self.transport.progress(end_s)
+        self.wait_s += time.perf_counter() - began_s
+        # If this rank was stopped meanwhile, only the time until the planned end counts.
+        self._waited_s += max(min(time.perf_counter(), end_s) - began_s, 0.0)
+        if (sums.missing(), agreement.number) != awaited:
+            self._waited_s = 0.0
+        elif self._waited_s >= self._time_limit_s * (1.0 - ROUNDING):
+            if agreement.silent_voters:
+                raise RunError(
+                    f"Ranks {agreement.silent_voters} did not answer within {self._time_limit_s:g} s. {FROZEN}"
+                )
+            piece = awaited[0][0]
+            ranks = sorted(self._holders.holders(piece))
+            raise RunError(f"Ranks {ranks} did not compute piece {piece} within {self._time_limit_s:g} s. {FROZEN}")
+
+    def _loss(self, piece: int) -> RunError:
+        """Return the error for a piece that no remaining rank can add."""
+        if left := sorted(self.rules.sums.left):
+            return RunError(
+                f"A sum needs ranks that have ended: {ranks_text(left)}. Every rank must make the same calls."
+            )
+        failed = ranks_text(sorted(self.rules.sums.failed))
+        return RunError(f"All ranks that hold piece {piece} have failed: {failed}. Run again.")
+
+    def stop_answering(self) -> None:
+        """End the thread."""
+        thread, self._thread = self._thread, None
+        if thread is not None:
+            thread.__exit__(None, None, None)
+
+    def progress(self, until: float) -> bool:
+        """Transfer messages; see `BroadcastTransport.progress`."""
+        return self.transport.progress(until)
+
+    def take_in_all(self) -> None:
+        """Transfer messages without waiting."""
+        self.transport.progress()
+
+    def close(self, round_: int = 0, step: int = 0, diverged: bool = False, time_limit_s: float = math.inf) -> None:
+        """Begin no further sum, and answer the other ranks until all have their last total. Collective.
+
+        Raises
+        ------
+        RunError
+            If that takes longer than the time limit.
+        """
+        self.stop_answering()
+        self.rules.sums.left.add(self._session.rank)
+        self.transport.close(time_limit_s=time_limit_s)
+
+
+class ProgramSums(SumDriver):
+    """A driver that also answers between its calls, as the program may be in a call of MPI that waits for a late rank.
+
+    Raises
+    ------
+    InputError
+        If MPI does not allow calls from several threads.
+    """
+
+    def __init__(self, session: Session, holders: PieceHolders, time_limit_s: float) -> None:
+        if session.size > 1 and MPI.Query_thread() < MPI.THREAD_MULTIPLE:
+            raise session.agreed(
+                InputError(
+                    "Sums without waiting need MPI with the thread level MPI.THREAD_MULTIPLE. The program has "
+                    "initialized MPI with a lower one. Use that level, or leave the initialization to mpi4py."
+                )
+            )
+        super().__init__(session, holders, time_limit_s, "time_limit_s")
+        self._has_failed = False
+        if self._thread is not None:
+            self._thread.resume()
+
+    def drive(self, actions: Actions[T], compute: Callable[[ComputePiece], None]) -> T:
+        """See `SumDriver`."""
+        if self._has_failed:
+            raise RunError("An earlier sum has ended with an error. Its pieces would be mixed with those of this one.")
+        if self._thread is not None:
+            self._thread.pause()
+        self._has_failed = True
+        result = super().drive(actions, compute)
+        self._has_failed = False
+        if self._thread is not None:
+            self._thread.resume()
+        return result
+
+    def agree(self, value: T, name: str = "agree") -> T:
+        """Return the value that one of the ranks has passed, the same one on every rank."""
+        return self.drive(self.rules.agree(name, value), lambda action: None)
+
+    def end(self, time_limit_s: float | None = None) -> None:
+        """Close the sums within a time limit, by default that of the sums, and leave out failed ranks. Collective."""
+        limit_s = self._time_limit_s if time_limit_s is None else time_limit_s
+        self.close(time_limit_s=limit_s)
+        if self._session.fault_tolerant:
+            shrink(self._session, limit_s)
+
+
+class PieceSums(ProgramSums):
+    """Sums of one function over all pieces. Collective.
 
     Parameters
     ----------
@@ -44,14 +241,8 @@ class PieceSums:
     pieces : sequence
         This rank only accesses the pieces that it holds.
     time_limit_s : float
-        Time without a new piece after which the missing ones are an error.
     holders : PieceHolders, optional
         Default: as many copies as are advised for this number of ranks.
-
-    Raises
-    ------
-    InputError
-        If MPI does not allow calls from several threads.
     """
 
     def __init__(
@@ -62,135 +253,34 @@ class PieceSums:
         time_limit_s: float,
         holders: PieceHolders | None = None,
     ) -> None:
-        if session.size > 1 and MPI.Query_thread() < MPI.THREAD_MULTIPLE:
-            raise session.agreed(
-                InputError(
-                    "Sums without waiting need MPI with the thread level MPI.THREAD_MULTIPLE. The program has "
-                    "initialized MPI with a lower one. Use that level, or leave the initialization to mpi4py."
-                )
-            )
         if holders is None:
             copies = default_copies(session.size)
             holders = PieceHolders(len(pieces), session.size, copies, ranks_per_node=session.ranks_per_node())
-        self._function = function
-        self._time_limit_s = time_limit_s
-        self._holders = holders
-        self._pieces = {piece: pieces[piece] for piece in holders.held(session.rank)}
-        self._protocol = StandbySum(session.rank, holders, time.perf_counter, latency_s(session.share_cores))
-        self._waited_s = 0.0
-        self._has_failed = False
-        self._session = session
-        connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
-        self._transport = connect(session.comm, self._protocol, session.poll_s, "time_limit_s")
-        self._thread: ProgressThread | None = None
-        if session.size > 1:
-            self._thread = answering_thread(self._protocol, self._transport)
-            self._thread.__enter__()
-            self._thread.resume()
+        self._function, self._pieces = function, {piece: pieces[piece] for piece in holders.held(session.rank)}
+        super().__init__(session, holders, time_limit_s)
 
     @property
     def n_standby(self) -> int:
         """Number of pieces that this rank has computed for others."""
-        return self._protocol.n_standby
+        return self.rules.sums.n_standby
 
     @property
     def bytes_sent(self) -> int:
         """Bytes that this rank has sent."""
-        return self._protocol.counts.bytes_sent
+        return self.rules.counts.bytes_sent
 
     def needs(self, piece: int) -> bool:
         """Return whether a piece of the sum in progress is still missing."""
-        return self._protocol.needs(piece)
+        return self.rules.sums.needs(piece)
 
     def __call__(self, *arguments: Any, copy: bool = True) -> Array:
-        """Return the sum of ``function(piece, *arguments)`` over all pieces, with the same bits on every rank.
+        """Return the sum of ``function(piece, *arguments)`` over all pieces.
 
         Without a ``copy`` the sum is read-only, as a late rank may still ask for it.
-
-        Raises
-        ------
-        RunError
-            If pieces are missing, and none has arrived for the time limit, or all ranks that hold them have failed.
         """
-        if self._has_failed:
-            raise RunError("An earlier sum has ended with an error. Its pieces would be mixed with those of this one.")
-        if self._thread is not None:
-            self._thread.pause()
-        self._has_failed = True
-        total = self._sum(arguments)
-        self._has_failed = False
-        if self._thread is not None:
-            self._thread.resume()
+
+        def term(piece: int) -> Term:
+            return as_term(self._function(self._pieces[piece], *arguments))
+
+        total: Array = self.drive(self.rules.sums.total(), lambda action: self.compute(action, term))
         return spare_memory.copy(total) if copy else read_only(total)
-
-    def _sum(self, arguments: Sequence[Any]) -> Array:
-        self._waited_s = 0.0
-        actions = self._protocol.total()
-        while True:
-            try:
-                action = next(actions)
-            except StopIteration as end:
-                self._transport.progress()
-                total: Array = end.value
-                return total
-            if isinstance(action, ComputePiece):
-                self._transport.progress()
-                if action.is_needed:
-                    action.value = self._compute(action, arguments)
-                    self._waited_s = 0.0
-            else:
-                self._wait(action.until)
-            if self._protocol.ended and (lost := self._protocol.lost()):
-                raise self._loss(lost[0])
-
-    def _compute(self, action: ComputePiece, arguments: Sequence[Any]) -> Term | None:
-        def compute() -> Term:
-            return as_term(self._function(self._pieces[action.piece], *arguments))
-
-        return compute() if self._thread is None else self._thread.run(while_needed, lambda: action.is_needed, compute)
-
-    def _loss(self, piece: int) -> RunError:
-        """Return the error for a piece that no remaining rank can add."""
-        if left := sorted(self._protocol.left):
-            return RunError(
-                f"A sum needs ranks that have ended: {ranks_text(left)}. Every rank must make the same calls."
-            )
-        failed = ranks_text(sorted(self._protocol.failed))
-        return RunError(f"All ranks that hold piece {piece} have failed: {failed}. Run again.")
-
-    def stop_answering(self) -> None:
-        """End the thread that answers late ranks."""
-        thread, self._thread = self._thread, None
-        if thread is not None:
-            thread.__exit__(None, None, None)
-
-    def close(self, time_limit_s: float | None = None) -> None:
-        """Answer the other ranks until all have their last total. Collective.
-
-        Raises
-        ------
-        RunError
-            If that takes longer than ``time_limit_s``, by default that of the sums.
-        """
-        self.stop_answering()
-        self._protocol.left.add(self._session.rank)
-        limit_s = self._time_limit_s if time_limit_s is None else time_limit_s
-        self._transport.close(time_limit_s=limit_s)
-        if self._session.fault_tolerant:
-            shrink(self._session, limit_s)
-
-    def _wait(self, until: float) -> None:
-        """Wait until a message arrives or a time."""
-        missing, began_s = self._protocol.missing(), time.perf_counter()
-        end_s = min(until, began_s + self._time_limit_s - self._waited_s)
-        self._transport.progress(end_s)
-        # If this rank was stopped meanwhile, only the time until the planned end counts.
-        self._waited_s += min(time.perf_counter(), end_s) - began_s
-        if self._protocol.missing() != missing:
-            self._waited_s = 0.0
-        elif self._waited_s >= self._time_limit_s * (1.0 - ROUNDING):
-            ranks = sorted(self._holders.holders(missing[0]))
-            raise RunError(
-                f"Ranks {ranks} did not compute piece {missing[0]} within {self._time_limit_s:g} s. They are "
-                "frozen, or much slower than the others. Raise time_limit_s if that is expected."
-            )

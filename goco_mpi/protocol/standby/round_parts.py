@@ -34,6 +34,8 @@ class RoundParts:
 
     Attributes
     ----------
+    label : int or None
+        That of all parts; None before the first.
     n_parts : int
         0: not known yet.
     part_bytes : int
@@ -67,6 +69,7 @@ class RoundParts:
         self._totals: dict[int, Array] = {}
         self._total: Array | None = None
         self._passed_on: set[Kind] = set()
+        self.label: int | None = None
         self.n_parts = self.part_bytes = 0
         self.missing = set(pieces)
         self.arrivals_s: dict[int, float] = {}
@@ -99,6 +102,11 @@ class RoundParts:
     def is_complete(self) -> bool:
         """Whether all parts of the total are known."""
         return self._total is not None or 0 < self.n_parts == len(self._totals)
+
+    def belongs_to(self, label: int) -> bool:
+        """Return whether the parts have this label. The first call decides."""
+        self.label = label if self.label is None else self.label
+        return self.label == label
 
     def add(self, message: Message, now_s: float) -> None:
         """Take in a message with a value."""
@@ -173,7 +181,7 @@ class RoundParts:
         return self._message(Kind.SUM, self._summed[-1], cut(self._own_sum, part, self.n_parts))
 
     def _message(self, kind: Kind, number: int, part: Term) -> Message:
-        return message_with(kind, self._round, number, part, self.n_parts, self._shape)
+        return message_with(kind, self._round, number, part, self.n_parts, self._shape, self.label or 0)
 
     def new_group_sum(self) -> Message | None:
         """Return the sum of the rank's own group as soon as it is known, and then None."""

@@ -9,9 +9,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.mixing import Received
-from goco_mpi.protocol.actions import ComputePiece, Wait
+from goco_mpi.core.sums import Computation
+from goco_mpi.protocol.actions import Action, Wait
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.exchange import Exchange
+from goco_mpi.protocol.standby.computations import Computations
 from goco_mpi.protocol.standby.standby_sum import StandbySum
 
 Array = NDArray[np.float64]
@@ -28,19 +30,32 @@ class StandbyExchange(Exchange):
     sums : StandbySum
     shards : sequence of int
         The shards that this rank holds, ascending.
+    computations : Computations, optional
+        The rules to which ``sums`` belongs, if ranks may round differently. Simulated ranks do not.
     """
 
-    def __init__(self, sums: StandbySum, shards: Sequence[int]) -> None:
+    def __init__(self, sums: StandbySum, shards: Sequence[int], computations: Computations | None = None) -> None:
+        self._computations = computations
         self.sums = sums
         self.n_own_pieces = sums.n_own
         self._place = {shard: place for place, shard in enumerate(shards)}
         self._nothing = np.empty(0)
         self._removed: set[int] = set()
-        self._total = self._nothing
+        self._total: Array | None = None
+        self._computation: Computation[Any] | None = None
+        self._first_round = 0
 
-    def wait(self, round_: int, action: Wait) -> Iterator[Wait | ComputePiece]:
+    def begin(self, computation: Computation[Any] | None, round_: int) -> None:
+        """Take the computation whose sums are the rounds."""
+        self._computation, self._first_round = computation, round_
+
+    def wait(self, round_: int, action: Wait) -> Iterator[Action]:
         """Compute pieces, and wait for those of the others."""
-        actions, before_s = self.sums.total(), self.sums.compute_s
+        rules, computation, before_s = self._computations, self._computation, self.sums.compute_s
+        if computation is not None and computation.request is None:  # it had ended in its checkpoint
+            self._total, self.computed, self.compute_s = None, [], 0.0
+            return
+        actions = self.sums.total() if rules is None or computation is None else rules.next_total(computation)
         while not self.sums.ended:
             try:
                 yield next(actions)
@@ -48,6 +63,8 @@ class StandbyExchange(Exchange):
                 self._total = end.value
                 self.compute_s = self.sums.compute_s - before_s
                 self.computed = [self._place[piece] for piece in self.sums.computed]
+                if computation is not None:  # a rank that has taken over another one's state skips to its round
+                    self.newest_round = self._first_round + computation.n_sums + 1
                 action.until = 0.0
                 yield action  # so that this rank's last pieces leave at once
                 return
@@ -61,6 +78,11 @@ class StandbyExchange(Exchange):
         """End the run on all ranks."""
         self.stopped = True
         self.sums.end_all()
+
+    @property
+    def is_mixed(self) -> bool:
+        """Whether the ranks have found that they round differently."""
+        return self._computations is not None and self._computations.is_mixed
 
     @property
     def n_failed(self) -> int:

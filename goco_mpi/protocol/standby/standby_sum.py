@@ -10,8 +10,12 @@ rank of the group does that for a late one.
 Long vectors are divided: each small team of ranks adds up one part, and sends the total of this part to the other ranks
 of its group. The bytes that a rank sends then do not grow with the group.
 
-All ranks get the same total, to the last bit: the pieces of a rank are added in their order, then the sums of the ranks
-of a group in theirs, and then those of the groups, no matter which rank computed them.
+The pieces of a rank are added in their order, then the sums of the ranks of a group in theirs, and then those of the
+groups, no matter which rank computed them. So all ranks get the same total, to the last bit, if the holders of a piece
+compute the same bits. Otherwise two ranks may have taken the piece from different holders.
+
+Each sum has a *label*, which says what is added. Parts with another label are never added, and are a conflict. The
+ranks can then leave their *series* of rounds, and begin the next one.
 
 A rank may be stopped when only some of the others have its message. Those without it ask the other ranks, which send
 what they have. Every rank keeps its totals until all ranks that it exchanges messages with are past their rounds. A
@@ -47,6 +51,8 @@ MAX_SILENT_ROUNDS = 16
 """Rounds after which a rank without messages to send reports its round, so that the others can drop old totals."""
 KEPT_TOTALS = 4
 """Number of totals that a rank of several groups keeps in any case: another rank may have asked in vain elsewhere."""
+SERIES_LENGTH = 1 << 26
+"""Distance between the first rounds of two series."""
 
 
 class StandbySum:
@@ -85,6 +91,8 @@ class StandbySum:
         Number of pieces that this rank has computed for others.
     ended : bool
         Whether this rank must end its rounds: another rank has asked it to, or all holders of a piece have failed.
+    longest_bytes : int
+        Length of the longest part so far.
     counts : ExchangeCounts
         Updated by the driver.
     """
@@ -106,7 +114,9 @@ class StandbySum:
         self._own = holders.own(rank)
         self._other_owners = set(holders.owners.get(self._group, ())) - {rank}
         self._rounds: dict[int, RoundParts] = {}
-        self._totals: dict[int, Array] = {}
+        self._totals: dict[int, tuple[Array, int]] = {}  # with their labels
+        self._series = range(SERIES_LENGTH)
+        self._conflicts: set[int] = set()  # a round of each series that has one
         self._round_of = dict.fromkeys(holders.groups.partners(rank), 0)
         self._last_sent_round = 0
         self._patience = Patience(latency_s, bytes_per_s)
@@ -120,7 +130,7 @@ class StandbySum:
         self._n_unanswered: Counter[int] = Counter()
         self.computed: list[int] = []
         self.compute_s = 0.0
-        self.n_standby = 0
+        self.n_standby = self.longest_bytes = 0
         self.ended = False
         self.counts = ExchangeCounts()
 
@@ -133,6 +143,28 @@ class StandbySum:
     def n_unanswered(self) -> int:
         """Number of requests without an answer. A rank may only leave when there are none."""
         return self._n_unanswered.total()
+
+    @property
+    def has_conflict(self) -> bool:
+        """Whether the rounds of this series cannot go on."""
+        return any(round_ in self._series for round_ in self._conflicts)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether another rank has completed more than the round in progress."""
+        return max(self._round_of.values(), default=0) > self.round + 1
+
+    def report_conflict(self) -> None:
+        """Make the other ranks leave this series, too."""
+        self._send_to_all(Message(Kind.CONFLICT, self.round))
+
+    def begin_series(self) -> None:
+        """Drop the rounds so far, and go on with the first one of the next series. All ranks must do so."""
+        self.round = self._last_sent_round = self._series.stop
+        self._series = range(self.round, self.round + SERIES_LENGTH)
+        self._rounds = {round_: parts for round_, parts in self._rounds.items() if round_ >= self.round}
+        self._conflicts = {round_ for round_ in self._conflicts if round_ >= self.round}
+        self._totals.clear()
 
     def ranks_failed(self, ranks: Iterable[int]) -> None:
         """Continue without ranks that have failed."""
@@ -164,6 +196,8 @@ class StandbySum:
         if kind == Kind.NEVER and sender not in self.left:
             self.left.add(sender)
             self.ended |= bool(self.lost())
+        if kind == Kind.CONFLICT:
+            self._conflicts.add(round_)
         if kind == Kind.REQUEST:
             self._put(sender, self._answer(sender, round_, number)._replace(answers=True))
         if not answers and sender in self._round_of:
@@ -171,8 +205,13 @@ class StandbySum:
         if value is None:
             return
         ahead = round_ - self.round
+        if self.round < self._series.stop <= round_:
+            ahead = round_ - self._series.stop + 1
         if 0 <= ahead <= MAX_AHEAD and (ahead - 1) * value.nbytes * len(self._round_of) <= MAX_AHEAD_BYTES:
-            self._parts_of(round_).add(message, self._clock())
+            if (parts := self._parts_of(round_)).belongs_to(message.label):
+                parts.add(message, self._clock())
+            else:
+                self._conflicts.add(round_)
         elif kind == Kind.SUM and ahead == -1 and number + 1 == self._holders.own(sender).stop:
             self.late.discard(sender)  # it was hardly late
 
@@ -197,9 +236,15 @@ class StandbySum:
             sorted(now.missing) or [piece for group in groups for piece in self._holders.pieces(group)] or self._pieces
         )
 
-    def total(self) -> Generator[ComputePiece | Wait, None, Array]:
-        """Go through one round, and return the sum of all pieces, which the caller must not change."""
+    def total(self, label: int = 0) -> Generator[ComputePiece | Wait, None, Array]:
+        """Go through one round, and return the sum of all pieces, which the caller must not change.
+
+        If labels may differ, the caller must leave the round as soon as it `has_conflict`.
+        """
         now = self._parts_of(self.round)
+        while not now.belongs_to(label):
+            self._conflicts.add(self.round)
+            yield Wait(0.0)
         self.computed.clear()
         patience, before_s = self._patience, self.compute_s
         for piece in sorted(self._own, key=lambda piece: (not self._all_late(piece), piece)):
@@ -244,7 +289,7 @@ class StandbySum:
         self.late = self._late_in(now) | self.failed
         total = now.total()
         del self._rounds[self.round]
-        self._totals[self.round] = total
+        self._totals[self.round] = total, now.label or 0
         self._shorten_outboxes(total)
         self.round += 1
         if self.round - self._last_sent_round > MAX_SILENT_ROUNDS:
@@ -300,10 +345,11 @@ class StandbySum:
         if piece not in now.missing:
             return
         action = self._compute_action
-        action.piece, began_s = piece, self._clock()
+        action.piece, action.value, began_s = piece, None, self._clock()  # a round that was left may have set a value
         yield action
         if action.value is not None:
             now.add_computed(piece, as_term(action.value))
+            self.longest_bytes = max(self.longest_bytes, now.part_bytes)
             action.value = None
             self.computed.append(piece)
             self.n_standby += piece not in self._own
@@ -357,7 +403,7 @@ class StandbySum:
         outbox = self.outboxes.setdefault(rank, deque())
         oldest = self.round if rank in self.late else self.round - 1
         if outbox and outbox[0].round < oldest:
-            kept = [old for old in outbox if old.answers or old.kind == Kind.REQUEST or old.round >= oldest]
+            kept = [old for old in outbox if old.answers or old.kind in (Kind.REQUEST, Kind.END) or old.round >= oldest]
             outbox.clear()
             outbox.extend(kept)
         outbox.append(message)
@@ -397,10 +443,13 @@ class StandbySum:
         """Return the answer to a request."""
         if round_ >= self.round and self._rank in self.left:
             return Message(Kind.NEVER, round_)
-        if (total := self._totals.get(round_)) is None:
+        if round_ < self._series.start:
+            return Message(Kind.CONFLICT, round_)
+        if round_ not in self._totals:
             found = self._parts_of(round_).answer(sender, piece) if round_ >= self.round else None
             return found or Message(Kind.NOT_YET, round_)
+        total, label = self._totals[round_]
         n_parts = 1 if piece == ALL_PIECES else n_parts_of(total, self._holders)
         part = self._groups.part_of(self._rank if piece == ANY_PIECE else sender, n_parts)
         kind = Kind.TOTAL if n_parts == 1 else Kind.PART
-        return message_with(kind, round_, part, cut(total, part, n_parts), n_parts, total.shape)
+        return message_with(kind, round_, part, cut(total, part, n_parts), n_parts, total.shape, label)

@@ -42,6 +42,27 @@ class Kind(IntEnum):
     """A piece as a packed `SparseTerm`."""
     NEVER = 10
     """The answer of a rank that has ended its sums before this round."""
+    CONFLICT = 11
+    """Reports that the sums of this round's series cannot go on: their labels differ, or the sender has ended them."""
+
+    # The kinds from here on are those of `goco_mpi.protocol.standby.agreement`.
+    PREPARE = 12
+    """Asks a voter to accept no lower ballot."""
+    PROMISE = 13
+    """Agrees to that, with the value that the voter has accepted last. The label is that ballot plus 1."""
+    OFFER = 14
+    """Asks a voter to accept a value."""
+    ACCEPTANCE = 15
+    REFUSAL = 16
+    """Has the higher ballot to which a voter has agreed."""
+    CHOSEN = 17
+    """Has the chosen value; or for a voter only the ballot in which it was offered."""
+    PASSED = 18
+    """Reports that a rank needs no earlier choice any more."""
+    QUESTION = 19
+    """Asks the other of two ranks whether it is running."""
+    PRESENT = 20
+    """Answers that, with the number of choices that it knows."""
 
 
 def n_parts_of(value: Term, holders: PieceHolders) -> int:
@@ -49,11 +70,13 @@ def n_parts_of(value: Term, holders: PieceHolders) -> int:
     return holders.n_teams if value.size > MAX_WHOLE_SIZE else 1
 
 
-def message_with(kind: Kind, round_: int, number: int, part: Term, n_parts: int, shape: tuple[int, ...]) -> Message:
+def message_with(
+    kind: Kind, round_: int, number: int, part: Term, n_parts: int, shape: tuple[int, ...], label: int = 0
+) -> Message:
     """Return the message with one part of an array of this shape. The part must never change."""
     if isinstance(part, SparseTerm) and len(part.values) * (8 + part.dtype.itemsize) < part.size * part.dtype.itemsize:
         kind, part = Kind.SPARSE_PIECE, part.packed()
-    return Message(kind, round_, number, read_only(dense(part)), False, n_parts, shape if n_parts > 1 else ())
+    return Message(kind, round_, number, read_only(dense(part)), False, n_parts, shape if n_parts > 1 else (), label)
 
 
 def bytes_of_round(total: Term, holders: PieceHolders) -> int:

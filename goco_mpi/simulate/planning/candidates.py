@@ -242,7 +242,7 @@ class Planner:
 
     @property
     def _rows_each(self) -> float:
-        return self._problem.train.n_samples / self._n_workers
+        return self._problem.train.n_rows / self._n_workers
 
     def _usual_gradient_s(self) -> float:
         """Return the median time of a gradient without replication."""

@@ -39,7 +39,7 @@ class SharedStates:
         """Continue with the sum of a round."""
         round_ = self._round_of[id(state)] = self._round_of[id(state)] + 1
         if round_ not in self._after:
-            self._after[round_] = copy.deepcopy(state)
+            self._after[round_] = copy.copy(state)
             self._method.receive(self._after[round_], *arguments)
             for old in range(min(self._after), min(self._round_of.values())):
                 del self._after[old]

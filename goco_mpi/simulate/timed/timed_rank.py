@@ -173,6 +173,7 @@ class TimedRank:
         elif isinstance(action, ComputePiece):
             self._compute_piece(action)
         else:
+            assert isinstance(action, Wait)  # simulated ranks round alike, and agree on nothing
             self._wait(action)
 
     def _wait(self, action: Wait) -> None:

@@ -10,19 +10,28 @@ that is a little too far is accepted too, as a better one would cost another rou
 and y = g(x + t d) - g(x) is added to H, unless it shows no curvature. Before the first pair H is the step size. Many
 more pairs are kept than the usual ten, as arithmetic is cheap compared with a round: the last 100, or as many as fit
 into 64 MiB.
+
+References
+----------
+Nocedal & Wright, "Numerical optimization", 2006, algorithm 7.4.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import numpy as np
 
 from goco_mpi.core.methods.allreduce import Allreduce
 from goco_mpi.core.methods.base import Array, State, WorkerContext
-from goco_mpi.core.solvers.inverse_hessian import Pairs, add_pair, times
 
+Pairs = deque[tuple[Array, Array, float]]
+"""Steps s and changes y, the oldest first, with 1 / s'y."""
+
+NO_CURVATURE = 1e-10
+"""Cosine of the angle between s and y up to which they may be rounding errors."""
 MAX_PAIRS = 100
 MAX_PAIRS_BYTES = 64 << 20
 ROUNDING = 8.0 * float(np.finfo(np.float64).eps)
@@ -32,7 +41,7 @@ TOO_FAR = 0.9
 
 
 @dataclass
-class SolverState(State):
+class TrialState(State):
     """``params`` is the trial ``base`` + ``length`` ``direction``.
 
     ``gradient`` is that at the base, None before the first.
@@ -47,18 +56,18 @@ class SolverState(State):
     resting: bool = field(default=False, init=False)
 
 
-class LbfgsSolver(Allreduce[SolverState]):
-    """See the module."""
+class AllreduceLbfgs(Allreduce[TrialState]):
+    """The baseline ``method.solver = 'lbfgs'`` of an allreduce or a master."""
 
     steps = False
     sensitive = True
 
-    def start(self, params: Array, context: WorkerContext) -> SolverState:
+    def start(self, params: Array, context: WorkerContext) -> TrialState:
         """Return a state without a gradient."""
         pairs: Pairs = deque(maxlen=max_pairs(params.size))
-        return SolverState(params.copy(), params.copy(), np.zeros_like(params), pairs)
+        return TrialState(params.copy(), params.copy(), np.zeros_like(params), pairs)
 
-    def advance(self, state: SolverState, mean: Array, step_size: float) -> None:
+    def advance(self, state: TrialState, mean: Array, step_size: float) -> None:
         """Accept the trial, or shorten the step."""
         if state.resting:
             return
@@ -104,7 +113,7 @@ def is_rounding(gradient: Array, params: Array, first_norm: float, step_size: fl
     return float(np.linalg.norm(gradient)) <= ROUNDING * largest
 
 
-def _turn(state: SolverState, gradient: Array, step_size: float) -> None:
+def _turn(state: TrialState, gradient: Array, step_size: float) -> None:
     """Choose a new direction at the base, and try a step of length 1."""
     if is_rounding(gradient, state.base, state.first_norm, step_size):
         state.resting = True
@@ -123,3 +132,37 @@ def _direction(pairs: Pairs, gradient: Array, step_size: float) -> Array:
         _, y, inverse = pairs[-1]
         scale = 1.0 / (inverse * float(y @ y))
     return -times(pairs, gradient, lambda vector: scale * vector)
+
+
+def add_pair(pairs: Pairs, s: Array, y: Array) -> None:
+    """Add a step, unless it shows no curvature."""
+    product = float(s @ y)
+    if product > NO_CURVATURE * float(np.linalg.norm(s)) * float(np.linalg.norm(y)):
+        pairs.append((s, y, 1.0 / product))
+
+
+def times(pairs: Pairs, vector: Array, first: Callable[[Array], Array]) -> Array:
+    """Return H times a vector, by two loops over the pairs.
+
+    Parameters
+    ----------
+    pairs : deque
+    vector : ndarray of shape (n_params,)
+    first : callable (ndarray) -> ndarray
+        Returns the first estimate H_0 times a vector.
+
+    Examples
+    --------
+    >>> pairs: Pairs = deque()
+    >>> add_pair(pairs, np.array([1.0, 0.0]), np.array([4.0, 0.0]))
+    >>> times(pairs, np.array([4.0, 3.0]), lambda vector: vector).tolist()
+    [1.0, 3.0]
+    """
+    result, used = vector.copy(), []
+    for s, y, inverse in reversed(pairs):
+        used.append(inverse * float(s @ result))
+        result -= used[-1] * y
+    result = first(result)
+    for s, y, inverse in pairs:
+        result += (used.pop() - inverse * float(y @ result)) * s
+    return result

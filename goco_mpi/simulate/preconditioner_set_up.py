@@ -8,20 +8,19 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from goco_mpi.config.layout import Layout
-from goco_mpi.config.preconditioning import precondition
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import Method, State, WorkerContext
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.preconditioning.preconditioned import Preconditioned
-from goco_mpi.core.preconditioning.shard_holders import shard_holders
-from goco_mpi.core.solvers.shard_terms import RowTerms, Term
+from goco_mpi.core.methods.preconditioned import Preconditioned
+from goco_mpi.core.standby.piece_holders import shard_holders
+from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.stragglers import StragglerModel
+from goco_mpi.core.sums import computed_alone
 from goco_mpi.core.vectors import Array
 from goco_mpi.simulate.timed import Network, Pacing
 
 
-class PreconditionerSums:
+class PreconditionerSetUp:
     """The set-up of preconditioned gossip. ``disturbed`` adds rounding errors to each sum, as another processor would.
 
     Attributes
@@ -34,21 +33,17 @@ class PreconditionerSums:
         self._layout, self._local_objectives = layout, local_objectives
         self._holders = holders = shard_holders(layout.placement)
         self._sums: list[tuple[float, int]] = []
-        placement = layout.placement
-        owning = [local.owning(np.ones(local.n_shards, np.bool_), placement.n_shards) for local in local_objectives]
+        problem = layout.contexts(local_objectives)[0].problem
+        assert problem is not None  # the models are built in
+        computation = layout.preconditioning(problem)
 
-        def rows(shard: int) -> WeightedRows:
-            worker = placement.holders(shard)[0]
-            return owning[worker].rows_of(placement.shards_of(worker).index(shard))
-
-        def add_up(term: Callable[[int], Term], work: float) -> Array:
+        def add_up(term: Callable[[int], Term]) -> Array:
             total = holders.total(lambda piece: term(holders.shards[piece]))
-            self._sums.append((work, total.size))
+            self._sums.append((computation.next_sum.work, total.size))
             return np.nextafter(total, total * np.resize([0.0, 2.0], total.size)) if disturbed else total
 
-        terms = RowTerms(local_objectives[0].objective, rows, placement.n_shards, layout.config.seed)
         self.method = Preconditioned(layout.method)
-        self.method.matrix, self.schedule = precondition(layout, terms, add_up)
+        self.method.matrix, self.schedule = computed_alone(computation, add_up)
 
     def seconds(self, stragglers: StragglerModel, cost: CostModel) -> float:
         """Return the simulated time after which half of the ranks have all sums."""

@@ -1,0 +1,153 @@
+"""``method.preconditioned = true``: any gossip method with P^-1 g in place of each gradient g.
+
+That is the same method in the variables P^(1/2) x. All ranks share one P
+(`goco_mpi.core.solvers.fixed_preconditioner`), which `precondition` computes before the first round.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+
+from goco_mpi.core import step_size, vectors
+from goco_mpi.core.methods import method_class
+from goco_mpi.core.methods.base import Array, Gradient, State, WorkerContext, Wrapper
+from goco_mpi.core.methods.options import MethodOptions
+from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.placement import Placement
+from goco_mpi.core.problem import Problem
+from goco_mpi.core.solvers.fixed_preconditioner import (
+    FixedPreconditioner,
+    curvature_of_all,
+    curvature_of_each_shard,
+    fixed_preconditioner,
+)
+from goco_mpi.core.step_size import StepSchedule
+from goco_mpi.core.sums import Sums
+
+CLASSIFICATION_RATE, CLASSIFICATION_DECAY = 1.9, 200.0
+"""The first learning rate, and the limit of round times learning rate. The curvature falls far below that of P."""
+REGRESSION_DECAY = 30.0
+ROUNDS_PER_AGE = 10
+"""Rounds after which a neighbour's parameters may be one round older than the worker's own."""
+
+
+def precondition(
+    problem: Problem, options: MethodOptions, placement: Placement, encoding_weights: Array
+) -> Sums[tuple[FixedPreconditioner, StepSchedule]]:
+    """Return the preconditioner and the learning rates.
+
+    Raises
+    ------
+    InputError
+        If no model can be fitted to these features.
+    """
+    matrix, bound = yield from fixed_preconditioner(problem, placement.n_workers / float(placement.replication.mean()))
+    if options.learning_rate is not None:
+        return matrix, StepSchedule(options.learning_rate * options.learning_rate_scale, options.decay_rounds)
+    method, classifies = method_class(options.kind), not problem.objective.is_regression
+    whole = yield from curvature_of_all(problem, matrix, bound)
+    is_cautious = method.reaches_optimum or options.late_gradients == "reuse" or options.batch_size is not None
+    if classifies and not is_cautious:  # gradients are bounded, so that the decay makes up for a step that is too long
+        curvature = whole / CLASSIFICATION_RATE
+    else:
+        # The shards of a rank exceed F in different directions, so that their squares add up.
+        weights = encoding_weights * placement.n_workers / placement.n_shards
+        excess = weights * np.maximum((yield curvature_of_each_shard(matrix, bound)) - whole, 0.0)
+        of_ranks = float((whole * weights.sum(axis=1) + np.linalg.norm(excess, axis=1)).max())
+        curvature = max(whole, of_ranks / step_size.STABLE) * (2.0 if is_cautious else 1.0)
+    decay = CLASSIFICATION_DECAY if classifies and options.batch_size is None else REGRESSION_DECAY
+    tau = None if method.reaches_optimum else max(float(round(decay * curvature)), 1.0)
+    first = step_size.from_curvature(curvature, options.learning_rate_scale)
+    return matrix, StepSchedule(first, options.decay_rounds or tau)
+
+
+class Preconditioned(Wrapper[State]):
+    """Changes the gradients of another method, whose states and messages stay as they are.
+
+    Attributes
+    ----------
+    matrix : FixedPreconditioner
+        To be set before `start` and the first gradient.
+    """
+
+    matrix: FixedPreconditioner
+
+    def start(self, params: Array, context: WorkerContext) -> Any:
+        """Return the first state of the inner method."""
+        return self._inner.start(self.matrix.first_params(params), context)
+
+    def send(self, state: State, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
+        """Take the inner method's step with the preconditioned gradient.
+
+        A slow rank's gradient is from earlier parameters. Steps are so long that the others may have gone its whole way
+        since then. Only the rest of that way is used.
+        """
+        if gradient is not None:
+            direction = self.matrix.solve(gradient.vector)
+            gone = vectors.dot(gradient.vector, gradient.params - state.params)
+            if gone > 0.0:
+                direction *= 1.0 - gone / max(vectors.dot(gradient.vector, direction), gone)
+            gradient = Gradient(direction, gradient.params, gradient.part)
+        self._inner.send(state, gradient, step_size, round_, out)
+
+    def resumed(self, state: State, context: WorkerContext) -> Any:
+        """See `Method`."""
+        return self._inner.resumed(state, context)
+
+
+@dataclass
+class RecentParamsState(State):
+    """The state of the inner method, and the round of the last message."""
+
+    inner: State
+    round: int = -1
+
+
+class RecentParams(Wrapper[RecentParamsState]):
+    """Mixes only recent parameters in the first rounds. Older ones are far behind, and would undo the first long steps.
+
+    A slow rank skips rounds. Its message then has the number of the present round, but the parameters of an earlier
+    one. Each message therefore ends with that lag.
+    """
+
+    def _inner_state(self, state: RecentParamsState) -> State:
+        return state.inner
+
+    def message_size(self, n_params: int) -> int:
+        """Return the length of the inner method's message and the lag."""
+        return self._inner.message_size(n_params) + 1
+
+    def start(self, params: Array, context: WorkerContext) -> RecentParamsState:
+        """See `Method`."""
+        inner = self._inner.start(params, context)
+        return RecentParamsState(inner.params, inner)
+
+    def resumed(self, state: RecentParamsState, context: WorkerContext) -> RecentParamsState:
+        """See `Method`."""
+        inner = self._inner.resumed(state.inner, context)
+        return RecentParamsState(inner.params, inner, state.round)
+
+    def send(
+        self, state: RecentParamsState, gradient: Gradient | None, step_size: float, round_: int, out: Array
+    ) -> None:
+        """Append the rounds since the last message, if the worker has skipped some."""
+        out[-1] = round_ - state.round if round_ > state.round + 1 else 0
+        state.round = round_
+        self._inner.send(state.inner, gradient, step_size, round_, out[:-1])
+
+    def receive(
+        self, state: RecentParamsState, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float
+    ) -> None:
+        """Mix. From the round in which the limit reaches that of ``mixing``, lags do not count."""
+        max_age = state.round // ROUNDS_PER_AGE + int(own[-1])
+        is_early = max_age < mixing.max_age
+        messages = [
+            one if one.value is None else Received(one.value[:-1], one.age + int(one.value[-1]) * is_early)
+            for one in inbox
+        ]
+        super().receive(state, own[:-1], messages, Mixing(mixing.weights, max_age) if is_early else mixing, step_size)
+        state.params = state.inner.params

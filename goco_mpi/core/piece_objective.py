@@ -1,0 +1,84 @@
+"""The local objective of a rank that reads some of its shards only when it first needs them."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Iterator, Sequence
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.core.local_objective import Array, RowObjective
+from goco_mpi.core.objectives import Objective, WeightedRows
+
+
+class PieceObjective(RowObjective):
+    """A built-in model on shards that are separate pieces. Its loss includes no shard until `owning`.
+
+    Parameters
+    ----------
+    objective : Objective
+    sizes : sequence of int
+        Rows of each shard.
+    weights : ndarray of shape (n_shards,)
+    rows : callable (place) -> WeightedRows
+        Returns a shard, with the weights of its rows in F, and always the same object.
+    n_all_shards : int
+        M, the number of shards of all workers.
+    test : WeightedRows or None
+        None if the other ranks have all test rows.
+    """
+
+    def __init__(
+        self,
+        objective: Objective,
+        sizes: Sequence[int],
+        weights: Array,
+        rows: Callable[[int], WeightedRows],
+        n_all_shards: int,
+        test: WeightedRows | None,
+    ) -> None:
+        self.objective, self.n_params, self.quadratic = objective, objective.n_params, objective.quadratic
+        self.n_shards, self.n_rows, self.weights = len(sizes), sum(sizes), weights
+        self._rows, self._n_all_shards, self._test = rows, n_all_shards, test
+        self._owned: list[int] = []
+
+    def rows_of(self, shard: int) -> WeightedRows:
+        """See `RowObjective`."""
+        rows = self._rows(shard)
+        return rows.part(slice(0, rows.n_rows), 1.0 / self._n_all_shards)
+
+    def reweighted(self, weights: Array) -> PieceObjective:
+        """See `LocalObjective`."""
+        result = copy.copy(self)
+        result.weights = weights
+        return result
+
+    def owning(self, owned: NDArray[np.bool_], n_shards: int) -> PieceObjective:
+        """See `LocalObjective`. No shard is read."""
+        result = copy.copy(self)
+        result._owned = np.flatnonzero(owned).tolist()
+        return result
+
+    def gradient_blocks(self, params: Array, out: Array, shard: int | None = None) -> Iterator[None]:
+        """See `LocalObjective`."""
+        out[:] = 0.0
+        for place in range(self.n_shards) if shard is None else (shard,):
+            out += self.weights[place] * self._n_all_shards * self.objective.gradient(params, self.rows_of(place))
+            yield
+
+    def loss(self, params: Array) -> float:
+        """See `LocalObjective`."""
+        return float(sum(self.objective.loss(params, self.rows_of(place)) for place in self._owned))
+
+    def loss_and_gradient(self, params: Array) -> tuple[float, Array]:
+        """See `RowObjective`."""
+        loss, gradient, part = 0.0, np.zeros(self.n_params), np.empty(self.n_params)
+        for place in self._owned:
+            loss += self.term(params, place, part)
+            gradient += part
+        return loss, gradient
+
+    def test_scores(self, params: Array) -> tuple[float, int] | None:
+        """See `LocalObjective`."""
+        return None if self._test is None else self._scores(params, self._test)

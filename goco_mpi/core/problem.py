@@ -1,0 +1,374 @@
+"""The function that is minimised, as a sum over pieces of rows. `fit`, ``goco run`` and simulations all have one.
+
+F(x) = sum over pieces, sum over their rows: weight * loss(x; row) + penalty(x)
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.core import vectors
+from goco_mpi.core.objectives import LeastSquares, Objective, WeightedRows
+from goco_mpi.core.objectives.passes import GradientPass, moments
+from goco_mpi.core.random_streams import Purpose, stream
+from goco_mpi.core.standby.terms import SparseTerm, Term
+from goco_mpi.core.sums import Sum, Sums, agreed
+from goco_mpi.core.vectors import Array
+from goco_mpi.errors import ArgumentError
+
+EPSILON = float(np.finfo(np.float64).eps)
+MAX_WHOLE = 2048
+"""Largest number of columns whose Hessian is used whole. Data with more are *wide*."""
+MAX_OFFSET = 16.0
+"""Ratio of mean to deviation from which a column is centred."""
+MIN_SQUARE, MAX_SQUARE = 1e-280, 1e280
+"""Range of the mean square of a column in which no product underflows or overflows."""
+MAX_SPARSE_FILL = 0.25
+"""Part of the columns up to which the term of a piece is sparse."""
+
+
+@dataclass(frozen=True, eq=False)
+class Columns:
+    """The columns that a solver uses.
+
+    It leaves out those that are empty, or constant beside an intercept. It centres those whose mean is far larger than
+    their deviation. It does not scale any: floating-point arithmetic is as exact in any unit.
+
+    A solver's *point* has their coefficients, for shifted features and targets. The model's *parameters* have those of
+    all columns, for the data as they are.
+
+    Attributes
+    ----------
+    n_all : int
+        Number of all columns, with that of the intercept.
+    used : ndarray of int
+    has_intercept : bool
+        Whether the last column is 1 in all rows, and has no penalty.
+    shift : ndarray of shape (n_all,) or None
+    target_shift : float
+    constants : dict of int to float
+        The value of each constant column that is left out.
+    squares : ndarray like ``used``
+        The weighted mean square of each shifted column.
+    counts : ndarray like ``used``
+        For wide data, the number of rows in which a column has an entry.
+    weight, mean_target : float
+        The sum of the weights, and the weighted mean of the shifted targets.
+    n_rows, n_entries : int
+        Numbers of the rows with a weight above 0, and of the stored features.
+    resolution : float
+        Relative rounding error of the stored features.
+    """
+
+    n_all: int
+    used: NDArray[np.intp]
+    has_intercept: bool = False
+    shift: Array | None = None
+    target_shift: float = 0.0
+    constants: dict[int, float] = field(default_factory=dict)
+    squares: Array = field(default_factory=lambda: np.empty(0))
+    counts: NDArray[np.float32] = field(default_factory=lambda: np.empty(0, np.float32))
+    weight: float = 0.0
+    mean_target: float = 0.0
+    n_rows: int = 0
+    n_entries: int = 0
+    resolution: float = EPSILON
+
+    @property
+    def is_dense(self) -> bool:
+        """Whether most entries of these columns are stored."""
+        return 2 * self.n_entries > self.n_rows * len(self.used)
+
+    def places(self) -> NDArray[np.int32]:
+        """Return the place of each column in ``used``, or -1."""
+        places = np.full(self.n_all, -1, np.int32)
+        places[self.used] = np.arange(len(self.used), dtype=np.int32)
+        return places
+
+    def point(self, params: Array) -> Array:
+        """Return the point with the same outputs as these parameters."""
+        table = params.reshape(self.n_all, -1)
+        point = table[self.used]
+        if self.has_intercept:
+            point[-1] += self._offset(table) + sum(value * table[column] for column, value in self.constants.items())
+        return point.reshape(-1)
+
+    def first_point(self, objective: Objective, params: Array | None) -> Array:
+        """Return the point of a warm start, or without parameters that of a model with only an intercept."""
+        if params is not None:
+            return self.point(params)
+        point = np.zeros(len(self.used) * objective.n_outputs)
+        if self.has_intercept:
+            point[-objective.n_outputs :] = objective.first_intercept(self.mean_target)
+        return point
+
+    def params(self, point: Array, n_outputs: int) -> Array:
+        """Return the parameters of a point."""
+        table = np.zeros((self.n_all, n_outputs))
+        vectors.each(table.__setitem__, self.used, point.reshape(-1, n_outputs))
+        if self.has_intercept:
+            table[-1] -= self._offset(table)
+        return table.reshape(-1)
+
+    def _offset(self, table: Array) -> Array | float:
+        return (0.0 if self.shift is None else np.einsum("i,ik", self.shift, table)) - self.target_shift
+
+
+class Piece:
+    """The rows of a piece, and the places of their columns among those that a solver uses.
+
+    Attributes
+    ----------
+    rows : WeightedRows
+        With the shifts of ``columns``.
+    columns : Columns
+    """
+
+    def __init__(self, rows: WeightedRows, columns: Columns) -> None:
+        self.rows, self.columns = rows, columns
+        own = rows.matrix.columns
+        self._is_whole = rows.matrix.n_columns == len(columns.used) and (
+            isinstance(own, slice) or np.array_equal(own, columns.used)
+        )
+        if not self._is_whole:
+            places = columns.places()[own]
+            self._kept = slice(None) if places.min(initial=0) >= 0 else np.flatnonzero(places >= 0)
+            self._places = places[self._kept].astype(np.intp)
+
+    def own(self, table: Array) -> Array:
+        """Return a table with a row for each column of the solver as one for ``rows.matrix.columns``."""
+        if self._is_whole:
+            return table
+        taken = vectors.empty(len(self._places), table.shape[1])
+        vectors.each(lambda places, out: table.take(places, 0, out, "clip"), self._places, taken)
+        if isinstance(self._kept, slice):
+            return taken
+        result = np.zeros((self.rows.matrix.n_columns, table.shape[1]))
+        result[self._kept] = taken
+        return result
+
+    def term(self, vector: Array, width: int) -> Term:
+        """Return the term of a vector with ``width`` numbers for each of ``rows.matrix.columns``, and a rest."""
+        if self._is_whole:
+            return vector
+        end, size = self.rows.matrix.n_columns * width, len(self.columns.used) * width
+        values, rest = vector[:end].reshape(-1, width)[self._kept].reshape(-1), vector[end:]
+        places = self._places if width == 1 else (self._places[:, None] * width + np.arange(width)).reshape(-1)
+        if len(vector) <= MAX_SPARSE_FILL * size:
+            return SparseTerm(np.append(places, size + np.arange(len(rest))), np.append(values, rest), size + len(rest))
+        result = vectors.zeros(size + len(rest))
+        vectors.each(result.__setitem__, places, values)
+        result[size:] = rest
+        return result
+
+    @cached_property
+    def norms(self) -> Array:
+        """The squared norm of each row, with columns of equal size. A row with a rare column has a large one."""
+        from goco_mpi.core.objectives.gram import row_norms
+
+        factors = np.zeros(self.columns.n_all)
+        factors[self.columns.used] = 1.0 / self.columns.squares
+        with np.errstate(over="ignore"):
+            return np.where(self.rows.weights > 0.0, row_norms(self.rows.matrix, factors), 0.0)
+
+
+class Problem:
+    """A linear model on pieces of rows. A piece is read and prepared when this rank first computes it.
+
+    Parameters
+    ----------
+    objective : Objective
+        The loss and the penalty.
+    rows : callable (piece) -> WeightedRows
+        Returns a piece that this rank holds, with the weights of its rows in F.
+    n_pieces : int
+        Number of the pieces of all ranks.
+    intercept : bool
+        Whether the last column is an intercept, which does not count in the norm of a solution.
+    seed : int
+    """
+
+    def __init__(
+        self, objective: Objective, rows: Callable[[int], WeightedRows], n_pieces: int, intercept: bool, seed: int = 0
+    ) -> None:
+        self.objective, self.n_pieces, self.intercept = objective, n_pieces, intercept
+        self.rows, self._seed = rows, seed
+        self._pieces: dict[tuple[int, float], Piece] = {}
+
+    def piece(self, piece: int, columns: Columns, fraction: float = 1.0) -> Piece:
+        """Return a piece, or always the same random ``fraction`` of its rows."""
+        found = self._pieces.get((piece, fraction))
+        if found is not None and found.columns is columns:
+            return found
+        rows = self.rows(piece)
+        if fraction < 1.0:
+            n_all, n = rows.n_rows, math.ceil(fraction * rows.n_rows)
+            rows = rows.chosen(np.sort(self.random(piece).choice(n_all, n, replace=False, shuffle=False)))
+            rows = replace(rows, weights=rows.weights * (n_all / max(n, 1)))
+        if columns.shift is not None:
+            rows.cache.pop("matrix", None)  # its tiles are of no more use
+            rows = replace(rows, shift=columns.shift[: rows.features.shape[1]])
+            if found is not None and found.columns.shift is columns.shift:
+                rows.cache["matrix"] = found.rows.matrix
+        if columns.target_shift:
+            rows = rows.changed(targets=vectors.mapped(lambda targets: targets - columns.target_shift, rows.targets))
+        found = self._pieces[piece, fraction] = Piece(rows, columns)
+        return found
+
+    def random(self, piece: int) -> np.random.Generator:
+        """Return the random numbers of a piece, which are the same for all its holders."""
+        return stream(self._seed, Purpose.SAMPLE, piece)
+
+    def gradient_sum(self, point: Array, columns: Columns, fraction: float = 1.0) -> Sum:
+        """Return the sum for the gradient of the loss, followed by that loss; estimated from a ``fraction`` of rows."""
+        n_outputs = self.objective.n_outputs
+
+        def term(piece: int) -> Term:
+            found = self.piece(piece, columns, fraction)
+            own = found.own(point.reshape(-1, n_outputs)).reshape(-1)
+            vector = vectors.zeros(len(own) + 1)
+            vector[-1] = GradientPass(self.objective, own, found.rows, vector[:-1]).run()
+            return found.term(vector, n_outputs)
+
+        return Sum("gradient", term, fraction)
+
+
+@dataclass(frozen=True, eq=False)
+class CustomProblem:
+    """An objective of the user's own, of which only the loss and the gradient of each piece are known.
+
+    Attributes
+    ----------
+    loss_and_gradient : callable (params, piece, out) -> float
+        Returns the part of F of a piece, and writes its gradient into ``out``.
+    """
+
+    loss_and_gradient: Callable[[Array, int, Array], float]
+
+    def gradient_sum(self, params: Array) -> Sum:
+        """Return the sum for the gradient of F, followed by F."""
+
+        def term(piece: int) -> Term:
+            vector = np.zeros(len(params) + 1)
+            vector[-1] = self.loss_and_gradient(params, piece, vector[:-1])
+            return vector
+
+        return Sum("gradient", term, is_custom=True)
+
+
+def measure_columns(problem: Problem) -> Sums[Columns]:
+    """Return the columns from one to three sums: counts for wide data, moments, and moments about large means.
+
+    Raises
+    ------
+    ArgumentError
+        If the rows have no weight, or values with which float64 cannot compute.
+    """
+    n_all = problem.objective.n_features
+    columns = Columns(n_all, np.arange(n_all))
+    if n_all > MAX_WHOLE:
+        counts = yield _count_sum(problem, columns)  # whole numbers have no rounding errors
+        used = np.flatnonzero(counts > 0.0)
+        columns = replace(columns, used=used, counts=counts[used].astype(np.float32))
+    while not columns.weight:
+        total = yield _moment_sum(problem, columns)
+        columns = yield from agreed(_with_moments(problem, columns, total))
+    return columns
+
+
+def column_sums(rows: WeightedRows) -> Array:
+    """Return the weighted sums of ``rows.matrix.columns`` and of their squares, shape (2, n_columns)."""
+    return moments(LeastSquares(1, 0.0), np.zeros((rows.matrix.n_columns, 1)), rows)[:, :, 0]
+
+
+def _count_sum(problem: Problem, columns: Columns) -> Sum:
+    def term(piece: int) -> Term:
+        found = problem.piece(piece, columns)
+        rows, matrix = found.rows, found.rows.matrix
+        if matrix.is_dense:
+            return np.full(matrix.n_columns, float(vectors.total(np.count_nonzero, rows.weights)))
+        return found.term(matrix.pull_back(np.ones((rows.n_rows, 1)), (0,)).reshape(-1), 1)
+
+    return Sum("counts", term)
+
+
+def _moment_sum(problem: Problem, columns: Columns) -> Sum:
+    def term(piece: int) -> Term:
+        found = problem.piece(piece, columns)
+        rows, n_rows = found.rows, vectors.total(np.count_nonzero, found.rows.weights)
+        weight, targets = vectors.total(np.sum, rows.weights), vectors.dot(rows.weights, rows.targets)
+        numbers = [weight, targets, n_rows, rows.features.size, n_rows * (rows.features.dtype == np.float32)]
+        return found.term(np.append(column_sums(rows).T, numbers), 2)
+
+    return Sum("moments", term)
+
+
+def _with_moments(problem: Problem, columns: Columns, total: Array) -> Columns:
+    """Return the columns with their statistics; or only with a shift, if they must be measured about it again."""
+    objective = problem.objective
+    weight, targets, n_rows, n_entries, n_single = total[-5:].tolist()
+    if not weight > 0.0:
+        raise ArgumentError("sample_weight must have a value above 0. Got only zeros.")
+    means, squares = total[:-5:2] / weight, total[1:-5:2] / weight
+    if error := _range_error(columns.used, means, squares, objective.strengths[:: objective.n_outputs]):
+        raise ArgumentError(error)
+    has_intercept = columns.used[-1:].tolist() == [columns.n_all - 1] and objective.penalty.is_free(-1)
+    if has_intercept and not problem.intercept:
+        # The user's own column of ones serves as well, except where the solution of smallest norm is sought.
+        has_intercept = bool(not objective.quadratic and abs(means[-1] - 1.0) + abs(squares[-1] - 1.0) < 1e-9)
+    kept = squares > MIN_SQUARE
+    if has_intercept and columns.shift is None:
+        offset = np.flatnonzero((kept & (means**2 * (1.0 + MAX_OFFSET**-2) > squares))[:-1])
+        if len(offset):
+            shift = np.zeros(columns.n_all)
+            shift[columns.used[offset]] = means[offset]
+            return replace(columns, shift=shift)
+    if columns.shift is not None:
+        centres = columns.shift[columns.used]
+        is_constant = (centres != 0.0) & (squares - means**2 <= (EPSILON * centres) ** 2 + 1e-8 * squares)
+        kept &= ~is_constant
+        columns = _without_shifts(columns, columns.used[is_constant].tolist())
+    target_shift = targets / weight if has_intercept and objective.quadratic else 0.0
+    index = slice(None) if kept.all() else kept
+    return replace(
+        columns,
+        used=columns.used[index],
+        has_intercept=has_intercept,
+        target_shift=target_shift,
+        squares=squares[index],
+        counts=columns.counts[index] if len(columns.counts) else columns.counts,
+        weight=weight,
+        mean_target=targets / weight - target_shift,
+        n_rows=round(n_rows),
+        n_entries=round(n_entries),
+        resolution=float(np.finfo(np.float32).eps) if n_single else EPSILON,
+    )
+
+
+def _without_shifts(columns: Columns, constant: list[int]) -> Columns:
+    """Return the columns with these as constants, which need no shift as their coefficients are 0."""
+    if columns.shift is None or not constant:
+        return columns
+    shift = columns.shift.copy()
+    shift[constant] = 0.0
+    constants = {column: float(columns.shift[column]) for column in constant}
+    return replace(columns, shift=shift if shift.any() else None, constants=constants)
+
+
+def _range_error(used: NDArray[np.intp], means: Array, squares: Array, l2: Array) -> str | None:
+    """Return a message if a column has values with which float64 cannot compute."""
+    if not squares.max(initial=0.0) < MAX_SQUARE:
+        place = int(np.argmin(squares < MAX_SQUARE))
+        if np.isnan(squares[place]):
+            return f"X contains NaN in feature {used[place]}. Fill in the missing values, or leave out their rows."
+        return f"X must have smaller values: feature {used[place]} contains infinity or exceeds 1e140. Scale it."
+    tiny = used[(squares <= MIN_SQUARE) & (means != 0.0)]
+    if not l2[tiny].all():
+        return f"X must have larger values: feature {tiny[l2[tiny] == 0.0][0]} is below 1e-140. Scale it."
+    return None

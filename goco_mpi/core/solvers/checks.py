@@ -1,0 +1,121 @@
+"""Judge whether a solver still makes progress, and whether its result is the one that the user expects."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+import numpy as np
+
+from goco_mpi.core.objectives.fused import combine
+from goco_mpi.core.objectives.passes import moments
+from goco_mpi.core.problem import EPSILON, MAX_WHOLE, Columns, Problem
+from goco_mpi.core.solvers.line_search import LineSearch
+from goco_mpi.core.solvers.preconditioner import TINY, Preconditioner
+from goco_mpi.core.standby.terms import Term
+from goco_mpi.core.sums import Sum, Sums, agreed
+from goco_mpi.core.vectors import Array
+
+ROUNDING = 1e-13
+"""Relative change of the loss that may be a rounding error."""
+MAX_OVERESTIMATE, MAX_OVERESTIMATE_OF_ROUGH = 2.0, 1e3
+"""Largest ratio of the preconditioner's curvature to the true one, if it should be accurate and if not."""
+MAX_STEPS = 2.0 * MAX_OVERESTIMATE_OF_ROUGH
+"""Steps ahead. They reach the end of an outlier's curvature even if an overestimate shortens them."""
+DEPENDENT = 1e12
+"""Inflation of the variance of a coefficient from which a message names its column."""
+
+SEPARABLE = "The features separate the classes, so that the coefficients grow without bound. Use a stronger L2 penalty."
+NOT_SMALLEST = (
+    f"With more than {MAX_WHOLE} features of different sizes and no penalty, the loss is the lowest, but the "
+    "coefficients may not be the smallest with that loss. If features depend on each other, use a small L2 penalty."
+)
+INFINITE_LOSS = "The targets, weights or first parameters must have smaller values: the loss is infinite."
+
+
+def loss_noise(value: float | None, output_size: float, columns: Columns, n_outputs: int) -> float:
+    """Return the possible rounding error of F. It grows with the size of the products that cancel in the outputs."""
+    value, of_outputs = abs(value or 0.0), 4.0 * EPSILON * output_size
+    of_logarithms = EPSILON * columns.weight * (n_outputs > 1)
+    return ROUNDING * value + of_outputs * (math.sqrt(value) + of_outputs) + of_logarithms
+
+
+@dataclass(frozen=True)
+class IdleCount:
+    """The number of sums in a row in which neither the loss nor the measure of convergence has fallen."""
+
+    n: int = 0
+    value: float = math.inf
+    measure: float = math.inf
+
+    def after(self, value: float, noise: float, measure: float) -> IdleCount:
+        """Return the count after a sum, given the loss, its possible rounding error, and a squared gradient norm."""
+        if value < self.value - noise or measure < 0.5 * self.measure:
+            return IdleCount(0, value, measure)
+        return self.plus_one()
+
+    def plus_one(self) -> IdleCount:
+        """Return the count after a sum without progress."""
+        return IdleCount(self.n + 1, self.value, self.measure)
+
+
+def check_curvature(
+    problem: Problem,
+    columns: Columns,
+    l2: Array,
+    matrix: Preconditioner,
+    search: LineSearch,
+    tolerance: float,
+    is_accurate: bool,
+) -> Sums[tuple[int | None, bool]]:
+    """Test in one sum whether a small Newton decrement means a small error.
+
+    It does not if one row with a huge value has all the curvature of a column. Each Newton step then only takes a
+    constant part of that curvature away, and the other rows have no say in the coefficient until all of it is gone. So
+    the diagonal of the preconditioner is compared with that of the Hessian up to 1 / ``tolerance`` steps ahead. At an
+    optimum the steps are tiny, and it is the same there.
+
+    Returns
+    -------
+    column : int or None
+        The column whose curvature is overestimated most, if that is too much.
+    is_endless : bool
+        Whether only an intercept has lost its curvature. It has no outliers, behind which there could be an optimum.
+    """
+    ahead, shape = matrix.solve(search.gradient), matrix.diagonal.shape
+    combine((ahead, [(1.0, search.point), (-1.0 / max(tolerance, 1.0 / MAX_STEPS), ahead)]))
+    ahead = yield from agreed(ahead)
+
+    def term(piece: int) -> Term:
+        found = problem.piece(piece, columns)
+        squares = moments(problem.objective, found.own(ahead.reshape(shape)), found.rows)[1]
+        return found.term(squares.reshape(-1), shape[1])
+
+    total = yield Sum("check", term)
+    ratios = (matrix.diagonal.reshape(-1) / (total + l2 + TINY)).reshape(shape).max(axis=1)
+    limit = MAX_OVERESTIMATE if is_accurate else MAX_OVERESTIMATE_OF_ROUGH
+    column = None if ratios.max() <= limit else int(columns.used[ratios.argmax()])
+    is_intercept = columns.has_intercept and ratios[:-1].max(initial=0.0) <= limit
+    return (yield from agreed((column, bool(is_intercept and ratios[-1] > MAX_OVERESTIMATE_OF_ROUGH))))
+
+
+def unbounded(column: int, columns: Columns) -> str:
+    """Return the warning for a coefficient whose curvature keeps falling."""
+    if columns.has_intercept and column == columns.n_all - 1:
+        return "An intercept grows without bound: a class has no weight or is separable, or all counts are 0."
+    return (
+        f"The coefficient of feature {column} does not settle: it separates the targets of some rows, or has extreme "
+        "outliers. Use a stronger L2 penalty, or remove the outliers."
+    )
+
+
+def stalled(columns: Columns, matrix: Preconditioner) -> str:
+    """Return the warning for a loss that stops falling before the optimum."""
+    variances = np.array([np.square(factor).sum(axis=0) for factor in matrix.factors]).T
+    inflation = (variances.reshape(-1, matrix.diagonal.shape[1]) * matrix.diagonal[matrix.head]).max(axis=1)
+    named = columns.used[matrix.head[inflation > DEPENDENT]]
+    named = named[named < columns.n_all - columns.has_intercept][:8].tolist()
+    cause = (
+        f"features {named} depend nearly on each other" if named else "features are nearly dependent or have outliers"
+    )
+    return f"Rounding errors stop the loss before its optimum, as {cause}. Remove some, or use a stronger L2 penalty."

@@ -1,0 +1,86 @@
+"""The state that every solver declares, and its result."""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from goco_mpi.core.problem import Columns
+from goco_mpi.core.sums import Sums
+from goco_mpi.core.vectors import Array
+
+if TYPE_CHECKING:
+    from goco_mpi.core.solvers.preconditioner import Preconditioner
+
+
+@dataclass(frozen=True)
+class Ending:
+    """The end of a solver: whether it has reached its tolerance, and a doubt about the result with its cause."""
+
+    converged: bool
+    warning: str | None = None
+
+
+@dataclass(frozen=True, eq=False)
+class Solution:
+    """The result of a solver. Its parameters and its Hessian can start the next one.
+
+    Attributes
+    ----------
+    params : ndarray of shape (n_params,)
+    n_passes : int
+        Number of gradients on all rows.
+    gap : float
+        Estimate of the remaining error; NaN if there is none.
+    ending : Ending or None
+        None if the solver was stopped before its end.
+    columns : Columns or None
+    hessian : Preconditioner or None
+        The preconditioner, if it is the Hessian everywhere.
+    """
+
+    params: Array
+    n_passes: int
+    gap: float
+    ending: Ending | None
+    columns: Columns | None = None
+    hessian: Preconditioner | None = None
+
+
+@dataclass(eq=False, kw_only=True)
+class SolverState(ABC):
+    """All that a solver knows between two iterations. It holds no rows, and a checkpoint stores its fields.
+
+    Attributes
+    ----------
+    n_passes : int
+        Number of gradients on all rows.
+    ending : Ending or None
+    """
+
+    n_passes: int = 0
+    ending: Ending | None = None
+
+    @abstractmethod
+    def iterate(self, problem: Any, tolerance: float) -> Sums[SolverState]:
+        """Return the state after one more iteration. This state stays as it is, as the iteration may be repeated.
+
+        Raises
+        ------
+        ArgumentError
+            If no model can be fitted to the data.
+        """
+
+    @abstractmethod
+    def params(self) -> Array:
+        """Return the best parameters so far."""
+
+    def loss(self) -> float | None:
+        """Return F at `params`; None before it has been computed on all rows."""
+        return None
+
+    def solution(self) -> Solution:
+        """Return the result so far."""
+        return Solution(self.params(), self.n_passes, math.nan, self.ending)

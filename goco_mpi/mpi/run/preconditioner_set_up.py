@@ -1,0 +1,116 @@
+"""Compute the shared preconditioner of gossip at the start of the rounds, in sums that wait for no slow rank."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+
+from goco_mpi.config.layout import Layout
+from goco_mpi.core.methods.preconditioned import Preconditioned
+from goco_mpi.core.problem import Problem
+from goco_mpi.core.standby.piece_holders import shard_holders
+from goco_mpi.core.step_size import StepSchedule
+from goco_mpi.errors import InputError
+from goco_mpi.mpi.polling import shutdown_timeout
+from goco_mpi.mpi.run.driver import Transport
+from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.standby.piece_sums import ANSWER_EVERY_S, SumDriver
+from goco_mpi.protocol.actions import ComputePiece
+from goco_mpi.protocol.observer import Observer
+from goco_mpi.protocol.rounds import RankRounds
+
+
+class PreconditionerSetUp(Observer):
+    """Takes the sums when the clock of the run has started, so that its times include them. Collective.
+
+    A rank begins to gossip as soon as it has the result. This object then takes the place of the gossip's transport,
+    and also answers the ranks that do not have it yet.
+
+    Parameters
+    ----------
+    session : Session
+    layout : Layout
+    gossip : Transport
+    is_new : bool
+        Whether the run is not resumed, so that its parameters are moved to the first ones of the method.
+
+    Attributes
+    ----------
+    method : Preconditioned
+    """
+
+    def __init__(self, session: Session, layout: Layout, gossip: Transport, is_new: bool) -> None:
+        self.method = Preconditioned(layout.method)
+        self._session, self._layout, self._gossip, self._is_new = session, layout, gossip, is_new
+        self._holders = shard_holders(layout.placement)
+        self._driver = SumDriver(session, self._holders)
+        self._all_have_result: Callable[[], bool] | None = None
+        self._schedule = StepSchedule(1.0)
+        self._error: InputError | None = None
+
+    def step_size(self, round_: int) -> float:
+        """Return the learning rate of a round."""
+        return self._schedule(round_)
+
+    def start(self, rank: RankRounds) -> None:
+        """Compute the preconditioner and the learning rates."""
+        layout, holders, problem = self._layout, self._holders, replace(rank.worker.context).terms
+        assert isinstance(problem, Problem)  # a copy, whose memory is freed again; custom objectives are refused before
+        computation = layout.preconditioning(problem)
+        stragglers = layout.stragglers.for_one_copy(float(layout.placement.replication.mean()))
+
+        def compute(action: ComputePiece) -> None:
+            gradient_s = stragglers.duration_s(self._session.rank, computation.n_sums)
+            duration_s = gradient_s * computation.next_sum.work * holders.n_ranks / holders.n_pieces
+            self._driver.compute(action, lambda piece: computation.term(holders.shards[piece]), duration_s)
+
+        try:
+            self.method.matrix, self._schedule = self._driver.run(computation, compute)
+        except InputError as error:  # all ranks have the same one
+            self._error = error
+            rank.cancel(None)
+        else:
+            if self._is_new:
+                rank.restart()
+        finally:
+            self._driver.stop_answering()
+        self._all_have_result = self._driver.transport.barrier()
+
+    def _answer(self) -> bool:
+        """Answer late ranks; return whether there may still be one."""
+        if self._all_have_result is not None:
+            self._driver.take_in_all()
+            if self._all_have_result():
+                self._all_have_result = None
+        return self._all_have_result is not None
+
+    def progress(self, until: float) -> bool:
+        """See `Transport`."""
+        return self._gossip.progress(min(until, time.perf_counter() + ANSWER_EVERY_S) if self._answer() else until)
+
+    def take_in_all(self) -> None:
+        """See `Transport`."""
+        self._answer()
+        self._gossip.take_in_all()
+
+    def close(self, round_: int, step: int, diverged: bool, time_limit_s: float) -> None:
+        """Close both transports, when all ranks have the result. Collective.
+
+        Raises
+        ------
+        InputError
+            If the data have no preconditioner; on every rank.
+        RunError
+            If another rank does not end within the time limit.
+        """
+        end_s = time.perf_counter() + time_limit_s
+        while self._answer():
+            if time.perf_counter() > end_s:
+                raise shutdown_timeout("Not all ranks began their rounds", time_limit_s, "stop.shutdown_s")
+            self._gossip.take_in_all()
+            time.sleep(ANSWER_EVERY_S)
+        self._gossip.close(round_, step, diverged, time_limit_s)
+        self._driver.close(time_limit_s=time_limit_s)
+        if self._error is not None:
+            raise self._session.agreed(self._error)

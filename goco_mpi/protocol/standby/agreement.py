@@ -1,0 +1,284 @@
+"""Choose the value of one rank for all ranks, without waiting for a slow one: the rules of one rank.
+
+The ranks make their choices in the same order. Each choice is one instance of Paxos, in which a few ranks vote. The
+rank whose value was chosen last *leads* the next choice: it offers its value to the voters, and sends it to all ranks
+when most voters have accepted it. If that takes too long, the next rank asks the voters to accept no earlier offer any
+more. It offers the value that one of them has accepted, or else its own. So a chosen value never changes, whichever
+rank is slow, stopped or failed, and however long a message takes.
+
+Two ranks have no majority without each other. `PartnerWatch` lets one of them go on alone if the other is stopped.
+
+References
+----------
+Lamport, "Paxos made simple", ACM SIGACT News 32, 2001.
+"""
+
+from __future__ import annotations
+
+import math
+import pickle
+from collections import defaultdict, deque
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.errors import RunError
+from goco_mpi.protocol.actions import Wait
+from goco_mpi.protocol.array_messages import Message
+from goco_mpi.protocol.standby.partner_watch import PartnerWatch
+from goco_mpi.protocol.standby.patience import BYTES_PER_LATENCY, PATIENCE
+from goco_mpi.protocol.standby.sum_messages import Kind
+
+Packed = NDArray[np.uint16]
+"""A rank and its value, pickled."""
+
+ANSWER_S = 4e-3
+"""Time that a voter may take to answer while it computes."""
+N_HOPS = 3
+"""Messages on the way from the leader to the voters, back, and to all ranks."""
+REPORT_BYTES, BYTES_PER_CHOICE = 1 << 22, 1 << 16
+"""A rank reports its progress when the voters keep so many bytes for it. Each choice counts at least so many."""
+
+
+def voters(n_ranks: int, copies: int) -> list[int]:
+    """Return the ranks that vote. They are far apart, and more of them may stop than holders of a piece.
+
+    Examples
+    --------
+    >>> voters(3, copies=2), voters(40, copies=2)
+    ([0, 1, 2], [0, 8, 16, 24, 32])
+    """
+    n_voters = min(n_ranks, 2 * max(copies, 2) + 1)
+    return [n_ranks * place // n_voters for place in range(n_voters)]
+
+
+@dataclass
+class _Choice:
+    """One choice, as a voter and as a rank that needs its value know it.
+
+    Attributes
+    ----------
+    promised, accepted : int
+        The lowest ballot that this voter still accepts, and the last one that it has accepted.
+    offers : dict of int to Packed
+        The value of each ballot that this voter knows.
+    chosen : Packed or None
+    offered_s : float
+        The last time at which another rank has asked this voter.
+    """
+
+    promised: int = 0
+    accepted: int = -1
+    offers: dict[int, Packed] = field(default_factory=dict)
+    chosen: Packed | None = None
+    offered_s: float = -math.inf
+
+
+class Agreement:
+    """The choices of one rank.
+
+    In its messages, ``round`` is the number of the choice, and ``number`` is a ballot. The leader has the ballot 0,
+    and the others have numbers that no other rank has.
+
+    Parameters
+    ----------
+    rank, n_ranks, copies : int
+    clock : callable () -> float
+    latency_s : float
+        Time that a message usually takes at most.
+
+    Attributes
+    ----------
+    number : int
+        The choice in progress, or the next one.
+    outboxes : dict of int to deque of Message
+    partner : PartnerWatch or None
+        With two ranks.
+    """
+
+    def __init__(self, rank: int, n_ranks: int, copies: int, clock: Callable[[], float], latency_s: float) -> None:
+        self._rank, self._n_ranks, self._clock, self._latency_s = rank, n_ranks, clock, latency_s
+        self._voters, self._failed, self._leader = voters(n_ranks, copies), set[int](), 0
+        self._choices: dict[int, _Choice] = defaultdict(_Choice)
+        self._number_of = dict.fromkeys(range(n_ranks) if rank in self._voters else [rank], 0)
+        self._n_forgotten = self._n_known = self._unreported_bytes = 0
+        self._request = Message(Kind.PREPARE, -1)
+        self._answers: dict[int, Message] = {}
+        self.number = 0
+        self.outboxes: dict[int, deque[Message]] = defaultdict(deque)
+        self.partner = PartnerWatch(clock, self._ask_partner) if n_ranks == 2 else None
+
+    @property
+    def is_decided(self) -> bool:
+        """Whether other ranks have made the next choice already."""
+        return self._choices[self.number].chosen is not None
+
+    @property
+    def silent_voters(self) -> list[int]:
+        """The voters that have not answered this rank's request, if it has one."""
+        return sorted(set(self._voters) - self._answers.keys()) if self._request.round >= 0 else []
+
+    def choose(self, value: Any, own_s: float = 0.0, delay_s: float = 0.0) -> Generator[Wait, None, Any]:
+        """Return the value of one rank, the same one on all ranks.
+
+        Parameters
+        ----------
+        value : object
+        own_s : float
+            Time that this rank took for the value. The leader may take somewhat longer.
+        delay_s : float
+            Further time before this rank offers its value, as those of other ranks are better.
+        """
+        choice, own = self._choices[self.number], None
+        if choice.chosen is None:
+            own = _packed(self._rank, value)
+            yield from self._decide(choice, own, own_s, delay_s)
+        assert choice.chosen is not None
+        self._leader, value = (self._rank, value) if choice.chosen is own else pickle.loads(choice.chosen.data)
+        self.number = self._number_of[self._rank] = self.number + 1
+        self._unreported_bytes += max(choice.chosen.nbytes, BYTES_PER_CHOICE)
+        if self._unreported_bytes >= REPORT_BYTES:
+            self._unreported_bytes = 0
+            self._send(Message(Kind.PASSED, self.number), self._voters)
+        self._forget()
+        return value
+
+    def _decide(self, choice: _Choice, own: Packed, own_s: float, delay_s: float) -> Generator[Wait, None, None]:
+        """Wait for the ranks before this one in turn, and make ballots until a value is chosen."""
+        sending_s = self._latency_s * (N_HOPS + self._n_ranks * (0.25 + own.nbytes / BYTES_PER_LATENCY))
+        patience_s, n_before = ANSWER_S + sending_s, (self._rank - self._leader) % self._n_ranks
+        due_s = self._clock() + delay_s + n_before * (patience_s + PATIENCE * own_s)
+        ballot = 0 if n_before == 0 else -1
+        while choice.chosen is None:
+            due_s = max(due_s, choice.offered_s + patience_s)
+            if self._clock() < due_s:
+                yield Wait(due_s)
+                continue
+            if ballot != 0:
+                ballot = (max(ballot, choice.promised) // self._n_ranks + 1) * self._n_ranks + self._rank
+            yield from self._make_ballot(choice, ballot, own)
+            # Another rank has a higher ballot. It gets more time with each attempt, so that one of the two succeeds.
+            ballot, patience_s = max(ballot, 1, *(answer.number for answer in self._answers.values())), 2 * patience_s
+            due_s = self._clock() + patience_s * (1.0 + n_before / self._n_ranks)
+        self._request, self._answers = Message(Kind.PREPARE, -1), {}
+
+    def _make_ballot(self, choice: _Choice, ballot: int, value: Packed) -> Generator[Wait, None, None]:
+        if ballot > 0:
+            if not (yield from self._ask_voters(choice, Message(Kind.PREPARE, self.number, ballot))):
+                return
+            latest = max(self._answers.values(), key=lambda promise: promise.label)
+            value = value if latest.value is None else latest.value
+        if (yield from self._ask_voters(choice, Message(Kind.OFFER, self.number, ballot, value))):
+            self._learn(self.number, value)
+            others = [(self._rank + step) % self._n_ranks for step in range(1, self._n_ranks)]
+            short = Message(Kind.CHOSEN, self.number, ballot)
+            self._send(short, (rank for rank in others if rank in self._voters))
+            self._send(short._replace(value=value), (rank for rank in others if rank not in self._voters))
+
+    def _ask_voters(self, choice: _Choice, request: Message) -> Generator[Wait, None, bool]:
+        """Return whether enough voters agree to a request, before one refuses it or a value is chosen."""
+        self._request, self._answers, asked_s = request, {}, self._clock()
+        self._send(request, self._voters)
+        if self.partner is not None and request.value is not None:
+            self.partner.expect(request.value.nbytes)
+        while choice.chosen is None and all(answer.kind != Kind.REFUSAL for answer in self._answers.values()):
+            remaining = set(self._voters) - self._failed
+            if not remaining:
+                raise RunError(f"All ranks that decide for the others have failed: {self._voters}. Run again.")
+            if 2 * len(self._answers) > len(self._voters) or remaining <= self._answers.keys():
+                return True
+            if self.partner is not None and self.partner.is_stopped(asked_s, self.number):
+                return True
+            yield Wait(math.inf if self.partner is None else self.partner.next_look_s)
+        return False
+
+    def receive(self, sender: int, message: Message) -> None:
+        """Take in a message.
+
+        Raises
+        ------
+        RunError
+            If two ranks have each chosen a value alone.
+        """
+        kind, number, ballot = message.kind, message.round, message.number
+        if kind == Kind.PASSED:
+            if sender in self._number_of:
+                self._number_of[sender] = number
+                self._forget()
+        elif kind == Kind.QUESTION:
+            self._send(Message(Kind.PRESENT, self._n_known, ballot), [sender])
+        elif kind == Kind.PRESENT and self.partner is not None:
+            self.partner.take_answer(ballot, number)
+        elif number < self._n_forgotten:
+            return
+        elif kind in (Kind.PREPARE, Kind.OFFER):
+            self._send(self._vote(sender, message), [sender])
+        elif kind == Kind.CHOSEN:
+            self._learn(number, self._choices[number].offers[ballot] if message.value is None else message.value)
+        elif number == self._request.round and _is_answer(message, self._request):
+            self._answers[sender] = message
+
+    def _vote(self, sender: int, request: Message) -> Message:
+        choice, ballot = self._choices[request.round], request.number
+        if request.value is not None:
+            choice.offers[ballot] = request.value
+        if choice.chosen is not None:
+            return Message(Kind.CHOSEN, request.round, ballot, choice.chosen)
+        if ballot < choice.promised:
+            return Message(Kind.REFUSAL, request.round, choice.promised)
+        choice.promised = ballot
+        if sender != self._rank:
+            choice.offered_s = self._clock()
+        if request.kind == Kind.PREPARE:
+            earlier = choice.offers.get(choice.accepted)
+            return Message(Kind.PROMISE, request.round, ballot, earlier, label=choice.accepted + 1)
+        choice.accepted = ballot
+        return Message(Kind.ACCEPTANCE, request.round, ballot)
+
+    def _learn(self, number: int, value: Packed) -> None:
+        choice, self._n_known = self._choices[number], max(self._n_known, number + 1)
+        if choice.chosen is None:
+            choice.chosen = value
+        elif not np.array_equal(choice.chosen, value):
+            raise RunError(
+                "The two ranks have lost contact for a second while both were running, and may have different models. "
+                "Run again, or use three ranks or more."
+            )
+
+    def ranks_failed(self, ranks: Iterable[int]) -> None:
+        """Continue without ranks that have failed."""
+        for rank in ranks:
+            self._failed.add(rank)
+            self._number_of.pop(rank, None)
+            self.outboxes.pop(rank, None)
+
+    def _forget(self) -> None:
+        """Drop the choices for which no rank will ask this one."""
+        for number in range(self._n_forgotten, min(self._number_of.values())):
+            self._choices.pop(number, None)
+            self._n_forgotten = number + 1
+
+    def _ask_partner(self, question: int) -> None:
+        self._send(Message(Kind.QUESTION, self.number, question), [1 - self._rank])
+
+    def _send(self, message: Message, ranks: Iterable[int]) -> None:
+        for rank in ranks:
+            if rank == self._rank:
+                self.receive(rank, message)
+            elif rank not in self._failed:
+                self.outboxes[rank].append(message)
+
+
+def _is_answer(message: Message, request: Message) -> bool:
+    if message.kind == Kind.REFUSAL:
+        return message.number > request.number
+    wanted = Kind.PROMISE if request.kind == Kind.PREPARE else Kind.ACCEPTANCE
+    return (message.kind, message.number) == (wanted, request.number)
+
+
+def _packed(rank: int, value: Any) -> Packed:
+    data = pickle.dumps((rank, value), 5)
+    return np.frombuffer(data + bytes(len(data) % 2), np.uint16)

@@ -1,0 +1,176 @@
+"""Run the algorithms of `goco_mpi.core.sums` on ranks that may round differently: the rules of one rank.
+
+**Equal ranks** each answer their proposals with their own values, which costs no message. A checksum of these values
+labels the terms of each sum, and only terms with the same label are added. At the end the ranks agree on the result of
+one of them. A rank that is behind takes that result, and skips the rest.
+
+**Mixed ranks** find different labels in a sum. They then agree on the state of one rank instead of a result, and repeat
+the iteration from there. For the rest of the job they agree on each proposal.
+
+Either agreement ends the sums so far, so that no term of theirs is taken for a later one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import deque
+from collections.abc import Callable, Generator, Iterable
+from functools import partial
+from typing import Any, TypeVar, cast
+
+from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.core.standby.terms import read_only
+from goco_mpi.core.sums import Computation, Proposal
+from goco_mpi.core.vectors import Array
+from goco_mpi.errors import RunError
+from goco_mpi.protocol.actions import Call, ComputePiece, Wait
+from goco_mpi.protocol.array_messages import Message
+from goco_mpi.protocol.counters import ExchangeCounts
+from goco_mpi.protocol.standby.agreement import Agreement
+from goco_mpi.protocol.standby.standby_sum import StandbySum
+from goco_mpi.protocol.standby.sum_messages import Kind
+
+T = TypeVar("T")
+Actions = Generator[Call | ComputePiece | Wait, None, T]
+
+RESULT, STATE, VALUE = "result", "state", "value"
+"""The things on which ranks agree."""
+BEHIND_S = 1.0
+"""Time that a rank which is behind waits for the state of another one, before it offers its own."""
+
+
+class Computations:
+    """The sums and the agreements of one rank.
+
+    Parameters
+    ----------
+    rank, holders, clock, latency_s
+        See `StandbySum`.
+
+    Attributes
+    ----------
+    sums : StandbySum
+    agreement : Agreement
+    is_mixed : bool
+        Whether the ranks have found that they round differently.
+    """
+
+    def __init__(self, rank: int, holders: PieceHolders, clock: Callable[[], float], latency_s: float) -> None:
+        self.sums = StandbySum(rank, holders, clock, latency_s)
+        self.agreement = Agreement(rank, holders.n_ranks, holders.copies, clock, latency_s)
+        self.is_mixed = False
+        self._clock, self._waited_until_s = clock, clock()
+
+    def run(self, computation: Computation[Any]) -> Actions[None]:
+        """Take a computation to its end, which is the same on all ranks."""
+        self._waited_until_s = self._clock()
+        yield Call(partial(computation.start, self.is_mixed))
+        while not computation.is_agreed:
+            total = yield from self.next_total(computation)
+            if total is not None:
+                yield Call(partial(computation.answer, read_only(total)))
+            elif not computation.is_agreed:
+                yield from self._agree_on_result_or_state(computation)
+
+    def next_total(self, computation: Computation[Any]) -> Actions[Array | None]:
+        """Return the total that a computation needs next; None if it ends before that.
+
+        Raises
+        ------
+        RunError
+            If the ranks make different calls.
+        """
+        while (request := computation.request) is not None:
+            if isinstance(request, Proposal):
+                kind, value = yield from self._choose(computation.name, VALUE, request.value)
+                if kind == RESULT:
+                    computation.end(value, is_agreed=True)
+                else:
+                    yield Call(partial(computation.answer, value))
+            elif (total := (yield from self._total(computation.label))) is not None:
+                return total
+            elif self.is_mixed:
+                raise RunError(f"Another rank takes another sum than {request.name!r}. All must make the same calls.")
+            else:
+                yield from self._agree_on_result_or_state(computation)
+        return None
+
+    def agree(self, name: str, value: T) -> Actions[T]:
+        """Return the value of one rank, between two computations."""
+        self._waited_until_s = self._clock()
+        return cast("T", (yield from self._choose(name, VALUE, value))[1])
+
+    def _total(self, label: int) -> Actions[Array | None]:
+        """Return the total of the next sum; None if ranks differ, or if the others have ended the computation."""
+        with contextlib.closing(self.sums.total(label)) as actions:
+            while not (self.sums.has_conflict or (self.agreement.is_decided and not self.is_mixed)):
+                try:
+                    yield next(actions)
+                except StopIteration as end:
+                    self._waited_until_s = self._clock()
+                    return cast("Array", end.value)
+        return None
+
+    def _agree_on_result_or_state(self, computation: Computation[Any]) -> Actions[None]:
+        """End a computation with the result of one rank, or go on from the state of one rank as mixed ranks."""
+        name, was_mixed = computation.name, self.is_mixed
+        if computation.request is None:
+            kind, value = yield from self._choose(name, RESULT, computation.outcome)
+        else:
+            delay_s = BEHIND_S if self.sums.is_behind else 0.0
+            if not self.agreement.is_decided:
+                self.sums.report_conflict()
+            kind, value = yield from self._choose(name, STATE, (computation.state, computation.n_sums), delay_s)
+        if not was_mixed:
+            self.sums.begin_series()
+        if kind == RESULT:
+            computation.end(value, is_agreed=True)
+        elif kind == STATE:
+            self.is_mixed, (computation.state, computation.n_sums) = True, value
+            yield Call(partial(computation.start, asks_others=True))
+        else:
+            raise RunError(f"Another rank has gone on after the end of {name!r}. All must make the same calls.")
+
+    def _choose(self, name: str, kind: str, value: Any, delay_s: float = 0.0) -> Actions[tuple[str, Any]]:
+        own_s = self._clock() - self._waited_until_s
+        other, kind, value = yield from self.agreement.choose((name, kind, value), own_s, delay_s)
+        self._waited_until_s = self._clock()
+        if other != name:
+            raise RunError(f"Another rank is in {other!r}, and this one in {name!r}. All must make the same calls.")
+        return kind, value
+
+    # --- for the transport ---
+
+    @property
+    def outboxes(self) -> dict[int, deque[Message]]:
+        """The next messages to each rank. Those of agreements come first."""
+        return self.sums.outboxes | {rank: outbox for rank, outbox in self.agreement.outboxes.items() if outbox}
+
+    @property
+    def counts(self) -> ExchangeCounts:
+        """The counts of all messages."""
+        return self.sums.counts
+
+    @property
+    def n_unanswered(self) -> int:
+        """Number of requests for sums without an answer."""
+        return self.sums.n_unanswered
+
+    def receive(self, sender: int, message: Message) -> None:
+        """Take in a message."""
+        if message.kind < Kind.PREPARE:
+            self.sums.receive(sender, message)
+        elif sender not in self.sums.failed:
+            self.agreement.receive(sender, message)
+
+    def looked(self, found: bool) -> None:
+        """Note a look for messages, and whether one or a part of one has arrived."""
+        if (partner := self.agreement.partner) is not None:
+            partner.expect(self.sums.longest_bytes)
+            partner.looked(found)
+
+    def ranks_failed(self, ranks: Iterable[int]) -> None:
+        """Continue without ranks that have failed."""
+        ranks = list(ranks)
+        self.sums.ranks_failed(ranks)
+        self.agreement.ranks_failed(ranks)
