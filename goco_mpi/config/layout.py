@@ -265,7 +265,11 @@ def _topology(config: RunConfig, n_workers: int) -> Topology:
 
 
 def synchronous_curvature(
-    config: RunConfig, hessian_product: Callable[[Array], Array], n_params: int, quadratic: bool
+    config: RunConfig,
+    hessian_product: Callable[[Array], Array],
+    n_params: int,
+    quadratic: bool,
+    agreed: Callable[[bool], bool] = bool,
 ) -> float:
     """Return the curvature whose inverse is the automatic learning rate of an allreduce or a master.
 
@@ -281,6 +285,8 @@ def synchronous_curvature(
     n_params : int
     quadratic : bool
         Whether the Hessian is the same everywhere.
+    agreed : callable (bool) -> bool
+        See `goco_mpi.core.objectives.extreme_curvatures`.
 
     References
     ----------
@@ -288,7 +294,7 @@ def synchronous_curvature(
     """
     if not quadratic or config.method.solver != "descent":
         return objectives.curvature(hessian_product, n_params)
-    smallest, largest = objectives.extreme_curvatures(hessian_product, n_params)
+    smallest, largest = objectives.extreme_curvatures(hessian_product, n_params, agreed)
     return (largest + max(smallest, 0.1 * largest)) / 2.0
 
 

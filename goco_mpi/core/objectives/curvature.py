@@ -45,13 +45,17 @@ def curvature(hessian_product: Callable[[Array], Array], n_params: int, iteratio
     return value
 
 
-def extreme_curvatures(hessian_product: Callable[[Array], Array], n_params: int) -> tuple[float, float]:
+def extreme_curvatures(
+    hessian_product: Callable[[Array], Array], n_params: int, agreed: Callable[[bool], bool] = bool
+) -> tuple[float, float]:
     """Return the smallest and the largest eigenvalue of a Hessian with the Lanczos method.
 
     Parameters
     ----------
     hessian_product, n_params
         As for `curvature`.
+    agreed : callable (bool) -> bool
+        If all ranks compute each product together: returns the decision of one of them.
 
     Returns
     -------
@@ -83,7 +87,7 @@ def extreme_curvatures(hessian_product: Callable[[Array], Array], n_params: int)
         for _ in range(2):  # the second pass removes the rounding errors of the first
             vector = vector - basis[: k + 1].T @ (basis[: k + 1] @ vector)
         norm = float(np.linalg.norm(vector))
-        if norm <= 1e-12 * largest:
+        if agreed(norm <= 1e-12 * largest):
             break
         off.append(norm)
     values = np.linalg.eigvalsh(

@@ -231,7 +231,8 @@ def _curvature(session: Session, problem: RankInput) -> float:
         return total / session.size
 
     if layout.method.exchange != "gossip":
-        return synchronous_curvature(layout.config, mean, local.n_params, local.quadratic)
+        first = session.comm.bcast  # ranks may round differently, so the numbers of rank 0 count
+        return float(first(synchronous_curvature(layout.config, mean, local.n_params, local.quadratic, first)))
     own = objectives.curvature(hessian_product, local.n_params)
     return float(session.comm.allreduce(own, MPI.MAX))
 
