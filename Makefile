@@ -34,7 +34,7 @@ PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-com
 install = $(if $(findstring $(1),$(TOOLS)),,$(PIP) --editable '.[$(1)]')
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large test-sklearn test-oldest test-2gib whole-job jobscripts soak soak-sums soak-groups soak-means lint type docs package coverage ci bench paper regimes plan faults clean
+.PHONY: help setup run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large test-sklearn test-blas test-oldest test-2gib whole-job jobscripts soak soak-sums soak-groups soak-schedules soak-mixed soak-means lint type docs package coverage ci bench paper regimes plan faults clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z0-9%-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
@@ -97,6 +97,9 @@ test-torch: $(READY)  ## install PyTorch and test with it: make VENV=.venv-torch
 test-sklearn: $(READY)  ## run scikit-learn's own tests with our estimators
 	OMP_NUM_THREADS=1 $(BIN)/python tests/scikit_learn/substituted.py $(ARGS)
 
+test-blas:  ## fit with conda-forge's numpy on MKL and on OpenBLAS with OpenMP; needs micromamba
+	$(PYTHON) tests/other_blas.py
+
 test-oldest:  ## install from a git URL with the lowest allowed versions, and test with Debian's Open MPI
 	$(PYTHON) tests/oldest.py
 
@@ -135,6 +138,12 @@ soak-sums: $(READY)  ## stress-test the default method; KILLS=--kills also kills
 
 soak-groups: $(READY)  ## stress-test the default method on up to 1024 simulated ranks
 	$(BIN)/python tests/soak_groups.py
+
+soak-schedules: $(READY)  ## stress-test all solvers on simulated ranks that round differently
+	OMP_NUM_THREADS=1 $(BIN)/python tests/protocol/mixed_ranks.py 0 5000
+
+soak-mixed: $(READY)  ## stress-test all estimators on ranks with the BLAS kernels of different processors
+	$(BIN)/python tests/mixed_fits.py --mpiexec '$(MPIEXEC)'
 
 soak-means: $(READY)  ## stress-test partial means; KILLS=--kills also kills ranks
 	$(BIN)/python tests/soak_means.py $(KILLS) --mpiexec '$(MPIEXEC)'

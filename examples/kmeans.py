@@ -40,7 +40,7 @@ def main() -> None:
             if world.rank == 1 and round_ == 5:
                 time.sleep(FROZEN_S)
             sums = total(centers)
-            centers = sums[:, :-2] / np.maximum(sums[:, -2:-1], 1.0)
+            centers = total.agree(sums[:, :-2] / np.maximum(sums[:, -2:-1], 1.0))  # processors may round differently
         seconds = time.perf_counter() - start
     all_seconds, all_centers = world.gather(seconds), world.gather(centers.tobytes())
     if all_seconds is not None and all_centers is not None:

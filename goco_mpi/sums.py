@@ -33,12 +33,15 @@ def standby_sum(
     """Add up a function over pieces of data, without waiting for slow ranks. Collective.
 
     Each piece is on two ranks: its owner, and a standby holder, which computes it if the owner is late. Each piece
-    counts once. The sum is the same on every rank, to the last bit.
+    counts once. The sum has the same bits on every rank if the function returns the same bits on both holders.
+
+    On different processors it may not, and the sums of two ranks then differ by rounding errors. Pass whatever decides
+    the next call through ``total.agree(value)``, which returns the value of one rank on all ranks.
 
     Parameters
     ----------
     function : callable (piece, *arguments) -> array_like
-        Returns an array of numbers, with the same shape for every piece. It must return the same bits on both ranks.
+        Returns an array of numbers, with the same shape for every piece.
     pieces : sequence
         Any objects. A rank only accesses the pieces that it holds, so that the sequence can load them when needed. Use
         several times as many pieces as ranks: the pieces of a slow rank are then spread over the others.

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import mixed_fits
+
 from goco_mpi.record.run_directory import read_run
 
 EXPERIMENT = """
@@ -33,3 +35,21 @@ def test_ranks_with_different_processors_reach_the_optimum(mpiexec: list[str], t
     result = read_run(out).run["result"]
     assert result["stopped_by"] == "tolerance"
     assert result["loss"] - result["loss_optimum"] < 1e-8
+
+
+def test_many_fits_on_mixed_processors_have_equal_bits(mpiexec):
+    words = "-m", "mpi4py", mixed_fits.__file__, "--fits", "15", "--ranks"
+    ended = subprocess.run(mixed_fits.command(mpiexec, 2, *words), capture_output=True, text=True, timeout=300)
+    assert "15 fits on 2 ranks have equal bits" in ended.stdout, ended.stderr
+
+
+def test_the_allreduce_baseline_has_equal_bits_on_mixed_processors(mpiexec):
+    program = """
+import goco_mpi
+tables = {"data": {"source": "breast_cancer"}, "model": {"kind": "logistic", "l2": 0.01}, "rounds": 300}
+result = goco_mpi.train(tables | {"method": {"kind": "allreduce", "solver": "lbfgs"}})
+assert result.success
+assert result.stacked_params is None or len({row.tobytes() for row in result.stacked_params}) == 1
+"""
+    ended = subprocess.run(mixed_fits.command(mpiexec, 2, "-c", program), capture_output=True, text=True, timeout=120)
+    assert ended.returncode == 0, ended.stderr

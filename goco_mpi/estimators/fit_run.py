@@ -21,13 +21,14 @@ from goco_mpi.core import threads
 from goco_mpi.core.objectives import LinearLoss
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.solvers.retired import Retired, start_of_fit
+from goco_mpi.core.solvers.solver import Start
 from goco_mpi.core.solvers.state import SolverState
 from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.sums import Computation
 from goco_mpi.core.vectors import Array
 from goco_mpi.estimators.fit_input import FitInput, settings_of
 from goco_mpi.estimators.fit_progress import FitProgress, FitState, T
-from goco_mpi.estimators.same_rows import fingerprint
+from goco_mpi.estimators.same_rows import fingerprint, sketch
 from goco_mpi.mpi.status_file import StatusFile
 from goco_mpi.record import fit_directory, status_files
 from goco_mpi.record.fit_directory import FitRecord, RankWork
@@ -55,6 +56,7 @@ class FitRun(FitProgress):
         self._out, self._preparation = Path(model.out), _preparation(model)
         self._status_directory = status_files.directory_of(self._out)
         n_rows, checksum = data.total("checksum", lambda rows, piece: [rows.n_rows, fingerprint(rows, piece)])
+        row_sums, squared_rounding = data.total("sketch", sketch)
         self._record = FitRecord(
             estimator=type(model).__name__,
             parameters={name: text for name, text in settings_of(model).items() if name not in CHANGEABLE},
@@ -65,10 +67,14 @@ class FitRun(FitProgress):
             kind=losses[0].kind,
             options=losses[0].options,
             intercept=bool(model.fit_intercept),
+            sketch=row_sums.tolist(),
         )
 
         def begin() -> Any:
-            saved = fit_directory.begin(self._out, self._record)
+            saved = fit_directory.begin(self._out, self._record, np.sqrt(squared_rounding))
+            if saved:
+                has_same_bits = fit_directory.read(self._out).checksum == self._record.checksum
+                saved = {target: _continued(one, has_same_bits) for target, one in saved[0].items()}, *saved[1:]
             job = {
                 "n_ranks": n_ranks,
                 "method": "lbfgs",
@@ -80,10 +86,7 @@ class FitRun(FitProgress):
             return saved
 
         if saved := sums.gather(sums.on_all_ranks(lambda: None if sums.rank else begin()))[0]:
-            states, self.history, earlier_s = saved
-            self.states = {
-                target: start_of_fit(one) if isinstance(one, Retired) else one for target, one in states.items()
-            }
+            self.states, self.history, earlier_s = saved
             self._begin_s -= earlier_s
         self._work = RankWork(socket.gethostname(), threads.count())
         self._computation: Computation[Any] | None = None
@@ -171,6 +174,17 @@ class FitRun(FitProgress):
             "wait_s": round(work.wait_s, 3),
             **({"loss": self.history[-1][3] / holders.n_ranks} if self.history else {}),
         }
+
+
+def _continued(state: Any, has_same_bits: bool) -> Any:
+    """Return the state from which a target goes on. For rows with other bits, only its parameters are kept."""
+    if isinstance(state, Retired):
+        return start_of_fit(state)
+    if has_same_bits:
+        return state
+    if isinstance(state, dict):
+        return Start(state["table"].flatten(), n_passes=state["n_rounds"])
+    return Start(state.params(), n_passes=state.n_passes)
 
 
 def _preparation(model: Any) -> Preparation:

@@ -1,4 +1,4 @@
-"""Find out whether rows are the same: on all ranks but for rounding, or in a resumed fit bit for bit."""
+"""Find out whether rows are the same: on all ranks or in a resumed fit; bit for bit, or but for rounding."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ ROUNDING, ROUNDING_OF_SINGLE = 1e-9, 1e-4
 ROUNDINGS_OF_LARGEST = 100.0
 """Further difference, in rounding errors of the largest column. A column may consist of such errors."""
 BLOCK_BYTES, MIN_BLOCK_ROWS, MAX_BLOCK_ROWS = 1 << 22, 1 << 8, 1 << 16
+MAX_SKETCH_LENGTH = 1024
 LARGEST = 1e200
 """Takes the place of larger values. Gaps count as a usual number."""
 
@@ -63,6 +64,16 @@ def check_same(sums: JobSums, rows: WeightedRows, settings: object, shared: T) -
     )
     sums.end_job(error)  # the other rank has passed
     raise error
+
+
+def sketch(rows: WeightedRows, piece: int) -> Array:
+    """Return what a piece adds to a few sums of all rows, above the squares of their possible rounding errors."""
+    x = rows.features
+    values = _projection(x if isinstance(x, np.ndarray) else x.data)
+    found = np.zeros((2, 2 + min(x.shape[1], MAX_SKETCH_LENGTH)))
+    for first, part in enumerate((_projection(rows.targets), _projection(rows.weights), values)):
+        np.add.at(found.T, (first + np.arange(part.shape[1])) % found.shape[1], part.T)
+    return np.array([found[0] * _random_factors(found.dtype)[piece % MAX_BLOCK_ROWS], np.square(found[1])])
 
 
 def _projection(array: NDArray[Any]) -> Array:

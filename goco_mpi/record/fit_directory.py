@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 import zipfile
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -52,6 +52,8 @@ class FitRecord:
         They must be the same for a fit to continue. The checksum covers features, targets and weights.
     kind, options, intercept
         The model, as in an experiment file.
+    sketch : list of float
+        Sums of the rows. A fit with another checksum may continue if they differ only by rounding errors.
     history : list of tuple
         Target, iteration, seconds and loss of each iteration.
     ranks : list of RankWork
@@ -67,6 +69,7 @@ class FitRecord:
     kind: str
     options: dict[str, Any]
     intercept: bool
+    sketch: list[float] = field(default_factory=list)
     wall_s: float = 0.0
     history: list[tuple[int, int, float, float]] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -79,8 +82,10 @@ def is_fit(path: Path) -> bool:
     return (path / FILE).is_file()
 
 
-def begin(out: Path, record: FitRecord) -> Any:
+def begin(out: Path, record: FitRecord, rounding: NDArray[np.float64]) -> Any:
     """Return the state in the directory of this fit. If there is none, create the directory and return None.
+
+    ``rounding`` is the most by which rounding errors change each number of the sketch.
 
     Raises
     ------
@@ -89,7 +94,7 @@ def begin(out: Path, record: FitRecord) -> Any:
     """
     try:
         if is_fit(out) and ((out / CHECKPOINT).exists() or (out / MODEL).exists()):
-            _check_same(out, read(out), record)
+            _check_same(out, read(out), record, rounding)
         elif out.is_dir() and not is_fit(out) and {path.name for path in out.glob("[!.]*")} - {"lost+found"}:
             raise ArgumentError(f"out = {str(out)!r} has other files than those of a fit. Choose another directory.")
         elif is_fit(out):
@@ -107,7 +112,10 @@ def begin(out: Path, record: FitRecord) -> Any:
         raise ArgumentError(f"{str(out / CHECKPOINT)!r} is damaged. Delete it to fit from the start.") from None
 
 
-def _check_same(out: Path, earlier: FitRecord, now: FitRecord) -> None:
+def _check_same(out: Path, earlier: FitRecord, now: FitRecord, rounding: NDArray[np.float64]) -> None:
+    if len(earlier.sketch) == len(now.sketch) and (np.abs(np.subtract(earlier.sketch, now.sketch)) <= rounding).all():
+        now = replace(now, checksum=earlier.checksum)
+
     def facts(record: FitRecord) -> list[str]:
         return [
             record.estimator,

@@ -1,4 +1,4 @@
-"""The archives of files that releases wrote. ``write_files.py`` and ``write_table_files.py`` list their contents."""
+"""The archives of files that releases wrote. The programs ``write_*.py`` list their contents."""
 
 import json
 import tarfile
@@ -11,9 +11,11 @@ from goco_mpi.cli.main import main
 
 
 class Release:
-    def __init__(self, name, other_runs):
-        with tarfile.open(Path(__file__).with_name(f"files-{name}.tar.xz")) as archive:
-            self.contents = {entry.name: archive.extractfile(entry).read() for entry in archive}
+    def __init__(self, name, other_runs, later_states=()):
+        self.contents = {}
+        for part in (name, *later_states):
+            with tarfile.open(Path(__file__).with_name(f"files-{part}.tar.xz")) as archive:
+                self.contents |= {entry.name: archive.extractfile(entry).read() for entry in archive}
         self.expected = json.loads(self.contents["expected.json"])
         self.runs = [*self.expected["runs"], *other_runs]
         self.checkpoints = sorted(
@@ -32,7 +34,7 @@ class Release:
 
 
 FIRST = Release("0.1.0", ["stopped", "resumed", "warm"])
-WITH_TABLES = Release("3e35bb6", ["resumed"])
+WITH_TABLES = Release("3e35bb6", ["resumed"], later_states=["state-3"])
 
 
 def check_predictions(release, run, capsys):

@@ -18,12 +18,14 @@ Nocedal & Wright, "Numerical optimization", 2006, algorithm 7.4.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import numpy as np
 
+from goco_mpi.core import vectors
 from goco_mpi.core.methods.allreduce import Allreduce
 from goco_mpi.core.methods.base import Array, State, WorkerContext
 
@@ -72,11 +74,11 @@ class AllreduceLbfgs(Allreduce[TrialState]):
         if state.resting:
             return
         if state.gradient is None:
-            state.first_norm = float(np.linalg.norm(mean))
+            state.first_norm = _norm(mean)
             _turn(state, mean, step_size)
             return
         add_pair(state.pairs, state.params - state.base, mean - state.gradient)
-        slope, after = float(state.gradient @ state.direction), float(mean @ state.direction)
+        slope, after = _dot(state.gradient, state.direction), _dot(mean, state.direction)
         if after <= -TOO_FAR * slope:
             state.base = state.params
             _turn(state, mean, step_size)
@@ -109,8 +111,8 @@ def is_rounding(gradient: Array, params: Array, first_norm: float, step_size: fl
     >>> is_rounding(np.array([1e-13]), np.array([1.0]), 0.5, 1.0)
     False
     """
-    largest = max(first_norm, float(np.linalg.norm(params)) / step_size)
-    return float(np.linalg.norm(gradient)) <= ROUNDING * largest
+    largest = max(first_norm, _norm(params) / step_size)
+    return _norm(gradient) <= ROUNDING * largest
 
 
 def _turn(state: TrialState, gradient: Array, step_size: float) -> None:
@@ -130,14 +132,14 @@ def _direction(pairs: Pairs, gradient: Array, step_size: float) -> Array:
     scale = step_size
     if pairs:
         _, y, inverse = pairs[-1]
-        scale = 1.0 / (inverse * float(y @ y))
+        scale = 1.0 / (inverse * _dot(y, y))
     return -times(pairs, gradient, lambda vector: scale * vector)
 
 
 def add_pair(pairs: Pairs, s: Array, y: Array) -> None:
     """Add a step, unless it shows no curvature."""
-    product = float(s @ y)
-    if product > NO_CURVATURE * float(np.linalg.norm(s)) * float(np.linalg.norm(y)):
+    product = _dot(s, y)
+    if product > NO_CURVATURE * _norm(s) * _norm(y):
         pairs.append((s, y, 1.0 / product))
 
 
@@ -160,9 +162,18 @@ def times(pairs: Pairs, vector: Array, first: Callable[[Array], Array]) -> Array
     """
     result, used = vector.copy(), []
     for s, y, inverse in reversed(pairs):
-        used.append(inverse * float(s @ result))
+        used.append(inverse * _dot(s, result))
         result -= used[-1] * y
     result = first(result)
     for s, y, inverse in pairs:
-        result += (used.pop() - inverse * float(y @ result)) * s
+        result += (used.pop() - inverse * _dot(y, result)) * s
     return result
+
+
+def _dot(one: Array, other: Array) -> float:
+    """Return the scalar product with the same bits on every processor. With BLAS the ranks would drift apart."""
+    return float(vectors.total(lambda first, second: (first * second).sum(), one, other))
+
+
+def _norm(vector: Array) -> float:
+    return math.sqrt(_dot(vector, vector))
