@@ -350,7 +350,7 @@ class ModelObjective(RowObjective):
 
 
 def problem_of_shards(
-    local: LocalObjective, shards: Sequence[int], n_shards: int, seed: int
+    local: LocalObjective, shards: Sequence[int], n_shards: int, seed: int, n_ranks: int = 1
 ) -> Problem | CustomProblem:
     """Return the problem whose pieces are the shards, as a worker that holds these ``shards`` has it.
 
@@ -368,5 +368,7 @@ def problem_of_shards(
         ) from None
     places = {shard: place for place, shard in enumerate(shards)}
     if isinstance(every, RowObjective):
-        return Problem(every.objective, lambda shard: every.rows_of(places[shard]), n_shards, every.intercept, seed)
+        return Problem(
+            every.objective, lambda shard: every.rows_of(places[shard]), n_shards, every.intercept, seed, n_ranks
+        )
     return CustomProblem(lambda params, shard, out: every.term(params, places[shard], out))

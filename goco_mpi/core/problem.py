@@ -5,10 +5,14 @@ F(x) = sum over pieces, sum over their rows: weight * loss(x; row) + penalty(x)
 
 from __future__ import annotations
 
+import copy
 import math
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from typing import cast
+from weakref import WeakKeyDictionary
 
 import numpy as np
 from numpy.typing import NDArray
@@ -17,7 +21,9 @@ from goco_mpi.core import vectors
 from goco_mpi.core.objectives import LeastSquares, Objective, WeightedRows
 from goco_mpi.core.objectives.passes import GradientPass, moments
 from goco_mpi.core.random_streams import Purpose, stream
-from goco_mpi.core.standby.terms import SparseTerm, Term
+from goco_mpi.core.slices import WHOLE, Slices
+from goco_mpi.core.standby.column_terms import ColumnSet, ColumnTerm, taken
+from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.sums import Sum, Sums, agreed
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
@@ -29,8 +35,9 @@ MAX_OFFSET = 16.0
 """Ratio of mean to deviation from which a column is centred."""
 MIN_SQUARE, MAX_SQUARE = 1e-280, 1e280
 """Range of the mean square of a column in which no product underflows or overflows."""
-MAX_SPARSE_FILL = 0.25
-"""Part of the columns up to which the term of a piece is sparse."""
+
+_places: WeakKeyDictionary[Columns, NDArray[np.int32]] = WeakKeyDictionary()  # a checkpoint would store an attribute
+_reading = threading.RLock()
 
 
 @dataclass(frozen=True, eq=False)
@@ -87,8 +94,13 @@ class Columns:
 
     def places(self) -> NDArray[np.int32]:
         """Return the place of each column in ``used``, or -1."""
-        places = np.full(self.n_all, -1, np.int32)
-        places[self.used] = np.arange(len(self.used), dtype=np.int32)
+        if (places := _places.get(self)) is None:
+            if len(self.used) == self.n_all:
+                places = np.arange(self.n_all, dtype=np.int32)
+            else:
+                places = np.full(self.n_all, -1, np.int32)
+                places[self.used] = np.arange(len(self.used), dtype=np.int32)
+            _places[self] = places
         return places
 
     def point(self, params: Array) -> Array:
@@ -130,42 +142,43 @@ class Piece:
     columns : Columns
     """
 
-    def __init__(self, rows: WeightedRows, columns: Columns) -> None:
+    _kept: slice | NDArray[np.intp] = slice(None)
+    _places: ColumnSet
+
+    def __init__(self, rows: WeightedRows, columns: Columns, earlier: Piece | None = None) -> None:
         self.rows, self.columns = rows, columns
-        own = rows.matrix.columns
-        self._is_whole = rows.matrix.n_columns == len(columns.used) and (
+        own, n_used = rows.matrix.columns, len(columns.used)
+        self._is_whole = rows.matrix.n_columns == n_used and (
             isinstance(own, slice) or np.array_equal(own, columns.used)
         )
-        if not self._is_whole:
-            places = columns.places()[own]
-            self._kept = slice(None) if places.min(initial=0) >= 0 else np.flatnonzero(places >= 0)
-            self._places = places[self._kept].astype(np.intp)
+        if earlier is not None and earlier.columns.used is columns.used and earlier.rows.matrix is rows.matrix:
+            self._kept, self._places = earlier._kept, earlier._places
+            return
+        if self._is_whole:
+            places = np.arange(n_used, dtype=np.int32)
+        elif (places := columns.places()[own]).min(initial=0) < 0:
+            self._kept = np.flatnonzero(places >= 0)
+        self._places = ColumnSet(places[self._kept], n_used)
 
-    def own(self, table: Array) -> Array:
-        """Return a table with a row for each column of the solver as one for ``rows.matrix.columns``."""
+    def own(self, table: Array, among: ColumnSet | None = None) -> Array:
+        """Return a table for the columns of the solver, or those ``among`` them, as one for ``rows.matrix.columns``."""
         if self._is_whole:
             return table
-        taken = vectors.empty(len(self._places), table.shape[1])
-        vectors.each(lambda places, out: table.take(places, 0, out, "clip"), self._places, taken)
+        places, width = self._places.places if among is None else self._places.positions_in(among), table.shape[1]
+        own = taken(table.ravel(), places, width).reshape(-1, width)
         if isinstance(self._kept, slice):
-            return taken
-        result = np.zeros((self.rows.matrix.n_columns, table.shape[1]))
-        result[self._kept] = taken
+            return own
+        result = np.zeros((self.rows.matrix.n_columns, width))
+        result[self._kept] = own
         return result
 
-    def term(self, vector: Array, width: int) -> Term:
+    def term(self, vector: Array, width: int, slices: Slices = WHOLE) -> Term:
         """Return the term of a vector with ``width`` numbers for each of ``rows.matrix.columns``, and a rest."""
-        if self._is_whole:
+        if self._is_whole and slices.are_whole:
             return vector
-        end, size = self.rows.matrix.n_columns * width, len(self.columns.used) * width
-        values, rest = vector[:end].reshape(-1, width)[self._kept].reshape(-1), vector[end:]
-        places = self._places if width == 1 else (self._places[:, None] * width + np.arange(width)).reshape(-1)
-        if len(vector) <= MAX_SPARSE_FILL * size:
-            return SparseTerm(np.append(places, size + np.arange(len(rest))), np.append(values, rest), size + len(rest))
-        result = vectors.zeros(size + len(rest))
-        vectors.each(result.__setitem__, places, values)
-        result[size:] = rest
-        return result
+        end = self.rows.matrix.n_columns * width
+        values = vector[:end].reshape(-1, width)[self._kept].reshape(-1)
+        return ColumnTerm(((self._places, values),), width, vector[end:], None if slices.are_whole else slices.common)
 
     @cached_property
     def norms(self) -> Array:
@@ -192,12 +205,27 @@ class Problem:
     intercept : bool
         Whether the last column is an intercept, which does not count in the norm of a solution.
     seed : int
+    n_ranks : int
+        Number of the ranks that share the work of a sum.
+
+    Attributes
+    ----------
+    slices : Slices
+        The part of each point and each sum over columns that this rank has.
     """
 
+    slices = WHOLE
+
     def __init__(
-        self, objective: Objective, rows: Callable[[int], WeightedRows], n_pieces: int, intercept: bool, seed: int = 0
+        self,
+        objective: Objective,
+        rows: Callable[[int], WeightedRows],
+        n_pieces: int,
+        intercept: bool,
+        seed: int = 0,
+        n_ranks: int = 1,
     ) -> None:
-        self.objective, self.n_pieces, self.intercept = objective, n_pieces, intercept
+        self.objective, self.n_pieces, self.intercept, self.n_ranks = objective, n_pieces, intercept, n_ranks
         self.rows, self._seed = rows, seed
         self._pieces: dict[tuple[int, float], Piece] = {}
 
@@ -206,7 +234,8 @@ class Problem:
         found = self._pieces.get((piece, fraction))
         if found is not None and found.columns is columns:
             return found
-        rows = self.rows(piece)
+        with _reading:  # threads prepare several pieces at once
+            rows = self.rows(piece)
         if fraction < 1.0:
             n_all, n = rows.n_rows, math.ceil(fraction * rows.n_rows)
             rows = rows.chosen(np.sort(self.random(piece).choice(n_all, n, replace=False, shuffle=False)))
@@ -218,25 +247,47 @@ class Problem:
                 rows.cache["matrix"] = found.rows.matrix
         if columns.target_shift:
             rows = rows.changed(targets=vectors.mapped(lambda targets: targets - columns.target_shift, rows.targets))
-        found = self._pieces[piece, fraction] = Piece(rows, columns)
+        found = self._pieces[piece, fraction] = Piece(rows, columns, found)
         return found
 
     def random(self, piece: int) -> np.random.Generator:
         """Return the random numbers of a piece, which are the same for all its holders."""
         return stream(self._seed, Purpose.SAMPLE, piece)
 
-    def gradient_sum(self, point: Array, columns: Columns, fraction: float = 1.0) -> Sum:
-        """Return the sum for the gradient of the loss, followed by that loss; estimated from a ``fraction`` of rows."""
-        n_outputs = self.objective.n_outputs
+    def in_slices(self, slices: Slices) -> Problem:
+        """Return the same problem for a solver whose points and sums are local vectors."""
+        problem = copy.copy(self)
+        problem.slices = slices
+        return problem
+
+    def held_columns(self, pieces: Sequence[int], columns: Columns, further: NDArray[np.intp]) -> ColumnSet:
+        """Return the places of the columns that some pieces use, and further ones. It prepares no piece."""
+        marks = np.zeros(columns.n_all, np.bool_) if columns.shift is None else columns.shift != 0.0
+        for piece in pieces:
+            found = self._pieces.get((piece, 1.0))
+            (self.rows(piece) if found is None else found.rows).matrix.mark_columns(marks)
+        marks = marks[columns.used]
+        marks[further] = True
+        return ColumnSet.marked(marks)
+
+    def at_point(self, point: Array) -> Sums[Callable[[Piece], Array]]:
+        """Return a function that gives the table of a point for ``rows.matrix.columns`` of a piece."""
+        slices = self.slices
+        table = point.reshape(-1, self.objective.n_outputs) if slices.are_whole else (yield from slices.spread(point))
+        return lambda found: found.own(table, slices.held)
+
+    def gradient(self, point: Array, columns: Columns, fraction: float = 1.0) -> Sums[Array]:
+        """Return the gradient of the loss, estimated from a ``fraction`` of rows. That loss follows it in one slice."""
+        table_of, slices = (yield from self.at_point(point)), self.slices
 
         def term(piece: int) -> Term:
             found = self.piece(piece, columns, fraction)
-            own = found.own(point.reshape(-1, n_outputs)).reshape(-1)
+            own = table_of(found).reshape(-1)
             vector = vectors.zeros(len(own) + 1)
             vector[-1] = GradientPass(self.objective, own, found.rows, vector[:-1]).run()
-            return found.term(vector, n_outputs)
+            return found.term(vector, self.objective.n_outputs, slices)
 
-        return Sum("gradient", term, fraction)
+        return cast("Array", (yield Sum("gradient", term, fraction, is_sliced=not slices.are_whole)))
 
 
 @dataclass(frozen=True, eq=False)
@@ -251,15 +302,15 @@ class CustomProblem:
 
     loss_and_gradient: Callable[[Array, int, Array], float]
 
-    def gradient_sum(self, params: Array) -> Sum:
-        """Return the sum for the gradient of F, followed by F."""
+    def gradient(self, params: Array) -> Sums[Array]:
+        """Return the gradient of F, followed by F."""
 
         def term(piece: int) -> Term:
             vector = np.zeros(len(params) + 1)
             vector[-1] = self.loss_and_gradient(params, piece, vector[:-1])
             return vector
 
-        return Sum("gradient", term, is_custom=True)
+        return cast("Array", (yield Sum("gradient", term, is_custom=True)))
 
 
 def measure_columns(problem: Problem) -> Sums[Columns]:
@@ -338,7 +389,7 @@ def _with_moments(problem: Problem, columns: Columns, total: Array) -> Columns:
     index = slice(None) if kept.all() else kept
     return replace(
         columns,
-        used=columns.used[index],
+        used=columns.used if isinstance(index, slice) else columns.used[index],
         has_intercept=has_intercept,
         target_shift=target_shift,
         squares=squares[index],

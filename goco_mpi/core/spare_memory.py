@@ -9,12 +9,17 @@ from typing import Any
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
-MIN_BYTES = 1 << 18
+MIN_BYTES = 1 << 17
 """Shorter arrays are left to the allocator."""
-MAX_SPARE_ARRAYS, MAX_SPARE_BYTES = 4, 1 << 29
-"""Unused memory that is kept: as a multiple of the longest array in it, and in bytes."""
+MAX_SPARE_ARRAYS, MIN_SPARE_BYTES, MAX_SPARE_BYTES = 4, 1 << 25, 1 << 29
+"""Unused memory that is kept: as a multiple of the longest array in it, and the range of that in bytes."""
+SIZE_BITS = 4
+"""Sizes are rounded up to so many leading bits, so that arrays of similar lengths share their memory."""
 
-_spare: dict[int, NDArray[np.uint8]] = {}  # the oldest first; threads share it through single operations
+# Threads share these through single operations.
+_spare: dict[int, list[NDArray[np.uint8]]] = {}  # by size, the one that was returned longest ago first
+_lent: dict[int, tuple[weakref.ref[NDArray[Any]], NDArray[np.uint8]]] = {}
+_spare_bytes = 0
 
 
 def empty(shape: tuple[int, ...], dtype: DTypeLike) -> NDArray[Any]:
@@ -22,13 +27,16 @@ def empty(shape: tuple[int, ...], dtype: DTypeLike) -> NDArray[Any]:
     n_bytes = math.prod(shape) * np.dtype(dtype).itemsize
     if n_bytes < MIN_BYTES:
         return np.empty(shape, dtype)
-    for key, memory in reversed(_spare.copy().items()):
-        if n_bytes <= len(memory) <= 1.1 * n_bytes and _spare.pop(key, None) is memory:
-            break
-    else:
-        memory = np.empty(n_bytes, np.uint8)
+    shift = max(n_bytes.bit_length() - SIZE_BITS, 0)
+    size = -(-n_bytes >> shift) << shift
+    try:
+        memory = _spare[size].pop()
+        _count(-size)
+    except LookupError:
+        memory = np.empty(size, np.uint8)
     array = np.frombuffer(memory.data[:n_bytes], dtype)  # through a memoryview, so that all views refer to this array
-    weakref.finalize(array, _keep, memory).atexit = False
+    reference = weakref.ref(array, _keep)
+    _lent[id(reference)] = reference, memory
     return array.reshape(shape)
 
 
@@ -39,11 +47,28 @@ def copy(array: NDArray[Any]) -> NDArray[Any]:
     return new
 
 
-def _keep(memory: NDArray[np.uint8]) -> None:
-    _spare[id(memory)] = memory
-    sizes = {key: len(one) for key, one in _spare.copy().items()}
-    excess = sum(sizes.values()) - min(MAX_SPARE_ARRAYS * max(sizes.values(), default=0), MAX_SPARE_BYTES)
-    for key, size in sizes.items():
-        if excess > 0:
-            _spare.pop(key, None)
-            excess -= size
+def _keep(reference: weakref.ref[NDArray[Any]]) -> None:
+    memory = _lent.pop(id(reference))[1]
+    own = _spare.pop(len(memory), [])
+    own.append(memory)
+    _spare[len(memory)] = own
+    if _count(len(memory)) > MIN_SPARE_BYTES:
+        _drop_oldest()
+
+
+def _count(n_bytes: int) -> int:
+    """Add to an estimate of the unused memory, which `_drop_oldest` corrects."""
+    global _spare_bytes
+    _spare_bytes += n_bytes
+    return _spare_bytes
+
+
+def _drop_oldest() -> None:
+    kept = {size: own for size, own in _spare.copy().items() if own}
+    total = sum(size * len(own) for size, own in kept.items())
+    limit = min(max(MAX_SPARE_ARRAYS * max(kept, default=0), MIN_SPARE_BYTES), MAX_SPARE_BYTES)
+    for size, own in kept.items():
+        while total > limit and own:
+            del own[:1]
+            total -= size
+    _count(total - _spare_bytes)

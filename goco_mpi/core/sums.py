@@ -21,13 +21,14 @@ from __future__ import annotations
 import io
 import pickle
 import zlib
-from collections.abc import Callable, Generator
-from dataclasses import dataclass
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar, cast
 
 import numpy as np
 
 from goco_mpi.core import threads
+from goco_mpi.core.standby.column_terms import Mask
 from goco_mpi.core.standby.terms import Term, read_only
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import InputError
@@ -51,13 +52,64 @@ class Sum:
     work : float
         The work of all terms, relative to a gradient on all rows.
     is_custom : bool
-        Whether the term is the user's code, which keeps the threads of BLAS and the warnings of numpy.
+        Whether the term is the user's code, which keeps the threads of BLAS and the warnings of numpy. Other terms may
+        be computed for several pieces at once, in threads.
+    is_sliced : bool
+        Whether the answer is only the part that this rank's team adds up; see `goco_mpi.core.slices`.
     """
 
     name: str
     term: Callable[[int], Term]
     work: float = 1.0
     is_custom: bool = False
+    is_sliced: bool = False
+
+    def of(self, piece: int) -> Term:
+        """Return what a piece adds."""
+        if self.is_custom:
+            return self.term(piece)
+        with threads.single_blas(), np.errstate(all="ignore"):  # a trial whose loss overflows is rejected
+            return self.term(piece)
+
+
+@dataclass(frozen=True, eq=False)
+class Share:
+    """Asks for the values of all teams, in their order. Each member of a team passes its value, which must not change.
+
+    Attributes
+    ----------
+    name : str
+    value : ndarray of shape (n,)
+    wanted : list of mask, or None
+        The columns of each team's value that this rank needs. The answer has these, or all.
+    width : int
+        Numbers for each column.
+    """
+
+    name: str
+    value: Array
+    wanted: list[Mask] | None = None
+    width: int = 1
+
+
+@dataclass(frozen=True)
+class Team:
+    """The place of a rank among the others. ``yield Team()`` returns it.
+
+    Attributes
+    ----------
+    part, n_parts : int
+        The number of its team, and that of the teams in its group.
+    held : sequence of int
+        The pieces that it holds.
+    is_mixed : bool
+        Whether the ranks have found that they round differently.
+    """
+
+    part: int = 0
+    n_parts: int = 1
+    held: Sequence[int] = ()
+    is_mixed: bool = False
 
 
 @dataclass(frozen=True, eq=False)
@@ -65,6 +117,7 @@ class Proposal:
     """Asks for the value of one of the ranks, the same one on all. See `agreed`."""
 
     value: Any
+    is_own: bool = False
 
 
 @dataclass(frozen=True, eq=False)
@@ -74,13 +127,16 @@ class Reached:
     state: Any
 
 
-Sums = Generator[Sum | Proposal | Reached, Any, T]
+Sums = Generator[Sum | Share | Proposal | Team | Reached, Any, T]
 """An algorithm with a result of type T."""
 
 
-def agreed(value: T) -> Sums[T]:
-    """Return the same bits on all ranks: the value of one of them. It must be possible to pickle it."""
-    return cast("T", (yield Proposal(value)))
+def agreed(value: T, is_own: bool = False) -> Sums[T]:
+    """Return the same bits on all ranks: the value of one of them. It must be possible to pickle it.
+
+    A value ``is_own`` if it differs even between ranks that round alike, as a time does.
+    """
+    return cast("T", (yield Proposal(value, is_own)))
 
 
 class Computation(Generic[T]):
@@ -95,14 +151,18 @@ class Computation(Generic[T]):
 
     Attributes
     ----------
-    request : Sum, Proposal or None
+    request : Sum, Share, Proposal or None
         None after the end.
+    team : Team
+        Set by a driver for several ranks.
     state : tuple
         The arguments with which the algorithm would begin the iteration in progress.
     outcome : object
         After the end: the result, or the `InputError` that the algorithm has raised.
     is_agreed : bool
         Whether all ranks have this outcome.
+    is_alone : bool
+        Whether there are no other ranks, so that no label is needed.
     label : int
         A checksum of the name, and of all proposals that this rank has answered with its own value. Ranks with the same
         label ask for the same sum.
@@ -110,9 +170,10 @@ class Computation(Generic[T]):
         Number of the sums that were answered: all, and those after ``state``.
     """
 
-    request: Sum | Proposal | None = None
+    request: Sum | Share | Proposal | None = None
+    team = Team()
     outcome: T | InputError | None = None
-    is_agreed = False
+    is_agreed = is_alone = False
 
     def __init__(self, name: str, algorithm: Callable[..., Sums[T]], *state: Any) -> None:
         self.name, self.state, self._algorithm = name, state, algorithm
@@ -137,15 +198,19 @@ class Computation(Generic[T]):
         except InputError as error:
             self.end(error)
 
-    def _next_request(self, value: Any) -> Sum | Proposal:
+    def _next_request(self, value: Any) -> Sum | Share | Proposal:
         while True:
             request, value = self._generator.send(value), None
             if isinstance(request, Reached):
                 self.state, self.n_sums_of_iteration = (request.state,), 0
-            elif isinstance(request, Sum):
+            elif isinstance(request, Team):
+                value = replace(self.team, is_mixed=self._asks_others)
+            elif isinstance(request, Sum | Share):
                 self.label = zlib.crc32(request.name.encode(), self.label)
                 return request
-            elif self._asks_others:
+            elif self.is_alone:
+                value = request.value
+            elif self._asks_others or request.is_own:
                 return request
             else:
                 self.label, value = checksum(request.value, self.label), request.value
@@ -158,16 +223,12 @@ class Computation(Generic[T]):
     @property
     def next_sum(self) -> Sum:
         """The request, when it is a sum."""
-        assert isinstance(self.request, Sum)  # a driver answers proposals before it computes a piece
+        assert isinstance(self.request, Sum)  # a driver answers other requests before it computes a piece
         return self.request
 
     def term(self, piece: int) -> Term:
         """Return what a piece adds to the next sum."""
-        request = self.next_sum
-        if request.is_custom:
-            return request.term(piece)
-        with threads.single_blas(), np.errstate(all="ignore"):  # a trial whose loss overflows is rejected
-            return request.term(piece)
+        return self.next_sum.of(piece)
 
     def result(self) -> T:
         """Return the result of the algorithm, or raise its error."""
@@ -178,6 +239,7 @@ class Computation(Generic[T]):
 
 def computed_alone(computation: Computation[T], total: Callable[[Callable[[int], Term]], Array]) -> T:
     """Return the result of a computation in a process that can take the ``total`` of a term over all pieces."""
+    computation.is_alone = True
     computation.start()
     while computation.request is not None:
         computation.answer(read_only(total(computation.term)))

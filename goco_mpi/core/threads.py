@@ -11,10 +11,13 @@ from __future__ import annotations
 import contextlib
 import functools
 import math
+import operator
+import re
 import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from importlib.machinery import ExtensionFileLoader
 from typing import Any, TypeVar
 
@@ -28,10 +31,15 @@ MIN_TASK_BYTES = 1 << 20
 MAX_TASKS = 512
 DATA_PER_RESULT = 16
 """Smallest ratio of a task's data to its result, so that the results of all tasks need little memory."""
+LONG_RESULT_BYTES = 1 << 16
+"""Size of results from which threads share their addition."""
+OPENBLAS_BUFFERS = 50
+"""OpenBLAS has so many buffers, or two for each thread that it was built for. Its own threads keep one each."""
 
 _n_threads = 1
 _workers: list[_Worker] = []
-_pool_in_use = threading.Lock()
+_batches: list[_Batch] = []
+_pool_lock = threading.Lock()
 _this_thread = threading.local()
 
 
@@ -52,42 +60,84 @@ def parts(length: int, n_bytes: float, result_bytes: int = 0) -> list[slice]:
     Examples
     --------
     >>> [len(parts(10**6, n_bytes)) for n_bytes in (1e6, 1e7, 1e9, 5e9)]
-    [1, 8, 64, 256]
+    [1, 8, 128, 512]
     """
-    size = n_bytes / MIN_TASK_BYTES
-    most = min(size, 4.0 * math.sqrt(size), n_bytes / max(DATA_PER_RESULT * result_bytes, 1), MAX_TASKS, length)
+    if (size := n_bytes / MIN_TASK_BYTES) < 2.0:
+        return [slice(0, length)]
+    most = min(size, 8.0 * math.sqrt(size), n_bytes / max(DATA_PER_RESULT * result_bytes, 1), MAX_TASKS, length)
     n = 1 << (max(int(most), 1).bit_length() - 1)
     return [slice(length * k // n, length * (k + 1) // n) for k in range(n)]
 
 
-def each(function: Callable[[T], R], tasks: Sequence[T]) -> list[R]:
+def each(function: Callable[[T], R], tasks: Sequence[T], calls_blas: bool = True) -> list[R]:
     """Return the results of a function for all tasks, in their order.
 
     A thread starts with the same tasks in every call, so that it reads the memory that it has written. It then helps
-    the others. A call from within a task runs in that task's thread.
+    the others. A call from within a task gets the threads that are idle. Unless ``calls_blas`` is false, only as many
+    threads take part as BLAS was built for.
     """
-    n = min(_n_threads, len(tasks))
-    if n < 2 or not _pool_in_use.acquire(blocking=False):
+    if min(_n_threads, len(tasks)) < 2:
         return [function(task) for task in tasks]
-    try:
-        _workers.extend(_Worker(number) for number in range(len(_workers) + 1, n))
-        with single_blas() as libraries:
-            batch = _Batch(function, tasks, n, libraries)
-            for worker in _workers[: n - 1]:
-                worker.give(batch)
+    with single_blas() as libraries:
+        n_allowed = min(_n_threads, _most_callers(libraries)) if calls_blas else _n_threads
+        helpers = _idle_workers(min(len(tasks), n_allowed) - 1, n_allowed)
+        batch = _Batch(function, tasks, len(helpers) + 1, n_allowed, libraries)
+        _batches.append(batch)
+        try:
+            for place, worker in enumerate(helpers, 1):
+                worker.give(batch, place)
             batch.work(0)
-            return batch.results()
-    finally:
-        _pool_in_use.release()
+        finally:
+            _batches.remove(batch)
+        return batch.results()
 
 
-def added(function: Callable[[T], Any], tasks: Sequence[T]) -> Any:
+def added(function: Callable[[T], Any], tasks: Sequence[T], calls_blas: bool = True) -> Any:
     """Return the sum of the results for all tasks, from the first to the last. The first result is overwritten."""
-    results = map(function, tasks) if _n_threads == 1 else iter(each(function, tasks))
-    total = next(results)
-    for result in results:
-        total += result
+    if _n_threads == 1 or len(tasks) == 1:
+        return functools.reduce(operator.iadd, map(function, tasks))
+    return added_up(each(function, tasks, calls_blas))
+
+
+def added_up(results: Sequence[Any]) -> Any:
+    """Return the sum of numbers or arrays, from the first to the last. The first one is overwritten."""
+    total = results[0]
+    if getattr(total, "nbytes", 0) < 4 * LONG_RESULT_BYTES:
+        return functools.reduce(operator.iadd, results)
+    own_parts = parts(len(total), total.nbytes * len(results), len(results) * LONG_RESULT_BYTES // 4)
+    each(lambda part: functools.reduce(operator.iadd, (one[part] for one in results)), own_parts, calls_blas=False)
     return total
+
+
+def _idle_workers(n: int, n_allowed: int) -> list[_Worker]:
+    """Reserve up to ``n`` workers among the first threads, and start those that are missing."""
+    if not _pool_lock.acquire(timeout=1.0):  # after a fork it may be locked for ever
+        return []
+    try:
+        found = [worker for worker in _workers[: n_allowed - 1] if worker.is_idle][:n]
+        while len(found) < n and len(_workers) < n_allowed - 1:
+            _workers.append(_Worker(len(_workers) + 1))
+            found.append(_workers[-1])
+        for worker in found:
+            worker.is_idle = False
+        return found
+    finally:
+        _pool_lock.release()
+
+
+@functools.lru_cache(maxsize=1)
+def _most_callers(libraries: Libraries) -> int:
+    """Return the number of threads that may be in BLAS at once. With more, OpenBLAS warns or crashes."""
+    import ctypes
+
+    names = [f"{prefix}openblas_get_config{suffix}" for prefix in ("", "scipy_") for suffix in ("", "64_", "_64")]
+    limits = [sys.maxsize]
+    for library in libraries:
+        for describe in filter(None, (getattr(library.dynlib, name, None) for name in names)):
+            describe.restype = ctypes.c_char_p
+            built_for = int(found[1]) if (found := re.search(rb"MAX_THREADS=(\d+)", describe())) else 1
+            limits.append(max(built_for, OPENBLAS_BUFFERS - built_for))
+    return min(limits)
 
 
 def touch(array: Any) -> None:
@@ -95,17 +145,24 @@ def touch(array: Any) -> None:
     each(lambda part: array[part].fill(0), parts(len(array), array.nbytes))
 
 
-@contextlib.contextmanager
-def single_blas() -> Iterator[Libraries]:
+def single_blas() -> AbstractContextManager[Libraries]:
     """Limit the BLAS libraries that are loaded now to one thread meanwhile, and yield them."""
     # A rank with one thread has limited BLAS through its environment, and saves the import.
     libraries = () if _n_threads == 1 and "threadpoolctl" not in sys.modules else _loaded_blas(len(sys.modules))
+    is_limited = not libraries or getattr(_this_thread, "limited", ()) is libraries
+    return contextlib.nullcontext(libraries) if is_limited else _limited(libraries)
+
+
+@contextlib.contextmanager
+def _limited(libraries: Libraries) -> Iterator[Libraries]:
     limited = [(library, n) for library in libraries if (n := library.get_num_threads()) not in (1, None)]
     for library, _ in limited:
         library.set_num_threads(1)
+    before, _this_thread.limited = getattr(_this_thread, "limited", ()), libraries
     try:
         yield libraries
     finally:
+        _this_thread.limited = before
         for library, n in limited:
             library.set_num_threads(n)
 
@@ -139,17 +196,20 @@ class _Batch:
     """The tasks of one call. It ends with its last task, also if a thread never takes part, as after a fork."""
 
     def __init__(
-        self, function: Callable[[Any], Any], tasks: Sequence[Any], n_threads: int, libraries: Libraries
+        self, function: Callable[[Any], Any], tasks: Sequence[Any], n_threads: int, n_allowed: int, libraries: Libraries
     ) -> None:
         import numpy as np
 
-        n = len(tasks)
+        n, self._n_allowed = len(tasks), n_allowed
         self._function, self._tasks, self._libraries = function, tasks, libraries
         self._error_state = functools.partial(np.errstate, **np.geterr())
         self._queues = [deque(range(n * k // n_threads, n * (k + 1) // n_threads)) for k in range(n_threads)]
         self._results: dict[int, Any] = {}
         self._errors: list[BaseException] = []
         self._done = threading.Event()
+
+    def has_work_for(self, worker: int) -> bool:
+        return worker < self._n_allowed and any(self._queues)
 
     def work(self, thread: int) -> None:
         own = self._queues[thread]
@@ -179,19 +239,25 @@ class _Batch:
 
 
 class _Worker:
-    """A thread that works on the newest batch."""
+    """A thread that works on the batch that it is given, and then on any other."""
 
     def __init__(self, number: int) -> None:
-        self._batches: deque[_Batch] = deque(maxlen=1)
+        self.is_idle = True
+        self._given: deque[tuple[_Batch, int]] = deque()
         self._asleep = threading.Lock()
+        self._asleep.acquire()
         threading.Thread(target=self._serve, args=(number,), name=f"goco-{number}", daemon=True).start()
 
-    def give(self, batch: _Batch) -> None:
-        self._batches.append(batch)
-        if self._asleep.locked():
-            self._asleep.release()
+    def give(self, batch: _Batch, place: int) -> None:
+        self._given.append((batch, place))
+        self._asleep.release()
 
     def _serve(self, number: int) -> None:
         while self._asleep.acquire():
-            if self._batches:
-                self._batches.pop().work(number)
+            _Batch.work(*self._given.pop())
+            self._help(number)
+            self.is_idle = True
+
+    def _help(self, number: int) -> None:
+        while batch := next((batch for batch in _batches[:] if batch.has_work_for(number)), None):
+            batch.work(0)

@@ -45,13 +45,13 @@ def check_switches(parameters: dict[str, Any]) -> None:
 
 
 def checked_weights(sample_weight: ArrayLike | None, n_rows: int) -> Array:
-    """Return the weights of the samples, 1 by default."""
+    """Return the weights of the samples, 1 by default. Equal ones take no memory until `as_floats` is called."""
     weights = np.asarray(1.0 if sample_weight is None else sample_weight)
     if weights.shape not in ((), (n_rows,)):
         raise ArgumentError(
             f"sample_weight must have one number for each of {n_rows} samples. Got shape {weights.shape}."
         )
-    weights = as_floats(weights if weights.ndim else np.broadcast_to(weights, n_rows))
+    weights = as_floats(weights) if weights.ndim else np.broadcast_to(weights.astype(np.float64), n_rows)
     if sample_weight is not None and vectors.total(lambda part: ~((part >= 0.0) & (part < np.inf)).all(), weights):
         raise ArgumentError("sample_weight must have finite numbers that are not negative.")
     return weights
@@ -94,8 +94,9 @@ def classes_in(labels: NDArray[Any]) -> NDArray[Any]:
         own = labels[part]
         if own.dtype == object:
             return np.fromiter(set(own), object)
-        others = own[own != own[0]]
-        return np.concatenate([own[:1], others[:1] if (others == others[:1]).all() else np.unique(others)])
+        is_first = own == own[0]
+        two = own[[0, is_first.argmin()]]
+        return two if (is_first | (own == two[1])).all() else np.unique(own)
 
     try:
         found = np.concatenate(threads.each(of_part, vectors.parts(len(labels))))

@@ -8,7 +8,7 @@ import numpy as np
 
 from goco_mpi.core import vectors
 from goco_mpi.core.eigenvectors import MAX_BLOCKS, LeadingEigenvectors, all_eigenvectors
-from goco_mpi.core.objectives.gram import gram
+from goco_mpi.core.objectives.gram import gram, symmetric
 from goco_mpi.core.objectives.matrix import Matrix
 from goco_mpi.core.sums import Sum, Sums, agreed
 from goco_mpi.core.vectors import Array
@@ -70,7 +70,7 @@ class Covariance:
             return (yield from self._search(n_wanted, width, tolerance))
         if size > MAX_WHOLE:
             raise ArgumentError(f"n_components must be far below the {size} features. Got {n_wanted}.")
-        products = (yield Sum("covariance", self._gram)) / self._weight
+        products = symmetric((yield Sum("covariance", self._gram)) / self._weight, size)
         return all_eigenvectors(self._correction * (products - np.outer(self._offsets, self._offsets)))
 
     def _gram(self, piece: int) -> Array:

@@ -23,7 +23,7 @@ from goco_mpi.data.labels import Labels
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators import checks, table_input
 from goco_mpi.estimators.same_rows import check_same
-from goco_mpi.estimators.training_rows import fit_sums, pieces_of_parts, pieces_of_same
+from goco_mpi.estimators.training_rows import fit_sums, pieces_of_parts, rows_of_piece
 from goco_mpi.mpi.standby.job_sums import JobSums
 
 Targets = Literal["none", "classes", "number", "numbers"]
@@ -116,14 +116,26 @@ def fit_input(
         _check_alike(sums, facts, "other ones")
         dtype, classes = _of_all_ranks(sums, rows, classes)
     if kind == "classes":
-        model.classes_, rows = classes, _numbered(rows, classes)
-    if not is_divided and sums.holders.n_ranks > 1:
+        model.classes_ = classes
+
+    @cache
+    def prepared(start: int, stop: int) -> WeightedRows:
+        """Return some rows as a solver reads them. A rank only does this for those that it needs."""
+        own = rows.part(slice(start, stop))
+        own = replace(own, weights=checks.as_floats(own.weights))
+        return _numbered(own, classes) if kind == "classes" else own
+
+    def rows_in(part: slice) -> WeightedRows:
+        return prepared(part.start, part.stop)
+
+    if is_divided:
+        return FitInput(sums, pieces_of_parts(sums, prepared(0, rows.n_rows)).__getitem__, dtype)
+    if sums.holders.n_ranks > 1:
         # The means in an encoding may be rounded differently, too.
-        encoding = check_same(sums, rows, (facts, names, classes.tolist()), getattr(model, "encoding_", None))
-        if encoding is not None:
+        settings, encoding = (facts, names, classes.tolist()), getattr(model, "encoding_", None)
+        if (encoding := check_same(sums, rows_in, rows.features, settings, encoding)) is not None:
             model.encoding_ = encoding
-    pieces = pieces_of_parts(sums, rows) if is_divided else pieces_of_same(sums, rows)
-    return FitInput(sums, pieces.__getitem__, dtype)
+    return FitInput(sums, lambda piece: rows_in(rows_of_piece(rows.n_rows, piece, sums.holders.n_pieces)), dtype)
 
 
 def new_features(model: Any, x: Any) -> Any:

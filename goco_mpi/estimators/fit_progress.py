@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Self, TypeVar
 
 from goco_mpi.core import threads
-from goco_mpi.core.solvers.state import SolverState
+from goco_mpi.core.solvers.state import SolverState, Watch
 from goco_mpi.core.sums import Computation, Sums
 from goco_mpi.core.vectors import Array
 from goco_mpi.mpi.standby.job_sums import JobSums
@@ -57,9 +58,13 @@ class FitProgress:
     def _run(self, computation: Computation[T]) -> T:
         return self._sums.run(computation)
 
+    def watch(self, target: int) -> Watch:
+        """Return the interest in the states of the solver of a target."""
+        return Watch(partial(self.observe, target))
+
     def observe(self, target: int, solver: SolverState) -> FitState:
         """Note an iteration of a solver, and return the state of the fit."""
-        self.states[target], loss = solver, solver.loss()
+        self.states[target], loss = solver.for_restart(), solver.loss()
         if loss is not None and not (self.history and self.history[-1][:2] == (target, solver.n_passes)):
             self.history.append((target, int(solver.n_passes), self.seconds, float(loss)))
             self._print_iteration(self.history[-1])

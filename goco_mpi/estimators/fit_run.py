@@ -22,7 +22,7 @@ from goco_mpi.core.objectives import LinearLoss
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.solvers.retired import Retired, start_of_fit
 from goco_mpi.core.solvers.solver import Start
-from goco_mpi.core.solvers.state import SolverState
+from goco_mpi.core.solvers.state import SolverState, Watch
 from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.sums import Computation
 from goco_mpi.core.vectors import Array
@@ -90,7 +90,7 @@ class FitRun(FitProgress):
             self._begin_s -= earlier_s
         self._work = RankWork(socket.gethostname(), threads.count())
         self._computation: Computation[Any] | None = None
-        self._due_s, self._earlier_wait_s = 0.0, sums.wait_s
+        self._due_s, self._asked_s, self._earlier_wait_s = 0.0, 0.0, sums.wait_s
         self._writer: threading.Thread | None = None
         self._has_warned = False
         self._status = StatusFile(self._status_directory, sums.rank, n_ranks, self._work.host)
@@ -106,24 +106,41 @@ class FitRun(FitProgress):
     def _run(self, computation: Computation[T]) -> T:
         """Run a computation, and count this rank's pieces and seconds in it."""
         work, own = self._work, self._sums.holders.own(self._sums.rank)
+        counted_until_s, lock = 0.0, threading.Lock()
 
         def timed(piece: int) -> Term:
+            nonlocal counted_until_s
             began_s = time.perf_counter()
             value = computation.term(piece)
-            work.compute_s += time.perf_counter() - began_s
-            work.own_pieces += piece in own
-            work.standby_pieces += piece not in own
+            with lock:  # threads compute several pieces at once
+                began_s, counted_until_s = max(began_s, counted_until_s), time.perf_counter()
+                work.compute_s += counted_until_s - began_s
+                work.own_pieces += piece in own
+                work.standby_pieces += piece not in own
             return value
 
         self._computation = computation
         return self._sums.run(computation, timed)
 
+    def watch(self, target: int) -> Watch:
+        """See `FitProgress`."""
+        return replace(super().watch(target), is_due=self._is_due)
+
+    def _is_due(self) -> bool:
+        """Return whether the slices of a state are to be joined now. The time for that counts as time for writing."""
+        self._asked_s = self.seconds
+        return bool(self.history) and self.seconds >= self._due_s
+
     def observe(self, target: int, solver: SolverState) -> FitState:
         """See `FitProgress`."""
         state = super().observe(target, solver)
         self._status.update("running", **self._numbers())
-        if self._sums.rank == 0 and self.history and self.seconds >= self._due_s:
-            self._save(self._record)
+        if self.history and self.seconds >= self._due_s and solver.can_be_saved:
+            joining_s = 0.0 if self.states[target] is solver else self.seconds - self._asked_s
+            if self._sums.rank == 0:
+                self._save(self._record, earlier_s=joining_s)
+            else:
+                self._due_s = self.seconds + max(MIN_PERIOD_S, PERIOD_PER_WRITE * joining_s)
         return state
 
     def finish(self, table: Array, warnings: list[str]) -> None:
@@ -139,7 +156,7 @@ class FitRun(FitProgress):
         self._sums.gather(None)
         super().finish(table, warnings)
 
-    def _save(self, record: FitRecord, table: Array | None = None) -> None:
+    def _save(self, record: FitRecord, table: Array | None = None, earlier_s: float = 0.0) -> None:
         """Copy the state, and write it in a thread. A full disk does not end the fit."""
         self._await_writer()
         began_s, self._due_s = self.seconds, np.inf
@@ -154,7 +171,7 @@ class FitRun(FitProgress):
                     what = "A checkpoint" if table is None else "The model"
                     print(f"{what} cannot be written to {str(self._out)!r}: {error.strerror}.", file=sys.stderr)
                 self._has_warned = True
-            self._due_s = began_s + max(MIN_PERIOD_S, PERIOD_PER_WRITE * (self.seconds - began_s))
+            self._due_s = began_s + max(MIN_PERIOD_S, PERIOD_PER_WRITE * (self.seconds - began_s + earlier_s))
 
         self._writer = threading.Thread(target=write, name="goco_mpi.checkpoint")
         self._writer.start()

@@ -61,7 +61,7 @@ def solve(
     ArgumentError
         If the rows have no weight, or values that are not finite; on all ranks.
     """
-    n_features = data.first.features.shape[1]
+    n_features, holders = data.first.features.shape[1], data.sums.holders
     unfinished = f"fit did not converge in {max_rounds} iterations. Raise max_iter or tol."
     shared = data.changed(lambda rows: replace(rows, intercept=intercept))
 
@@ -78,7 +78,9 @@ def solve(
                 fits.append(TargetFit(**solver))
                 continue
             objective = loss.objective(n_features, intercept)
-            problem = Problem(objective, cache(partial(rows, target)), data.sums.holders.n_pieces, intercept)
+            problem = Problem(
+                objective, cache(partial(rows, target)), holders.n_pieces, intercept, n_ranks=holders.n_ranks
+            )
             if solver is None:
                 solver = Start(np.zeros(objective.n_params) if start is None else _part(start, len(losses), target))
             is_alike = len(losses) > 1 and loss.l2 == losses[target - 1].l2
@@ -87,7 +89,7 @@ def solve(
                 solver = replace(
                     solver, needs_hessian=is_alike or is_measured, known_hessian=hessian if is_alike else None
                 )
-            solution = yield from minimize(problem, solver, tolerance, max_rounds, partial(progress.observe, target))
+            solution = yield from minimize(problem, solver, tolerance, max_rounds, progress.watch(target))
             hessian = solution.hessian
             fits.append(
                 TargetFit(

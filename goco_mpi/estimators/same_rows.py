@@ -5,15 +5,20 @@ from __future__ import annotations
 import functools
 import math
 import zlib
-from typing import Any, TypeVar
+from collections.abc import Callable
+from typing import Any, TypeVar, cast
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core import threads
 from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.core.objectives.features import Features, nbytes
+from goco_mpi.core.standby.terms import SparseTerm
+from goco_mpi.core.sums import Computation, Sum, Sums
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
+from goco_mpi.estimators.training_rows import rows_of_piece
 from goco_mpi.mpi.standby.job_sums import JobSums
 
 T = TypeVar("T")
@@ -26,37 +31,76 @@ ROUNDING, ROUNDING_OF_SINGLE = 1e-9, 1e-4
 ROUNDINGS_OF_LARGEST = 100.0
 """Further difference, in rounding errors of the largest column. A column may consist of such errors."""
 BLOCK_BYTES, MIN_BLOCK_ROWS, MAX_BLOCK_ROWS = 1 << 22, 1 << 8, 1 << 16
-MAX_SKETCH_LENGTH = 1024
+MIN_SKETCH_LENGTH, MAX_SKETCH_LENGTH = 64, 1024
+MAX_WHOLE_BYTES = 1 << 23
+"""Size of the features up to which every rank compares all rows. That takes less time than a further sum."""
+SAMPLE_BYTES, N_RUNS = 1 << 18, 4
+"""Size of the sample of larger features, and the number of places from which its rows are."""
+MAX_NUMBERS_OF_PIECES = 1 << 17
+"""Numbers in the summaries of all pieces. Columns share one if there are more."""
 LARGEST = 1e200
 """Takes the place of larger values. Gaps count as a usual number."""
 
 
-def check_same(sums: JobSums, rows: WeightedRows, settings: object, shared: T) -> T:
-    """Compare this rank's rows and settings with those of one rank, without waiting for slow ones. Collective.
+def check_same(sums: JobSums, rows_in: Callable[[slice], WeightedRows], x: Features, settings: object, shared: T) -> T:
+    """Compare this rank's rows and settings with those of others, without waiting for slow ones. Collective.
 
+    All ranks compare a sample, which has all rows of small data. The holders of each piece then compare all its rows.
     An earlier step of a pipeline rounds differently on another processor. So the values need only be nearly equal.
 
     Parameters
     ----------
     sums : JobSums
-    rows : WeightedRows
+    rows_in : callable (slice) -> WeightedRows
+        Returns some of the rows.
+    x : ndarray or csr_array
+        The features of all rows.
     settings : object
         Anything whose ``repr`` must be the same on all ranks.
     shared : object
-        That of the same rank is returned.
+        That of one rank is returned.
 
     Raises
     ------
     ArgumentError
         If the rows or the settings differ. The whole job ends.
     """
-    x = rows.features
-    values, structure = (x, []) if isinstance(x, np.ndarray) else (x.data, [x.indices, x.indptr])
-    checksum = _checksum_of_all(structure, (settings, x.shape, x.dtype))
-    projections = np.hstack([_projection(array) for array in (rows.targets, rows.weights, values)])
-    rank, its_checksum, its_projections, shared = sums.agree("rows", (sums.rank, checksum, projections[0], shared))
-    if checksum == its_checksum and (np.abs(projections[0] - its_projections) <= projections[1]).all():
+    n_rows, holders = x.shape[0], sums.holders
+    n_in_run = max(int(n_rows * SAMPLE_BYTES / max(nbytes(x), 1)) // N_RUNS, 1)
+    runs = [slice(0, n_rows)]
+    if is_large := nbytes(x) > MAX_WHOLE_BYTES and n_rows >= holders.n_pieces:
+        runs = [slice(start, start + n_in_run) for start in (n_rows * run // N_RUNS for run in range(N_RUNS))]
+    own = np.hstack([_summary(rows_in(run), (settings, x.shape, x.size, x.dtype)) for run in runs])
+    rank, numbers, shared = sums.agree("rows", (sums.rank, own[0], shared))
+    _compare(sums, own, numbers, rank)
+    if not is_large:
         return shared
+
+    longest = max(MAX_NUMBERS_OF_PIECES // holders.n_pieces, MIN_SKETCH_LENGTH)
+    length = min(x.shape[1], longest) if isinstance(x, np.ndarray) else 1
+
+    @functools.cache
+    def of_piece(piece: int) -> Array:
+        return _summary(rows_in(rows_of_piece(n_rows, piece, holders.n_pieces)), None, length)
+
+    def of_all_pieces() -> Sums[Array]:
+        def term(piece: int) -> SparseTerm:
+            n = len(of_piece(piece)[0])
+            return SparseTerm(piece * n + np.arange(n), of_piece(piece)[0], holders.n_pieces * n)
+
+        return cast("Array", (yield Sum("rows", term))).reshape(holders.n_pieces, -1)
+
+    table = sums.run(Computation("rows", of_all_pieces))
+    held = holders.held(sums.rank)
+    for piece, own in zip(held, threads.each(of_piece, held), strict=True):
+        _compare(sums, own, table[piece], next(rank for rank in holders.holders(piece) if rank != sums.rank))
+    return shared
+
+
+def _compare(sums: JobSums, own: Array, numbers: Array, rank: int) -> None:
+    """End the job if the numbers of another rank are not within the rounding errors of this rank's `_summary`."""
+    if numbers.shape == own[0].shape and (np.abs(own[0] - numbers) <= own[1]).all():
+        return
     error = ArgumentError(
         f"fit must get the same arrays and parameters on every rank. Those of ranks {rank} and {sums.rank} differ by "
         "more than rounding errors. Split and shuffle with a fixed random_state, and keep the columns in one order. If "
@@ -64,6 +108,17 @@ def check_same(sums: JobSums, rows: WeightedRows, settings: object, shared: T) -
     )
     sums.end_job(error)  # the other rank has passed
     raise error
+
+
+def _summary(rows: WeightedRows, settings: object, length: int | None = None) -> Array:
+    """Return a checksum of all but the values, and their `_projection`, with the features folded to a length."""
+    x = rows.features
+    values, structure = (x, []) if isinstance(x, np.ndarray) else (x.data, [x.indices, x.indptr])
+    of_features = _projection(values)
+    if length is not None:
+        of_features = np.array([np.bincount(np.arange(len(own)) % length, own, length) for own in of_features])
+    checksum = [[_checksum_of_all(structure, settings)], [0.0]]
+    return np.hstack([checksum, _projection(rows.targets), _projection(rows.weights), of_features])
 
 
 def sketch(rows: WeightedRows, piece: int) -> Array:

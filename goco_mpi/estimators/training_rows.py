@@ -15,15 +15,12 @@ def fit_sums() -> JobSums:
     return sums
 
 
-def pieces_of_same(sums: JobSums, rows: WeightedRows) -> dict[int, WeightedRows]:
-    """Return the pieces that this rank holds, of rows that all ranks have."""
-    n_pieces = sums.holders.n_pieces
-    ends = [rows.n_rows * piece // n_pieces for piece in range(n_pieces + 1)]
-    return {piece: rows.part(slice(ends[piece], ends[piece + 1])) for piece in sums.holders.held(sums.rank)}
+def rows_of_piece(n_rows: int, piece: int, n_pieces: int) -> slice:
+    """Return the rows of one of ``n_pieces`` pieces."""
+    return slice(n_rows * piece // n_pieces, n_rows * (piece + 1) // n_pieces)
 
 
 def pieces_of_parts(sums: JobSums, rows: WeightedRows) -> dict[int, WeightedRows]:
     """Return the pieces that this rank holds, of rows of which each rank has a part. Collective."""
     own = sums.holders.own(sums.rank)
-    ends = [rows.n_rows * place // len(own) for place in range(len(own) + 1)]
-    return sums.send_copies({piece: rows.part(slice(*ends[place : place + 2])) for place, piece in enumerate(own)})
+    return sums.send_copies({piece: rows.part(rows_of_piece(rows.n_rows, k, len(own))) for k, piece in enumerate(own)})

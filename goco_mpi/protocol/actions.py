@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from goco_mpi.core.standby.terms import Term
 
@@ -45,11 +45,14 @@ class ComputePiece:
     piece : int
     value : ndarray, SparseTerm or None
         Set by the driver. It may stop as soon as the piece is not needed, and then leaves None.
+    others : dict of int to term or None
+        Further pieces that the driver may compute at the same time. It then sets their values.
     """
 
     needs: Callable[[int], bool]
     piece: int = 0
     value: Term | None = None
+    others: dict[int, Term | None] = field(default_factory=dict)
 
     @property
     def is_needed(self) -> bool:

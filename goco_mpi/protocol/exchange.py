@@ -49,6 +49,8 @@ class Exchange(ABC):
         The shards whose pieces it computed then, as positions among those that it holds.
     n_own_pieces : int
         Number of pieces that it computes unless it is late.
+    work : float or None
+        That of the last sum, if the method has gone on to the next one already.
     """
 
     degree: int = 0
@@ -62,6 +64,7 @@ class Exchange(ABC):
     compute_s: float = 0.0
     computed: Sequence[int] = ()
     n_own_pieces: int = 0
+    work: float | None = None
 
     @property
     def gradient_obsolete(self) -> bool:

@@ -379,7 +379,7 @@ class RankRounds:
         for observe in self._before_mix:
             observe(self)
         own, inbox = exchange.received(self.round)
-        if exchange.n_own_pieces and self.work() == 1.0:
+        if exchange.n_own_pieces and (exchange.work or self.work()) == 1.0:
             self.worker.gradients.count_pieces(len(exchange.computed), exchange.n_own_pieces)
         self.run_step(method.receive, self._state, own, inbox, self.worker.mixing, step_size)
         last.mixed_s = self.clock()

@@ -10,7 +10,7 @@ import math
 import pickle
 import sys
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from unittest import mock
 
@@ -19,6 +19,7 @@ from small_problems import PROBLEMS
 
 from goco_mpi.core.objectives import fused
 from goco_mpi.core.solvers import checks, line_search, preconditioner, step_history
+from goco_mpi.core.standby.column_terms import ColumnTerm
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.standby.terms import dense
 from goco_mpi.protocol.actions import Call, ComputePiece
@@ -93,8 +94,8 @@ class Schedule:
         def own(values):
             return rounded(values, self._running.processor)
 
-        def combine(*assignments, totals=()):
-            found = fused.combine(*assignments, totals=totals)
+        def combine(*assignments, **options):
+            found = fused.combine(*assignments, **options)
             for out, products in assignments:
                 if any(abs(product[0]) != 1.0 or len(product) > 2 for product in products):  # plain sums are exact
                     out[...] = own(out)
@@ -136,7 +137,12 @@ class Schedule:
 
     def _compute(self, rank):
         if rank.action.is_needed:
-            rank.action.value = rounded(dense(rank.computation.term(rank.action.piece)), rank.processor)
+            term = rank.computation.term(rank.action.piece)
+            if isinstance(term, ColumnTerm):
+                tables = tuple((columns, rounded(values, rank.processor)) for columns, values in term.tables)
+                rank.action.value = replace(term, tables=tables, rest=rounded(term.rest, rank.processor))
+            else:
+                rank.action.value = rounded(dense(term), rank.processor)
 
     def _look(self, rank, found):
         """Look for messages now, and at all times since the last look at which the rank was running."""

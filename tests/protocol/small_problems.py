@@ -27,6 +27,12 @@ SOLVERS = "goco_mpi.core.solvers."
 WIDE = {"goco_mpi.core.problem.MAX_WHOLE": 8, f"{SOLVERS}hessian_plan.MAX_WHOLE": 8}
 LARGE_SETS = {f"{SOLVERS}l1_solver.MAX_WHOLE": 6, **WIDE}
 SAMPLED = {f"{SOLVERS}lbfgs.MIN_ENTRIES_FOR_SAMPLE": 0, f"{SOLVERS}lbfgs.MIN_SAMPLE_ROWS": 12}
+SLICED = {
+    "goco_mpi.core.slices.MIN_SLICED": 0,
+    "goco_mpi.core.objectives.matrix.ALWAYS_TILED_COLUMNS": 0,
+    f"{SOLVERS}preconditioner.MIN_SPREAD": 0,
+    **WIDE,
+}
 SEARCH = {"goco_mpi.estimators.covariance.MIN_WIDE": 4}
 
 
@@ -34,7 +40,7 @@ class Linear:
     def __init__(self, kind, seed, l2=1.0, l1=0.0, shape=(120, 4), dependent=False, limits=None):
         rng = np.random.default_rng(seed)
         x = rng.standard_normal(shape) + rng.standard_normal((shape[0], 1))
-        x *= rng.random(shape) < (0.3 if shape[1] > 8 else 1.0)
+        x *= rng.random(shape) < (min(0.3, 5.0 / shape[1]) if shape[1] > 8 else 1.0)
         z = x @ rng.standard_normal((shape[1], 3))
         z = z / z.std() + rng.standard_normal(z.shape)
         if shape[1] <= 8:
@@ -160,6 +166,12 @@ PROBLEMS = {
     "on a sample": partial(Linear, "logistic", shape=(800, 4), limits=SAMPLED),
     "wide": partial(Linear, "logistic", shape=(120, 14), limits=WIDE),
     "conjugate gradients": partial(Linear, "least_squares", shape=(120, 14), limits=WIDE),
+    "in slices": partial(Linear, "logistic", shape=(120, 40), limits=SLICED),
+    "classes in slices": partial(Linear, "softmax", shape=(120, 40), limits=SLICED),
+    "counts in slices": partial(Linear, "poisson", shape=(120, 40), limits=SLICED),
+    "conjugate gradients in slices": partial(Linear, "least_squares", shape=(120, 40), limits=SLICED),
+    "few rows in slices": partial(Linear, "least_squares", shape=(45, 60), limits=SLICED),
+    "l1 in slices": partial(Linear, "softmax", l2=0.1, l1=1.0, shape=(120, 40), limits=SLICED),
     "lasso": partial(Linear, "least_squares", l2=0.0, l1=8.0),
     "l1, softmax": partial(Linear, "softmax", l2=0.5, l1=3.0),
     "l1, orthants": partial(Linear, "logistic", l2=0.1, l1=1.0, shape=(120, 14), limits=LARGE_SETS),

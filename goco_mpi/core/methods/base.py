@@ -80,7 +80,7 @@ class WorkerContext:
     @functools.cached_property
     def terms(self) -> Problem | CustomProblem:
         """F as a sum with one term for each shard, of which this worker can compute those that it holds."""
-        return self.problem or problem_of_shards(self.local, self.shards, self.n_shards, self.seed)
+        return self.problem or problem_of_shards(self.local, self.shards, self.n_shards, self.seed, self.n_workers)
 
 
 @dataclass(frozen=True, eq=False)

@@ -22,9 +22,9 @@ from goco_mpi.errors import InputError
 if TYPE_CHECKING:
     from goco_mpi.core.solvers.state import Solution, SolverState
 
-SOLVER_VERSION = 2
+SOLVER_VERSION = 3
 """Recorded with each run. It rises when the solver takes other steps, as older runs then cannot be replayed."""
-STATE_VERSION = 3
+STATE_VERSION = 4
 """Recorded, too. It rises when checkpoints store other fields; see `goco_mpi.core.solvers.retired`."""
 
 
@@ -105,8 +105,12 @@ class Lbfgs(Method[RoundState]):
 
     def _continued(self, solver: SolverState, context: WorkerContext) -> RoundState:
         from goco_mpi.core.solvers.solver import minimize
+        from goco_mpi.core.solvers.state import Watch
 
-        computation = Computation("lbfgs", partial(minimize, context.terms, tolerance=self.tolerance), solver)
+        watch = Watch(needs_params=True)
+        computation = Computation(
+            "lbfgs", partial(minimize, context.terms, tolerance=self.tolerance, watch=watch), solver
+        )
         computation.start()
         state = RoundState(solver.params(), solver, 0, computation)
         _update(state)
@@ -156,9 +160,9 @@ class Lbfgs(Method[RoundState]):
     def receive(
         self, state: RoundState, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float
     ) -> None:
-        """Continue with the sum over all shards. There is none if the solver has ended."""
+        """Continue with the sum over all shards. There is none if the solver has ended, or has got it already."""
         (total,) = inbox
-        if state.computation.request is not None:
+        if state.computation.request is not None and total.value is not None:
             state.computation.answer(total.value)
         _update(state)
 

@@ -22,8 +22,10 @@
 #endif
 
 #include "_kernels_buffers.h"
+#include "_kernels_columns.h"
+#include "_kernels_hessians.h"
 #include "_kernels_logistic.h"
-#include "_kernels_sparse.h"
+#include "_kernels_tiles.h"
 #include "_kernels_vectors.h"
 
 /* The last two are no losses. They add the weighted values of the columns to out, and the weighted squares to squares:
@@ -38,6 +40,12 @@ struct model {
 
 /* Bytes of rows that are processed together: with parameters and gradient they fit into a cache of 32 KiB. */
 enum { TILE_BYTES = 1 << 14 };
+
+/* Return the class with a label, or -1. */
+static inline Py_ssize_t class_of(double label, Py_ssize_t n_classes)
+{
+    return label >= 0.0 && label < (double)n_classes && (double)(Py_ssize_t)label == label ? (Py_ssize_t)label : -1;
+}
 
 /* Replace the outputs of n rows by their weighted residuals. Return their weighted loss if asked for, otherwise 0. */
 static double of_losses(enum kind kind, double *z, const double *targets, const double *weights, Py_ssize_t n,
@@ -69,23 +77,27 @@ static double of_losses(enum kind kind, double *z, const double *targets, const 
             z[i] = weights[i] * odds / ((1.0 + odds) * (1.0 + odds));
         }
     } else {
-        for (Py_ssize_t i = 0; i < n; i++, z += n_classes) {
-            double largest = z[0], sum = 0.0;
+        for (Py_ssize_t i = 0; i < n; i++) {
+            double *row = z + i * n_classes, largest = row[0];
             for (Py_ssize_t k = 1; k < n_classes; k++)
-                if (!(z[k] <= largest)) /* a NaN becomes the largest */
-                    largest = z[k];
-            const double label = targets[i];
-            const Py_ssize_t class = label >= 0.0 && label < (double)n_classes ? (Py_ssize_t)label : -1;
-            const int known = class >= 0 && (double)class == label;
-            const double chosen = known ? z[class] - largest : 0.0;
+                largest = row[k] > largest ? row[k] : largest;
             for (Py_ssize_t k = 0; k < n_classes; k++)
-                sum += z[k] = exp(z[k] - largest);
+                row[k] -= largest;
+            const Py_ssize_t class = class_of(targets[i], n_classes);
+            loss -= class < 0 ? 0.0 : weights[i] * row[class];
+        }
+        exponentials(z, n * n_classes);
+        for (Py_ssize_t i = 0; i < n; i++) {
+            double *row = z + i * n_classes, sum = 0.0;
+            for (Py_ssize_t k = 0; k < n_classes; k++)
+                sum += row[k];
             if (with_loss)
-                loss += weights[i] * (log(sum) - chosen);
+                loss += weights[i] * log(sum);
             for (Py_ssize_t k = 0; k < n_classes; k++)
-                z[k] *= weights[i] / sum;
-            if (known)
-                z[class] -= weights[i];
+                row[k] *= weights[i] / sum;
+            const Py_ssize_t class = class_of(targets[i], n_classes);
+            if (class >= 0)
+                row[class] -= weights[i];
         }
     }
     return with_loss ? loss : 0.0;
@@ -187,7 +199,10 @@ static double residuals(const struct model *model, double *z, const double *targ
 typedef double dense_function(const struct model *, const void *, Py_ssize_t, Py_ssize_t, const double *,
                               const double *, const double *, double *, int);
 
+typedef void class_function(const void *, Py_ssize_t, Py_ssize_t, double *, double *, Py_ssize_t, int);
+
 static dense_function *dense_double = dense_double_any, *dense_float = dense_float_any;
+static class_function *classes_double = dense_double_any_classes, *classes_float = dense_float_any_classes;
 static const char *processor = "any";
 
 static void choose(void)
@@ -196,10 +211,14 @@ static void choose(void)
     __builtin_cpu_init();
     if (__builtin_cpu_supports("avx512f")) {
         dense_double = dense_double_avx512, dense_float = dense_float_avx512, processor = "AVX-512";
-        logistic = logistic_avx512, combine_range = combine_avx2;
+        classes_double = dense_double_avx512_classes, classes_float = dense_float_avx512_classes;
+        logistic = logistic_avx512, exponentials = logistic_avx512_exp;
+        combine_range = combine_avx2, factor_range = factor_avx2;
     } else if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("fma")) {
         dense_double = dense_double_avx2, dense_float = dense_float_avx2, processor = "AVX2";
-        logistic = logistic_avx2, combine_range = combine_avx2;
+        classes_double = dense_double_avx2_classes, classes_float = dense_float_avx2_classes;
+        logistic = logistic_avx2, exponentials = logistic_avx2_exp;
+        combine_range = combine_avx2, factor_range = factor_avx2;
     }
 #endif
 }
@@ -221,6 +240,41 @@ static double aligned(dense_function *function, const struct model *model, const
     if (out != NULL)
         memcpy(out, g, (size_t)n_columns * sizeof *g);
     return loss;
+}
+
+/* Multiply dense rows with tables that have n_classes numbers for each column, a few rows at a time. With params the
+ * outputs are computed, with a model they become residuals, and with out their products with a power of the rows are
+ * added to it. The outputs are those in z, unless that is NULL. Return 0, or -1 if there is not enough memory. */
+static int of_classes(const struct model *model, const Py_buffer *x, Py_ssize_t n_classes, const double *targets,
+                      const double *weights, const double *params, double *z, int power, double *out, double *loss)
+{
+    enum { TOGETHER = 16, LINE = 64 };
+    class_function *function = type_of(x) == 'd' ? classes_double : classes_float;
+    const Py_ssize_t n_rows = x->shape[0], n_columns = x->shape[1], size = n_columns * n_classes;
+    const Py_ssize_t together = n_columns < 128 ? 4 * TOGETHER : TOGETHER;
+    double *room = calloc((size_t)(2 * size + together * n_classes + LINE), sizeof *room);
+    if (room == NULL)
+        return -1;
+    double *w = (double *)(((uintptr_t)room + LINE - 1) & ~(uintptr_t)(LINE - 1)), *g = w + size;
+    for (Py_ssize_t c = 0; params && c < n_classes; c++)
+        for (Py_ssize_t k = 0; k < n_columns; k++)
+            w[c * n_columns + k] = params[k * n_classes + c];
+    for (Py_ssize_t at = 0; at < n_rows; at += together) {
+        const Py_ssize_t n = n_rows - at < together ? n_rows - at : together;
+        const char *rows = (const char *)x->buf + at * n_columns * x->itemsize;
+        double *outputs = z ? z + at * n_classes : g + size;
+        if (params)
+            function(rows, n, n_columns, w, outputs, n_classes, -1);
+        if (model)
+            *loss += residuals(model, outputs, targets + at, weights + at, n, n_classes, 1);
+        if (out)
+            function(rows, n, n_columns, g, outputs, n_classes, power);
+    }
+    for (Py_ssize_t c = 0; out && c < n_classes; c++)
+        for (Py_ssize_t k = 0; k < n_columns; k++)
+            out[k * n_classes + c] += g[c * n_columns + k];
+    free(room);
+    return 0;
 }
 
 /* Parameters behind the first n_coefficients are intercepts. */
@@ -246,20 +300,44 @@ static PyObject *dense(PyObject *module, PyObject *args)
         return give_back(&buffers, NULL);
     const Py_ssize_t n_rows = x->shape[0], n_columns = x->shape[1];
     const int moments = g && (kind == MOMENTS || kind == LOGISTIC_MOMENTS);
-    if (kind != LEAST_SQUARES && kind != LOGISTIC && !moments)
+    if (kind != LEAST_SQUARES && kind != LOGISTIC && kind != SOFTMAX && !moments)
         return refuse(&buffers, "there is no kernel of that kind for dense rows");
-    if (length(b) != n_rows || length(c) != n_rows || length(w) != n_columns + intercept ||
+    const Py_ssize_t n_outputs = kind == SOFTMAX && n_columns + intercept ? length(w) / (n_columns + intercept) : 1;
+    if (length(b) != n_rows || length(c) != n_rows || length(w) != (n_columns + intercept) * n_outputs || !n_outputs ||
         (g && length(g) != (1 + moments) * length(w)))
         return refuse(&buffers, "lengths of arrays do not fit");
     dense_function *function = type_of(x) == 'd' ? dense_double : dense_float;
-    struct model model = model_of(kind, w, g, n_columns);
+    struct model model = model_of(kind, w, g, n_columns * n_outputs);
     model.squares = moments ? (double *)g->buf + length(w) : NULL;
-    double loss;
+    double loss = 0.0, *gradient = g ? g->buf : NULL;
+    int failed = 0;
     Py_BEGIN_ALLOW_THREADS
-    loss = aligned(function, &model, x->buf, n_rows, n_columns, b->buf, c->buf, w->buf, g ? g->buf : NULL,
-                   with_loss);
+    if (kind == SOFTMAX)
+        failed = of_classes(&model, x, n_outputs, b->buf, c->buf, w->buf, NULL, 1, gradient, &loss);
+    else
+        loss = aligned(function, &model, x->buf, n_rows, n_columns, b->buf, c->buf, w->buf, gradient, with_loss);
     Py_END_ALLOW_THREADS
-    return give_back(&buffers, PyFloat_FromDouble(loss));
+    return give_back(&buffers, failed ? PyErr_NoMemory() : PyFloat_FromDouble(with_loss ? loss : 0.0));
+}
+
+static PyObject *dense_product(PyObject *module, PyObject *args)
+{
+    PyObject *features, *values, *table;
+    int power, failed;
+    if (!PyArg_ParseTuple(args, "OOOi", &features, &values, &table, &power))
+        return NULL;
+    struct buffers buffers = {.n = 0};
+    Py_buffer *x, *z, *w;
+    if (!(x = take(&buffers, features, "df", 2, 0)) || !(z = take(&buffers, values, "d", 2, power < 0)) ||
+        !(w = take(&buffers, table, "d", 2, power >= 0)))
+        return give_back(&buffers, NULL);
+    if (length(z) != length(x) || length(w) < x->shape[1] || w->shape[1] != z->shape[1])
+        return refuse(&buffers, "lengths of arrays do not fit");
+    Py_BEGIN_ALLOW_THREADS
+    failed = of_classes(NULL, x, z->shape[1], NULL, NULL, power < 0 ? w->buf : NULL, z->buf, power,
+                        power < 0 ? NULL : w->buf, NULL);
+    Py_END_ALLOW_THREADS
+    return give_back(&buffers, failed ? PyErr_NoMemory() : Py_NewRef(Py_None));
 }
 
 static PyObject *csr(PyObject *module, PyObject *args)
@@ -311,14 +389,18 @@ static PyObject *weigh(PyObject *module, PyObject *args)
     int kind;
     if (!PyArg_ParseTuple(args, "iO", &kind, &arrays))
         return NULL;
-    TAKE("!d", "d", "d");
-    const Py_ssize_t n = length(&view[1]), n_outputs = n ? length(&view[0]) / n : 1;
-    if (length(&view[2]) != n || n_outputs < 1)
+    TAKE("!d", "d", "d", "d", "!d"); /* the last two are the intercepts and their gradient */
+    double *z = view[0].buf;
+    const double *targets = view[1].buf, *weights = view[2].buf;
+    const Py_ssize_t n = length(&view[1]), n_outputs = length(&view[3]);
+    if (length(&view[0]) != n * n_outputs || length(&view[2]) != n || length(&view[4]) != n_outputs || n_outputs < 1)
         return refuse(&buffers, "lengths of arrays do not fit");
-    const struct model model = {.kind = (enum kind)kind};
-    double loss;
+    const struct model model = {(enum kind)kind, view[3].buf, view[4].buf, NULL};
+    double loss = 0.0;
     Py_BEGIN_ALLOW_THREADS
-    loss = residuals(&model, view[0].buf, view[1].buf, view[2].buf, n, n_outputs, 1);
+    for (Py_ssize_t at = 0, together = 256; at < n; at += together)
+        loss += residuals(&model, z + at * n_outputs, targets + at, weights + at, n - at < together ? n - at : together,
+                          n_outputs, 1);
     Py_END_ALLOW_THREADS
     return give_back(&buffers, PyFloat_FromDouble(loss));
 }
@@ -360,7 +442,12 @@ static PyMethodDef methods[] = {
     {"count_tiles", count_tiles, METH_VARARGS, "Count the entries of a band in each stripe, and mark their columns."},
     {"fill_tiles", fill_tiles, METH_VARARGS, "Sort the entries of a band into its tiles."},
     {"tile_product", tile_product, METH_VARARGS, "Multiply some tiles, or their transposes, with vectors."},
-    {"half_gram", half_gram, METH_VARARGS, "Add one half of the weighted products of some CSR columns to a matrix."},
+    {"slot_product", slot_product, METH_VARARGS, "Multiply the frequent columns, or their transpose, with vectors."},
+    {"dense_product", dense_product, METH_VARARGS, "Multiply dense rows, or their transpose, with a few vectors."},
+    {"sparse_gram", sparse_gram, METH_VARARGS, "Add the weighted products of some CSR columns to a triangle."},
+    {"add_triangle", add_triangle, METH_VARARGS, "Add some rows of a matrix to those of a triangle."},
+    {"factor_product", factor_product, METH_VARARGS, "Add W' W times a vector to out; return |W other|^2."},
+    {"move_columns", move_columns, METH_VARARGS, "Add to some columns of a table, or copy them."},
     {"combine", combine, METH_VARARGS, "Compute sums of products of vectors in a range."},
     {NULL, NULL, 0, NULL},
 };

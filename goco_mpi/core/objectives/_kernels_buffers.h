@@ -39,7 +39,7 @@ static Py_ssize_t length(const Py_buffer *view)
     return view->shape[0];
 }
 
-enum { MOST_BUFFERS = 8 };
+enum { MOST_BUFFERS = 10 };
 
 struct buffers {
     Py_buffer views[MOST_BUFFERS];

@@ -129,6 +129,8 @@ PROCESSOR static double DENSE(const struct model *model, const void *features, P
     return loss;
 }
 
+#include "_kernels_classes.h"
+
 #undef DENSE
 #undef EACH_PART
 #undef LANES

@@ -1,6 +1,6 @@
 /* Sums of products of long vectors, block by block, so that each vector is read from memory once. See fused.py. */
 
-enum { BLOCK = 512, MOST_FACTORS = 3 };
+enum { BLOCK = 128, MOST_FACTORS = 3 };
 
 /* A number times the product of vectors. It is added to a running sum, which is then stored if there is a place. */
 struct product {
@@ -19,6 +19,9 @@ static inline __attribute__((always_inline)) void combine_blocks(const struct pr
         for (Py_ssize_t k = 0; k < n_all; k++) {
             const struct product one = products[k];
             const double *a = one.factors[0], *b = one.factors[1], *c = one.factors[2];
+            for (int f = 0; f < MOST_FACTORS && one.factors[f]; f++) /* a processor follows only a few streams */
+                for (int i = 0; i < BLOCK; i += 8)
+                    __builtin_prefetch((const void *)((uintptr_t)(one.factors[f] + at + i) + 2 * sizeof sum), 0, 2);
             if (c)
                 for (Py_ssize_t i = 0; i < n; i++)
                     sum[i] += one.number * a[at + i] * b[at + i] * c[at + i];

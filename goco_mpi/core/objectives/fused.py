@@ -16,8 +16,10 @@ Product = tuple[Any, ...]
 """A number, and one to three contiguous vectors."""
 
 
-def combine(*assignments: tuple[Array, Sequence[Product]], totals: Sequence[Product] = ()) -> Array:
+def combine(*assignments: tuple[Array, Sequence[Product]], totals: Sequence[Product] = (), uncounted: int = 0) -> Array:
     """Set vectors to sums of products, one after the other, and return the sums over the elements of more products.
+
+    These sums leave out the last ``uncounted`` elements.
 
     Examples
     --------
@@ -38,8 +40,10 @@ def combine(*assignments: tuple[Array, Sequence[Product]], totals: Sequence[Prod
             out[part] = sum(_value(one, part) for one in products)
         return np.array([_value(one, part).sum() for one in totals])
 
-    length = len(steps[0][2])
-    return np.asarray(threads.added(compute, threads.parts(length, 16 * length)))
+    length = len(steps[0][2]) - uncounted
+    if uncounted and assignments:
+        compute(slice(length, length + uncounted))
+    return np.asarray(threads.added(compute, threads.parts(length, 32 * length), calls_blas=False))
 
 
 def _value(product: Product, part: slice) -> Any:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
+
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core import threads
+from goco_mpi.core import spare_memory, threads, vectors
 from goco_mpi.core.abandoning import optional
 from goco_mpi.core.objectives import kernels
 from goco_mpi.core.objectives.features import Array
@@ -15,7 +17,7 @@ Index = NDArray[np.intp]
 
 MATRIX_SPEED = 30
 """Products per second in a product of dense matrices, relative to single ones in a pass over rows."""
-MIN_BLOCK_ROWS = 512
+MIN_BLOCK_ROWS, PANEL = 512, 128
 MIN_MEMORY_FOR_RESULTS = 1 << 25
 """Bytes that the matrices of all tasks may take, however small the rows are."""
 
@@ -25,8 +27,10 @@ def row_cost(n_entries: float, size: int) -> float:
     return min(float(n_entries) ** 2, size * (4.0 + size / MATRIX_SPEED))
 
 
-def gram(matrix: Matrix, columns: Index, rows: Index, weights: Array, single: bool = False) -> Array:
-    """Return X' diag(weights) X, where X has some rows and columns of a matrix.
+def gram(
+    matrix: Matrix, columns: Index, rows: Index, weights: Array, single: bool = False, out: Array | None = None
+) -> Array:
+    """Return the `triangle` of X' diag(weights) X, where X has some rows and columns of a matrix.
 
     Parameters
     ----------
@@ -38,17 +42,24 @@ def gram(matrix: Matrix, columns: Index, rows: Index, weights: Array, single: bo
         Not negative.
     single : bool
         Whether dense products may be taken in single precision.
+    out : ndarray, optional
+        Overwritten with the result.
     """
-    x, size = matrix.features, len(columns)
+    x, size, n_entries = matrix.features, len(columns), len(columns) * (len(columns) + 1) // 2
     stored = columns[columns < matrix.n_features]
     shift = np.zeros(size)
     if matrix.shift is not None:
         shift[: len(stored)] = matrix.shift[stored]
     cost, dtype = row_cost(np.inf, size), np.float32 if single else np.float64
 
+    def zeros(task: slice) -> Array:
+        own = vectors.empty(n_entries) if out is None or task.start else out
+        own.fill(0.0)
+        return own
+
     def of_dense(task: slice) -> Array:
         length = max(MIN_BLOCK_ROWS, CACHED_BYTES // (8 * size))
-        out, product = np.zeros((size, size)), np.empty((size, size), dtype)
+        total = zeros(task)
         room = np.empty((min(length, task.stop - task.start), size), dtype)
         for start in range(task.start, task.stop, length):
             part = slice(start, min(start + length, task.stop))
@@ -58,27 +69,63 @@ def gram(matrix: Matrix, columns: Index, rows: Index, weights: Array, single: bo
             block, roots = room[: len(own)], np.sqrt(weights[part, None])
             np.multiply(own if matrix.shift is None else own - shift[: len(stored)], roots, out=block[:, : len(stored)])
             block[:, len(stored) :] = roots
-            out += np.matmul(block.T, block, out=product)
-        return out
+            _add_products(block, total)
+        return total
 
     def of_sparse(task: slice) -> Array:
-        out = np.zeros((size, size))
-        arrays = x.data, x.indices, x.indptr, slots, rows[task], weights[task], shift, out.reshape(-1)
-        kernels.compiled.half_gram(arrays, size, len(stored) < size)
-        return out
+        arrays = x.data, x.indices, x.indptr, slots, rows[task], weights[task], shift, zeros(task)
+        kernels.compiled.sparse_gram(arrays, size, len(stored) < size)
+        return arrays[-1]
 
     is_sparse = False
     if matrix.is_plain_csr:
-        slots = np.full(matrix.n_features, size, np.uint16)
-        slots[stored] = np.arange(len(stored))
+        slots = _slots(stored.astype(np.intp).tobytes(), matrix.n_features, size)
         some = slots[x.indices[:: 1 + x.nnz // 4099]] < size
         sparse_cost = row_cost(1.0 + some.sum() / max(len(some), 1) * x.nnz / matrix.n_rows, size)
         is_sparse, cost = sparse_cost < cost, sparse_cost
-    n_by_memory = max(len(matrix.tasks(8 * size**2)), MIN_MEMORY_FOR_RESULTS // (16 * size**2))
+    n_by_memory = max(len(matrix.tasks(2 * n_entries)), MIN_MEMORY_FOR_RESULTS // (16 * n_entries))
     work = 8 * len(rows) * cost
-    tasks = threads.parts(len(rows), work, max(2 * size**2, int(work / threads.DATA_PER_RESULT / n_by_memory)))
-    total: Array = threads.added(optional(of_sparse if is_sparse else of_dense), tasks)
-    return total + total.T if is_sparse else total
+    if not is_sparse and size >= PANEL:  # BLAS is slow on few rows
+        n_by_memory = min(n_by_memory, max(len(rows) // MIN_BLOCK_ROWS, 1))
+    tasks = threads.parts(len(rows), work, max(2 * n_entries, int(work / threads.DATA_PER_RESULT / n_by_memory)))
+    return np.asarray(threads.added(optional(of_sparse if is_sparse else of_dense), tasks, calls_blas=not is_sparse))
+
+
+@functools.lru_cache(maxsize=1)
+def _slots(stored: bytes, n_features: int, size: int) -> NDArray[np.uint16]:
+    """Return the place of each feature among the stored columns, or ``size``. All pieces need the same."""
+    columns, slots = np.frombuffer(stored, np.intp), np.full(n_features, size, np.uint16)
+    slots[columns] = np.arange(len(columns))
+    return slots
+
+
+def _add_products(block: NDArray[np.floating], total: Array) -> None:
+    """Add the `triangle` of block' block. With few rows, filling the whole square would take most of the time."""
+    size = block.shape[1]
+    height = PANEL if 4 * len(block) < size else max(size, 1)
+    for first in range(0, size, height):
+        end = min(first + height, size)
+        product = np.matmul(
+            block[:, first:end].T, block[:, :end], out=spare_memory.empty((end - first, end), block.dtype)
+        )
+        own = total[first * (first + 1) // 2 : end * (end + 1) // 2]
+        if kernels.compiled is None:
+            own += product[triangle(size)[first:end, :end]]
+        else:
+            kernels.compiled.add_triangle((product.reshape(-1), own), first, end)
+
+
+@functools.lru_cache(maxsize=1)
+def triangle(size: int) -> NDArray[np.bool_]:
+    """Return the mask of the entries of a symmetric matrix that are stored and sent."""
+    return np.tri(size, dtype=np.bool_)
+
+
+def symmetric(entries: Array, size: int) -> Array:
+    """Return the symmetric matrix with these entries in its `triangle`."""
+    matrix = np.empty((size, size))
+    matrix[triangle(size)] = matrix.T[triangle(size)] = entries
+    return matrix
 
 
 def row_norms(matrix: Matrix, factors: Array) -> Array:

@@ -25,6 +25,10 @@ except ImportError:  # there was no C compiler at installation
 KINDS = {"least_squares": 0, "logistic": 1, "softmax": 2}
 MOMENTS = {"least_squares": 3, "logistic": 4}
 """Kernels for dense rows that add up the columns and their squares, weighted by the second derivative of a loss."""
+FORWARD = -1
+"""Takes the place of the power of the entries in a product with the rows themselves, and not with their transpose."""
+MAX_DENSE_CLASSES = 32
+"""Number of classes up to which the kernel for dense rows is faster than BLAS."""
 
 BLOCK_FACTOR = 4
 """Size of a kernel's blocks, in blocks of the numpy code. A kernel reads each row once for any size of the blocks."""
@@ -35,16 +39,15 @@ def name() -> str:
     return "numpy" if compiled is None else f"compiled ({compiled.PROCESSOR})"
 
 
-def supports(kind: str, rows: WeightedRows) -> bool:
+def supports(kind: str, rows: WeightedRows, n_outputs: int = 1) -> bool:
     """Return whether there is a kernel for these rows.
 
-    There is none for softmax on dense rows, as numpy's matrix products are as fast there, and none for models that are
-    not in `KINDS`.
+    There is none for many classes on dense rows, and none for models that are not in `KINDS`.
     """
     if not has_loss(kind, rows):
         return False
     matrix = rows.matrix
-    return kind != "softmax" if matrix.is_dense else matrix.is_plain_csr and matrix.shift is None
+    return n_outputs <= MAX_DENSE_CLASSES if matrix.is_dense else matrix.is_plain_csr and matrix.shift is None
 
 
 def has_loss(kind: str, rows: WeightedRows) -> bool:
@@ -71,7 +74,7 @@ def add(
         return float(
             compiled.csr(number, *stored, block.start, block.stop, x.shape[1], rows.targets, rows.weights, *common)
         )
-    if matrix.shift is None and x.flags.c_contiguous and x.flags.aligned and x.dtype in (np.float64, np.float32):
+    if matrix.is_plain_dense:
         return float(compiled.dense(number, x[block], rows.targets[block], rows.weights[block], *common))
     return float(
         sum(

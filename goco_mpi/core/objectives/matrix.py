@@ -9,6 +9,7 @@ from operator import call
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from goco_mpi.core import threads, vectors
 from goco_mpi.core.abandoning import optional
@@ -22,6 +23,8 @@ CACHED_BYTES = 3 << 17
 """Size of a block of rows that stays in the cache beside a copy of it."""
 MIN_TILED_COLUMNS, MIN_TILED_ENTRIES = 1 << 11, 1 << 16
 """Size from which sparse rows are multiplied as `Tiles`."""
+ALWAYS_TILED_COLUMNS = 1 << 14
+"""Width from which a few rows are, too. Their vectors then only have the columns that they use."""
 
 _buffers = Buffers()
 
@@ -48,10 +51,11 @@ class Matrix:
         self.n_rows, self.n_features = map(int, features.shape)
         self.is_dense = isinstance(features, np.ndarray)
         self.is_plain_csr = not self.is_dense and kernels.compiled is not None and _is_plain(features)
+        self.is_plain_dense = self.is_dense and shift is None and _is_plain_dense(features)
         self._n_bytes = nbytes(features)
         self._views: dict[tuple[int, int], Features] = {}
         self._tasks: dict[int, list[slice]] = {}
-        self.all_ones = self.is_plain_csr and all(threads.each(self._check, self.tasks()))
+        self.all_ones = self.is_plain_csr and all(threads.each(self._check, self.tasks(), calls_blas=False))
 
     def _check(self, rows: slice) -> bool:
         x = self.features
@@ -60,12 +64,26 @@ class Matrix:
     @cached_property
     def tiles(self) -> Tiles | None:
         """The tiles of sparse rows that are wide or shifted."""
-        if not self.is_plain_csr:
+        if not self._is_tiled:
             return None
         from goco_mpi.core.objectives.tiles import Tiles
 
+        return Tiles(self.features, self.copied)
+
+    @property
+    def _is_tiled(self) -> bool:
+        if not self.is_plain_csr:
+            return False
         is_wide = self.n_features >= MIN_TILED_COLUMNS and self.features.nnz >= MIN_TILED_ENTRIES
-        return Tiles(self.features, self.copied) if is_wide or self.shift is not None else None
+        return is_wide or self.n_features >= ALWAYS_TILED_COLUMNS or self.shift is not None
+
+    def mark_columns(self, marks: NDArray[np.bool_]) -> None:
+        """Mark the `columns` that have entries, without making tiles for that."""
+        if "tiles" in vars(self) or not self._is_tiled:
+            marks[self.columns] = True
+        else:
+            vectors.each(lambda part: marks.put(part, True), self.features.indices)
+            marks[self.n_features :] = True
 
     @cached_property
     def columns(self) -> Any:
@@ -145,14 +163,28 @@ class Matrix:
                 out[rows] += table[-1]
 
         def multiply(task: slice) -> None:
-            for rows in self.blocks(task):
-                out[rows] = self.block_times(self.block(rows), table)
+            if is_compiled:
+                for rows, block in self._kernel_blocks(task):
+                    kernels.compiled.dense_product(block, out[rows], table, kernels.FORWARD)
+                add_intercept(task)
+            else:
+                for rows in self.blocks(task):
+                    out[rows] = self.block_times(self.block(rows), table)
 
+        is_compiled = self._has_class_kernel(table.shape[1])
         if self.tiles is None:
-            threads.each(optional(multiply), self.tasks())
+            threads.each(optional(multiply), self.tasks(), calls_blas=not is_compiled)
         else:
-            threads.each(optional(call), self.tiles.times(table, out, add_intercept))
+            threads.each(optional(call), self.tiles.times(table, out, add_intercept), calls_blas=False)
         return out
+
+    def _has_class_kernel(self, n_outputs: int) -> bool:
+        return self.is_dense and kernels.compiled is not None and 1 < n_outputs <= kernels.MAX_DENSE_CLASSES
+
+    def _kernel_blocks(self, task: slice) -> Iterator[tuple[slice, Features]]:
+        """Yield the dense rows of a task as a kernel reads them. The blocks are the same for any layout of the rows."""
+        for rows in self.blocks(task, 8 * CACHED_BYTES):
+            yield rows, self.features[rows] if self.is_plain_dense else self.copied(rows)
 
     def pull_back(self, values: Array, powers: Sequence[int] = (1,)) -> Array:
         """Return the sums of the columns' entries to some powers from 0 to 2, weighted by each column of ``values``.
@@ -164,9 +196,9 @@ class Matrix:
             out = vectors.zeros(math.prod(shape)).reshape(shape)
             for power, own in zip(powers, out, strict=True):
                 for wave in self.tiles.pull_back(values, own, power):
-                    threads.each(optional(call), wave)
+                    threads.each(optional(call), wave, calls_blas=False)
             if self.intercept:
-                out[:, -1] = values.sum(axis=0)
+                out[:, -1] = vectors.total(lambda part: part.sum(axis=0), values)
             return out
 
         def multiply(task: slice) -> Array:
@@ -177,7 +209,17 @@ class Matrix:
                     self.block_pull_back(raised(block, power), values[rows], own)
             return out
 
-        return np.asarray(threads.added(optional(multiply), self.tasks(8 * shape[1] * shape[2])))
+        def of_classes(task: slice) -> Array:
+            out = np.zeros(shape)
+            for rows, block in self._kernel_blocks(task):
+                for power, own in zip(powers, out, strict=True):
+                    kernels.compiled.dense_product(block, values[rows], own, power)
+            if self.intercept:
+                out[:, -1] = values[task].sum(axis=0)
+            return out
+
+        is_compiled, tasks = self._has_class_kernel(shape[2]) and all(powers), self.tasks(8 * shape[1] * shape[2])
+        return np.asarray(threads.added(optional(of_classes if is_compiled else multiply), tasks, not is_compiled))
 
 
 def raised(block: Features, power: int) -> Features:
@@ -206,6 +248,11 @@ def _is_plain(x: Features) -> bool:
     """Return whether the kernels can read a CSR matrix."""
     in_order = all(part.flags.c_contiguous for part in (x.data, x.indices, x.indptr))
     return in_order and x.shape[0] > 0 and x.dtype in (np.float64, np.float32) and x.indices.dtype == x.indptr.dtype
+
+
+def _is_plain_dense(x: Features) -> bool:
+    """Return whether the kernels can read an array."""
+    return bool(x.flags.c_contiguous and x.flags.aligned and x.dtype in (np.float64, np.float32))
 
 
 def _shifted(block: Features, shift: Array) -> Features:

@@ -55,9 +55,10 @@ class GradientPass:
 
     def run(self) -> float:
         """Make the whole pass, and return the loss."""
+        calls_blas = not kernels.supports(self._objective.name, self._rows, self._objective.n_outputs)
         with threads.single_blas():
             for wave in self._waves(in_steps=False):
-                threads.each(optional(call), wave)
+                threads.each(optional(call), wave, calls_blas)
         return self._loss
 
     def in_steps(self) -> Iterator[None]:
@@ -78,10 +79,10 @@ class GradientPass:
         objective, rows, out, matrix = self._objective, self._rows, self._out, self._rows.matrix
         add: Callable[[slice, Array | None, bool], float] = self._add
         block_bytes = objective.block_bytes
-        if kernels.supports(objective.name, rows) and (out is None or out.flags.c_contiguous):
+        if kernels.supports(objective.name, rows, objective.n_outputs) and (out is None or out.flags.c_contiguous):
             add = partial(kernels.add, kernels.KINDS[objective.name], self._params, rows)
-            # A row with several outputs takes longer. Smaller blocks keep the time between two blocks the same.
-            block_bytes = kernels.BLOCK_FACTOR * block_bytes // objective.n_outputs
+            # A sparse row takes longer with each output. Smaller blocks keep the time between two blocks the same.
+            block_bytes = kernels.BLOCK_FACTOR * block_bytes // (1 if matrix.is_dense else objective.n_outputs)
         elif matrix.is_dense:
             block_bytes = min(block_bytes, CACHED_BYTES)
         tasks = matrix.tasks(0 if out is None else out.nbytes)
@@ -108,21 +109,23 @@ class GradientPass:
         matrix, n_outputs = self._rows.matrix, self._objective.n_outputs
         block = matrix.block(rows)
         outputs = matrix.block_times(block, self._params.reshape(-1, n_outputs))
-        loss = self._weigh(outputs, rows)
+        loss, _ = self._weigh(outputs, rows, np.zeros(n_outputs))
         if out is not None:
             matrix.block_pull_back(block, outputs, out.reshape(-1, n_outputs))
         return loss
 
-    def _weigh(self, outputs: Array, rows: slice) -> float:
-        """Replace the outputs of some rows by their weighted residuals, and return their weighted loss."""
+    def _weigh(self, outputs: Array, rows: slice, intercepts: Array) -> tuple[float, Array]:
+        """Replace outputs that lack their intercepts by weighted residuals. Return the loss, and the residuals' sum."""
         objective, targets, weights = self._objective, self._rows.targets[rows], self._rows.weights[rows]
         if kernels.has_loss(objective.name, self._rows):
-            return float(kernels.compiled.weigh(kernels.KINDS[objective.name], (outputs.reshape(-1), targets, weights)))
+            arrays = outputs.reshape(-1), targets, weights, intercepts, np.zeros(len(intercepts))
+            return kernels.compiled.weigh(kernels.KINDS[objective.name], arrays), arrays[-1]
+        outputs += intercepts
         losses = _buffers("losses", len(weights)) if self._with_loss else None
         _ignore_weightless(outputs, weights)
         objective.residuals(objective.shaped(outputs), targets, losses)
         outputs *= weights[:, None]
-        return 0.0 if losses is None else float(weights @ losses)
+        return 0.0 if losses is None else float(weights @ losses), outputs.sum(axis=0)
 
     def _of_tiles(self, tiles: Tiles, in_steps: bool) -> Iterator[Wave]:
         assert self._out is not None  # see _waves
@@ -133,11 +136,10 @@ class GradientPass:
             table, out = table.take(matrix.columns, axis=0), np.zeros((matrix.n_columns, n_outputs))
         outputs = vectors.empty(matrix.n_rows, n_outputs)
         sums: dict[int, tuple[float, Array]] = {}
+        intercepts = table[-1] if matrix.intercept else np.zeros(n_outputs)
 
         def weigh(rows: slice) -> None:
-            if matrix.intercept:
-                outputs[rows] += table[-1]
-            sums[rows.start] = self._weigh(outputs[rows], rows), outputs[rows].sum(axis=0)
+            sums[rows.start] = self._weigh(outputs[rows], rows, intercepts)
 
         yield tiles.times(table, outputs, weigh, in_steps)
         yield from tiles.pull_back(outputs, out)
@@ -176,23 +178,23 @@ def row_curvatures(
     return outputs
 
 
-def moments(objective: Objective, table: Array, rows: WeightedRows) -> Array:
-    """Return the sums of the columns and of their squares, weighted by `row_curvatures`.
+def moments(objective: Objective, table: Array, rows: WeightedRows, powers: tuple[int, ...] = (1, 2)) -> Array:
+    """Return the sums of the columns and of their squares, or only one of these powers, weighted by `row_curvatures`.
 
-    The result has shape (2, n_columns, n_outputs).
+    The result has shape (n_powers, n_columns, n_outputs).
     """
     if not (rows.matrix.is_dense and objective.name in kernels.MOMENTS and kernels.supports(objective.name, rows)):
-        return rows.matrix.pull_back(row_curvatures(objective, table, rows), (1, 2))
+        return rows.matrix.pull_back(row_curvatures(objective, table, rows), powers)
 
     def compute(task: slice) -> Array:
         out = np.zeros(2 * len(table))
         kernels.add(kernels.MOMENTS[objective.name], table.reshape(-1), rows, task, out, False)
         return out.reshape(2, -1, 1)
 
-    sums: Array = threads.added(optional(compute), rows.matrix.tasks(2 * table.nbytes))
+    sums: Array = threads.added(optional(compute), rows.matrix.tasks(2 * table.nbytes), calls_blas=False)
     if rows.intercept:
         sums[1, -1] = sums[0, -1]
-    return sums
+    return sums[[power - 1 for power in powers]]
 
 
 def _ignore_weightless(outputs: Array, weights: Array) -> None:

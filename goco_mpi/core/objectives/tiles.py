@@ -4,6 +4,9 @@ The rows are cut into *bands*, and the columns into *stripes*, of at most 2^16 e
 in one stripe: 4 bytes for row and column, and the value unless it is 1. The part of a vector for one stripe stays in
 the cache. Columns without entries are left out.
 
+The ones in the most frequent columns are kept apart, row by row, as 2 bytes for the *slot* of the column. The vector of
+all slots stays in the fastest cache.
+
 Threads share the bands for a product, and the stripes for a product with the transpose.
 
 References
@@ -16,7 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from typing import Any
 
 import numpy as np
@@ -31,8 +34,10 @@ Wave = list[Callable[[], object]]
 
 SIDE = 1 << 16
 ENTRY_BYTES = 4
-FORWARD = -1
-"""Takes the place of the power for a product with the matrix itself."""
+N_SLOTS, FIRST_SLOT = 1 << 12, 4
+MIN_ENTRIES_FOR_SLOTS, MIN_SLOTS_PER_ROW = 1 << 16, 3
+MAX_SAMPLE, SAMPLE_RUN = 1 << 18, 64
+"""Entries from which the frequent columns are estimated, and the number of them that follow each other."""
 
 
 class Tiles:
@@ -48,79 +53,136 @@ class Tiles:
     ----------
     columns : ndarray of int
         The columns that have entries. Vectors have a place for each of them.
+    n_bytes : int
+        Size of the copy.
     """
 
     def __init__(self, features: Features, block: Callable[[slice], Features]) -> None:
         n_rows, n_columns = features.shape
         self._n_bands = max(len(threads.parts(n_rows, ENTRY_BYTES * features.nnz)), -(-n_rows // SIDE))
         self._bands = np.arange(self._n_bands + 1) * n_rows // self._n_bands
-        bands = [slice(*ends) for ends in pairwise(self._bands.tolist())]
-        n_stripes = -(-n_columns // SIDE)
-        used, counts = np.zeros(n_columns, np.uint8), np.zeros((len(bands), n_stripes, 2), np.int64)
+        self._first_rows: list[int] = self._bands.tolist()
+        bands = [slice(*ends) for ends in pairwise(self._first_rows)]
+        n_stripes, frequent = -(-n_columns // SIDE), _frequent_columns(features)
+        marks, counts = np.zeros(n_columns, np.uint16), np.zeros((len(bands), n_stripes, 2), np.int64)
+        marks[frequent], self._n_slots = FIRST_SLOT + np.arange(len(frequent)), np.empty(n_rows, np.uint32)
 
-        def count(band: int) -> None:
-            rows, own = block(bands[band]), np.zeros(2 * n_stripes, np.int64)
-            kernels.compiled.count_tiles((rows.data, rows.indices, used, own))
+        def count(band: int) -> int:
+            rows, own, n_slots = block(bands[band]), np.zeros(2 * n_stripes, np.int64), self._n_slots[bands[band]]
+            kernels.compiled.count_tiles((rows.data, rows.indices, rows.indptr, marks, own, n_slots))
             counts[band] = own.reshape(-1, 2)
+            return int(n_slots.sum())
 
-        threads.each(count, range(len(bands)))
-        self.columns = np.flatnonzero(used.view(np.bool_))
-        self._stripes = np.searchsorted(self.columns, np.arange(n_stripes + 1) * SIDE)
+        self._first_slots = [0, *accumulate(threads.each(count, range(len(bands)), calls_blas=False))]
         places = np.empty(n_columns, np.uint16)
-        for first, end in pairwise(self._stripes.tolist()):
-            places[self.columns[first:end]] = np.arange(end - first, dtype=np.uint16)
+
+        def number(first: int) -> NDArray[np.intp]:
+            columns = np.flatnonzero(marks[first : first + SIDE] != 0) + first
+            places[columns] = np.arange(len(columns), dtype=np.uint16)
+            return columns
+
+        of_stripes = threads.each(number, range(0, n_columns, SIDE), calls_blas=False)
+        self.columns, self._stripes = np.concatenate(of_stripes), _starts(np.array(list(map(len, of_stripes))))
+        self._frequent = np.searchsorted(self.columns, frequent)
         starts, value_starts = _starts(counts), _starts(counts[:, :, 1])
         entries, values = np.empty(starts[-1], np.uint32), np.empty(value_starts[-1])
+        self._slots = np.empty(self._first_slots[-1], np.uint16)
 
         def fill(band: int) -> None:
-            rows = block(bands[band])
+            rows, slots = block(bands[band]), self._slots[self._first_slots[band] :]
             cursors = (table[:-1].reshape(len(bands), -1)[band].copy() for table in (starts, value_starts))
-            kernels.compiled.fill_tiles((rows.data, rows.indices, rows.indptr, places, *cursors, entries, values))
+            stored = rows.data, rows.indices, rows.indptr
+            kernels.compiled.fill_tiles((*stored, marks, places, *cursors, entries, values, slots))
 
-        threads.each(fill, range(len(bands)))
+        threads.each(fill, range(len(bands)), calls_blas=False)
         self._arrays = entries, values, starts, value_starts, self._bands, self._stripes
-        # A stripe with many entries is shared by several tasks, each with a vector of the stripe's length.
-        per_task = np.maximum(len(entries) // len(bands), threads.DATA_PER_RESULT * np.diff(self._stripes)) + 1
-        self._n_tasks: list[int] = (counts.sum(axis=(0, 2)) // per_task).clip(1).tolist()
+        self.n_bytes = sum(array.nbytes for array in (entries, values, self._slots, self._n_slots))
+        self._shares = self._shares_of_stripes(counts.sum(axis=(0, 2)))
+
+    def _shares_of_stripes(self, n_entries: NDArray[np.int64]) -> list[tuple[int, int, int, int]]:
+        """Return the bands and the stripes of each task of a product with the transpose.
+
+        A stripe with many entries is shared by several tasks, each with a vector of the stripe's length.
+        """
+        if self._n_bands == 1:
+            return [(0, 1, 0, len(n_entries))]
+        per_task = np.maximum(n_entries.sum() // self._n_bands, threads.DATA_PER_RESULT * np.diff(self._stripes)) + 1
+        n_tasks = (n_entries // per_task).clip(1).tolist()
+        return [(*ends, stripe, stripe + 1) for stripe, n in enumerate(n_tasks) for ends in self._groups(n)]
 
     def times(self, table: Array, out: Array, then: Callable[[slice], object], short: bool = False) -> Wave:
         """Return the tasks that write the product with a table of shape (n_columns, k) into ``out``.
 
         They call ``then`` with the rows of each finished band. ``short`` tasks use the cache less well.
         """
+        of_slots = np.zeros((FIRST_SLOT + len(self._frequent), table.shape[1]))
+        table.take(self._frequent, 0, of_slots[FIRST_SLOT:], "clip")
 
         def multiply(first: int, end: int) -> None:
-            ends = self._bands[first : end + 1].tolist()
-            out[ends[0] : ends[-1]] = 0.0
-            self._product(out, table, (first, end, 0, len(self._n_tasks)), FORWARD)
-            for band in pairwise(ends):
+            self._slot_product(out, of_slots, first, end, is_forward=True)
+            self._tile_product(out, table, (first, end, 0, len(self._stripes) - 1), kernels.FORWARD)
+            for band in pairwise(self._first_rows[first : end + 1]):
                 then(slice(*band))
 
-        return [partial(multiply, *ends) for ends in self._groups(self._n_bands if short else 2 * threads.count())]
+        n_tasks = self._n_bands if short else max(-(-len(out) // SIDE), 2 * threads.count())
+        return [partial(multiply, *ends) for ends in self._groups(n_tasks)]
 
     def pull_back(self, values: Array, out: Array, power: int = 1) -> Iterator[Wave]:
         """Yield the tasks that add the transpose of a power of the entries, times ``values``, to ``out``."""
-        parts: dict[tuple[int, int], Array] = {}
-        stripes = [out[first:end] for first, end in pairwise(self._stripes.tolist())]
+        width, stripes, parts = values.shape[1], self._stripes.tolist(), dict[tuple[int, ...], Array]()
+        shape = FIRST_SLOT + len(self._frequent), width
+        n_tasks = len(threads.parts(self._n_bands, width * self._slots.nbytes, 8 * shape[0] * width))
+        of_slots = np.zeros((n_tasks if len(self._frequent) else 0, *shape))
 
-        def multiply(stripe: int, first: int, end: int) -> None:
-            own = parts[stripe, first] = np.zeros_like(stripes[stripe]) if first else stripes[stripe]
-            self._product(values, own, (first, end, stripe, stripe + 1), power)
+        def multiply(share: tuple[int, int, int, int]) -> None:
+            own = out[stripes[share[2]] : stripes[share[3]]]
+            if share[0]:
+                own = parts[share] = np.zeros_like(own)
+            self._tile_product(values, own, share, power)
 
         def add(stripe: int) -> None:
-            for first, _ in self._groups(self._n_tasks[stripe])[1:]:
-                stripes[stripe] += parts[stripe, first]
+            for share in self._shares:
+                if share[0] and share[2] == stripe:
+                    out[stripes[stripe] : stripes[stripe + 1]] += parts[share]
 
-        yield [partial(multiply, stripe, *ends) for stripe, n in enumerate(self._n_tasks) for ends in self._groups(n)]
-        yield [partial(add, stripe) for stripe, n in enumerate(self._n_tasks) if n > 1]
+        yield [
+            *(partial(multiply, share) for share in self._shares),
+            *(
+                partial(self._slot_product, values, own, *ends)
+                for own, ends in zip(of_slots, self._groups(n_tasks), strict=False)
+            ),
+        ]
+        if parts:
+            yield [partial(add, stripe) for stripe in {share[2] for share in parts}]
+        if len(of_slots):
+            out[self._frequent] += of_slots.sum(axis=0)[FIRST_SLOT:]
 
     def _groups(self, n: int) -> list[tuple[int, int]]:
-        n = min(n, self._n_bands)
+        if (n := min(n, self._n_bands)) == 1:
+            return [(0, self._n_bands)]
         return list(pairwise(self._n_bands * k // n for k in range(n + 1)))
 
-    def _product(self, rows: Array, columns: Array, ranges: tuple[int, ...], power: int) -> None:
+    def _slot_product(self, rows: Array, of_slots: Array, first: int, end: int, is_forward: bool = False) -> None:
+        own = slice(self._first_rows[first], self._first_rows[end])
+        arrays = self._slots[self._first_slots[first] :], self._n_slots[own], rows[own].ravel(), of_slots.ravel()
+        kernels.compiled.slot_product(arrays, rows.shape[1], is_forward)
+
+    def _tile_product(self, rows: Array, columns: Array, ranges: tuple[int, ...], power: int) -> None:
         arrays = *self._arrays, rows.reshape(-1), columns.reshape(-1)
         kernels.compiled.tile_product(arrays, *ranges, rows.shape[1], power)
+
+
+def _frequent_columns(features: Features) -> NDArray[np.intp]:
+    """Return the columns that get a slot: those with the most ones in a sample, if rows have enough of them."""
+    if features.nnz < MIN_ENTRIES_FOR_SLOTS:
+        return np.empty(0, np.intp)
+    n_runs = min(features.nnz // 8, MAX_SAMPLE) // SAMPLE_RUN
+    sample = (np.arange(n_runs)[:, None] * (features.nnz // n_runs) + np.arange(SAMPLE_RUN)).ravel()
+    columns, counts = np.unique(features.indices[sample[features.data[sample] == 1.0]], return_counts=True)
+    columns, counts = columns[counts > 1], counts[counts > 1]
+    best = np.argsort(counts, kind="stable")[FIRST_SLOT - N_SLOTS :]
+    is_useful = counts[best].sum() / len(sample) * features.nnz >= MIN_SLOTS_PER_ROW * features.shape[0]
+    return np.sort(columns[best]).astype(np.intp) if is_useful else np.empty(0, np.intp)
 
 
 def _starts(counts: NDArray[Any]) -> NDArray[np.int64]:

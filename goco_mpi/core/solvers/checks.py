@@ -6,7 +6,9 @@ import math
 from dataclasses import dataclass
 
 import numpy as np
+from numpy.typing import NDArray
 
+from goco_mpi.core import vectors
 from goco_mpi.core.objectives.fused import combine
 from goco_mpi.core.objectives.passes import moments
 from goco_mpi.core.problem import EPSILON, MAX_WHOLE, Columns, Problem
@@ -82,20 +84,23 @@ def check_curvature(
     is_endless : bool
         Whether only an intercept has lost its curvature. It has no outliers, behind which there could be an optimum.
     """
-    ahead, shape = matrix.solve(search.gradient), matrix.diagonal.shape
+    slices, shape = problem.slices, matrix.diagonal.shape
+    ahead, *_ = yield from matrix.applied([(1.0, search.gradient)], slices=slices)
     combine((ahead, [(1.0, search.point), (-1.0 / max(tolerance, 1.0 / MAX_STEPS), ahead)]))
-    ahead = yield from agreed(ahead)
+    table_of = yield from problem.at_point((yield from slices.agreed_vector(ahead)))
 
     def term(piece: int) -> Term:
         found = problem.piece(piece, columns)
-        squares = moments(problem.objective, found.own(ahead.reshape(shape)), found.rows)[1]
-        return found.term(squares.reshape(-1), shape[1])
+        return found.term(moments(problem.objective, table_of(found), found.rows, (2,)).reshape(-1), shape[1], slices)
 
-    total = yield Sum("check", term)
-    ratios = (matrix.diagonal.reshape(-1) / (total + l2 + TINY)).reshape(shape).max(axis=1)
+    total = yield Sum("check", term, is_sliced=not slices.are_whole)
+    ratios = vectors.mapped(lambda own, total, l2: own / (total + l2 + TINY), matrix.diagonal.reshape(-1), total, l2)
+    ratios = ratios if shape[1] == 1 else ratios.reshape(shape).max(axis=1)
+    own = np.array([ratios.max(), slices.column(int(ratios.argmax())), ratios[:-1].max(initial=0.0)])
+    largest, places, of_features = np.array((yield from slices.gathered(own))).T
     limit = MAX_OVERESTIMATE if is_accurate else MAX_OVERESTIMATE_OF_ROUGH
-    column = None if ratios.max() <= limit else int(columns.used[ratios.argmax()])
-    is_intercept = columns.has_intercept and ratios[:-1].max(initial=0.0) <= limit
+    column = None if largest.max() <= limit else int(columns.used[int(places[largest.argmax()])])
+    is_intercept = columns.has_intercept and of_features.max() <= limit
     return (yield from agreed((column, bool(is_intercept and ratios[-1] > MAX_OVERESTIMATE_OF_ROUGH))))
 
 
@@ -109,11 +114,11 @@ def unbounded(column: int, columns: Columns) -> str:
     )
 
 
-def stalled(columns: Columns, matrix: Preconditioner) -> str:
+def stalled(columns: Columns, matrix: Preconditioner, head: NDArray[np.intp]) -> str:
     """Return the warning for a loss that stops falling before the optimum."""
     variances = np.array([np.square(factor).sum(axis=0) for factor in matrix.factors]).T
     inflation = (variances.reshape(-1, matrix.diagonal.shape[1]) * matrix.diagonal[matrix.head]).max(axis=1)
-    named = columns.used[matrix.head[inflation > DEPENDENT]]
+    named = columns.used[head[inflation > DEPENDENT]]
     named = named[named < columns.n_all - columns.has_intercept][:8].tolist()
     cause = (
         f"features {named} depend nearly on each other" if named else "features are nearly dependent or have outliers"

@@ -10,6 +10,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.objectives.gram import MATRIX_SPEED, row_cost
 from goco_mpi.core.problem import MAX_WHOLE, Columns
+from goco_mpi.core.slices import planned_slices
 from goco_mpi.core.vectors import Array
 
 ROUND_WORK = 5e5
@@ -74,17 +75,29 @@ class HessianPlan:
 
 
 def plan_hessian(
-    columns: Columns, l2: Array, n_outputs: int, quadratic: bool, whole: bool = False, joint: bool = True
+    columns: Columns,
+    l2: Array,
+    n_outputs: int,
+    quadratic: bool,
+    whole: bool = False,
+    joint: bool = True,
+    n_ranks: int = 1,
+    n_slices: int = 1,
 ) -> HessianPlan:
-    """Return the plan for these columns, with the penalty ``l2`` on each."""
+    """Return the plan for these columns, with the penalty ``l2`` on each.
+
+    Every rank factorises the head of wide data. That is weighed against the work of one rank, with one of the slices.
+    """
     n_columns, per_row = len(columns.used), columns.n_entries / columns.n_rows
-    round_work = ROUND_WORK + columns.n_entries * math.sqrt(n_outputs) + WORK_PER_PARAMETER * n_columns * n_outputs
+    n_ranks, n_slices = (n_ranks, n_slices) if n_columns > MAX_WHOLE else (1, 1)
+    of_rows, of_solver = columns.n_entries * math.sqrt(n_outputs), WORK_PER_PARAMETER * n_columns * n_outputs
+    round_work = ROUND_WORK + of_rows / n_ranks + of_solver / n_slices
     size = n_columns if whole else min(n_columns, MAX_WHOLE, math.isqrt(MAX_ENTRIES // n_outputs))
     if size < n_columns:
         size = min(size, max(MIN_HEAD, round((HEAD_ROUNDS * round_work * MATRIX_SPEED / n_outputs / 2) ** (1 / 3))))
     is_joint = joint and n_outputs > 1 and n_columns * n_outputs <= MAX_JOINT
     n_blocks = n_outputs * (n_outputs + 1) // 2 if is_joint else n_outputs
-    product_rounds = n_blocks * columns.n_rows * row_cost(per_row + 1.0, size) / round_work
+    product_rounds = n_blocks * columns.n_rows * row_cost(per_row + 1.0, size) / n_ranks / round_work
     factor_rounds = 2 * n_outputs ** (3 if is_joint else 1) * size**3 / MATRIX_SPEED / round_work
     fewest = size * (MIN_DENSE_ROWS if columns.is_dense else MIN_SPARSE_ROWS)
     fraction = max(SAMPLE_ROUNDS / product_rounds, fewest / columns.n_rows)
@@ -96,14 +109,15 @@ def plan_hessian(
     )
 
 
-def plans_in_turn(columns: Columns, l2: Array, n_outputs: int, quadratic: bool) -> list[HessianPlan]:
+def plans_in_turn(columns: Columns, l2: Array, n_outputs: int, quadratic: bool, n_ranks: int = 1) -> list[HessianPlan]:
     """Return the plan with which L-BFGS starts, and those to which it turns if that is slow.
 
     Isotropic steps stay in the span of the rows. They find the solution of smallest norm, and are fast if there are
     fewer rows than columns. Among dense columns none is heavier than the others, and a head would only spread the
     eigenvalues.
     """
-    usual = plan_hessian(columns, l2, n_outputs, quadratic)
+    n_slices = planned_slices(n_ranks, len(l2) * n_outputs)
+    usual = plan_hessian(columns, l2, n_outputs, quadratic, n_ranks=n_ranks, n_slices=n_slices)
     if usual.is_joint and usual.rounds > EXACT_ROUNDS:
         return [plan_hessian(columns, l2, n_outputs, quadratic, joint=False), usual]
     if len(usual.head) == len(l2):

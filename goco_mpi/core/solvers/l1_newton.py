@@ -7,12 +7,12 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.objectives.gram import gram, row_cost
+from goco_mpi.core.objectives.gram import gram, row_cost, symmetric, triangle
 from goco_mpi.core.objectives.passes import row_curvatures
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.solvers.l1_faces import Mask, minimize_quadratic
 from goco_mpi.core.solvers.l1_working_set import WorkingSet
-from goco_mpi.core.solvers.preconditioner import TINY, symmetric, triangle
+from goco_mpi.core.solvers.preconditioner import TINY
 from goco_mpi.core.sums import Sum, Sums
 from goco_mpi.core.vectors import Array
 
@@ -52,18 +52,20 @@ def newton_steps(problem: Problem, working: WorkingSet, chosen: Mask, point: Arr
     """Return the steps from a point of a working set, after one sum for the Hessian."""
     places = np.flatnonzero(working.taken(chosen))
     size, per_row = len(places), 1.0 + working.every.n_entries / working.every.n_rows
+    whole = working.spread(point).reshape(-1, working.n_outputs)
 
     def term(piece: int) -> Array:
         found = problem.piece(piece, working.every)
-        table, rows = found.own(working.spread(point).reshape(-1, working.n_outputs)), found.rows
+        table, rows = found.own(whole), found.rows
         in_set, outputs = np.divmod(places, working.n_outputs)
         columns = working.every.used[working.places[in_set]]
 
         def products(columns: NDArray[np.intp], weights: Array) -> Array:
-            return gram(rows.matrix, columns, np.arange(rows.n_rows), np.abs(weights))
+            return symmetric(gram(rows.matrix, columns, np.arange(rows.n_rows), np.abs(weights)), len(columns))
 
         if working.n_outputs == 1:
-            return products(columns, row_curvatures(problem.objective, table, rows)[:, 0])[triangle(size)]
+            weights = np.abs(row_curvatures(problem.objective, table, rows)[:, 0])
+            return gram(rows.matrix, columns, np.arange(rows.n_rows), weights)
         hessian = np.zeros((size, size))
         groups = [(k, np.flatnonzero(outputs == k)) for k in np.unique(outputs).tolist()]
         for number, (k, own) in enumerate(groups):

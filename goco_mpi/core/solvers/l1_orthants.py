@@ -59,7 +59,7 @@ def orthant_steps(
     columns, l2 = working.columns, working.penalty.l2[:: working.n_outputs]
     counts = columns.counts.astype(np.float64) if len(columns.counts) else np.full(len(l2), float(columns.n_rows))
     ridge = (RIDGE + FIRST_DAMPING * DAMPING_FACTOR**number / counts) * columns.squares * curvature * columns.weight
-    plan = yield from agreed(_plan(working, point, counts, movement, number))
+    plan = yield from agreed(_plan(working, point, counts, movement, number, problem.n_ranks))
     matrix, _ = yield from preconditioner(WorkingProblem(problem, working), columns, l2 + ridge, plan, point)
     assert matrix is not None  # only a sample of each piece may give none
     zeros = np.zeros_like(matrix.diagonal)
@@ -79,9 +79,9 @@ def orthant_steps(
     )
 
 
-def _plan(working: WorkingSet, point: Array, counts: Array, movement: Array, number: int) -> HessianPlan:
+def _plan(working: WorkingSet, point: Array, counts: Array, movement: Array, number: int, n_ranks: int) -> HessianPlan:
     n_outputs = working.n_outputs
-    plan = plan_hessian(working.columns, np.zeros(len(counts)), n_outputs, quadratic=False)
+    plan = plan_hessian(working.columns, np.zeros(len(counts)), n_outputs, quadratic=False, n_ranks=n_ranks)
     plan, size = replace(plan, is_joint=False, is_single=False), len(plan.head)
     if size == len(counts):
         return plan

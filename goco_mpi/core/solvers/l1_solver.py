@@ -149,9 +149,9 @@ class L1State(SolverState):
         trial, state.course = yield from agreed((trial + 0.0, state.course))  # without negative zeros
         course, within_set = state.course, state.course.n_steps_left > 0
         if within_set:
-            total = yield WorkingProblem(problem, working).gradient_sum(trial, working.columns)
+            total = yield from WorkingProblem(problem, working).gradient(trial, working.columns)
         else:
-            total = yield problem.gradient_sum(working.spread(trial), working.every)
+            total = yield from problem.gradient(working.spread(trial), working.every)
         state.n_passes += 1
         of_loss = total[:-1]
         gradient = working.penalty.plus_gradient(trial, of_loss if within_set else working.taken(of_loss))

@@ -18,9 +18,14 @@ import math
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import partial
+from typing import cast
+
+import numpy as np
 
 from goco_mpi.core import vectors
+from goco_mpi.core.objectives.fused import combine
 from goco_mpi.core.problem import EPSILON, Columns, Problem
+from goco_mpi.core.slices import Slices, planned_slices
 from goco_mpi.core.solvers import checks
 from goco_mpi.core.solvers.checks import IdleCount
 from goco_mpi.core.solvers.hessian_plan import HessianPlan, plans_in_turn
@@ -151,7 +156,7 @@ class LbfgsState(SolverState):
     def iterate(self, problem: Problem, tolerance: float) -> Sums[LbfgsState]:
         """See `SolverState`."""
         state = replace(self, search=self.search.copy(), course=copy.copy(self.course))
-        search = state.search
+        search, slices = state.search, problem.slices
         if search.value is None:
             yield from _evaluate_first_point(state, problem)
             return state
@@ -160,17 +165,19 @@ class LbfgsState(SolverState):
             return state
 
         if search.step is None:
-            _propose_step(state, state.matrix)
-            move = _move_at_new_point(state, state.matrix, tolerance)
+            yield from _propose_step(state, state.matrix, slices)
+            move = yield from _move_at_new_point(state, state.matrix, problem, tolerance)
         else:
-            move = _move_after_rejection(state, tolerance)
-        step = search.step if move is Move.STEP else None
-        move, state.course, search.step = yield from agreed((move, state.course, step))
+            move = yield from _move_after_rejection(state, problem, tolerance)
+        step = cast("Array", search.step)
+        proposal = move, state.course, slices.on_all_ranks(step) if move is Move.STEP else None
+        move, state.course, part = yield from agreed(proposal)
+        search.step = None if part is None else slices.with_agreed(step, part)
 
         if move is Move.STEP:
-            gradient_sum = partial(problem.gradient_sum, columns=state.columns, fraction=state.course.fraction)
+            gradient_at = partial(problem.gradient, columns=state.columns, fraction=state.course.fraction)
             is_conjugate = state.quadratic and not state.has_whole_head
-            _count_sum(state, (yield from search.try_step(gradient_sum, state.l2, state.noise, is_conjugate)))
+            _count_sum(state, (yield from search.try_step(gradient_at, state.l2, state.noise, is_conjugate, slices)))
         elif move is Move.RENEW:
             state.matrix = None
         elif move is Move.LEAVE_SAMPLE:
@@ -224,8 +231,10 @@ def first_state(
     """Return the state before the first gradient; see `goco_mpi.core.solvers.solver.Start` for the arguments."""
     objective, n_outputs = problem.objective, problem.objective.n_outputs
     l2, point = objective.penalty.of_columns(columns.used, n_outputs).l2, _first_point(problem, columns, params)
-    plan, *later = yield from agreed(plans_in_turn(columns, l2[::n_outputs], n_outputs, objective.quadratic))
+    plans = plans_in_turn(columns, l2[::n_outputs], n_outputs, objective.quadratic, problem.n_ranks)
+    plan, *later = yield from agreed(plans)
     is_narrow = len(plan.head) == len(columns.used)
+    share_of_rank = 1.0 if is_narrow else planned_slices(problem.n_ranks, len(point)) / problem.n_ranks
     if is_narrow and needs_hessian:
         plan = replace(plan, fraction=1.0)
     state = LbfgsState(
@@ -235,7 +244,7 @@ def first_state(
         quadratic=objective.quadratic,
         classifies=not objective.is_regression,
         warm_params=params,
-        search=LineSearch(point, StepHistory.empty(len(point), columns.n_entries)),
+        search=LineSearch(point, StepHistory.empty(len(point), share_of_rank * columns.n_entries)),
         course=Course(plan, tuple(later), PASSES_PER_PLAN // 2 if is_narrow else PASSES_PER_PLAN),
         known_hessian=known_hessian,
     )
@@ -254,8 +263,8 @@ def _first_point(problem: Problem, columns: Columns, params: Array | None) -> Ar
 def _evaluate_first_point(state: LbfgsState, problem: Problem) -> Sums[None]:
     """Take the first gradient on the sample, or on all rows."""
     course = state.course
-    gradient_sum = partial(problem.gradient_sum, columns=state.columns, fraction=course.fraction)
-    value = yield from state.search.evaluate(gradient_sum, state.l2)
+    gradient_at = partial(problem.gradient, columns=state.columns, fraction=course.fraction)
+    value = yield from state.search.evaluate(gradient_at, state.l2, problem.slices)
     _count_sum(state, accepted=True)
     if course.is_from_sample and not value <= course.first_value:
         _start_again(state, problem)
@@ -278,7 +287,8 @@ def _renew_preconditioner(state: LbfgsState, problem: Problem) -> Sums[None]:
     if state.known_hessian is not None and state.is_exact:
         state.matrix, course.age = state.known_hessian, 0
         return
-    l2, damping = state.l2[:: state.n_outputs], _next_damping(state)
+    is_zero = not (yield from problem.slices.any(search.point))
+    l2, damping = state.l2[:: state.n_outputs], _next_damping(state, is_zero)
     state.matrix, course.plan = yield from preconditioner(
         problem, state.columns, l2, course.plan, search.point, course.fraction, damping
     )
@@ -290,52 +300,54 @@ def _renew_preconditioner(state: LbfgsState, problem: Problem) -> Sums[None]:
         search.history.clear()
 
 
-def _next_damping(state: LbfgsState) -> float:
+def _next_damping(state: LbfgsState, is_zero: bool) -> float:
     """Return the curvature that each row gains, as in the method of Levenberg and Marquardt.
 
     A row that is classified without doubt has none. If such rows are all that a column has, its steps are endless.
     """
     course, search = state.course, state.search
     n_rejected, course.n_rejected_before = search.n_rejected - course.n_rejected_before, search.n_rejected
-    if not (state.classifies and state.value and search.point.any()):
+    if is_zero or not (state.classifies and state.value):
         return 0.0
     raised = min(max(10.0 * course.damping, FIRST_DAMPING), MAX_DAMPING)
     course.damping = raised if n_rejected > 1 else 0.1 * course.damping
     return course.damping * min(course.decrement, state.value) / state.columns.weight
 
 
-def _propose_step(state: LbfgsState, matrix: Preconditioner) -> None:
+def _propose_step(state: LbfgsState, matrix: Preconditioner, slices: Slices) -> Sums[None]:
     search = state.search
     if state.is_exact:
         search.history.clear()
-    search.propose(search.history.direction(search.gradient, matrix.solve, matrix.squared_norm))
-    if not search.slope < 0.0:
+    yield from search.propose(matrix, slices)
+    if not search.slope < 0.0 and search.history.order:
         search.history.clear()
-        search.propose(-matrix.solve(search.gradient))
+        yield from search.propose(matrix, slices)
 
 
-def _move_at_new_point(state: LbfgsState, matrix: Preconditioner, tolerance: float) -> Move | Ending:
+def _move_at_new_point(
+    state: LbfgsState, matrix: Preconditioner, problem: Problem, tolerance: float
+) -> Sums[Move | Ending]:
     """Judge the proposed step, after an accepted one or a new preconditioner."""
-    course, search = state.course, state.search
+    course, search, slices = state.course, state.search, problem.slices
     is_slow, course.decrement = abs(search.slope) > SLOW * course.decrement, abs(search.slope)
     if course.first_decrement == math.inf and state.warm_params is None:
         course.first_decrement = course.decrement
     if matrix.is_whole or course.age % 8 == 1:
-        squares = vectors.total(lambda h, x: (h * x) @ x, matrix.diagonal.reshape(-1), search.point)
-        course.output_size = math.sqrt(squares)
+        own = combine(totals=[(1.0, matrix.diagonal.ravel(), search.point, search.point)], uncounted=slices.uncounted)
+        course.output_size = yield from slices.agreed(math.sqrt((yield from slices.summed(own))[0]))
     if course.age:
         course.idle = course.idle.after(state.value, state.noise, course.decrement)
 
     if course.fraction < 1.0:
-        is_done = _is_within(state, SAMPLE_TOLERANCE) or course.n_sample_steps >= MAX_SAMPLE_STEPS
-        return _move_after_last_step(state, tolerance) if is_done else Move.STEP
-    if state.classifies and state.value <= SEPARATED * course.first_value and not state.l2.any():
+        is_done = (yield from _is_within(state, slices, SAMPLE_TOLERANCE)) or course.n_sample_steps >= MAX_SAMPLE_STEPS
+        return (yield from _move_after_last_step(state, problem, tolerance)) if is_done else Move.STEP
+    if state.classifies and state.value <= SEPARATED * course.first_value and not _has_penalty(state, problem):
         return Ending(False, checks.SEPARABLE)
     if course.n_failed_checks and not course.age:
         return Move.STEP  # only another step shows whether the curvature goes on falling
     aim = 0.0 if state.is_exact and not is_slow else course.tightening * tolerance
-    if _is_stalled(state, tolerance) or _is_within(state, aim):
-        return _move_after_last_step(state, tolerance)
+    if (yield from _is_stalled(state, slices, tolerance)) or (yield from _is_within(state, slices, aim)):
+        return (yield from _move_after_last_step(state, problem, tolerance))
     if course.age < 2:
         return Move.STEP
 
@@ -350,18 +362,18 @@ def _move_at_new_point(state: LbfgsState, matrix: Preconditioner, tolerance: flo
     return Move.STEP
 
 
-def _move_after_rejection(state: LbfgsState, tolerance: float) -> Move | Ending:
+def _move_after_rejection(state: LbfgsState, problem: Problem, tolerance: float) -> Sums[Move | Ending]:
     course = state.course
     if course.is_from_sample and course.fraction == 1.0:
         return Move.RENEW
     if not -state.search.slope > state.noise:
         course.idle = course.idle.plus_one()
-        if _is_stalled(state, tolerance):
-            return _move_after_last_step(state, tolerance)
+        if (yield from _is_stalled(state, problem.slices, tolerance)):
+            return (yield from _move_after_last_step(state, problem, tolerance))
     return Move.STEP
 
 
-def _move_after_last_step(state: LbfgsState, tolerance: float) -> Move | Ending:
+def _move_after_last_step(state: LbfgsState, problem: Problem, tolerance: float) -> Sums[Move | Ending]:
     """Return the move after steps that have reached their aim, or make no progress."""
     course = state.course
     if course.fraction < 1.0:
@@ -369,7 +381,7 @@ def _move_after_last_step(state: LbfgsState, tolerance: float) -> Move | Ending:
             return Move.LEAVE_SAMPLE
         course.n_sample_steps = MAX_SAMPLE_STEPS
         return Move.RENEW
-    is_converged = _is_converged(state, tolerance)
+    is_converged = yield from _is_converged(state, problem.slices, tolerance)
     if course.later_plans and not is_converged:
         course.plan, course.later_plans = course.later_plans[0], course.later_plans[1:]
         course.next_plan_at, course.idle = state.n_passes + PASSES_PER_PLAN, IdleCount()
@@ -379,28 +391,31 @@ def _move_after_last_step(state: LbfgsState, tolerance: float) -> Move | Ending:
         course.plan, course.idle = replace(course.plan, fraction=1.0), IdleCount()
         course.n_failed_checks += MAX_FAILED_CHECKS // 3
         return Move.RENEW
-    return _ending(state, tolerance) if state.quadratic else Move.CHECK
+    return (yield from _ending(state, problem, tolerance)) if state.quadratic else Move.CHECK
 
 
-def _is_within(state: LbfgsState, tolerance: float, n_roundings: float = 1.0) -> bool:
+def _is_within(state: LbfgsState, slices: Slices, tolerance: float, n_roundings: float = 1.0) -> Sums[bool]:
     """Return whether the decrement is within the tolerance, or as small as some rounding errors of the outputs."""
     course, matrix, gradient, value = state.course, state.matrix, state.search.gradient, abs(state.value)
     assert matrix is not None
     of_rounding = (n_roundings * EPSILON) ** 2 * (course.output_size**2 + value)
     limit = tolerance**2 * min(value, course.first_decrement) + of_rounding
-    if not (course.decrement <= limit and matrix.squared_norm(gradient) <= limit):
+    if not (yield from slices.agreed(course.decrement <= limit)):
         return False
     # The decrement of one coefficient is never larger, unless P has left out its direction.
-    return bool((gradient**2 <= 16.0 * limit * matrix.diagonal.reshape(-1)).all())
+    n_larger = vectors.total(lambda g, h: np.sum(~(g**2 <= 16.0 * limit * h)), gradient, matrix.diagonal.reshape(-1))
+    norm, n_larger = yield from slices.summed(np.array([matrix.squared_norm(gradient, slices), n_larger]))
+    return (yield from slices.agreed(bool(norm <= limit and not n_larger)))
 
 
-def _is_converged(state: LbfgsState, tolerance: float) -> bool:
-    return _is_within(state, max(tolerance, ROUNDED_DECREMENT), n_roundings=100.0)
+def _is_converged(state: LbfgsState, slices: Slices, tolerance: float) -> Sums[bool]:
+    return _is_within(state, slices, max(tolerance, ROUNDED_DECREMENT), n_roundings=100.0)
 
 
-def _is_stalled(state: LbfgsState, tolerance: float) -> bool:
+def _is_stalled(state: LbfgsState, slices: Slices, tolerance: float) -> Sums[bool]:
     course = state.course
-    if course.later_plans and state.n_passes >= course.next_plan_at and not _is_converged(state, tolerance):
+    is_late = course.later_plans and state.n_passes >= course.next_plan_at
+    if is_late and not (yield from _is_converged(state, slices, tolerance)):
         return True
     return course.idle.n >= (MAX_IDLE_WHOLE if state.matrix is not None and state.matrix.is_whole else MAX_IDLE_SUMS)
 
@@ -413,7 +428,7 @@ def _go_to_all_rows(state: LbfgsState, point: Array) -> None:
 def _start_again(state: LbfgsState, problem: Problem) -> None:
     """Forget all steps, as when the sample has turned out to be unlike the data."""
     state.matrix, state.course.is_from_sample, state.course.first_decrement = None, False, math.inf
-    _go_to_all_rows(state, _first_point(problem, state.columns, state.warm_params))
+    _go_to_all_rows(state, problem.slices.local(_first_point(problem, state.columns, state.warm_params)))
 
 
 def _check(state: LbfgsState, matrix: Preconditioner, problem: Problem, tolerance: float) -> Sums[None]:
@@ -424,9 +439,10 @@ def _check(state: LbfgsState, matrix: Preconditioner, problem: Problem, toleranc
         problem, columns, state.l2, matrix, state.search, course.tightening * tolerance, is_accurate
     )
     if column is None:
-        state.ending = yield from agreed(_ending(state, tolerance))
+        state.ending = yield from agreed((yield from _ending(state, problem, tolerance)))
     elif course.n_failed_checks >= (1 if is_endless else MAX_FAILED_CHECKS):
-        state.ending = yield from agreed(Ending(_is_converged(state, tolerance), checks.unbounded(column, columns)))
+        is_converged = yield from _is_converged(state, problem.slices, tolerance)
+        state.ending = yield from agreed(Ending(is_converged, checks.unbounded(column, columns)))
     else:
         course.n_failed_checks += 1
         course.tightening, course.idle = TIGHTENING * course.tightening, IdleCount()
@@ -434,12 +450,18 @@ def _check(state: LbfgsState, matrix: Preconditioner, problem: Problem, toleranc
         state.matrix = None
 
 
-def _ending(state: LbfgsState, tolerance: float) -> Ending:
+def _ending(state: LbfgsState, problem: Problem, tolerance: float) -> Sums[Ending]:
     columns, matrix = state.columns, state.matrix
     assert matrix is not None
-    if not _is_converged(state, tolerance):
+    if not (yield from _is_converged(state, problem.slices, tolerance)):
         is_separated = state.classifies and state.value <= math.sqrt(SEPARATED) * state.course.first_value
-        return Ending(False, checks.SEPARABLE if is_separated else checks.stalled(columns, matrix))
+        return Ending(
+            False, checks.SEPARABLE if is_separated else checks.stalled(columns, matrix, state.course.plan.head)
+        )
     in_span_of_rows = state.course.plan.is_isotropic and len(matrix.head) == columns.has_intercept
-    may_not_be_smallest = state.quadratic and not (matrix.is_whole or in_span_of_rows or state.l2.any())
+    may_not_be_smallest = state.quadratic and not (matrix.is_whole or in_span_of_rows or _has_penalty(state, problem))
     return Ending(True, checks.NOT_SMALLEST if may_not_be_smallest else None)
+
+
+def _has_penalty(state: LbfgsState, problem: Problem) -> bool:
+    return bool(problem.objective.strengths[:: state.n_outputs][state.columns.used].any())

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 
 import numpy as np
 
 from goco_mpi.core import vectors
-from goco_mpi.core.objectives.fused import combine
+from goco_mpi.core.objectives.fused import Product, combine
+from goco_mpi.core.slices import WHOLE, Slices
+from goco_mpi.core.solvers.preconditioner import Preconditioner
 from goco_mpi.core.solvers.step_history import StepHistory
-from goco_mpi.core.sums import Sum, Sums, agreed
+from goco_mpi.core.sums import Sums, agreed
 from goco_mpi.core.vectors import Array
+
+GradientAt = Callable[[Array], Sums[Array]]
+"""Returns the gradient of the loss at a point, followed by that loss."""
 
 NO_CURVATURE = 1e-10
 """Relative change of the slope along a step up to which it may be a rounding error."""
@@ -60,25 +65,30 @@ class LineSearch:
         """Return a search whose changes do not affect this one."""
         return replace(self, history=self.history.copy())
 
-    def restarted(self, point: Array) -> LineSearch:
-        """Return a search at another point, without values and steps."""
-        search = LineSearch(point, self.history.copy(), n_rejected=self.n_rejected)
+    def restarted(self, point: Array | None = None) -> LineSearch:
+        """Return a search at this point or another, without values and steps."""
+        search = LineSearch(self.point if point is None else point, self.history.copy(), n_rejected=self.n_rejected)
         search.history.clear()
         return search
 
-    def evaluate(self, gradient_sum: Callable[[Array], Sum], l2: Array | None) -> Sums[float]:
+    def only_point(self) -> LineSearch:
+        """Return the result of this search, without its other vectors."""
+        return replace(self.restarted(), value=self.value, slope=self.slope)
+
+    def evaluate(self, gradient_at: GradientAt, l2: Array | None, slices: Slices = WHOLE) -> Sums[float]:
         """Return F at the first point, and keep it with its gradient. ``l2`` is the penalty that the sums lack."""
-        self.point = yield from agreed(self.point)
-        self.gradient, value, _ = _with_penalty((yield gradient_sum(self.point)), self.point, l2, self.point)
+        self.point = yield from slices.agreed_vector(self.point)
+        self.gradient = vectors.empty(len(self.point))
+        value, _ = yield from _evaluated(gradient_at, self.point, l2, self.gradient, slices)
         self.value = value = yield from agreed(value)
         return value
 
-    def propose(self, step: Array) -> None:
-        """Try this step next."""
-        self.step, (self.slope,) = step, combine(totals=[(1.0, self.gradient, step)]).tolist()
+    def propose(self, matrix: Preconditioner, slices: Slices = WHOLE) -> Sums[None]:
+        """Find the step to try next."""
+        self.step, self.slope = yield from self.history.direction(self.gradient, matrix, slices)
 
     def try_step(
-        self, gradient_sum: Callable[[Array], Sum], l2: Array | None, noise: float, quadratic: bool = False
+        self, gradient_at: GradientAt, l2: Array | None, noise: float, quadratic: bool = False, slices: Slices = WHOLE
     ) -> Sums[bool]:
         """Accept the step, or shorten it. Return whether it was accepted. The ranks must have agreed on the step.
 
@@ -86,11 +96,13 @@ class LineSearch:
         ``quadratic`` loss they give the minimum along the step, with which L-BFGS is the conjugate gradient method.
         """
         assert self.step is not None and self.value is not None
-        step, trial = self.step, vectors.empty(len(self.step))
+        step, (trial, gradient, change) = self.step, (vectors.empty(len(self.step)) for _ in range(3))
         combine((trial, [(1.0, self.point), (1.0, step)]))
-        gradient, value, slope = _with_penalty((yield gradient_sum(trial)), trial, l2, step)
+        to_change = change, [(1.0, gradient), (-1.0, self.gradient)]
+        products = [(1.0, step, gradient)] if quadratic else self.history.products_with(gradient, step)
+        value, slopes = yield from _evaluated(gradient_at, trial, l2, gradient, slices, [to_change], products)
         # Sums, products and quotients of single numbers are the same on every processor.
-        value, first_slope, slope, noise = yield from agreed((value, self.slope, slope, noise))
+        value, first_slope, slope, noise = yield from agreed((value, self.slope, float(slopes[-1]), noise))
 
         length = first_slope / (first_slope - slope) if quadratic and first_slope < min(slope, 0.0) else math.inf
         self.growth = abs(1.0 - length) * self.growth + length
@@ -102,6 +114,7 @@ class LineSearch:
                 (gradient, [(length, gradient), (1.0 - length, self.gradient)]),
                 (minimum, [(length, trial), (1.0 - length, self.point)]),
                 (shorter, [(length, step)]),
+                to_change,
             )
             trial, step = minimum, shorter
         else:
@@ -113,10 +126,12 @@ class LineSearch:
         if not (rise <= 0.0 and math.isfinite(slope)):
             self.n_rejected += 1
             self.shortest = max(0.2 * self.shortest, SHORTEST)  # each rejection in a row allows a greater reduction
-            self.propose(step * max(parabola_minimum(first_slope, rise), self.shortest))
+            part = max(parabola_minimum(first_slope, rise), self.shortest)
+            self.step, self.slope = part * step, part * first_slope
             return False
+        self.history.has_slopes = False
         if slope - first_slope > NO_CURVATURE * abs(first_slope):
-            self.history.add(step, self.gradient, gradient, slope - first_slope)
+            self.history.add(step, change, slope - first_slope, None if quadratic else slopes)
         self.point, self.value, self.gradient, self.step, self.shortest = trial, value, gradient, None, 1.0
         return True
 
@@ -132,9 +147,19 @@ def parabola_minimum(slope: float, rise: float) -> float:
     return 0.5 * slope / (slope - rise) if rise > 0.0 > slope > -math.inf else 0.0
 
 
-def _with_penalty(total: Array, point: Array, l2: Array | None, step: Array) -> tuple[Array, float, float]:
-    """Return the gradient of F at a point, F, and its slope along a step, from the gradient and value of the loss."""
-    gradient, of_penalty = vectors.empty(len(point)), [] if l2 is None else [(1.0, l2, point)]
-    totals = [(1.0, gradient, step), *((*one, point) for one in of_penalty)]
-    slope, *squares = combine((gradient, [(1.0, total[:-1]), *of_penalty]), totals=totals).tolist()
-    return gradient, float(total[-1]) + 0.5 * sum(squares), slope
+def _evaluated(
+    gradient_at: GradientAt,
+    point: Array,
+    l2: Array | None,
+    gradient: Array,
+    slices: Slices,
+    further: Sequence[tuple[Array, Sequence[Product]]] = (),
+    products: Sequence[Product] = (),
+) -> Sums[tuple[float, Array]]:
+    """Write the gradient of F at a point, and in the same pass further vectors. Return F, and some scalar products."""
+    total, of_penalty = (yield from gradient_at(point)), [] if l2 is None else [(1.0, l2, point)]
+    assignment = gradient, [(1.0, total[: len(point)]), *of_penalty]
+    totals = [*products, *((0.5, l2, point, point) for _ in of_penalty)]
+    own = combine(assignment, *further, totals=totals, uncounted=slices.uncounted)
+    numbers = yield from slices.summed(np.append(own, total[len(point) :].sum()))
+    return float(numbers[len(products) :].sum()), numbers[: len(products)]

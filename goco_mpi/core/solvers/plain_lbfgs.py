@@ -9,6 +9,7 @@ from goco_mpi.core import vectors
 from goco_mpi.core.problem import CustomProblem
 from goco_mpi.core.solvers.checks import ROUNDING, IdleCount
 from goco_mpi.core.solvers.line_search import LineSearch
+from goco_mpi.core.solvers.preconditioner import Preconditioner
 from goco_mpi.core.solvers.state import Ending, SolverState
 from goco_mpi.core.solvers.step_history import StepHistory
 from goco_mpi.core.sums import Sums, agreed
@@ -44,13 +45,12 @@ class PlainLbfgsState(SolverState):
         state = replace(self, search=self.search.copy(), n_passes=self.n_passes + 1)
         search, noise = state.search, ROUNDING * abs(self.search.value or 0.0)
         if search.value is None:
-            yield from search.evaluate(problem.gradient_sum, None)
+            yield from search.evaluate(problem.gradient, None)
         else:
             if search.step is None:
-                solve, squared_norm = (lambda v: v / self.norm), (lambda v: vectors.dot(v, v) / self.norm)
-                search.propose(search.history.direction(search.gradient, solve, squared_norm))
+                yield from search.propose(Preconditioner.of_number(self.norm, len(search.point)))
             search.step = yield from agreed(search.step)
-            yield from search.try_step(problem.gradient_sum, None, noise)
+            yield from search.try_step(problem.gradient, None, noise)
 
         state.norm = norm = yield from agreed(math.sqrt(vectors.dot(search.gradient, search.gradient)))
         if search.value is None or not (math.isfinite(search.value) and math.isfinite(norm)):

@@ -9,20 +9,24 @@ diagonal of their Hessian after that. With several classes each class has its ow
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterator
+import itertools
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core import threads, vectors
-from goco_mpi.core.objectives.fused import combine
-from goco_mpi.core.objectives.gram import gram
+from goco_mpi.core.objectives import kernels
+from goco_mpi.core.objectives.fused import Product, combine
+from goco_mpi.core.objectives.gram import gram, symmetric, triangle
 from goco_mpi.core.objectives.passes import row_curvatures
 from goco_mpi.core.problem import Columns, Piece, Problem
+from goco_mpi.core.slices import WHOLE, Slices
 from goco_mpi.core.solvers.hessian_plan import HessianPlan
+from goco_mpi.core.standby.column_terms import concatenated
 from goco_mpi.core.standby.terms import Term
-from goco_mpi.core.sums import Sum, Sums, agreed
+from goco_mpi.core.sums import Share, Sum, Sums, Team, agreed
 from goco_mpi.core.vectors import Array
 
 MAX_INFLATION, MAX_INFLATION_OF_SINGLE = 1e9, 2e4
@@ -32,6 +36,8 @@ TAIL_FACTOR = 2.0
 TINY = 1e-300
 PANEL = 128
 """Rows of a matrix in one task."""
+MIN_SPREAD = 128
+"""Size of the head from which the teams of ranks share the factorisations of several classes."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -47,6 +53,8 @@ class Preconditioner:
         W of each output, or one for all. It has fewer rows than columns if columns depend on each other.
     inverses, means : ndarray like ``diagonal``, or None if the head has all columns
         1 / D, and the means by which E centres. The first are 0 in the head.
+    are_triangular : bool
+        Whether the factors are known to be 0 above their diagonals.
     """
 
     diagonal: Array
@@ -54,6 +62,13 @@ class Preconditioner:
     factors: list[Array]
     inverses: Array | None = None
     means: Array | None = None
+    are_triangular: bool = False
+
+    @classmethod
+    def of_number(cls, number: float, size: int) -> Preconditioner:
+        """Return a multiple of the identity."""
+        diagonal = np.broadcast_to(number, (size, 1))
+        return cls(diagonal, np.empty(0, np.intp), [np.empty((0, 0))], np.reciprocal(diagonal))
 
     @property
     def is_whole(self) -> bool:
@@ -61,40 +76,109 @@ class Preconditioner:
         return self.inverses is None and len(self.factors) == 1
 
     def solve(self, vector: Array) -> Array:
-        """Return P^-1 times a vector."""
-        table: Array = vector.reshape(self.diagonal.shape)
-        out, moved = vectors.empty(*table.shape[::-1]), np.zeros(table.shape[1])
-        for k, (own, means, inverses) in enumerate(self._of_tail(table)):
-            centred = [(1.0, inverses, own), (-own[-1], inverses, means)]
-            (moved[k],) = combine((out[k], centred), totals=[(1.0, means, out[k])])
-        out = out.T
-        solved = [
-            threads.added(lambda panel, own=own: (panel @ own) @ panel, _panels(factor))  # type: ignore[misc]
-            for factor, own in zip(self.factors, self._of_head(table), strict=True)
-        ]
-        out[self.head] = np.array(solved).T.reshape(-1, table.shape[1])
-        out[-1] -= moved
-        return _centred(out).reshape(-1)
+        """Return P^-1 times a whole vector."""
+        out, moved, _ = self._applied([(1.0, np.ascontiguousarray(vector))], (), None, WHOLE)
+        return self._finished(out, moved)
 
-    def squared_norm(self, vector: Array) -> float:
-        """Return v' P^-1 v. For a gradient that is the squared Newton decrement."""
-        table: Array = vector.reshape(self.diagonal.shape)
-        total = 0.0
-        for own, means, inverses in self._of_tail(table):
-            square = [(1.0, own, own), (-2.0 * own[-1], own, means), (own[-1] ** 2, means, means)]
-            total += combine(totals=[(*one, inverses) for one in square]).sum()
-        for factor, own in zip(self.factors, self._of_head(table), strict=True):
-            total += threads.added(lambda panel, own=own: np.square(panel @ own).sum(), _panels(factor))  # type: ignore[misc]
+    def applied(
+        self,
+        terms: Sequence[Product],
+        others: Sequence[Array] = (),
+        measured: Array | None = None,
+        slices: Slices = WHOLE,
+    ) -> Sums[tuple[Array, Array, float]]:
+        """Return P^-1 times a sum of vectors, its scalar products with others, and v' P^-1 v of a measured vector.
+
+        All long vectors are read in one pass, and the slices share their numbers once.
+        """
+        out, moved, products = self._applied(terms, others, measured, slices)
+        numbers = yield from slices.summed(np.concatenate([moved, products]))
+        moved, (*along, norm) = numbers[: len(moved)], numbers[len(moved) :]
+        of_intercepts = [other[-len(moved) :] @ _centred(moved[None])[0] for other in others] if moved.any() else 0.0
+        return self._finished(out, moved), np.array(along) - of_intercepts, float(norm)
+
+    def squared_norm(self, vector: Array, slices: Slices = WHOLE) -> float:
+        """Return this slice's part of v' P^-1 v. For a gradient that is the squared Newton decrement."""
+        total = 0.0 if slices.part else self._of_head(vector, vector)[1]
+        if self.inverses is not None:
+            total += combine(totals=self._squares_of_tail(vector), uncounted=slices.uncounted).sum()
         return float(total)
 
-    def _of_tail(self, table: Array) -> Iterator[tuple[Array, ...]]:
-        """Yield the vector, the means and the inverses of each output, unless the head has all columns."""
-        if self.inverses is not None and self.means is not None:
-            for k in range(table.shape[1]):
-                yield tuple(np.ascontiguousarray(one[:, k]) for one in (table, self.means, self.inverses))
+    def _applied(
+        self, terms: Sequence[Product], others: Sequence[Array], measured: Array | None, slices: Slices
+    ) -> tuple[Array, Array, Array]:
+        """Return the result without the move of the intercepts, and this slice's part of that and of the products."""
+        n_outputs, out = self.diagonal.shape[1], vectors.empty(self.diagonal.size)
+        if self.inverses is None:
+            combine((out, terms))
+            solved, norm = self._of_head(out, out if measured is None else measured)
+            out = solved.reshape(-1)
+            return out, np.zeros(n_outputs), np.array([*(other @ out for other in others), norm])
+        places = (self.head[:, None] * n_outputs + np.arange(n_outputs)).reshape(-1)
+        picked = np.append(places, np.arange(-n_outputs, 0))
+        head, last = np.split(np.sum([factor * vector[picked] for factor, vector in terms], axis=0), [len(places)])
+        solved, norm = self._of_factors(head, head if measured is None else measured[places])
+        centring, means = self._centring(last), [] if self.means is None else [(1.0, self.means.ravel(), out)]
+        squares = [] if measured is None else self._squares_of_tail(measured)
+        assignments = (out, [*terms, *centring]), (out, [(1.0, self.inverses.ravel(), out)])
+        totals = [*((1.0, other, out) for other in others), *squares, *means[: n_outputs == 1]]
+        found, table = combine(*assignments, totals=totals, uncounted=slices.uncounted), out.reshape(-1, n_outputs)
+        products = np.append(found[: len(others)], found[len(others) : len(others) + len(squares)].sum())
+        moved = found[-1:] if means and n_outputs == 1 else np.zeros(n_outputs)
+        if self.means is not None and n_outputs > 1:
+            counted = slice(len(table) - slices.uncounted // n_outputs)
+            moved = vectors.total(functools.partial(np.einsum, "ik,ik->k"), self.means[counted], table[counted])
+        out[places] = solved.reshape(-1)
+        if not slices.part:
+            products += [*(other[places] @ solved.reshape(-1) for other in others), norm]
+        return out, moved, products
 
-    def _of_head(self, table: Array) -> Array:
-        return np.ascontiguousarray(table[self.head].reshape(-1, len(self.factors)).T)
+    def _finished(self, out: Array, moved: Array) -> Array:
+        if self.inverses is None:
+            return out
+        out[-len(moved) :] -= moved
+        return _centred(out.reshape(-1, len(moved))).reshape(-1)
+
+    def _centring(self, last: Array) -> list[Product]:
+        """Return the term that E' adds to a vector with these numbers for the intercept."""
+        if self.means is None:
+            return []
+        if len(last) == 1:
+            return [(-float(last[0]), self.means.ravel())]
+        return [(-1.0, vectors.mapped(lambda means: means * last, self.means).ravel())]
+
+    def _squares_of_tail(self, vector: Array) -> list[Product]:
+        """Return the products that add up to v' E D^-1 E' v."""
+        assert self.inverses is not None
+        terms = [(1.0, vector), *self._centring(vector[-self.diagonal.shape[1] :])]
+        pairs = itertools.combinations_with_replacement(terms, 2)
+        return [((1.0 + (u is not v)) * a * b, u, v, self.inverses.ravel()) for (a, u), (b, v) in pairs]
+
+    def _of_head(self, vector: Array, measured: Array) -> tuple[Array, float]:
+        """Return `_of_factors` for the head's parts of two vectors."""
+        shape = self.diagonal.shape
+        return self._of_factors(vector.reshape(shape)[self.head], measured.reshape(shape)[self.head])
+
+    def _of_factors(self, vector: Array, measured: Array) -> tuple[Array, float]:
+        """Return W' W times one vector of the head as a table, and the squared norm of W times another."""
+        n = len(self.factors)
+        own, other = (np.ascontiguousarray(one.reshape(-1, n).T) for one in (vector, measured))
+        tasks = [(k, rows) for k, factor in enumerate(self.factors) for rows in _panels(factor)]
+        parts = np.zeros((len(tasks), own.shape[1]))
+
+        def multiply(number: int) -> float:
+            k, rows = tasks[number]
+            panel = self.factors[k][rows]
+            if kernels.compiled is None:
+                parts[number] = (panel @ own[k]) @ panel
+                return float(np.square(panel @ other[k]).sum())
+            n_entries = rows.start + 1 if self.are_triangular else panel.shape[1]
+            return float(kernels.compiled.factor_product((panel.ravel(), own[k], other[k], parts[number]), n_entries))
+
+        norm, solved = sum(threads.each(multiply, range(len(tasks)), kernels.compiled is None)), np.zeros_like(own)
+        for (k, _), part in zip(tasks, parts, strict=True):
+            solved[k] += part
+        return _centred(np.ascontiguousarray(solved.T).reshape(-1, self.diagonal.shape[1])), norm
 
 
 def preconditioner(
@@ -113,7 +197,7 @@ def preconditioner(
     problem : Problem
     columns : Columns
     l2 : ndarray of shape (n_columns,)
-        The penalty of each column that is used.
+        The penalty of each column that is used. As the point and P, it only has the slice of the problem.
     plan : HessianPlan
         A finer one is taken if it is too coarse for the data.
     point : ndarray of shape (n_columns * n_outputs,)
@@ -122,11 +206,14 @@ def preconditioner(
     damping : float
         See `row_curvatures`; 0 at the point 0.
     """
+    slices, table_of = problem.slices, (yield from problem.at_point(point))
+    are_blocks_equal = problem.objective.n_outputs > 1 and not (yield from slices.any(point))
     while True:
-        hessian = _Hessian(problem, columns, l2, plan, point.reshape(len(l2), -1), fraction, damping)
-        total = yield Sum("hessian", hessian.term, hessian.work)
-        blocks = hessian.blocks(total)
-        factors, are_exact, squares = hessian.factorised(blocks)
+        hessian = _Hessian(problem, columns, l2, plan, table_of, are_blocks_equal, fraction, damping)
+        total = yield Sum("hessian", hessian.term, hessian.work, is_sliced=not slices.are_whole)
+        n_moments = 2 * len(point) * hessian.needs_moments
+        blocks = hessian.blocks((yield from slices.gathered(total[n_moments:])))
+        factors, are_exact, squares = yield from hessian.factorised(blocks)
         failed = yield from agreed([k for k, is_exact in enumerate(are_exact) if not is_exact])
         if failed and fraction < 1.0:
             return None, plan
@@ -139,27 +226,31 @@ def preconditioner(
     if failed:
         from goco_mpi.core.solvers.weak_directions import measure_weak_directions
 
-        products, head = {k: blocks[k] for k in failed}, columns.used[plan.head]
+        products, head = {k: symmetric(blocks[k], len(plan.head)) for k in failed}, columns.used[plan.head]
         measured = yield from measure_weak_directions(products, columns, head, hessian.curvatures, hessian.work)
         for k, directions in measured.items():
-            factors[k] = directions.factor(l2[plan.head], columns.has_intercept)
-    tail: tuple[Array, ...] = ()
+            factors[k] = directions.factor(l2[hessian.head], columns.has_intercept)
+    tail: tuple[Array | None, Array | None] = None, None
     if hessian.needs_moments:
-        sums, squares = total[: 2 * len(point)].reshape(len(l2), 2, -1).transpose(1, 0, 2)
-        tail = hessian.tail(sums, squares) if len(plan.head) < len(l2) else ()
+        sums, squares = total[:n_moments].reshape(len(l2), 2, -1).transpose(1, 0, 2)
+        tail = (yield from hessian.tail(sums, squares)) if hessian.has_tail else tail
     diagonal = vectors.mapped(lambda own, l2: own + (l2[:, None] + TINY), squares, l2)
-    return Preconditioner(diagonal, plan.head, factors, *tail), plan
+    return Preconditioner(diagonal, hessian.head, factors, *tail, are_triangular=not failed), plan
 
 
 @dataclass(frozen=True, eq=False)
 class _Hessian:
-    """The part of the Hessian that a plan asks for. Its sum has the moments of all columns if needed, then blocks."""
+    """The part of the Hessian that a plan asks for. Its sum has the moments of all columns if needed, then blocks.
+
+    If ``are_blocks_equal`` one block stands for all, as all classes are equally probable.
+    """
 
     problem: Problem
     columns: Columns
     l2: Array
     plan: HessianPlan
-    table: Array
+    table_of: Callable[[Piece], Array]
+    are_blocks_equal: bool
     fraction: float
     damping: float
 
@@ -172,18 +263,26 @@ class _Hessian:
         return self.is_sampled and self.plan.is_single
 
     @property
+    def has_tail(self) -> bool:
+        return len(self.plan.head) < len(self.columns.used)
+
+    @property
     def needs_moments(self) -> bool:
-        return self.is_sampled or len(self.plan.head) < len(self.l2)
+        return self.is_sampled or self.has_tail
+
+    @property
+    def head(self) -> NDArray[np.intp]:
+        """The places of the head in this rank's vectors."""
+        return self.problem.slices.places(self.plan.head)
 
     @property
     def n_blocks(self) -> int:
-        n_outputs: int = self.table.shape[1]
+        n_outputs = self.problem.objective.n_outputs
         return n_outputs * (n_outputs - 1) // 2 if self.plan.is_joint else n_outputs
 
-    @functools.cached_property
-    def are_blocks_equal(self) -> bool:
-        """Whether one block stands for all, as all classes are equally probable."""
-        return self.table.shape[1] > 1 and not self.table.any()
+    @property
+    def n_sent(self) -> int:
+        return 1 if self.are_blocks_equal else self.n_blocks
 
     @property
     def work(self) -> float:
@@ -193,38 +292,39 @@ class _Hessian:
     def curvatures(self, piece: int) -> tuple[Piece, Array]:
         """Return a piece, and the weighted second derivatives of its rows."""
         found = self.problem.piece(piece, self.columns, self.fraction)
-        return found, row_curvatures(self.problem.objective, found.own(self.table), found.rows, damping=self.damping)
+        return found, row_curvatures(self.problem.objective, self.table_of(found), found.rows, damping=self.damping)
 
     def term(self, piece: int) -> Term:
         found, curvatures = self.curvatures(piece)
         matrix = found.rows.matrix
-        n_outputs, head = self.table.shape[1], self.columns.used[self.plan.head]
-        blocks: list[Array] = []
-        choose = self._sampler(found, self.problem.random(piece))
+        n_outputs, head = self.problem.objective.n_outputs, self.columns.used[self.plan.head]
+        choose, n_entries = self._sampler(found, self.problem.random(piece)), len(head) * (len(head) + 1) // 2
+        n_moments, n_blocks = 2 * matrix.n_columns * n_outputs * self.needs_moments, self.n_sent
+        vector = vectors.empty(n_moments + n_blocks * n_entries)
+        blocks = vector[n_moments:].reshape(n_blocks, n_entries)
 
-        def block(rows: NDArray[np.intp], weights: Array) -> Array:
-            return gram(matrix, head, rows, weights, self.is_single)[triangle(len(head))]
+        def block(number: int, weights: Array) -> None:
+            gram(matrix, head, *choose(weights), self.is_single, out=blocks[number])
 
         if self.are_blocks_equal and len(head):
-            blocks = [block(*choose(curvatures[:, 0] / (n_outputs - 1 if self.plan.is_joint else 1)))]
+            block(0, curvatures[:, 0] / (n_outputs - 1 if self.plan.is_joint else 1))
         elif self.plan.is_joint:
             # The blocks of a class add up to 0, so that those between different classes give all.
-            table = found.own(self.table)
+            table = self.table_of(found)
             for k in range(1, n_outputs):
                 between = -row_curvatures(self.problem.objective, table, found.rows, k, self.damping)[:, :k]
-                blocks += [block(*choose(weights)) for weights in between.T]
+                for other, weights in enumerate(between.T):
+                    block(k * (k - 1) // 2 + other, weights)
         elif len(head) and self.is_sampled:
-            blocks = threads.each(lambda weights: block(*choose(weights)), list(curvatures.T))
+            threads.each(lambda k: block(k, curvatures[:, k]), range(n_outputs))
         elif len(head):
-            blocks = [block(*choose(weights)) for weights in curvatures.T]
+            for k, weights in enumerate(curvatures.T):
+                block(k, weights)
         if not self.needs_moments:
-            return np.concatenate(blocks)
-        sums = matrix.pull_back(curvatures, (1, 2))
-        vector = vectors.empty(sums.size + sum(map(len, blocks)))
-        by_column = vector[: sums.size].reshape(-1, 2 * n_outputs)
+            return vector
+        sums, by_column = matrix.pull_back(curvatures, (1, 2)), vector[:n_moments].reshape(-1, 2 * n_outputs)
         vectors.each(lambda out, *parts: np.concatenate(parts, axis=1, out=out), by_column, *sums)
-        np.concatenate([*blocks, []], out=vector[sums.size :])
-        return found.term(vector, 2 * n_outputs)
+        return found.term(vector, 2 * n_outputs, self.problem.slices)
 
     def _sampler(self, found: Piece, rng: np.random.Generator) -> Callable[[Array], tuple[NDArray[np.intp], Array]]:
         """Return a function that draws rows by their part of the Hessian, and gives them weights that undo that."""
@@ -232,35 +332,42 @@ class _Hessian:
         if not self.is_sampled:
             return lambda weights: (np.arange(n_rows), np.ascontiguousarray(weights))
         draws = rng.random(n_rows)
-        norms = found.norms if len(self.plan.head) == len(self.l2) else 1.0
+        norms = None if self.has_tail else found.norms
 
         def choose(weights: Array) -> tuple[NDArray[np.intp], Array]:
-            chances = weights * norms
-            chances /= max(float(chances.sum()), TINY) / max(self.plan.fraction * n_rows, 1.0)
-            rows = np.flatnonzero(draws < chances)
-            return rows, weights[rows] / np.minimum(chances[rows], 1.0)
+            shares = weights if norms is None else vectors.mapped(np.multiply, weights, norms)
+            mean = max(float(vectors.total(np.sum, shares)), TINY) / max(self.plan.fraction * n_rows, 1.0)
+
+            def of_part(part: slice) -> tuple[NDArray[np.intp], Array]:
+                chances = shares[part] / mean
+                rows = np.flatnonzero(draws[part] < chances)
+                return rows + part.start, weights[part][rows] / np.minimum(chances[rows], 1.0)
+
+            rows, factors = zip(*threads.each(of_part, vectors.parts(n_rows), calls_blas=False), strict=True)
+            return np.concatenate(rows), np.concatenate(factors)
 
         return choose
 
-    def blocks(self, total: Array) -> list[Array]:
-        """Return the blocks in a total, without the penalty."""
-        n_sent = 1 if self.are_blocks_equal else self.n_blocks
-        parts = np.split(total[2 * self.table.size * self.needs_moments :], n_sent)
-        return [symmetric(part, len(self.plan.head)) for part in parts] * (self.n_blocks // n_sent)
+    def blocks(self, parts: list[Array]) -> list[Array]:
+        """Return the triangles of the blocks in the parts of a total, without the penalty."""
+        n_sent = self.n_sent
+        return np.split(parts[0] if len(parts) == 1 else concatenated(parts), n_sent) * (self.n_blocks // n_sent)
 
-    def factorised(self, blocks: list[Array]) -> tuple[list[Array], list[bool], Array]:
+    def factorised(self, blocks: list[Array]) -> Sums[tuple[list[Array], list[bool], Array]]:
         """Return the inverse factors, whether each is exact enough, and the head's diagonal without the penalty."""
-        n_outputs, l2 = self.table.shape[1], self.l2[self.plan.head]
+        n_outputs, l2, size = self.problem.objective.n_outputs, self.l2[self.head], len(self.plan.head)
         limit = MAX_INFLATION_OF_SINGLE if self.is_single else MAX_INFLATION
         if self.plan.is_joint:
-            joint, squares = _joined(blocks, n_outputs)
+            joint, squares = _joined([symmetric(block, size) for block in blocks], n_outputs)
             found = [_factor(joint, np.repeat(l2, n_outputs), limit)]
         else:
-            n, squares = 1 if self.are_blocks_equal else n_outputs, np.array([block.diagonal() for block in blocks]).T
-            found = threads.each(lambda block: _factor(block, l2, limit), blocks[:n]) * (n_outputs // n)
+            n, squares = 1 if self.are_blocks_equal else n_outputs, np.arange(1, size + 1).cumsum() - 1
+            squares = np.array([block[squares] for block in blocks]).T
+            found = yield from _each_factor(lambda k: _factor(symmetric(blocks[k], size), l2, limit), n, size)
+            found *= n_outputs // n
         return [factor for factor, _ in found], [is_exact for _, is_exact in found], squares
 
-    def tail(self, sums: Array, squares: Array) -> tuple[Array, Array]:
+    def tail(self, sums: Array, squares: Array) -> Sums[tuple[Array, Array]]:
         """Return the inverse diagonal and the means of the columns outside the head."""
         per_weight = 1.0 / (sums[-1] + TINY) if self.columns.has_intercept else 0.0
         means = vectors.mapped(lambda own: own * per_weight, sums)
@@ -272,22 +379,33 @@ class _Hessian:
 
         inverses = vectors.mapped(inverse, squares, sums, means, self.l2)
         if self.plan.is_isotropic:
-            inverses[...] = np.median(inverses, axis=0)
-        inverses[self.plan.head] = 0.0
-        return np.asfortranarray(inverses), np.asfortranarray(means)
+            inverses[...] = np.median((yield from self.problem.slices.joined(inverses)), axis=0)
+        inverses[self.head] = 0.0
+        return inverses, means
 
 
-@functools.lru_cache(maxsize=1)
-def triangle(size: int) -> NDArray[np.bool_]:
-    """Return the mask of the entries of a symmetric matrix that are sent."""
-    return np.tri(size, dtype=np.bool_)
+def _each_factor(factor: Callable[[int], tuple[Array, bool]], n: int, size: int) -> Sums[list[tuple[Array, bool]]]:
+    """Return the `_factor` of ``n`` classes. Each team of ranks computes some large ones."""
+    team: Team = yield Team()
+    if n == 1 or team.n_parts == 1 or size < MIN_SPREAD:
+        return threads.each(factor, range(n))
 
+    def packed(k: int) -> Array:
+        lower, is_exact = factor(k)
+        return np.append(lower[triangle(size)], is_exact)
 
-def symmetric(entries: Array, size: int) -> Array:
-    """Return the symmetric matrix with these entries in its `triangle`."""
-    matrix = np.empty((size, size))
-    matrix[triangle(size)] = matrix.T[triangle(size)] = entries
-    return matrix
+    def unpacked(k: int) -> tuple[Array, bool]:
+        numbers, lower = (
+            parts[k % team.n_parts].reshape(-1, size * (size + 1) // 2 + 1)[k // team.n_parts],
+            np.zeros((size, size)),
+        )
+        lower[triangle(size)] = numbers[:-1]
+        return lower, bool(numbers[-1])
+
+    parts = yield Share(
+        "factors", concatenated([np.empty(0), *threads.each(packed, range(team.part, n, team.n_parts))])
+    )
+    return threads.each(unpacked, range(n), calls_blas=False)
 
 
 def _joined(between: list[Array], n_classes: int) -> tuple[Array, Array]:
@@ -308,12 +426,11 @@ def _joined(between: list[Array], n_classes: int) -> tuple[Array, Array]:
     return matrix, diagonal
 
 
-def _factor(products: Array, l2: Array, max_inflation: float) -> tuple[Array, bool]:
+def _factor(hessian: Array, l2: Array, max_inflation: float) -> tuple[Array, bool]:
     """Return the inverse Cholesky factor of a Hessian, and False if its columns depend too much on each other.
 
-    There is always a factor, as another rank may find the Hessian good enough.
+    The penalty is added to the array. There is always a factor, as another rank may find the Hessian good enough.
     """
-    hessian = products.copy()
     hessian.reshape(-1)[:: len(l2) + 1] += l2
     try:
         factor = inverse_factor(hessian)
@@ -333,8 +450,8 @@ def _centred(table: Array) -> Array:
     return vectors.mapped(lambda part: part - part.mean(axis=1, keepdims=True), table)
 
 
-def _panels(matrix: Array) -> list[Array]:
-    return [matrix[part] for part in threads.parts(len(matrix), matrix.nbytes)]
+def _panels(matrix: Array) -> list[slice]:
+    return threads.parts(len(matrix), matrix.nbytes / 2)
 
 
 def inverse_factor(matrix: Array) -> Array:
@@ -352,7 +469,7 @@ def inverse_factor(matrix: Array) -> Array:
     """
     half = len(matrix) // 2
     if half < 32:
-        return np.asarray(np.linalg.inv(np.linalg.cholesky(matrix).T).T, dtype=np.float64)
+        return np.ascontiguousarray(np.linalg.inv(np.linalg.cholesky(matrix).T).T, dtype=np.float64)
     result = np.zeros(matrix.shape)
     result[:half, :half] = first = inverse_factor(matrix[:half, :half])
     beside = _lower_times(first, matrix[:half, half:])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, cast
 
@@ -11,7 +10,7 @@ import numpy as np
 
 from goco_mpi.core.problem import CustomProblem, Problem, measure_columns
 from goco_mpi.core.solvers import lbfgs
-from goco_mpi.core.solvers.state import Ending, Solution, SolverState
+from goco_mpi.core.solvers.state import Ending, Solution, SolverState, Watch
 from goco_mpi.core.sums import Reached, Sum, Sums
 from goco_mpi.core.vectors import Array
 
@@ -24,24 +23,29 @@ def minimize(
     state: SolverState,
     tolerance: float,
     max_passes: float = math.inf,
-    observe: Callable[[SolverState], object] = lambda state: state,
+    watch: Watch | None = None,
 ) -> Sums[Solution]:
     """Iterate from a `Start` or a later state until the solver ends, or would take a sum beyond ``max_passes``.
-
-    ``observe`` gets the state after each iteration. It returns the state of the computation, which may have more.
 
     Raises
     ------
     ArgumentError
         If no model can be fitted to the data.
     """
+    from goco_mpi.core.solvers.in_slices import in_slices
+
+    watch, slices_begin = watch or Watch(), isinstance(problem, Problem)
     while state.ending is None:
+        if slices_begin and (sliced := (yield from in_slices(state, cast("Problem", problem), watch))) is not state:
+            state, slices_begin = sliced, False
         iteration = state.iterate(problem, tolerance)
         following = yield from iteration if state.n_passes <= max_passes else _unless_it_needs_a_sum(iteration)
         if following is None:
-            break
+            if (whole := (yield from state.made_whole())) is not state:
+                yield Reached(watch.observe(whole))
+            return whole.solution()
         state = following
-        yield Reached(observe(state))
+        yield Reached(watch.observe(state))
     return state.solution()
 
 
@@ -69,12 +73,15 @@ class Start(SolverState):
         That of a solution for the same rows and penalty, with other targets.
     first_norm : float
         For a custom problem, the norm of the gradient to which the tolerance refers; 0: that of the first gradient.
+    value : float or None
+        F at the first parameters, if an earlier solver has computed it.
     """
 
     first_params: Array
     needs_hessian: bool = False
     known_hessian: Preconditioner | None = None
     first_norm: float = 0.0
+    value: float | None = None
 
     def iterate(self, problem: Problem | CustomProblem, tolerance: float) -> Sums[SolverState]:
         """See `SolverState`."""
@@ -98,6 +105,10 @@ class Start(SolverState):
     def params(self) -> Array:
         """See `SolverState`."""
         return self.first_params
+
+    def loss(self) -> float | None:
+        """See `SolverState`."""
+        return self.value
 
     def solution(self) -> Solution:
         """See `SolverState`."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -49,6 +50,25 @@ class Solution:
     hessian: Preconditioner | None = None
 
 
+@dataclass(frozen=True, eq=False)
+class Watch:
+    """The interest of a caller in the states of a solver. One that is in slices becomes whole only on demand.
+
+    Attributes
+    ----------
+    observe : callable (SolverState) -> object
+        Gets the state after each iteration. It returns the state of the computation, which may have more.
+    is_due : callable () -> bool, or None
+        Returns whether a checkpoint is due. The answer of one rank counts.
+    needs_params : bool
+        Whether each state must have the parameters of its iteration.
+    """
+
+    observe: Callable[[SolverState], object] = lambda state: state.for_restart()
+    is_due: Callable[[], bool] | None = None
+    needs_params: bool = False
+
+
 @dataclass(eq=False, kw_only=True)
 class SolverState(ABC):
     """All that a solver knows between two iterations. It holds no rows, and a checkpoint stores its fields.
@@ -76,6 +96,20 @@ class SolverState(ABC):
     @abstractmethod
     def params(self) -> Array:
         """Return the best parameters so far."""
+
+    @property
+    def can_be_saved(self) -> bool:
+        """Whether `for_restart` returns the state of this iteration."""
+        return True
+
+    def for_restart(self) -> SolverState:
+        """Return a state from which any rank can go on: this one, or an earlier one if this is in slices."""
+        return self
+
+    def made_whole(self) -> Sums[SolverState]:
+        """Return this state with the slices of all ranks."""
+        yield from ()
+        return self
 
     def loss(self) -> float | None:
         """Return F at `params`; None before it has been computed on all rows."""

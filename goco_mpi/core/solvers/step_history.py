@@ -7,13 +7,14 @@ Byrd, Nocedal & Schnabel, "Representations of quasi-Newton matrices and their us
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import numpy as np
 
-from goco_mpi.core import vectors
-from goco_mpi.core.objectives.fused import combine
+from goco_mpi.core.objectives.fused import Product, combine
+from goco_mpi.core.slices import Slices
+from goco_mpi.core.solvers.preconditioner import Preconditioner
+from goco_mpi.core.sums import Sums
 from goco_mpi.core.vectors import Array
 
 MIN_PAIRS, MAX_PAIRS = 4, 30
@@ -34,9 +35,9 @@ class StepHistory:
     products : ndarray of shape (n_pairs, n_pairs)
         s'y of each step with its own change and all later ones.
     slopes : ndarray of shape (n_pairs,)
-        s'g for the gradient of the last `direction`.
-    is_new : bool
-        Whether the newest change lacks its products with earlier steps.
+        s'g.
+    is_new, has_slopes : bool
+        Whether the newest change lacks its products with earlier steps, and whether g is the present gradient.
     """
 
     products: Array
@@ -45,56 +46,61 @@ class StepHistory:
     changes: list[Array] = field(default_factory=list)
     order: list[int] = field(default_factory=list)
     is_new: bool = False
+    has_slopes: bool = False
 
     @classmethod
-    def empty(cls, size: int, n_entries: int) -> StepHistory:
+    def empty(cls, size: int, n_entries: float) -> StepHistory:
         """Return room for as many pairs of this size as take less time than a pass over ``n_entries``."""
-        n = min(max(max(CHEAP_NUMBERS, n_entries // 8) // max(size, 1), MIN_PAIRS), MAX_PAIRS)
+        n = min(max(max(CHEAP_NUMBERS, int(n_entries) // 8) // max(size, 1), MIN_PAIRS), MAX_PAIRS)
         return cls(np.zeros((n, n)), np.zeros(n))
 
     def copy(self) -> StepHistory:
         """Return a history whose changes do not affect this one."""
         lists = list(self.steps), list(self.changes)
-        return StepHistory(self.products.copy(), self.slopes.copy(), *lists, list(self.order), self.is_new)
+        return StepHistory(
+            self.products.copy(), self.slopes.copy(), *lists, list(self.order), self.is_new, self.has_slopes
+        )
 
     def clear(self) -> None:
         """Forget all steps."""
         self.steps, self.changes, self.order, self.is_new = [], [], [], False
 
-    def add(self, step: Array, before: Array, after: Array, curvature: float) -> None:
-        """Add a step, with the gradients before and after it, and s'y. The last `direction` was that of ``before``."""
+    def products_with(self, gradient: Array, step: Array) -> list[Product]:
+        """Return s'g for the steps so far and a further one, as `add` takes them."""
+        return [(1.0, one, gradient) for one in (*self.steps, step)]
+
+    def add(self, step: Array, change: Array, curvature: float, slopes: Array | None) -> None:
+        """Add a step, the change of the gradient, and s'y. The last `direction` was that of the gradient before it.
+
+        ``slopes`` are the `products_with` the gradient after it, if they are known.
+        """
         place = self.order.pop(0) if len(self.order) == len(self.slopes) else len(self.order)
         self.order.append(place)
-        change = vectors.empty(len(step))
-        combine((change, [(1.0, after), (-1.0, before)]))
         self.steps[place : place + 1], self.changes[place : place + 1] = [step], [change]
-        self.products[place, place], self.is_new = curvature, True
+        self.products[place, place], self.is_new, self.has_slopes = curvature, True, False
+        if slopes is not None:
+            self._take_slopes(np.concatenate([slopes[:place], slopes[-1:], slopes[place + 1 : -1]]))
 
-    def direction(self, gradient: Array, solve: Callable[[Array], Array], norm: Callable[[Array], float]) -> Array:
-        """Return the step to the minimum of the estimated quadratic.
-
-        Parameters
-        ----------
-        gradient : ndarray
-        solve, norm : callable (v)
-            Return P^-1 v as a new array, and v' P^-1 v.
-        """
-        order, n = np.array(self.order), len(self.order)
-        if not n:
-            return -solve(gradient)
-        steps, changes, newest = self.steps, self.changes, order[-1]
-        slopes = combine(totals=[(1.0, step, gradient) for step in steps])
+    def _take_slopes(self, slopes: Array) -> None:
         if self.is_new:
-            self.products[order[:-1], newest] = (slopes - self.slopes[:n])[order[:-1]]
-        self.slopes[:n], self.is_new = slopes, False
-        inverse = np.empty((n, n))
+            self.products[self.order[:-1], self.order[-1]] = (slopes - self.slopes[: len(slopes)])[self.order[:-1]]
+        self.slopes[: len(slopes)], self.is_new, self.has_slopes = slopes, False, True
+
+    def direction(self, gradient: Array, matrix: Preconditioner, slices: Slices) -> Sums[tuple[Array, float]]:
+        """Return the step to the minimum of the estimated quadratic, and the slope of F along it."""
+        order, n, steps, changes = np.array(self.order, np.intp), len(self.order), self.steps, self.changes
+        if n and not self.has_slopes:
+            own = combine(totals=[(1.0, step, gradient) for step in steps], uncounted=slices.uncounted)
+            self._take_slopes((yield from slices.summed(own)))
+        inverse, slopes = np.empty((n, n)), self.slopes[:n]
         inverse[order[:, None], order] = np.linalg.inv(np.triu(self.products[order[:, None], order]))
-        first = inverse @ slopes
-        result = vectors.empty(len(gradient))
-        combine((result, [(1.0, gradient), *zip(-first, changes, strict=True)]))
-        result = solve(result)
-        scale = self.products[newest, newest] / norm(changes[newest])
-        along = combine(totals=[(scale, change, result) for change in changes])
-        second = (along - self.products.diagonal()[:n] * first) @ inverse
-        combine((result, [(-scale, result), *zip(second, steps, strict=True)]))
-        return result
+        first = yield from slices.agreed(inverse @ slopes)
+        rest = [(1.0, gradient), *zip(-first, changes, strict=True)]
+        step, along, norm = yield from matrix.applied(
+            rest, [*changes, gradient], changes[order[-1]] if n else None, slices
+        )
+        scale = self.products[order[-1], order[-1]] / norm if n else 1.0
+        second = (scale * along[:-1] - self.products.diagonal()[:n] * first) @ inverse
+        scale, second, slope = yield from slices.agreed((scale, second, float(second @ slopes - scale * along[-1])))
+        combine((step, [(-scale, step), *zip(second, steps, strict=True)]))
+        return step, slope

@@ -112,7 +112,7 @@ class WeakDirections:
         root = np.linalg.inv(np.hstack([self._strong / lengths, self._weak]))[:rank] / lengths[:, None]
         basis = np.eye(size) if rank == size else self._basis(has_intercept)
         stacked = np.vstack([root @ basis, ((np.sqrt(l2) / self._norms)[:, None] * basis)[l2 > 0.0]])
-        return np.asarray(np.linalg.inv(np.linalg.qr(stacked, mode="r")).T @ (basis.T / self._norms))
+        return np.ascontiguousarray(np.linalg.inv(np.linalg.qr(stacked, mode="r")).T @ (basis.T / self._norms))
 
     def _basis(self, has_intercept: bool) -> Array:
         """Return a basis of the coefficients that are orthogonal to the null space in the units of the data.

@@ -10,6 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core import spare_memory, threads
+from goco_mpi.core.standby.column_terms import ColumnTerm, MaskedTerm
 from goco_mpi.errors import ArgumentError
 
 Array = NDArray[Any]
@@ -60,7 +61,7 @@ class SparseTerm:
         return cls(integers[1:], packed[first_value:], int(integers[0]))
 
 
-Term = Array | SparseTerm
+Term = Array | SparseTerm | ColumnTerm | MaskedTerm
 
 
 def as_term(value: Any) -> Term:
@@ -72,7 +73,7 @@ def as_term(value: Any) -> Term:
         If the indices of a sparse term do not fit its values or its size.
     """
     if not isinstance(value, SparseTerm):
-        return _floats(value)
+        return value if isinstance(value, ColumnTerm) else _floats(value)
     indices, values = np.asarray(value.indices), _floats(value.values)
     if indices.ndim != 1 or indices.shape != values.shape:
         raise ArgumentError(f"A SparseTerm needs one index per value. Got shapes {indices.shape} and {values.shape}.")
@@ -101,16 +102,26 @@ def add_to(total: Array | None, term: Term, spare: Array | None = None) -> Array
     free = [array for array in (total, spare) if array is not None and array.flags.writeable]
     out = free[0] if free else spare_memory.empty(term.shape, term.dtype)
     start = term.dtype.type(0) if total is None else total
-    if isinstance(term, SparseTerm):
+    if not isinstance(term, np.ndarray):
         if out is not start:
             out[...] = start
-        np.add.at(out, term.indices, term.values)
+        if isinstance(term, SparseTerm):
+            np.add.at(out, term.indices, term.values)
+        else:
+            term.add_into(out)
     elif threads.count() > 1 and out.nbytes > threads.MIN_TASK_BYTES:
         first, parts = np.broadcast_to(start, out.shape), threads.parts(len(out), out.nbytes)
-        threads.each(lambda part: np.add(first[part], term[part], out=out[part]), parts)
+        threads.each(lambda part: np.add(first[part], term[part], out=out[part]), parts, calls_blas=False)
     else:
         np.add(start, term, out=out)
     return out
+
+
+def plus(total: Term | None, term: Term) -> Term:
+    """Return a total plus a term, as `add_to` does; without a vector of all columns if neither has one."""
+    if isinstance(term, ColumnTerm) and (total is None or isinstance(total, ColumnTerm)):
+        return term if total is None else total.plus(term)
+    return add_to(None if total is None else dense(total), term)
 
 
 def added(terms: Iterable[Term], start: Array | None = None) -> Array:
@@ -124,14 +135,14 @@ def added(terms: Iterable[Term], start: Array | None = None) -> Array:
 
 def dense(term: Term) -> Array:
     """Return a term as an array."""
-    return add_to(None, term) if isinstance(term, SparseTerm) else term
+    return term if isinstance(term, np.ndarray) else add_to(None, term)
 
 
 def copied(term: Term) -> Term:
-    """Return a term with arrays of its own."""
+    """Return a term whose arrays no other code changes."""
     if isinstance(term, SparseTerm):
         return SparseTerm(term.indices.copy(), term.values.copy(), term.size)
-    return spare_memory.copy(term)
+    return spare_memory.copy(term) if isinstance(term, np.ndarray) else term
 
 
 def read_only(value: Array) -> Array:
@@ -143,10 +154,12 @@ def read_only(value: Array) -> Array:
 
 def cut(term: Term, part: int, n_parts: int) -> Term:
     """Return one of ``n_parts`` parts of a term. If there are several, they are vectors."""
+    if isinstance(term, ColumnTerm):
+        return term.part(part, n_parts)
     if n_parts == 1:
         return term
     begin, end = term.size * part // n_parts, term.size * (part + 1) // n_parts
     if not isinstance(term, SparseTerm):
-        return term.reshape(-1)[begin:end]
+        return dense(term).reshape(-1)[begin:end]
     first, last = np.searchsorted(term.indices, (begin, end))
     return SparseTerm(term.indices[first:last].astype(np.int64) - begin, term.values[first:last], end - begin)

@@ -14,7 +14,9 @@ import threading
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, TypeVar
 
+from goco_mpi.core import threads
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies, default_n_pieces
+from goco_mpi.core.standby.rank_groups import MIN_GROUP, default_n_groups
 from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.sums import Computation, computed_alone
 from goco_mpi.errors import ArgumentError
@@ -47,7 +49,8 @@ class JobSums:
         self.rank = rank
         copies = default_copies(n_ranks)
         n_pieces = PIECES_OF_TWO_RANKS if n_ranks == 2 else default_n_pieces(n_ranks)
-        self.holders = PieceHolders(n_pieces, n_ranks, copies, ranks_per_node=ranks_per_node)
+        n_groups = max(default_n_groups(n_ranks), min(n_ranks // MIN_GROUP, 2))  # half the messages on 32 ranks
+        self.holders = PieceHolders(n_pieces, n_ranks, copies, n_groups, ranks_per_node)
 
     @property
     def wait_s(self) -> float:
@@ -111,7 +114,8 @@ class RankSums(JobSums):
     def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
         """See `JobSums`."""
         try:
-            return self._sums.run(computation, lambda action: self._sums.compute(action, term or computation.term))
+            with threads.single_blas():  # once, and not for each piece
+                return self._sums.run(computation, lambda action: self._sums.compute(action, term or computation.term))
         except Exception as error:
             if not computation.is_agreed:  # the next sum of this rank would not be that of the others
                 self.end_job(error)

@@ -12,7 +12,7 @@ from typing import Any, TypeVar, cast
 
 from mpi4py import MPI
 
-from goco_mpi.core import spare_memory
+from goco_mpi.core import spare_memory, threads
 from goco_mpi.core.abandoning import while_needed
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
 from goco_mpi.core.standby.terms import Term, as_term, read_only
@@ -108,12 +108,18 @@ class SumDriver:
                 raise self._loss(lost[0])
 
     def compute(self, action: ComputePiece, term: Callable[[int], Term], duration_s: float = 0.0) -> None:
-        """Compute a piece, unless another rank finishes it before. It lasts at least an artificial ``duration_s``."""
+        """Compute pieces, unless other ranks finish them before. One lasts at least an artificial ``duration_s``."""
         self.transport.progress()
         if not action.is_needed:
             return
         self._waited_s, end_s = 0.0, time.perf_counter() + max(duration_s - self._overslept_s, 0.0)
-        value = self.call(while_needed, lambda: action.is_needed, lambda: term(action.piece))
+
+        def compute(piece: int) -> Term | None:
+            return while_needed(lambda: action.needs(piece), lambda: term(piece))
+
+        others = [] if duration_s > 0.0 else list(action.others)
+        value, *values = self._answering(threads.each, compute, [action.piece, *others])
+        action.others = dict(zip(others, values, strict=True))
         if duration_s > 0.0:
             while time.perf_counter() < end_s:
                 self.transport.progress(end_s)
@@ -124,10 +130,11 @@ class SumDriver:
 
     def call(self, function: Callable[..., T], *arguments: object) -> T:
         """Return the result of a function that does not use MPI, and answer other ranks meanwhile."""
-        if self._thread is None:
-            return function(*arguments)
         self.transport.progress()  # so that the last messages leave at once
-        return self._thread.run(function, *arguments)
+        return self._answering(function, *arguments)
+
+    def _answering(self, function: Callable[..., T], *arguments: object) -> T:
+        return function(*arguments) if self._thread is None else self._thread.run(function, *arguments)
 
     def _wait(self, until: float) -> None:
         """Wait until a message arrives or a time."""
@@ -140,10 +147,8 @@ class SumDriver:
         if (sums.missing(), agreement.number) != awaited:
             self._waited_s = 0.0
         elif self._waited_s >= self._time_limit_s * (1.0 - ROUNDING):
-            if agreement.silent_voters:
-                raise RunError(
-                    f"Ranks {agreement.silent_voters} did not answer within {self._time_limit_s:g} s. {FROZEN}"
-                )
+            if silent := agreement.silent_voters or self.rules.shares.silent:
+                raise RunError(f"Ranks {silent} did not answer within {self._time_limit_s:g} s. {FROZEN}")
             piece = awaited[0][0]
             ranks = sorted(self._holders.holders(piece))
             raise RunError(f"Ranks {ranks} did not compute piece {piece} within {self._time_limit_s:g} s. {FROZEN}")

@@ -6,6 +6,9 @@ when most voters have accepted it. If that takes too long, the next rank asks th
 more. It offers the value that one of them has accepted, or else its own. So a chosen value never changes, whichever
 rank is slow, stopped or failed, and however long a message takes.
 
+A choice may *end* a computation. Ranks that are behind then skip the choices before it. If all ranks are likely to have
+the long arrays of the chosen value, those that do not vote only get an *outline* with their checksums.
+
 Two ranks have no majority without each other. `PartnerWatch` lets one of them go on alone if the other is stopped.
 
 References
@@ -20,11 +23,13 @@ import pickle
 from collections import defaultdict, deque
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.sums import checksum
 from goco_mpi.errors import RunError
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
@@ -33,7 +38,7 @@ from goco_mpi.protocol.standby.patience import BYTES_PER_LATENCY, PATIENCE
 from goco_mpi.protocol.standby.sum_messages import Kind
 
 Packed = NDArray[np.uint16]
-"""A rank and its value, pickled."""
+"""A rank and its value, pickled, followed by 1 if the choice ends a computation."""
 
 ANSWER_S = 4e-3
 """Time that a voter may take to answer while it computes."""
@@ -41,6 +46,8 @@ N_HOPS = 3
 """Messages on the way from the leader to the voters, back, and to all ranks."""
 REPORT_BYTES, BYTES_PER_CHOICE = 1 << 22, 1 << 16
 """A rank reports its progress when the voters keep so many bytes for it. Each choice counts at least so many."""
+MIN_OUTLINED_BYTES = 1 << 17
+"""Size from which an array is left out of an outline."""
 
 
 def voters(n_ranks: int, copies: int) -> list[int]:
@@ -65,7 +72,7 @@ class _Choice:
         The lowest ballot that this voter still accepts, and the last one that it has accepted.
     offers : dict of int to Packed
         The value of each ballot that this voter knows.
-    chosen : Packed or None
+    chosen, outline : Packed or None
     offered_s : float
         The last time at which another rank has asked this voter.
     """
@@ -74,7 +81,39 @@ class _Choice:
     accepted: int = -1
     offers: dict[int, Packed] = field(default_factory=dict)
     chosen: Packed | None = None
+    outline: Packed | None = None
     offered_s: float = -math.inf
+
+
+class _Proposal:
+    """The value of this rank, in the forms in which it is sent."""
+
+    def __init__(self, rank: int, value: Any, is_end: bool, is_common: bool) -> None:
+        self._content, self._is_end, self._long = (rank, value), is_end, list[pickle.PickleBuffer]()
+        self._short = pickle.dumps(self._content, 5, buffer_callback=self._is_in_band if is_common else None)
+        self.n_bytes = len(self._short) + sum(buffer.raw().nbytes for buffer in self._long)
+
+    def _is_in_band(self, buffer: pickle.PickleBuffer) -> bool:
+        if is_long := buffer.raw().nbytes >= MIN_OUTLINED_BYTES:
+            self._long.append(buffer)
+        return not is_long
+
+    @cached_property
+    def packed(self) -> Packed:
+        return _packed(pickle.dumps(self._content, 5) if self._long else self._short, self._is_end)
+
+    @property
+    def outline(self) -> Packed | None:
+        return _packed(pickle.dumps((self._short, self._checksums)), self._is_end) if self._long else None
+
+    @cached_property
+    def _checksums(self) -> list[int]:
+        return [checksum(np.asarray(buffer)) for buffer in self._long]
+
+    def completed(self, outline: Packed | None) -> tuple[int, Any] | None:
+        """Return the rank and the value of an outline, if this value has the arrays that it lacks."""
+        short, checksums = (None, None) if outline is None else pickle.loads(outline.data)
+        return pickle.loads(short, buffers=self._long) if short and checksums == self._checksums else None
 
 
 class Agreement:
@@ -105,6 +144,7 @@ class Agreement:
         self._choices: dict[int, _Choice] = defaultdict(_Choice)
         self._number_of = dict.fromkeys(range(n_ranks) if rank in self._voters else [rank], 0)
         self._n_forgotten = self._n_known = self._unreported_bytes = 0
+        self._last_end = self._last_outline = -1
         self._request = Message(Kind.PREPARE, -1)
         self._answers: dict[int, Message] = {}
         self.number = 0
@@ -114,14 +154,20 @@ class Agreement:
     @property
     def is_decided(self) -> bool:
         """Whether other ranks have made the next choice already."""
-        return self._choices[self.number].chosen is not None
+        return self._choices[self.number].chosen is not None or self.number <= self._last_outline
+
+    def has_end(self, is_behind: Callable[[], bool]) -> bool:
+        """Return whether others have ended the computation. After an outline, a rank that is not behind finishes it."""
+        return self.number <= self._last_end or (self.number <= self._last_outline and is_behind())
 
     @property
     def silent_voters(self) -> list[int]:
         """The voters that have not answered this rank's request, if it has one."""
         return sorted(set(self._voters) - self._answers.keys()) if self._request.round >= 0 else []
 
-    def choose(self, value: Any, own_s: float = 0.0, delay_s: float = 0.0) -> Generator[Wait, None, Any]:
+    def choose(
+        self, value: Any, own_s: float = 0.0, delay_s: float = 0.0, is_end: bool = False, is_common: bool = False
+    ) -> Generator[Wait, None, Any]:
         """Return the value of one rank, the same one on all ranks.
 
         Parameters
@@ -131,28 +177,44 @@ class Agreement:
             Time that this rank took for the value. The leader may take somewhat longer.
         delay_s : float
             Further time before this rank offers its value, as those of other ranks are better.
+        is_end, is_common : bool
+            Whether this value would end a computation, and whether the others are likely to have its long arrays.
         """
-        choice, own = self._choices[self.number], None
+        choice, found, n_bytes = self._choices[self.number], None, 0
         if choice.chosen is None:
-            own = _packed(self._rank, value)
-            yield from self._decide(choice, own, own_s, delay_s)
-        assert choice.chosen is not None
-        self._leader, value = (self._rank, value) if choice.chosen is own else pickle.loads(choice.chosen.data)
+            own = _Proposal(self._rank, value, is_end, is_common)
+            found, n_bytes = (yield from self._decide(choice, own, own_s, delay_s)), own.n_bytes
+            if choice.chosen is vars(own).get("packed", ()):
+                found = self._rank, value
+        if found is None:
+            assert choice.chosen is not None
+            found, n_bytes = pickle.loads(choice.chosen.data), choice.chosen.nbytes
+        self._leader, value = found
         self.number = self._number_of[self._rank] = self.number + 1
-        self._unreported_bytes += max(choice.chosen.nbytes, BYTES_PER_CHOICE)
+        self._unreported_bytes += max(n_bytes, BYTES_PER_CHOICE)
         if self._unreported_bytes >= REPORT_BYTES:
             self._unreported_bytes = 0
             self._send(Message(Kind.PASSED, self.number), self._voters)
         self._forget()
         return value
 
-    def _decide(self, choice: _Choice, own: Packed, own_s: float, delay_s: float) -> Generator[Wait, None, None]:
-        """Wait for the ranks before this one in turn, and make ballots until a value is chosen."""
-        sending_s = self._latency_s * (N_HOPS + self._n_ranks * (0.25 + own.nbytes / BYTES_PER_LATENCY))
+    def _decide(
+        self, choice: _Choice, own: _Proposal, own_s: float, delay_s: float
+    ) -> Generator[Wait, None, tuple[int, Any] | None]:
+        """Wait for the ranks before this one in turn, and make ballots until a value is chosen.
+
+        Return its rank and the value if an outline has been enough.
+        """
+        sending_s = self._latency_s * (N_HOPS + self._n_ranks * (0.25 + own.n_bytes / BYTES_PER_LATENCY))
         patience_s, n_before = ANSWER_S + sending_s, (self._rank - self._leader) % self._n_ranks
         due_s = self._clock() + delay_s + n_before * (patience_s + PATIENCE * own_s)
         ballot = 0 if n_before == 0 else -1
+        found = None
         while choice.chosen is None:
+            if choice.outline is not None:
+                if found := own.completed(choice.outline):
+                    break
+                choice.outline, due_s, ballot = None, -math.inf, max(ballot, 1)  # the voters answer with the value
             due_s = max(due_s, choice.offered_s + patience_s)
             if self._clock() < due_s:
                 yield Wait(due_s)
@@ -164,19 +226,24 @@ class Agreement:
             ballot, patience_s = max(ballot, 1, *(answer.number for answer in self._answers.values())), 2 * patience_s
             due_s = self._clock() + patience_s * (1.0 + n_before / self._n_ranks)
         self._request, self._answers = Message(Kind.PREPARE, -1), {}
+        return found
 
-    def _make_ballot(self, choice: _Choice, ballot: int, value: Packed) -> Generator[Wait, None, None]:
+    def _make_ballot(self, choice: _Choice, ballot: int, own: _Proposal) -> Generator[Wait, None, None]:
+        earlier = None
         if ballot > 0:
             if not (yield from self._ask_voters(choice, Message(Kind.PREPARE, self.number, ballot))):
                 return
-            latest = max(self._answers.values(), key=lambda promise: promise.label)
-            value = value if latest.value is None else latest.value
+            earlier = max(self._answers.values(), key=lambda promise: promise.label).value
+        value = own.packed if earlier is None else earlier
         if (yield from self._ask_voters(choice, Message(Kind.OFFER, self.number, ballot, value))):
             self._learn(self.number, value)
             others = [(self._rank + step) % self._n_ranks for step in range(1, self._n_ranks)]
             short = Message(Kind.CHOSEN, self.number, ballot)
             self._send(short, (rank for rank in others if rank in self._voters))
-            self._send(short._replace(value=value), (rank for rank in others if rank not in self._voters))
+            if others := [rank for rank in others if rank not in self._voters]:
+                outline = own.outline if earlier is None else None
+                kind = Kind.CHOSEN if outline is None else Kind.OUTLINE
+                self._send(Message(kind, self.number, ballot, value if outline is None else outline), others)
 
     def _ask_voters(self, choice: _Choice, request: Message) -> Generator[Wait, None, bool]:
         """Return whether enough voters agree to a request, before one refuses it or a value is chosen."""
@@ -218,6 +285,8 @@ class Agreement:
             self._send(self._vote(sender, message), [sender])
         elif kind == Kind.CHOSEN:
             self._learn(number, self._choices[number].offers[ballot] if message.value is None else message.value)
+        elif kind == Kind.OUTLINE:
+            self._choices[number].outline, self._last_outline = message.value, max(self._last_outline, number)
         elif number == self._request.round and _is_answer(message, self._request):
             self._answers[sender] = message
 
@@ -241,7 +310,7 @@ class Agreement:
     def _learn(self, number: int, value: Packed) -> None:
         choice, self._n_known = self._choices[number], max(self._n_known, number + 1)
         if choice.chosen is None:
-            choice.chosen = value
+            choice.chosen, self._last_end = value, max(self._last_end, number if value[-1] else -1)
         elif not np.array_equal(choice.chosen, value):
             raise RunError(
                 "The two ranks have lost contact for a second while both were running, and may have different models. "
@@ -279,6 +348,5 @@ def _is_answer(message: Message, request: Message) -> bool:
     return (message.kind, message.number) == (wanted, request.number)
 
 
-def _packed(rank: int, value: Any) -> Packed:
-    data = pickle.dumps((rank, value), 5)
-    return np.frombuffer(data + bytes(len(data) % 2), np.uint16)
+def _packed(data: bytes, is_end: bool) -> Packed:
+    return np.frombuffer(data + bytes([is_end] * (2 + len(data) % 2)), np.uint16)

@@ -1,8 +1,8 @@
 """Run the algorithms of `goco_mpi.core.sums` on ranks that may round differently: the rules of one rank.
 
 **Equal ranks** each answer their proposals with their own values, which costs no message. A checksum of these values
-labels the terms of each sum, and only terms with the same label are added. At the end the ranks agree on the result of
-one of them. A rank that is behind takes that result, and skips the rest.
+labels each sum and each share, and only terms with the same label are added. At the end the ranks agree on the result
+of one of them. A rank that is behind takes that result, and skips the rest.
 
 **Mixed ranks** find different labels in a sum. They then agree on the state of one rank instead of a result, and repeat
 the iteration from there. For the rest of the job they agree on each proposal.
@@ -18,15 +18,17 @@ from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from typing import Any, TypeVar, cast
 
+from goco_mpi.core import threads
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.standby.terms import read_only
-from goco_mpi.core.sums import Computation, Proposal
+from goco_mpi.core.sums import Computation, Proposal, Share, Sum, Team
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import RunError
 from goco_mpi.protocol.actions import Call, ComputePiece, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.standby.agreement import Agreement
+from goco_mpi.protocol.standby.shares import Shares
 from goco_mpi.protocol.standby.standby_sum import StandbySum
 from goco_mpi.protocol.standby.sum_messages import Kind
 
@@ -50,6 +52,7 @@ class Computations:
     Attributes
     ----------
     sums : StandbySum
+    shares : Shares
     agreement : Agreement
     is_mixed : bool
         Whether the ranks have found that they round differently.
@@ -58,12 +61,14 @@ class Computations:
     def __init__(self, rank: int, holders: PieceHolders, clock: Callable[[], float], latency_s: float) -> None:
         self.sums = StandbySum(rank, holders, clock, latency_s)
         self.agreement = Agreement(rank, holders.n_ranks, holders.copies, clock, latency_s)
+        self.shares = Shares(rank, holders, self.sums, clock)
         self.is_mixed = False
+        self._team = Team(holders.groups.part_of(rank, holders.n_teams), holders.n_teams, holders.held(rank))
         self._clock, self._waited_until_s = clock, clock()
 
     def run(self, computation: Computation[Any]) -> Actions[None]:
         """Take a computation to its end, which is the same on all ranks."""
-        self._waited_until_s = self._clock()
+        self._waited_until_s, computation.team = self._clock(), self._team
         yield Call(partial(computation.start, self.is_mixed))
         while not computation.is_agreed:
             total = yield from self.next_total(computation)
@@ -80,60 +85,89 @@ class Computations:
         RunError
             If the ranks make different calls.
         """
-        while (request := computation.request) is not None:
+        while (request := (yield from self.next_sum(computation))) is not None:
+            self.shares.end_round()
+            term, n_together = request.of if request.is_sliced else None, 1 if request.is_custom else threads.count()
+            if (
+                total := (yield from self._unless_ended(self.sums.total(computation.label, term, n_together)))
+            ) is not None:
+                return total
+            yield from self._agree_on_result_or_state(computation)
+        return None
+
+    def next_sum(self, computation: Computation[Any]) -> Actions[Sum | None]:
+        """Answer the proposals and shares of a computation, and return its next sum; None if it ends before that."""
+        computation.team = self._team
+        while isinstance(request := computation.request, Proposal | Share):
             if isinstance(request, Proposal):
                 kind, value = yield from self._choose(computation.name, VALUE, request.value)
-                if kind == RESULT:
-                    computation.end(value, is_agreed=True)
-                else:
-                    yield Call(partial(computation.answer, value))
-            elif (total := (yield from self._total(computation.label))) is not None:
-                return total
-            elif self.is_mixed:
-                raise RunError(f"Another rank takes another sum than {request.name!r}. All must make the same calls.")
+                if kind != VALUE:
+                    yield from self._continue_with(computation, kind, value)
+                    continue
             else:
-                yield from self._agree_on_result_or_state(computation)
-        return None
+                own_s = self._clock() - self._waited_until_s
+                value = yield from self._unless_ended(self.shares.share(request, computation.label, own_s))
+                if value is None:
+                    yield from self._agree_on_result_or_state(computation)
+                    continue
+            yield Call(partial(computation.answer, value))
+        return request
 
     def agree(self, name: str, value: T) -> Actions[T]:
         """Return the value of one rank, between two computations."""
         self._waited_until_s = self._clock()
         return cast("T", (yield from self._choose(name, VALUE, value))[1])
 
-    def _total(self, label: int) -> Actions[Array | None]:
-        """Return the total of the next sum; None if ranks differ, or if the others have ended the computation."""
-        with contextlib.closing(self.sums.total(label)) as actions:
-            while not (self.sums.has_conflict or (self.agreement.is_decided and not self.is_mixed)):
+    def _unless_ended(self, actions: Generator[ComputePiece | Wait, None, T]) -> Actions[T | None]:
+        """Return the result of a sum or a share; None if ranks differ, or if the others have ended the computation."""
+        sums = self.sums
+        with contextlib.closing(actions):
+            while not (sums.has_conflict or self.agreement.has_end(lambda: sums.is_behind)):
                 try:
-                    yield next(actions)
+                    action = next(actions)
                 except StopIteration as end:
                     self._waited_until_s = self._clock()
-                    return cast("Array", end.value)
+                    return cast("T", end.value)
+                yield from sums.compute_owed() if sums.owed and isinstance(action, Wait) else (action,)
         return None
 
     def _agree_on_result_or_state(self, computation: Computation[Any]) -> Actions[None]:
         """End a computation with the result of one rank, or go on from the state of one rank as mixed ranks."""
-        name, was_mixed = computation.name, self.is_mixed
-        if computation.request is None:
-            kind, value = yield from self._choose(name, RESULT, computation.outcome)
-        else:
-            delay_s = BEHIND_S if self.sums.is_behind else 0.0
-            if not self.agreement.is_decided:
-                self.sums.report_conflict()
-            kind, value = yield from self._choose(name, STATE, (computation.state, computation.n_sums), delay_s)
-        if not was_mixed:
-            self.sums.begin_series()
+        name, has_ended, kind = computation.name, computation.request is None, VALUE
+        if not (has_ended or self.agreement.is_decided):
+            self.sums.report_conflict()
+        while kind == VALUE:  # these are the choices of ranks that were ahead
+            if has_ended:
+                kind, value = yield from self._choose(name, RESULT, computation.outcome)
+            else:
+                delay_s = BEHIND_S if self.sums.is_behind else 0.0
+                kind, value = yield from self._choose(name, STATE, (computation.state, computation.n_sums), delay_s)
+            if kind == VALUE and has_ended and self.is_mixed:
+                raise RunError(f"Another rank has gone on after the end of {name!r}. All must make the same calls.")
+        yield from self._continue_with(computation, kind, value)
+
+    def _continue_with(self, computation: Computation[Any], kind: str, value: Any) -> Actions[None]:
+        """Leave the sums so far, and take over the result or the state on which the ranks have agreed."""
+        self.sums.begin_series()
+        self.shares.begin_series()
         if kind == RESULT:
             computation.end(value, is_agreed=True)
-        elif kind == STATE:
+        elif self.is_mixed:
+            name = getattr(computation.request, "name", computation.name)
+            raise RunError(f"Another rank takes another sum than {name!r}. All must make the same calls.")
+        else:
             self.is_mixed, (computation.state, computation.n_sums) = True, value
             yield Call(partial(computation.start, asks_others=True))
-        else:
-            raise RunError(f"Another rank has gone on after the end of {name!r}. All must make the same calls.")
 
     def _choose(self, name: str, kind: str, value: Any, delay_s: float = 0.0) -> Actions[tuple[str, Any]]:
-        own_s = self._clock() - self._waited_until_s
-        other, kind, value = yield from self.agreement.choose((name, kind, value), own_s, delay_s)
+        own_s, is_common = self._clock() - self._waited_until_s, kind == RESULT and not self.is_mixed
+        waits = self.agreement.choose((name, kind, value), own_s, delay_s, kind != VALUE, is_common)
+        try:
+            while True:
+                wait = next(waits)
+                yield from self.sums.compute_owed() if self.sums.owed else (wait,)
+        except StopIteration as end:
+            other, kind, value = end.value
         self._waited_until_s = self._clock()
         if other != name:
             raise RunError(f"Another rank is in {other!r}, and this one in {name!r}. All must make the same calls.")
@@ -144,7 +178,10 @@ class Computations:
     @property
     def outboxes(self) -> dict[int, deque[Message]]:
         """The next messages to each rank. Those of agreements come first."""
-        return self.sums.outboxes | {rank: outbox for rank, outbox in self.agreement.outboxes.items() if outbox}
+        first = self.agreement.outboxes
+        if not any(first.values()):
+            return self.sums.outboxes
+        return self.sums.outboxes | {rank: outbox for rank, outbox in first.items() if outbox}
 
     @property
     def counts(self) -> ExchangeCounts:
@@ -160,6 +197,8 @@ class Computations:
         """Take in a message."""
         if message.kind < Kind.PREPARE:
             self.sums.receive(sender, message)
+            if message.kind >= Kind.SHARE and sender not in self.sums.failed:
+                self.shares.receive(sender, message)
         elif sender not in self.sums.failed:
             self.agreement.receive(sender, message)
 

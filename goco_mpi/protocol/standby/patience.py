@@ -58,6 +58,10 @@ class Patience:
         """Time that a rank waits for a total that another one has. A single long round does not extend it."""
         return min(self.work_s, self._earlier_work_s) + 2.0 * (self.latency_s + self.transfer_s)
 
+    def share_s(self, own_s: float, n_bytes: int) -> float:
+        """Return the time after which a rank asks for the value of another team, if its own took ``own_s`` seconds."""
+        return self.work_s + PATIENCE * own_s + 2.0 * (self.latency_s + n_bytes / self._bytes_per_s)
+
     def begin_wait(self, now_s: float, own_s: float, n_bytes: int) -> None:
         """Begin to wait for ``n_bytes`` from the other ranks, after ``own_s`` seconds for the rank's own pieces."""
         if own_s > 0.0:

@@ -12,11 +12,12 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 
 from goco_mpi.core import spare_memory
+from goco_mpi.core.standby.column_terms import ColumnTerm
 from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.standby.terms import Array, SparseTerm, Term, add_to, added, copied, cut, read_only
+from goco_mpi.core.standby.terms import Array, Term, add_to, added, copied, cut, dense, plus, read_only
 from goco_mpi.errors import RunError
 from goco_mpi.protocol.array_messages import Message
-from goco_mpi.protocol.standby.sum_messages import ANY_PIECE, Kind, message_with, n_parts_of
+from goco_mpi.protocol.standby.sum_messages import ANY_PIECE, SLICED, Kind, message_with, n_parts_of, part_in
 
 
 class RoundParts:
@@ -38,6 +39,8 @@ class RoundParts:
         That of all parts; None before the first.
     n_parts : int
         0: not known yet.
+    shape : tuple of int
+        That of the whole total, if it has several parts.
     part_bytes : int
         Length of a part.
     missing : set of int
@@ -55,16 +58,16 @@ class RoundParts:
     def __init__(self, rank: int, round_: int, holders: PieceHolders, pieces: Sequence[int]) -> None:
         self._rank, self._round, self._holders, self._groups = rank, round_, holders, holders.groups
         self._group = self._groups.group_of(rank)
-        self._shape: tuple[int, ...] = ()
+        self.shape: tuple[int, ...] = ()
         # Whole vectors that this rank has computed:
         self._own = holders.own(rank)
-        self._own_sum: Array | None = None
+        self._own_sum: Term | None = None
         self._summed = self._own[:0]
         self._computed: dict[int, Term] = {}
         self._unsent: set[int] = set()
         # Parts:
         self._pieces: dict[int, Term] = {}
-        self._sums: dict[int, tuple[int, Array]] = {}  # by owner: the last piece, and the sum up to it
+        self._sums: dict[int, tuple[int, Term]] = {}  # by owner: the last piece, and the sum up to it
         self._group_sums: dict[int, Array] = {}
         self._totals: dict[int, Array] = {}
         self._total: Array | None = None
@@ -81,6 +84,11 @@ class RoundParts:
     def part(self) -> int:
         """The part that this rank adds up."""
         return self._groups.part_of(self._rank, max(self.n_parts, 1))
+
+    @property
+    def is_sliced(self) -> bool:
+        """Whether this rank only needs its own part of the total."""
+        return bool((self.label or 0) & SLICED)
 
     @property
     def stage(self) -> int:
@@ -100,7 +108,9 @@ class RoundParts:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all parts of the total are known."""
+        """Whether all parts of the total that this rank needs are known."""
+        if self.is_sliced:
+            return self.part in self._totals
         return self._total is not None or 0 < self.n_parts == len(self._totals)
 
     def belongs_to(self, label: int) -> bool:
@@ -116,7 +126,7 @@ class RoundParts:
         if kind != Kind.TOTAL:
             self._divide(message.n_parts, message.shape, value.nbytes)
         if kind in (Kind.PIECE, Kind.SPARSE_PIECE):
-            self._pieces[number] = value if kind == Kind.PIECE else SparseTerm.unpacked(value)
+            self._pieces[number] = part_in(message)
             self.missing.discard(number)
             self._unsent.discard(number)
             self.helped.add(self._holders.owner(number))
@@ -124,7 +134,7 @@ class RoundParts:
             owner = self._holders.owner(number)
             own = self._holders.own(owner)
             if owner not in self._sums or self._sums[owner][0] < number:
-                self._sums[owner] = number, value
+                self._sums[owner] = number, part_in(message)
             self.missing.difference_update(range(own.start, number + 1))
             if number == own[-1]:
                 self.arrivals_s.setdefault(owner, now_s)
@@ -141,7 +151,8 @@ class RoundParts:
     def add_computed(self, piece: int, value: Term) -> None:
         """Take in a piece that this rank has computed. The caller may change the value afterwards."""
         n_parts = n_parts_of(value, self._holders)
-        self._divide(n_parts, value.shape, value.size * value.dtype.itemsize // n_parts)
+        n_bytes = value.nbytes if isinstance(value, ColumnTerm) else value.size * value.dtype.itemsize
+        self._divide(n_parts, value.shape, n_bytes // n_parts)
         if piece in self.missing:
             self.missing.remove(piece)
             self._unsent.add(piece)
@@ -149,7 +160,7 @@ class RoundParts:
             self.helped.add(self._holders.owner(piece))
         self._computed[piece] = value
         while (following := self._summed.stop) in self._computed and following in self._own:
-            self._own_sum = add_to(self._own_sum, self._computed.pop(following))
+            self._own_sum = plus(self._own_sum, self._computed.pop(following))
             self._summed = range(self._own.start, following + 1)
             if self._summed == self._own:
                 self._unsent.add(following)  # even if no rank needs it: it shows that this one is hardly late
@@ -158,9 +169,9 @@ class RoundParts:
 
     def _divide(self, n_parts: int, shape: tuple[int, ...], part_bytes: int) -> None:
         """Note how the arrays of this round are divided."""
-        if self.n_parts not in (0, n_parts) or (self.n_parts > 1 and shape != self._shape):
+        if self.n_parts not in (0, n_parts) or (self.n_parts > 1 and shape != self.shape):
             raise RunError("The terms of a sum must have the same shape for all pieces, and on all ranks.")
-        self.n_parts, self._shape, self.part_bytes = n_parts, shape, max(self.part_bytes, part_bytes)
+        self.n_parts, self.shape, self.part_bytes = n_parts, shape, max(self.part_bytes, part_bytes)
 
     def new_computed(self) -> list[list[Message]]:
         """Return the messages, one per part, of each computed value that is to be sent now.
@@ -177,11 +188,15 @@ class RoundParts:
         """Return the message with a part of a piece that this rank has computed, or of its sum with that piece."""
         if self._own_sum is None or piece not in self._summed:
             return self._message(Kind.PIECE, piece, cut(self._computed[piece], part, self.n_parts))
-        self._own_sum = read_only(self._own_sum)  # further pieces are added to a copy
-        return self._message(Kind.SUM, self._summed[-1], cut(self._own_sum, part, self.n_parts))
+        return self._message(Kind.SUM, self._summed[-1], self._own_part(part))
+
+    def _own_part(self, part: int) -> Term:
+        assert self._own_sum is not None
+        self._own_sum = _unchangeable(self._own_sum)  # further pieces are added to a copy
+        return cut(self._own_sum, part, self.n_parts)
 
     def _message(self, kind: Kind, number: int, part: Term) -> Message:
-        return message_with(kind, self._round, number, part, self.n_parts, self._shape, self.label or 0)
+        return message_with(kind, self._round, number, part, self.n_parts, self.shape, self.label or 0)
 
     def new_group_sum(self) -> Message | None:
         """Return the sum of the rank's own group as soon as it is known, and then None."""
@@ -209,12 +224,14 @@ class RoundParts:
         return self._message(Kind.PART, self.part, self._totals[self.part])
 
     def total(self) -> Array:
-        """Return the sum of all pieces."""
+        """Return the sum of all pieces, or this rank's part of a sliced one."""
+        if self.is_sliced:
+            return self._totals[self.part]
         if self._total is None:
             parts = [self._totals[part] for part in range(self.n_parts)]
             self._total = parts[0]
             if self.n_parts > 1:
-                self._total = spare_memory.empty(self._shape, parts[0].dtype)
+                self._total = spare_memory.empty(self.shape, parts[0].dtype)
                 np.concatenate(parts, out=self._total.reshape(-1))
         return self._total
 
@@ -224,7 +241,8 @@ class RoundParts:
 
     def missing_parts(self) -> list[int]:
         """Return the parts of the total that other ranks add up, and that this rank does not have."""
-        return [part for part in range(self.n_parts) if part not in self._totals and part != self.part]
+        parts = () if self.is_sliced else range(self.n_parts)
+        return [part for part in parts if part not in self._totals and part != self.part]
 
     def wanted(self) -> list[tuple[int, Sequence[int]]]:
         """Return what to ask other ranks for: the number of each request, and the ranks that may have the answer."""
@@ -259,7 +277,7 @@ class RoundParts:
             return None
         if part == self.part and owner in self._sums and piece <= self._sums[owner][0]:
             last, value = self._sums[owner]
-            self._sums[owner] = last, read_only(value)
+            self._sums[owner] = last, _unchangeable(value)
             return self._message(Kind.SUM, last, value)
         if piece in self._summed or piece in self._computed:
             return self._computed_part(piece, part)
@@ -269,25 +287,29 @@ class RoundParts:
             self.missing.add(piece)
         return None
 
-    def _sum_of(self, rank: int) -> Array:
+    def _sum_of(self, rank: int) -> Term:
         """Return the sum of a rank's pieces. Its bits are the same whether that rank has added them or this one."""
         own = self._holders.own(rank)
         last, start = self._sums.get(rank, (own.start - 1, None))
         if rank == self._rank and self._summed:
             last = self._summed[-1]
-            start = self._computed_part(last, self.part).value
+            start = self._own_part(self.part)
         if start is not None and last == own[-1]:
             return start
         others = (
             self._pieces[piece] if piece in self._pieces else cut(self._computed[piece], self.part, self.n_parts)
             for piece in range(last + 1, own.stop)
         )
-        return added(others, start)
+        return added(others, None if start is None else dense(start))
 
 
-def _sum_of_sums(sums: Iterator[Array]) -> Array:
+def _unchangeable(term: Term) -> Term:
+    return read_only(term) if isinstance(term, np.ndarray) else term
+
+
+def _sum_of_sums(sums: Iterator[Term]) -> Array:
     """Return the sum of sums, in the memory of the first or the second unless both are read-only."""
-    first, second = next(sums), next(sums, None)
+    first, second = dense(next(sums)), next(sums, None)
     if second is None:
         return first
-    return added(sums, start=add_to(first, second, spare=second))
+    return added(sums, start=add_to(first, second, spare=second if isinstance(second, np.ndarray) else None))

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.mixing import Received
+from goco_mpi.core.standby.terms import read_only
 from goco_mpi.core.sums import Computation
-from goco_mpi.protocol.actions import Action, Wait
+from goco_mpi.protocol.actions import Action, Call, Wait
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.exchange import Exchange
-from goco_mpi.protocol.standby.computations import Computations
+from goco_mpi.protocol.standby.computations import Actions, Computations
 from goco_mpi.protocol.standby.standby_sum import StandbySum
 
 Array = NDArray[np.float64]
@@ -52,10 +54,11 @@ class StandbyExchange(Exchange):
     def wait(self, round_: int, action: Wait) -> Iterator[Action]:
         """Compute pieces, and wait for those of the others."""
         rules, computation, before_s = self._computations, self._computation, self.sums.compute_s
+        self.work = None
         if computation is not None and computation.request is None:  # it had ended in its checkpoint
             self._total, self.computed, self.compute_s = None, [], 0.0
             return
-        actions = self.sums.total() if rules is None or computation is None else rules.next_total(computation)
+        actions = self.sums.total() if rules is None or computation is None else self._round(rules, computation)
         while not self.sums.ended:
             try:
                 yield next(actions)
@@ -64,11 +67,21 @@ class StandbyExchange(Exchange):
                 self.compute_s = self.sums.compute_s - before_s
                 self.computed = [self._place[piece] for piece in self.sums.computed]
                 if computation is not None:  # a rank that has taken over another one's state skips to its round
-                    self.newest_round = self._first_round + computation.n_sums + 1
+                    self.newest_round = self._first_round + computation.n_sums + (end.value is not None)
                 action.until = 0.0
                 yield action  # so that this rank's last pieces leave at once
                 return
         self.peer_left = self.stopped = True
+
+    def _round(self, rules: Computations, computation: Computation[Any]) -> Actions[Array | None]:
+        """Return the total of a round. A slice of one is answered here, as its iteration needs the other teams."""
+        total = yield from rules.next_total(computation)
+        if total is None or not computation.next_sum.is_sliced:
+            return total
+        self.work = computation.next_sum.work
+        yield Call(partial(computation.answer, read_only(total)))
+        yield from rules.next_sum(computation)
+        return None
 
     def received(self, round_: int) -> tuple[Array, list[Received]]:
         """Return the sum over all shards."""

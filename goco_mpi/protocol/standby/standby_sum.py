@@ -10,6 +10,9 @@ rank of the group does that for a late one.
 Long vectors are divided: each small team of ranks adds up one part, and sends the total of this part to the other ranks
 of its group. The bytes that a rank sends then do not grow with the group.
 
+A *sliced* sum ends when a team has its part. Only the team then has this part, so that a rank which lacks a piece may
+find all others in later rounds. They keep the terms of their sliced sums, and compute such a piece when they next wait.
+
 The pieces of a rank are added in their order, then the sums of the ranks of a group in theirs, and then those of the
 groups, no matter which rank computed them. So all ranks get the same total, to the last bit, if the holders of a piece
 compute the same bits. Otherwise two ranks may have taken the piece from different holders.
@@ -26,20 +29,22 @@ from __future__ import annotations
 
 import math
 from collections import Counter, deque
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.standby.rank_groups import served_places
-from goco_mpi.core.standby.terms import as_term, cut
-from goco_mpi.protocol.actions import ComputePiece, Wait
+from goco_mpi.core.standby.terms import Term, as_term, cut
+from goco_mpi.protocol.actions import Call, ComputePiece, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.standby.patience import LATENCY_S, Patience
 from goco_mpi.protocol.standby.round_parts import RoundParts
-from goco_mpi.protocol.standby.sum_messages import ALL_PIECES, ANY_PIECE, Kind, message_with, n_parts_of
+from goco_mpi.protocol.standby.sum_messages import ALL_PIECES, ANY_PIECE, SLICED, Kind, message_with, n_parts_of
 
 Array = NDArray[np.float64]
 
@@ -53,6 +58,19 @@ KEPT_TOTALS = 4
 """Number of totals that a rank of several groups keeps in any case: another rank may have asked in vain elsewhere."""
 SERIES_LENGTH = 1 << 26
 """Distance between the first rounds of two series."""
+KEPT_KINDS = frozenset({Kind.REQUEST, Kind.END, Kind.CONFLICT, Kind.SHARE, Kind.SHARE_REQUEST, Kind.WANTED})
+"""Messages that stay in an outbox when their round is over."""
+
+
+@dataclass(eq=False)
+class _Total:
+    """The result of a round. A sliced one has its term, and the ranks that have asked for each piece."""
+
+    value: Array
+    label: int
+    shape: tuple[int, ...]
+    term: Callable[[int], Term] | None
+    asked: set[tuple[int, int]] = field(default_factory=set)
 
 
 class StandbySum:
@@ -73,6 +91,11 @@ class StandbySum:
     ----------
     round : int
         The round in progress, or the next one.
+    oldest_needed : int
+        The first round for which another rank may still ask.
+    owed : deque of (round, piece, rank)
+        Pieces of finished sliced sums that another rank lacks; see `compute_owed`.
+    patience : Patience
     outboxes : dict of int to deque of Message
         Messages to each rank. The driver sends the next one when that rank has taken the last. Sums and pieces of older
         rounds are dropped, as a rank that is so far behind asks for the totals.
@@ -114,15 +137,17 @@ class StandbySum:
         self._own = holders.own(rank)
         self._other_owners = set(holders.owners.get(self._group, ())) - {rank}
         self._rounds: dict[int, RoundParts] = {}
-        self._totals: dict[int, tuple[Array, int]] = {}  # with their labels
+        self._totals: dict[int, _Total] = {}
+        self._was_helped = self._has_slices = False
         self._series = range(SERIES_LENGTH)
         self._conflicts: set[int] = set()  # a round of each series that has one
         self._round_of = dict.fromkeys(holders.groups.partners(rank), 0)
         self._last_sent_round = 0
-        self._patience = Patience(latency_s, bytes_per_s)
+        self.patience = Patience(latency_s, bytes_per_s)
         self._compute_action = ComputePiece(self.needs)
         self._wait_action = Wait()
-        self.round = 0
+        self.round = self.oldest_needed = 0
+        self.owed: deque[tuple[int, int, int]] = deque()
         self.outboxes: dict[int, deque[Message]] = {other: deque() for other in self._round_of}
         self.late: set[int] = set()
         self.failed: set[int] = set()
@@ -147,12 +172,20 @@ class StandbySum:
     @property
     def has_conflict(self) -> bool:
         """Whether the rounds of this series cannot go on."""
-        return any(round_ in self._series for round_ in self._conflicts)
+        return bool(self._conflicts) and any(round_ in self._series for round_ in self._conflicts)
 
     @property
     def is_behind(self) -> bool:
         """Whether another rank has completed more than the round in progress."""
         return max(self._round_of.values(), default=0) > self.round + 1
+
+    def is_in_series(self, round_: int) -> bool:
+        """Return whether a round belongs to the series in progress."""
+        return round_ in self._series
+
+    def note_conflict(self, round_: int) -> None:
+        """Note that the ranks take different steps in the series of a round."""
+        self._conflicts.add(round_)
 
     def report_conflict(self) -> None:
         """Make the other ranks leave this series, too."""
@@ -165,6 +198,13 @@ class StandbySum:
         self._rounds = {round_: parts for round_, parts in self._rounds.items() if round_ >= self.round}
         self._conflicts = {round_ for round_ in self._conflicts if round_ >= self.round}
         self._totals.clear()
+        while self.owed:
+            round_, _, rank = self.owed.pop()
+            self.put(rank, Message(Kind.CONFLICT, round_, answers=True))
+        for outbox in filter(None, map(self.outboxes.get, self.late)):  # a late rank skips the rest of a series
+            kept = [old for old in outbox if old.kind != Kind.SHARE]
+            outbox.clear()
+            outbox.extend(kept)
 
     def ranks_failed(self, ranks: Iterable[int]) -> None:
         """Continue without ranks that have failed."""
@@ -199,10 +239,13 @@ class StandbySum:
         if kind == Kind.CONFLICT:
             self._conflicts.add(round_)
         if kind == Kind.REQUEST:
-            self._put(sender, self._answer(sender, round_, number)._replace(answers=True))
+            if self._owes(sender, round_, number):
+                self.owed.append((round_, number, sender))
+            else:
+                self.put(sender, self._answer(sender, round_, number)._replace(answers=True))
         if not answers and sender in self._round_of:
             self._round_of[sender] = max(self._round_of[sender], round_)
-        if value is None:
+        if value is None or kind >= Kind.SHARE:
             return
         ahead = round_ - self.round
         if self.round < self._series.stop <= round_:
@@ -236,19 +279,24 @@ class StandbySum:
             sorted(now.missing) or [piece for group in groups for piece in self._holders.pieces(group)] or self._pieces
         )
 
-    def total(self, label: int = 0) -> Generator[ComputePiece | Wait, None, Array]:
+    def total(
+        self, label: int = 0, sliced_term: Callable[[int], Term] | None = None, n_together: int = 1
+    ) -> Generator[ComputePiece | Wait, None, Array]:
         """Go through one round, and return the sum of all pieces, which the caller must not change.
 
-        If labels may differ, the caller must leave the round as soon as it `has_conflict`.
+        If labels may differ, the caller must leave the round as soon as it `has_conflict`. A sum is sliced if its term
+        is given. The driver may compute ``n_together`` of the rank's own pieces at once, unless the rank is slow.
         """
-        now = self._parts_of(self.round)
+        now, label = self._parts_of(self.round), label + SLICED * (sliced_term is not None)
         while not now.belongs_to(label):
             self._conflicts.add(self.round)
             yield Wait(0.0)
         self.computed.clear()
-        patience, before_s = self._patience, self.compute_s
-        for piece in sorted(self._own, key=lambda piece: (not self._all_late(piece), piece)):
-            yield from self._compute(now, piece)
+        self._has_slices = now.is_sliced
+        patience, before_s = self.patience, self.compute_s
+        own = sorted(self._own, key=lambda piece: (not self._all_late(piece), piece)) if self.late else self._own
+        for place, piece in enumerate(own):
+            yield from self._compute(now, piece, () if self._was_helped else own[place + 1 : place + n_together])
         patience.begin_wait(self._clock(), self.compute_s - before_s, now.part_bytes * len(self._other_owners))
         answer_s, n_requests, stage, asked = patience.answer_s, 0, now.stage, Counter[tuple[int, int]]()
         request_s = patience.end_of_own_s + answer_s
@@ -271,32 +319,53 @@ class StandbySum:
                 self._wait_action.until = request_s if due_s == math.inf else due_s
                 yield self._wait_action
         patience.end_wait(now.arrivals_s.values(), len(self._other_owners))
-        return self._end_round(now)
+        return self._end_round(now, sliced_term)
+
+    def compute_owed(self) -> Iterator[Call]:
+        """Compute the pieces that other ranks lack in sliced sums which this one has finished."""
+
+        def compute(total: _Total, round_: int, piece: int, part: int) -> None:
+            assert total.term is not None
+            value = cut(total.term(piece), part, self._holders.n_teams)
+            found.append(
+                message_with(Kind.PIECE, round_, piece, value, self._holders.n_teams, total.shape, total.label)
+            )
+
+        while self.owed:
+            (round_, piece, rank), found = self.owed[0], list[Message]()
+            if round_ in self._totals and self._round_of.get(rank, round_) <= round_:
+                part = self._groups.part_of(rank, self._holders.n_teams)
+                yield Call(partial(compute, self._totals[round_], round_, piece, part))
+            self.owed.popleft()
+            self.put(rank, (found[0] if found else Message(Kind.NOT_YET, round_))._replace(answers=True))
 
     def _take_total(self, now: RoundParts) -> Iterator[Wait]:
         """If another rank has finished this round, ask it for the total, and wait a short time for the answer."""
-        ahead = self._ahead()
+        ahead = self._ahead(now)
         if not ahead or self._pass_on(now):
             return
         self._request(ahead[0], ALL_PIECES)
-        end_s = self._clock() + self._patience.total_s
+        end_s = self._clock() + self.patience.total_s
         while not self._pass_on(now) and self._clock() < end_s:
             self._wait_action.until = end_s
             yield self._wait_action
 
-    def _end_round(self, now: RoundParts) -> Array:
+    def _end_round(self, now: RoundParts, sliced_term: Callable[[int], Term] | None) -> Array:
         """Keep the total as long as another rank may need it, and return it."""
         self.late = self._late_in(now) | self.failed
         total = now.total()
         del self._rounds[self.round]
-        self._totals[self.round] = total, now.label or 0
-        self._shorten_outboxes(total)
+        self._totals[self.round] = _Total(total, now.label or 0, now.shape, sliced_term)
+        self._was_helped = self._rank in now.helped or now.has_missed
+        if not now.is_sliced:
+            self._shorten_outboxes(total)
         self.round += 1
         if self.round - self._last_sent_round > MAX_SILENT_ROUNDS:
             self._send_to_all(Message(Kind.ROUND, self.round))
         needed = min(self._round_of.values(), default=self.round)
         if self._groups.n_groups > 1:
             needed = min(needed, self.round - KEPT_TOTALS)
+        self.oldest_needed = needed
         for round_ in [round_ for round_ in self._totals if round_ < needed]:
             del self._totals[round_]
         return total
@@ -311,14 +380,22 @@ class StandbySum:
             self._rounds[round_] = RoundParts(self._rank, round_, self._holders, self._pieces)
         return self._rounds[round_]
 
-    def _ahead(self) -> list[int]:
-        """Return the ranks that have finished the round and owe no answer. Another one is first in each round."""
-        ahead = [
-            rank for rank, round_ in self._round_of.items() if round_ > self.round and not self._n_unanswered[rank]
-        ]
+    def _ahead(self, now: RoundParts) -> list[int]:
+        """Return the ranks that have finished the round and owe no answer. Another one is first in each round.
+
+        Of a sliced sum only this rank's team has its total. It is likely to have finished if any rank has.
+        """
+        ahead = [rank for rank, round_ in self._round_of.items() if round_ > self.round]
+        if ahead and now.is_sliced:
+            ahead = [rank for rank in self._round_of if self._is_teammate(rank)]
+        ahead = [rank for rank in ahead if not self._n_unanswered[rank]]
         return sorted(
             ahead, key=lambda rank: (rank in self.late, (rank - self._rank - self.round) % self._holders.n_ranks)
         )
+
+    def _is_teammate(self, rank: int) -> bool:
+        n_teams = self._holders.n_teams
+        return self._groups.part_of(rank, n_teams) == self._groups.part_of(self._rank, n_teams)
 
     def _next_due(self, now: RoundParts) -> tuple[float, int]:
         """Return when this rank computes a missing piece, and which one: after the holders before it that are not late.
@@ -329,7 +406,7 @@ class StandbySum:
         for piece in sorted(now.missing.intersection(self._holders.held(self._rank))):
             holders = self._holders.holders(piece)
             n_before = sum(rank not in self.late for rank in holders[: holders.index(self._rank)])
-            if (due_s := self._patience.due_s(n_before, last_sum_s)) <= found[0]:
+            if (due_s := self.patience.due_s(n_before, last_sum_s)) <= found[0]:
                 found = due_s, piece
         return found
 
@@ -338,21 +415,23 @@ class StandbySum:
         standby = self._holders.holders(piece)[1:]
         return bool(standby) and self.late.issuperset(standby)
 
-    def _compute(self, now: RoundParts, piece: int) -> Iterator[ComputePiece | Wait]:
-        """Compute a piece unless another rank has."""
+    def _compute(self, now: RoundParts, piece: int, others: Sequence[int] = ()) -> Iterator[ComputePiece | Wait]:
+        """Compute a piece unless another rank has, and perhaps some others with it."""
         if piece in now.missing and max(self._round_of.values(), default=0) > self.round:
             yield from self._take_total(now)
         if piece not in now.missing:
             return
         action = self._compute_action
         action.piece, action.value, began_s = piece, None, self._clock()  # a round that was left may have set a value
+        action.others = dict.fromkeys(other for other in others if other in now.missing)
         yield action
-        if action.value is not None:
-            now.add_computed(piece, as_term(action.value))
-            self.longest_bytes = max(self.longest_bytes, now.part_bytes)
-            action.value = None
-            self.computed.append(piece)
-            self.n_standby += piece not in self._own
+        for number, value in ((piece, action.value), *action.others.items()):
+            if value is not None:
+                now.add_computed(number, as_term(value))
+                self.longest_bytes = max(self.longest_bytes, now.part_bytes)
+                self.computed.append(number)
+                self.n_standby += number not in self._own
+        action.value, action.others = None, {}
         self.compute_s += self._clock() - began_s
         self._send_computed(now)
 
@@ -364,7 +443,7 @@ class StandbySum:
             self._last_sent_round = self.round
             for rank in self._groups.members(self._group):
                 if rank != self._rank:
-                    self._put(rank, messages[self._groups.part_of(rank, now.n_parts)])
+                    self.put(rank, messages[self._groups.part_of(rank, now.n_parts)])
 
     def _pass_on(self, now: RoundParts) -> bool:
         """Send sums that are now complete to the teams that need them; return whether this rank has the total."""
@@ -374,7 +453,7 @@ class StandbySum:
             self.late |= self._late_in(now)
             others = [groups.team(other, now.part, n_parts) for other in range(groups.n_groups) if other != group]
             self._send_to_teams(message, others)
-        if (message := now.new_total()) is not None:
+        if (message := now.new_total()) is not None and not now.is_sliced:
             others = [groups.team(group, part, n_parts) for part in range(n_parts) if part != now.part]
             self._send_to_teams(message, others)
         return now.is_complete
@@ -388,22 +467,22 @@ class StandbySum:
         for team in teams:
             for place in places:
                 for rank in team[place :: len(own)]:
-                    self._put(rank, message)
+                    self.put(rank, message)
 
     def _send_to_all(self, message: Message) -> None:
         """Send a message to all ranks with which this one exchanges messages in each round."""
         self._last_sent_round = self.round
         for rank in self._round_of:
-            self._put(rank, message)
+            self.put(rank, message)
 
-    def _put(self, rank: int, message: Message) -> None:
+    def put(self, rank: int, message: Message) -> None:
         """Add a message to the outbox of a rank, which has no use for those of older rounds."""
         if rank in self.failed:
             return
         outbox = self.outboxes.setdefault(rank, deque())
-        oldest = self.round if rank in self.late else self.round - 1
+        oldest = self.round if rank in self.late and not self._has_slices else self.round - 1
         if outbox and outbox[0].round < oldest:
-            kept = [old for old in outbox if old.answers or old.kind in (Kind.REQUEST, Kind.END) or old.round >= oldest]
+            kept = [old for old in outbox if old.answers or old.kind in KEPT_KINDS or old.round >= oldest]
             outbox.clear()
             outbox.extend(kept)
         outbox.append(message)
@@ -425,7 +504,7 @@ class StandbySum:
 
         A rank that owes an answer is not asked again: it is stopped, or its long answer is on the way.
         """
-        ahead = self._ahead() if n_requests % 2 == 1 - bool(now.missing) else []
+        ahead = self._ahead(now) if n_requests % 2 == 1 - bool(now.missing) else []
         for piece, ranks in [(ALL_PIECES, ahead)] if ahead else now.wanted():
             free = [
                 rank for rank in ranks if rank != self._rank and not (rank in self.failed or self._n_unanswered[rank])
@@ -436,8 +515,19 @@ class StandbySum:
                 self._request(rank, piece)
 
     def _request(self, rank: int, piece: int) -> None:
-        self._put(rank, Message(Kind.REQUEST, self.round, piece))
+        self.put(rank, Message(Kind.REQUEST, self.round, piece))
         self._n_unanswered[rank] += 1
+
+    def _owes(self, sender: int, round_: int, piece: int) -> bool:
+        """Return whether to compute a piece of a finished sliced sum. The first request may have crossed it."""
+        total = self._totals.get(round_)
+        if total is None or total.term is None or piece < 0 or self._is_teammate(sender) or self._rank in self.left:
+            return False
+        if self._rank not in self._holders.holders(piece) or self._groups.group_of(sender) != self._group:
+            return False
+        has_asked = (sender, piece) in total.asked
+        total.asked.add((sender, piece))
+        return has_asked
 
     def _answer(self, sender: int, round_: int, piece: int) -> Message:
         """Return the answer to a request."""
@@ -448,7 +538,15 @@ class StandbySum:
         if round_ not in self._totals:
             found = self._parts_of(round_).answer(sender, piece) if round_ >= self.round else None
             return found or Message(Kind.NOT_YET, round_)
-        total, label = self._totals[round_]
+        kept = self._totals[round_]
+        total, label = kept.value, kept.label
+        if kept.term is not None:
+            if not self._is_teammate(sender):
+                return Message(Kind.NOT_YET, round_)
+            n_parts = self._holders.n_teams
+            return message_with(
+                Kind.PART, round_, self._groups.part_of(sender, n_parts), total, n_parts, kept.shape, label
+            )
         n_parts = 1 if piece == ALL_PIECES else n_parts_of(total, self._holders)
         part = self._groups.part_of(self._rank if piece == ANY_PIECE else sender, n_parts)
         kind = Kind.TOTAL if n_parts == 1 else Kind.PART

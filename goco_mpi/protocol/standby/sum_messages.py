@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from enum import IntEnum
 
+import numpy as np
+
+from goco_mpi.core.standby.column_terms import ColumnTerm, MaskedTerm
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.standby.terms import SparseTerm, Term, cut, dense, read_only
 from goco_mpi.protocol.array_messages import Message, n_bytes
@@ -15,6 +18,8 @@ ANY_PIECE = -1
 """Instead of the number of a piece in a request: the part of the total that the asked rank adds up."""
 ALL_PIECES = -2
 """Instead of the number of a piece in a request: the whole total."""
+SLICED = 1 << 32
+"""Added to the label of a sum of which each team only needs its own part."""
 
 
 class Kind(IntEnum):
@@ -45,29 +50,40 @@ class Kind(IntEnum):
     CONFLICT = 11
     """Reports that the sums of this round's series cannot go on: their labels differ, or the sender has ended them."""
 
+    # These three are the kinds of `goco_mpi.protocol.standby.shares`. The number counts the shares before a sum.
+    SHARE = 12
+    """The value of the sender's team."""
+    SHARE_REQUEST = 13
+    """Asks for that, as soon as the receiver has it."""
+    WANTED = 14
+    """The mask of the columns that the sender wants in this share and in later ones."""
+
     # The kinds from here on are those of `goco_mpi.protocol.standby.agreement`.
-    PREPARE = 12
+    PREPARE = 15
     """Asks a voter to accept no lower ballot."""
-    PROMISE = 13
+    PROMISE = 16
     """Agrees to that, with the value that the voter has accepted last. The label is that ballot plus 1."""
-    OFFER = 14
+    OFFER = 17
     """Asks a voter to accept a value."""
-    ACCEPTANCE = 15
-    REFUSAL = 16
+    ACCEPTANCE = 18
+    REFUSAL = 19
     """Has the higher ballot to which a voter has agreed."""
-    CHOSEN = 17
+    CHOSEN = 20
     """Has the chosen value; or for a voter only the ballot in which it was offered."""
-    PASSED = 18
+    PASSED = 21
     """Reports that a rank needs no earlier choice any more."""
-    QUESTION = 19
+    QUESTION = 22
     """Asks the other of two ranks whether it is running."""
-    PRESENT = 20
+    PRESENT = 23
     """Answers that, with the number of choices that it knows."""
+    OUTLINE = 24
+    """Has the chosen value, with checksums in place of its long arrays."""
 
 
 def n_parts_of(value: Term, holders: PieceHolders) -> int:
     """Return into how many parts the ranks divide a term."""
-    return holders.n_teams if value.size > MAX_WHOLE_SIZE else 1
+    is_sliced = isinstance(value, ColumnTerm) and value.common is not None
+    return holders.n_teams if is_sliced or value.size > MAX_WHOLE_SIZE else 1
 
 
 def message_with(
@@ -76,7 +92,16 @@ def message_with(
     """Return the message with one part of an array of this shape. The part must never change."""
     if isinstance(part, SparseTerm) and len(part.values) * (8 + part.dtype.itemsize) < part.size * part.dtype.itemsize:
         kind, part = Kind.SPARSE_PIECE, part.packed()
-    return Message(kind, round_, number, read_only(dense(part)), False, n_parts, shape if n_parts > 1 else (), label)
+    value = part.packed() if isinstance(part, MaskedTerm) else dense(part)
+    return Message(kind, round_, number, read_only(value), False, n_parts, shape if n_parts > 1 else (), label)
+
+
+def part_in(message: Message) -> Term:
+    """Return the part that `message_with` has put into a message."""
+    assert message.value is not None
+    if message.value.dtype == np.uint16:
+        return MaskedTerm.unpacked(message.value)
+    return SparseTerm.unpacked(message.value) if message.kind == Kind.SPARSE_PIECE else message.value
 
 
 def bytes_of_round(total: Term, holders: PieceHolders) -> int:
