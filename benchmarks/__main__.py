@@ -33,6 +33,7 @@ BENCHMARKS = (
 ON_REQUEST = (
     "workloads",
     "cores",
+    "scaling",
     "slowed_job",
     "gossip",
     "tables",

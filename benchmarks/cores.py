@@ -34,30 +34,30 @@ def measure(setup: Setup) -> Iterator[Row]:
 
 def of_dense(setup: Setup) -> Iterator[Row]:
     """Yield the gains of a second core, the serial part, the memory, and the growth with the rows."""
-    one, two, ranks = (_launch(setup, *shape, name="dense") for shape in ((1, 1), (1, 2), (2, 1)))
+    one, two, ranks = (launch(setup, *shape, name="dense") for shape in ((1, 1), (1, 2), (2, 1)))
     yield figure("dense: two threads", two["seconds"], "s")
-    yield figure("dense: one thread / two threads", _ratios(one, two), at_least=1.7)
-    yield figure("dense: one rank / two ranks", _ratios(one, ranks), at_least=1.7)
+    yield figure("dense: one thread / two threads", ratios(one, two), at_least=1.7)
+    yield figure("dense: one rank / two ranks", ratios(one, ranks), at_least=1.7)
     yield figure("dense: time outside tasks, of a fit in one thread", one["serial"], "%", at_most=3.0)
     yield figure("dense: memory beyond the rows", [100 * mib / two["rows"][0] for mib in two["MiB"]], "%", at_most=15.0)
-    few, many = (_launch(setup, 1, 2, name="dense", n_rows=n_rows) for n_rows in (300_000, 3_000_000))
+    few, many = (launch(setup, 1, 2, name="dense", n_rows=n_rows) for n_rows in (300_000, 3_000_000))
     for key in ("seconds", "MiB"):
-        yield figure(f"dense: {key} of 3,000,000 / 300,000 rows", _ratios(many, few, key), at_most=11.0)
+        yield figure(f"dense: {key} of 3,000,000 / 300,000 rows", ratios(many, few, key), at_most=11.0)
 
 
 def of_clicks(setup: Setup) -> Iterator[Row]:
-    """Yield the gain of a second rank, and the memory for 2^24 columns."""
-    one, ranks = (_launch(setup, n_ranks, 1, name="clicks", tol=1e-3) for n_ranks in (1, 2))
-    yield figure("clicks: one rank / two ranks", _ratios(one, ranks), at_least=1.6)
-    wide = _launch(setup, 2, 1, name="clicks24", tol=1e-3, repeats=1)
+    """Yield the memory for 2^24 columns."""
+    wide = launch(setup, 2, 1, name="clicks24", tol=1e-3, repeats=1)
     yield figure("clicks with 2^24 columns: memory of a rank beyond the rows", wide["MiB"], "MiB", at_most=3072)
 
 
-def _ratios(above: Samples, below: Samples, key: str = "seconds") -> list[float]:
+def ratios(above: Samples, below: Samples, key: str = "seconds") -> list[float]:
+    """Return each sample relative to the median of others."""
     return [value / statistics.median(below[key]) for value in above[key]]
 
 
-def _launch(setup: Setup, n_ranks: int, n_threads: int, **options: Any) -> Samples:
+def launch(setup: Setup, n_ranks: int, n_threads: int, **options: Any) -> Samples:
+    """Return the samples of `fits` on so many ranks and threads."""
     load(options["name"])
     program = ["-m", "benchmarks.on_ranks", "benchmarks.cores:fits", json.dumps({"repeats": setup.repeats, **options})]
     command = [*setup.mpiexec, "-n", str(n_ranks), sys.executable, *program]
@@ -74,9 +74,9 @@ def fits(session: Session, name: str, repeats: int, n_rows: int | None = None, *
     before, shared = memory_mib("VmRSS"), list[float]()
 
     def timed(run: Callable[..., Any]) -> Callable[..., Any]:
-        def call(function: Any, tasks: Sequence[Any]) -> Any:
+        def call(function: Any, tasks: Sequence[Any], calls_blas: bool = True) -> Any:
             n_before, began = len(shared), time.perf_counter()
-            result = run(function, tasks)
+            result = run(function, tasks, calls_blas)
             if len(tasks) > 1:
                 shared[n_before:] = [time.perf_counter() - began]
             return result

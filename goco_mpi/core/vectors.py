@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Any
 
 import numpy as np
@@ -54,6 +55,17 @@ def each(function: Callable[..., object], *vectors: NDArray[Any]) -> None:
         function(*vectors)
         return
     threads.each(lambda part: function(*(vector[part] for vector in vectors)), parts(len(vectors[0])))
+
+
+def sum_of_rows(table: Array) -> Array:
+    """Return the sum of the rows of a table, from the first to the last."""
+    if len(table) > 1:
+        own_parts = threads.parts(table.shape[1] // 2, table.nbytes)  # numpy adds a single column in another order
+        ends = [2 * part.start for part in own_parts] + [table.shape[1]]
+        sums = threads.each(lambda part: table[:, slice(*part)].sum(axis=0), list(pairwise(ends)), calls_blas=False)
+        return np.concatenate(sums)
+    first: Array = table[0]
+    return first
 
 
 def empty(*shape: int) -> Array:

@@ -8,6 +8,7 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any, Protocol
 
 import numpy as np
@@ -172,8 +173,7 @@ class BroadcastTransport:
         if self._is_over:
             for outbox in self._protocol.outboxes.values():
                 outbox.clear()
-        if self._sends:
-            MPI.Request.Testsome([send for sends in self._sends.values() for send in sends])
+        if self._sends and MPI.Request.Testsome(list(chain.from_iterable(self._sends.values()))) != []:
             self._sends = {rank: sends for rank, sends in self._sends.items() if any(sends)}
         if not self._sends:
             self._encoded = None, []
@@ -218,7 +218,7 @@ class BroadcastTransport:
             if (value := one.message.value) is None or value.nbytes <= MAX_SHORT_BYTES:
                 return one.message
             one.requests.extend(self._comm.Irecv(block, one.sender, BLOCK_TAG) for block in _blocks(value))
-        return one.message if all(request.Test() for request in one.requests) else None
+        return one.message if all(map(MPI.Request.Test, one.requests)) else None
 
     def _sources(self) -> Sequence[int]:
         """Return the arguments with which the arrival of messages is tested."""

@@ -41,6 +41,19 @@ struct model {
 /* Bytes of rows that are processed together: with parameters and gradient they fit into a cache of 32 KiB. */
 enum { TILE_BYTES = 1 << 14 };
 
+/* Return the sum of n numbers with a distance between them. Four sums at a time do not wait for each other. */
+static inline double sum_of(const double *numbers, Py_ssize_t n, Py_ssize_t distance)
+{
+    double sums[4] = {0.0};
+    Py_ssize_t i = 0;
+    for (; i + 4 <= n; i += 4)
+        for (int k = 0; k < 4; k++)
+            sums[k] += numbers[(i + k) * distance];
+    for (; i < n; i++)
+        sums[0] += numbers[i * distance];
+    return (sums[0] + sums[1]) + (sums[2] + sums[3]);
+}
+
 /* Return the class with a label, or -1. */
 static inline Py_ssize_t class_of(double label, Py_ssize_t n_classes)
 {
@@ -63,11 +76,8 @@ static double of_losses(enum kind kind, double *z, const double *targets, const 
         double losses[TOGETHER];
         for (Py_ssize_t at = 0; at < n; at += TOGETHER) {
             const Py_ssize_t m = n - at < TOGETHER ? n - at : TOGETHER;
-            double part = 0.0;
             logistic(z + at, targets + at, weights + at, m, losses);
-            for (Py_ssize_t i = 0; i < m; i++)
-                part += losses[i];
-            loss += part;
+            loss += sum_of(losses, m, 1);
         }
     } else if (kind == MOMENTS) {
         memcpy(z, weights, (size_t)n * sizeof *z);
@@ -113,12 +123,8 @@ static double residuals(const struct model *model, double *z, const double *targ
             z[i * n_classes + k] = weights[i] == 0.0 ? 0.0 : z[i * n_classes + k] + intercept;
     }
     const double loss = of_losses(model->kind, z, targets, weights, n, n_classes, with_loss);
-    for (Py_ssize_t k = 0; model->intercept_gradient && k < n_classes; k++) {
-        double sum = 0.0;
-        for (Py_ssize_t i = 0; i < n; i++)
-            sum += z[i * n_classes + k];
-        model->intercept_gradient[k] += sum;
-    }
+    for (Py_ssize_t k = 0; model->intercept_gradient && k < n_classes; k++)
+        model->intercept_gradient[k] += sum_of(z + k, n, n_classes);
     return loss;
 }
 
@@ -398,9 +404,14 @@ static PyObject *weigh(PyObject *module, PyObject *args)
     const struct model model = {(enum kind)kind, view[3].buf, view[4].buf, NULL};
     double loss = 0.0;
     Py_BEGIN_ALLOW_THREADS
-    for (Py_ssize_t at = 0, together = 256; at < n; at += together)
+    for (Py_ssize_t at = 0, together = 64; at < n; at += together) {
+        for (Py_ssize_t k = 0; k < together; k += 8) {
+            __builtin_prefetch((const void *)((uintptr_t)(targets + at + k) + 1024));
+            __builtin_prefetch((const void *)((uintptr_t)(weights + at + k) + 1024));
+        }
         loss += residuals(&model, z + at * n_outputs, targets + at, weights + at, n - at < together ? n - at : together,
                           n_outputs, 1);
+    }
     Py_END_ALLOW_THREADS
     return give_back(&buffers, PyFloat_FromDouble(loss));
 }

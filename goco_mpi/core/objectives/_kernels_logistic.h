@@ -28,10 +28,14 @@ static inline __attribute__((always_inline)) double exp_of_negated(double size)
     const double a = either(-(int64_t)(bits_of(size) > bits_of(LARGEST)), LARGEST, size);
     /* exp(-a) = 2^k exp(r), by the Taylor series for |r| <= ln(2) / 2. */
     const double rounded = ROUNDER - a * M_LOG2E, k = rounded - ROUNDER, r = (-a - k * LN2_HIGH) - k * LN2_LOW;
-    double e = 1.0;
-#pragma GCC unroll 13
-    for (int power = 13; power > 0; power--)
-        e = 1.0 + e * (r * (1.0 / power));
+    /* Even and odd powers are added apart, so that fewer products wait for each other. */
+    static const double FACTORS[] = {1.0 / 2, 1.0 / 6, 1.0 / 24, 1.0 / 120, 1.0 / 720, 1.0 / 5040, 1.0 / 40320,
+                                     1.0 / 362880, 1.0 / 3628800, 1.0 / 39916800, 1.0 / 479001600, 1.0 / 6227020800};
+    double even = FACTORS[10], odd = FACTORS[11];
+#pragma GCC unroll 5
+    for (int power = 8; power >= 0; power -= 2)
+        even = FACTORS[power] + even * (r * r), odd = FACTORS[power + 1] + odd * (r * r);
+    const double e = 1.0 + (r + (r * r) * (even + r * odd));
     return e * from_bits((int64_t)(((uint64_t)bits_of(rounded) + 1023) << 52));
 }
 
@@ -44,12 +48,13 @@ static inline __attribute__((always_inline)) void logistic_rows(double *restrict
         const double margin = targets[i] * z[i], size = fabs(margin);
         const int64_t wrong = -(int64_t)(bits_of(margin) < 0);
         const double e = exp_of_negated(size) + (margin - margin); /* keeps a NaN */
-        double series = 0.0;
         /* log(1 + e) = 2 atanh(s), by its series for s <= 1 / 3. */
-        const double s = e / (2.0 + e);
-#pragma GCC unroll 17
-        for (int power = 33; power > 0; power -= 2)
-            series = 2.0 / power + series * (s * s);
+        const double s = e / (2.0 + e), square = s * s;
+        double even = 2.0 / 33, odd = 0.0;
+#pragma GCC unroll 8
+        for (int power = 29; power > 0; power -= 4)
+            even = 2.0 / power + even * (square * square), odd = 2.0 / (power + 2) + odd * (square * square);
+        const double series = even + square * odd;
         losses[i] = weights[i] * (s * series + either(wrong, size, 0.0));
         z[i] = -targets[i] * weights[i] * either(wrong, 1.0, e) / (1.0 + e);
     }

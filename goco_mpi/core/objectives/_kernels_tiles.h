@@ -120,33 +120,35 @@ static PyObject *slot_product(PyObject *module, PyObject *args)
     return give_back(&buffers, Py_NewRef(Py_None));
 }
 
-/* Add the products of n entries to the rows, or with a power of 0 to 2 of their values to the columns. */
+/* Add the product of an entry to its row, or with a power of 0 to 2 of its value to its column. */
+static inline __attribute__((always_inline)) void add_entry(uint32_t entry, double value, Py_ssize_t width, int power,
+                                                            double *restrict rows, double *restrict columns)
+{
+    double *row = rows + (entry >> STRIPE_BITS) * width, *column = columns + (entry & STRIPE_MASK) * width;
+    for (Py_ssize_t k = 0; k < width; k++)
+        if (power < 0)
+            row[k] += value * column[k];
+        else
+            column[k] += power == 2 ? row[k] * value * value : row[k] * value;
+}
+
 static inline __attribute__((always_inline)) void run_product(const uint32_t *entries, const double *values, int64_t n,
                                                               Py_ssize_t width, int power, double *restrict rows,
                                                               double *restrict columns)
 {
-    enum { TOGETHER = 8, AHEAD = 64 };
-    for (int64_t first = 0; first < n; first += TOGETHER) {
+    enum { TOGETHER = 8, AHEAD = 96 };
+    int64_t e = 0;
+    for (; e + AHEAD + TOGETHER <= n; e += TOGETHER) {
         /* The rows of a tile ascend, but too irregularly for the processor to fetch them in time. */
-        if (first + AHEAD + TOGETHER < n) {
-            __builtin_prefetch((const void *)((uintptr_t)(entries + first) + 2048));
-            for (int k = 0; power >= 0 && k < TOGETHER; k += 2)
-                __builtin_prefetch(rows + (entries[first + AHEAD + k] >> STRIPE_BITS) * width);
-        }
+        __builtin_prefetch((const void *)((uintptr_t)(entries + e) + 2048));
+        for (int k = 0; k < TOGETHER; k += power < 0 ? 4 : 2)
+            __builtin_prefetch(rows + (entries[e + AHEAD + k] >> STRIPE_BITS) * width);
 #pragma GCC unroll 8
-        for (int64_t e = first; e < first + TOGETHER; e++) {
-            if (e == n)
-                return;
-            double *row = rows + (entries[e] >> STRIPE_BITS) * width;
-            double *column = columns + (entries[e] & STRIPE_MASK) * width;
-            const double value = values ? values[e] : 1.0;
-            for (Py_ssize_t k = 0; k < width; k++)
-                if (power < 0)
-                    row[k] += value * column[k];
-                else
-                    column[k] += power == 2 ? row[k] * value * value : row[k] * value;
-        }
+        for (int k = 0; k < TOGETHER; k++)
+            add_entry(entries[e + k], values ? values[e + k] : 1.0, width, power, rows, columns);
     }
+    for (; e < n; e++)
+        add_entry(entries[e], values ? values[e] : 1.0, width, power, rows, columns);
 }
 
 static void run(const uint32_t *entries, const double *values, int64_t n, Py_ssize_t width, int power, double *rows,

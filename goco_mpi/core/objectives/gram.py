@@ -133,7 +133,7 @@ def row_norms(matrix: Matrix, factors: Array) -> Array:
     out = np.empty(matrix.n_rows)
 
     def compute(task: slice) -> None:
-        for rows in matrix.blocks(task):
+        for rows in matrix.blocks(task, 4 * CACHED_BYTES):
             out[rows] = matrix.block_times(raised(matrix.block(rows), 2), factors[:, None])[:, 0]
 
     threads.each(compute, matrix.tasks())

@@ -11,6 +11,9 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core import threads, vectors
+from goco_mpi.core.abandoning import optional
+
 if TYPE_CHECKING:
     from goco_mpi.core.objectives.weighted_rows import WeightedRows
 
@@ -54,6 +57,32 @@ def has_loss(kind: str, rows: WeightedRows) -> bool:
     """Return whether the loss of these targets and weights is compiled."""
     plain = all(part.dtype == np.float64 and part.flags.c_contiguous for part in (rows.targets, rows.weights))
     return compiled is not None and kind in KINDS and plain
+
+
+def of_dense_tasks(
+    number: int, params: NDArray[np.float64], rows: WeightedRows, block_bytes: int, n_results: int, with_loss: bool
+) -> tuple[float, NDArray[np.float64]]:
+    """Return the loss and the ``n_results`` numbers that `add` gives for all rows, which must be dense and plain.
+
+    A task only holds Python's lock to call the kernel, as the threads of a large node would queue for it.
+    """
+    matrix, key = rows.matrix, ("blocks", block_bytes, n_results)
+    if key not in rows.cache:
+        blocks = [matrix.blocks(task, block_bytes) for task in matrix.tasks(8 * n_results)]
+        rows.cache[key] = [
+            [(rows.features[own], rows.targets[own], rows.weights[own]) for own in task] for task in blocks
+        ]
+    tasks, intercept = rows.cache[key], rows.intercept
+    results = vectors.zeros(len(tasks) * n_results).reshape(len(tasks), n_results)
+
+    def compute(task: int) -> float:
+        loss, out = 0.0, results[task]
+        for x, targets, weights in tasks[task]:
+            loss += compiled.dense(number, x, targets, weights, params, out, with_loss, intercept)
+        return loss
+
+    loss = sum(threads.each(optional(compute), range(len(tasks)), calls_blas=False))
+    return loss, vectors.sum_of_rows(results)
 
 
 def add(

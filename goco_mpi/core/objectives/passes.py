@@ -6,6 +6,7 @@ in the cache, so that each row is read from memory once. Wide sparse rows are re
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from operator import call
@@ -44,21 +45,26 @@ class GradientPass:
         Whether `run` must return the loss.
     """
 
-    __slots__ = ("_loss", "_objective", "_out", "_params", "_rows", "_with_loss")
+    __slots__ = ("_has_loss", "_loss", "_objective", "_out", "_params", "_rows", "_with_loss")
 
     def __init__(
         self, objective: Objective, params: Array, rows: WeightedRows, out: Array | None, with_loss: bool = True
     ) -> None:
         self._objective, self._rows, self._out, self._with_loss = objective, rows, out, with_loss
         self._params = np.ascontiguousarray(params, dtype=np.float64)
-        self._loss = 0.0
+        self._loss, self._has_loss = 0.0, kernels.has_loss(objective.name, rows)
 
     def run(self) -> float:
         """Make the whole pass, and return the loss."""
-        calls_blas = not kernels.supports(self._objective.name, self._rows, self._objective.n_outputs)
+        objective, rows, out = self._objective, self._rows, self._out
+        is_compiled = kernels.supports(objective.name, rows, objective.n_outputs)
+        if is_compiled and rows.matrix.is_plain_dense and out is not None and len(out) > 1 and not out.any():
+            number, block_bytes = kernels.KINDS[objective.name], kernels.BLOCK_FACTOR * objective.block_bytes
+            loss, out[...] = kernels.of_dense_tasks(number, self._params, rows, block_bytes, len(out), self._with_loss)
+            return loss
         with threads.single_blas():
             for wave in self._waves(in_steps=False):
-                threads.each(optional(call), wave, calls_blas)
+                threads.each(optional(call), wave, calls_blas=not is_compiled)
         return self._loss
 
     def in_steps(self) -> Iterator[None]:
@@ -117,7 +123,7 @@ class GradientPass:
     def _weigh(self, outputs: Array, rows: slice, intercepts: Array) -> tuple[float, Array]:
         """Replace outputs that lack their intercepts by weighted residuals. Return the loss, and the residuals' sum."""
         objective, targets, weights = self._objective, self._rows.targets[rows], self._rows.weights[rows]
-        if kernels.has_loss(objective.name, self._rows):
+        if self._has_loss:
             arrays = outputs.reshape(-1), targets, weights, intercepts, np.zeros(len(intercepts))
             return kernels.compiled.weigh(kernels.KINDS[objective.name], arrays), arrays[-1]
         outputs += intercepts
@@ -191,7 +197,14 @@ def moments(objective: Objective, table: Array, rows: WeightedRows, powers: tupl
         kernels.add(kernels.MOMENTS[objective.name], table.reshape(-1), rows, task, out, False)
         return out.reshape(2, -1, 1)
 
-    sums: Array = threads.added(optional(compute), rows.matrix.tasks(2 * table.nbytes), calls_blas=False)
+    sums: Array
+    if rows.matrix.is_plain_dense:
+        number, n_bytes = kernels.MOMENTS[objective.name], sys.maxsize
+        sums = kernels.of_dense_tasks(number, table.reshape(-1), rows, n_bytes, 2 * len(table), False)[1].reshape(
+            2, -1, 1
+        )
+    else:
+        sums = threads.added(optional(compute), rows.matrix.tasks(2 * table.nbytes), calls_blas=False)
     if rows.intercept:
         sums[1, -1] = sums[0, -1]
     return sums[[power - 1 for power in powers]]

@@ -6,6 +6,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+import numpy as np
+
+from goco_mpi.core import threads
 from goco_mpi.core.objectives.features import BLOCK_BYTES, Array, Features, nbytes, view_of
 from goco_mpi.core.objectives.matrix import Matrix
 
@@ -57,7 +60,13 @@ class WeightedRows:
 
     def chosen(self, index: Any) -> WeightedRows:
         """Return a copy of the rows with these numbers."""
-        return self._with(self.features[index], index, self.l2_weight)
+        x = self.features
+        if not (isinstance(x, np.ndarray) and isinstance(index, np.ndarray) and index.dtype.kind == "i"):
+            return self._with(x[index], index, self.l2_weight)
+        copy = np.empty((len(index), x.shape[1]), x.dtype)
+        parts = threads.parts(len(copy), copy.nbytes)
+        threads.each(lambda part: np.copyto(copy[part], x[index[part]]), parts, calls_blas=False)
+        return self._with(copy, index, self.l2_weight)
 
     def _with(self, features: Features, index: Any, l2_weight: float) -> WeightedRows:
         return WeightedRows(features, self.targets[index], self.weights[index], l2_weight, self.intercept, self.shift)

@@ -151,6 +151,8 @@ def _heaviest(columns: Columns, l2: Array, size: int) -> NDArray[np.intp]:
     scores = data / (data + l2) * (columns.counts if len(columns.counts) else 1.0)
     if columns.has_intercept:
         scores[-1] = math.inf
+    # A sample gives a lower bound first, as a partition is slow with many equal scores.
     # The order of equal scores in a partition depends on the processor, which a replay must not.
-    candidates = np.flatnonzero(scores >= np.partition(scores, -size)[-size])
+    candidates = np.flatnonzero(scores >= np.sort(scores[:: len(scores) // (32 * size) + 1])[-size])
+    candidates = candidates[scores[candidates] >= np.partition(scores[candidates], -size)[-size]]
     return np.sort(candidates[np.lexsort((data[candidates], scores[candidates]))[-size:]])

@@ -35,10 +35,14 @@ def taken(table: Array, columns: Places | Mask, width: int) -> Array:
     >>> [taken(np.arange(6.0), columns, 2).tolist() for columns in (some.places, some.mask(0, 3)[0])]
     [[0.0, 1.0, 4.0, 5.0], [0.0, 1.0, 4.0, 5.0]]
     """
-    n = int(np.count_nonzero(np.unpackbits(columns.view(np.uint8)))) if columns.dtype == np.uint8 else len(columns)
+    n = _n_marked(columns) if columns.dtype == np.uint8 else len(columns)
     own = vectors.empty(n * width)
     _move(table, own, columns, width, adds=False)
     return own
+
+
+def _n_marked(mask: NDArray[Any]) -> int:
+    return int.from_bytes(mask.data).bit_count()
 
 
 def _move(table: Array, own: Array, columns: NDArray[Any], width: int, adds: bool) -> None:

@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING, TypeVar
 
 from goco_mpi.core import threads
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies, default_n_pieces
-from goco_mpi.core.standby.rank_groups import MIN_GROUP, default_n_groups
+from goco_mpi.core.standby.rank_groups import default_n_groups
 from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.sums import Computation, computed_alone
 from goco_mpi.errors import ArgumentError
 from goco_mpi.mpi import job_end, launcher
+from goco_mpi.protocol.counters import ExchangeCounts
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
@@ -31,6 +32,8 @@ TIME_LIMIT_S = 3600.0
 """Time without a new piece after which a sum fails. Two ranks may do something else for long between two fits."""
 PIECES_OF_TWO_RANKS = 4
 """Two ranks cannot spread the work of a slow one, and each further piece costs a pass over the vector."""
+MIN_RANKS_IN_TWO_GROUPS = 16
+"""A group of half so many still spreads the pieces of a slow rank singly, and a rank sends half the messages."""
 
 
 class JobSums:
@@ -49,13 +52,18 @@ class JobSums:
         self.rank = rank
         copies = default_copies(n_ranks)
         n_pieces = PIECES_OF_TWO_RANKS if n_ranks == 2 else default_n_pieces(n_ranks)
-        n_groups = max(default_n_groups(n_ranks), min(n_ranks // MIN_GROUP, 2))  # half the messages on 32 ranks
+        n_groups = max(default_n_groups(n_ranks), 1 + (n_ranks >= MIN_RANKS_IN_TWO_GROUPS))
         self.holders = PieceHolders(n_pieces, n_ranks, copies, n_groups, ranks_per_node)
 
     @property
     def wait_s(self) -> float:
         """Seconds that this rank has waited for others in its computations."""
         return 0.0
+
+    @property
+    def counts(self) -> ExchangeCounts:
+        """The messages of this rank so far."""
+        return ExchangeCounts()
 
     def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
         """Return the result of a computation, with the same bits on every rank. ``term`` may wrap its own.
@@ -110,6 +118,11 @@ class RankSums(JobSums):
     def wait_s(self) -> float:
         """See `JobSums`."""
         return self._sums.wait_s
+
+    @property
+    def counts(self) -> ExchangeCounts:
+        """See `JobSums`."""
+        return self._sums.rules.counts
 
     def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
         """See `JobSums`."""

@@ -130,8 +130,13 @@ class SumDriver:
 
     def call(self, function: Callable[..., T], *arguments: object) -> T:
         """Return the result of a function that does not use MPI, and answer other ranks meanwhile."""
-        self.transport.progress()  # so that the last messages leave at once
+        self._look()
         return self._answering(function, *arguments)
+
+    def _look(self) -> None:
+        """Transfer messages before some work, unless there is nothing to send, and the thread will look soon."""
+        if self._thread is None or any(self.rules.outboxes.values()):
+            self.transport.progress()
 
     def _answering(self, function: Callable[..., T], *arguments: object) -> T:
         return function(*arguments) if self._thread is None else self._thread.run(function, *arguments)
@@ -139,17 +144,17 @@ class SumDriver:
     def _wait(self, until: float) -> None:
         """Wait until a message arrives or a time."""
         sums, agreement, began_s = self.rules.sums, self.rules.agreement, time.perf_counter()
-        awaited, end_s = (sums.missing(), agreement.number), min(until, began_s + self._time_limit_s - self._waited_s)
+        awaited, end_s = (sums.progress, agreement.number), min(until, began_s + self._time_limit_s - self._waited_s)
         self.transport.progress(end_s)
         self.wait_s += time.perf_counter() - began_s
         # If this rank was stopped meanwhile, only the time until the planned end counts.
         self._waited_s += max(min(time.perf_counter(), end_s) - began_s, 0.0)
-        if (sums.missing(), agreement.number) != awaited:
+        if (sums.progress, agreement.number) != awaited:
             self._waited_s = 0.0
         elif self._waited_s >= self._time_limit_s * (1.0 - ROUNDING):
             if silent := agreement.silent_voters or self.rules.shares.silent:
                 raise RunError(f"Ranks {silent} did not answer within {self._time_limit_s:g} s. {FROZEN}")
-            piece = awaited[0][0]
+            piece = sums.missing()[0]
             ranks = sorted(self._holders.holders(piece))
             raise RunError(f"Ranks {ranks} did not compute piece {piece} within {self._time_limit_s:g} s. {FROZEN}")
 

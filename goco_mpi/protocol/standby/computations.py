@@ -87,9 +87,9 @@ class Computations:
         """
         while (request := (yield from self.next_sum(computation))) is not None:
             self.shares.end_round()
-            term, n_together = request.of if request.is_sliced else None, 1 if request.is_custom else threads.count()
+            term, n_threads = request.of if request.is_sliced else None, 0 if request.is_custom else threads.count()
             if (
-                total := (yield from self._unless_ended(self.sums.total(computation.label, term, n_together)))
+                total := (yield from self._unless_ended(self.sums.total(computation.label, term, n_threads)))
             ) is not None:
                 return total
             yield from self._agree_on_result_or_state(computation)

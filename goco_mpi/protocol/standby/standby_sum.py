@@ -52,6 +52,8 @@ MAX_AHEAD = 64
 """Rounds before which the sums of faster ranks are kept. If they are further ahead, this rank asks for the totals."""
 MAX_AHEAD_BYTES = 1 << 27
 """Memory for these sums, beyond those of the next round."""
+MAX_SHORT_TERM_BYTES = 1 << 21
+"""Size up to which a rank may hold the terms of all its pieces at once."""
 MAX_SILENT_ROUNDS = 16
 """Rounds after which a rank without messages to send reports its round, so that the others can drop old totals."""
 KEPT_TOTALS = 4
@@ -271,6 +273,12 @@ class StandbySum:
         """Return whether a piece of the round in progress is still missing."""
         return piece in self._parts_of(self.round).missing
 
+    @property
+    def progress(self) -> tuple[int, int]:
+        """Numbers that change when a piece or the sum of a group arrives that the round in progress needs."""
+        now = self._parts_of(self.round)
+        return len(now.missing), 0 if now.missing else len(now.missing_groups())
+
     def missing(self) -> list[int]:
         """Return the missing pieces of the round in progress."""
         now = self._parts_of(self.round)
@@ -280,12 +288,13 @@ class StandbySum:
         )
 
     def total(
-        self, label: int = 0, sliced_term: Callable[[int], Term] | None = None, n_together: int = 1
+        self, label: int = 0, sliced_term: Callable[[int], Term] | None = None, n_threads: int = 0
     ) -> Generator[ComputePiece | Wait, None, Array]:
         """Go through one round, and return the sum of all pieces, which the caller must not change.
 
         If labels may differ, the caller must leave the round as soon as it `has_conflict`. A sum is sliced if its term
-        is given. The driver may compute ``n_together`` of the rank's own pieces at once, unless the rank is slow.
+        is given. A driver with ``n_threads`` for the term gets as many of the rank's own pieces at once, or all that
+        are short, unless the rank is slow.
         """
         now, label = self._parts_of(self.round), label + SLICED * (sliced_term is not None)
         while not now.belongs_to(label):
@@ -296,7 +305,9 @@ class StandbySum:
         patience, before_s = self.patience, self.compute_s
         own = sorted(self._own, key=lambda piece: (not self._all_late(piece), piece)) if self.late else self._own
         for place, piece in enumerate(own):
-            yield from self._compute(now, piece, () if self._was_helped else own[place + 1 : place + n_together])
+            if piece in now.missing:
+                n = len(own) if n_threads and 0 < now.part_bytes * now.n_parts <= MAX_SHORT_TERM_BYTES else n_threads
+                yield from self._compute(now, piece, () if self._was_helped else own[place + 1 : place + n])
         patience.begin_wait(self._clock(), self.compute_s - before_s, now.part_bytes * len(self._other_owners))
         answer_s, n_requests, stage, asked = patience.answer_s, 0, now.stage, Counter[tuple[int, int]]()
         request_s = patience.end_of_own_s + answer_s
