@@ -6,6 +6,7 @@ import argparse
 
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.survival_odds import loss_probability, tolerated_failures
+from goco_mpi.core.useful_nodes import GAIN_OF_LARGE_NODE, useful_nodes
 from goco_mpi.errors import check_range
 from goco_mpi.mpi import launcher
 
@@ -34,6 +35,7 @@ def run(options: argparse.Namespace) -> int:
         n_train, n_test = samples.split.n_train, samples.split.n_test
         data_mib = source.row_bytes * n_train / MIB
         small = source.on_root
+        per_row = source.n_stored / source.n_samples if source.sparse else source.n_features
     chosen = default_method_of(options.experiment, options.set)
     l2 = default_l2(config.model.kind, samples.total_weight) if config.model.l2 is None else config.model.l2
     l1 = f", l1 = {config.model.l1:.3g}" if config.model.l1 else ""
@@ -50,6 +52,9 @@ def run(options: argparse.Namespace) -> int:
         "failures": _failures(layout.placement),
         "memory": memory + (f"; rank 0 reads all data, {data_mib:.3g} MiB" if small and options.ranks > 1 else ""),
     }
+    if config.method.kind == "lbfgs":
+        n_outputs = len(samples.labels.values) if samples.labels and config.model.kind == "softmax" else 1
+        lines["nodes"] = _nodes(per_row * n_train, source.n_features, n_outputs, source.sparse)
     if options.ranks == 1:
         del lines["failures"]
     for name, value in lines.items():
@@ -58,6 +63,16 @@ def run(options: argparse.Namespace) -> int:
         print(f"{'notice':>8}  {notice}")
     print(f"{options.experiment} is ready for {options.ranks} rank{'s' * (options.ranks > 1)}.")
     return 0
+
+
+def _nodes(n_entries: float, n_features: int, n_outputs: int, is_sparse: bool) -> str:
+    """Return how many nodes make the run faster."""
+    small, large = (
+        useful_nodes(n_entries, n_features, n_outputs, is_sparse, speed) for speed in (1.0, GAIN_OF_LARGE_NODE)
+    )
+    if small == 1:
+        return "these data can use 1; more nodes add memory, but little speed"
+    return f"these data can use about {large} with 16 cores or more, or {small} with one core; more add little speed"
 
 
 def _failures(placement: Placement) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -26,8 +27,10 @@ REASONS = {
     "skip_unlabelled": "some rows have no target",
     "test_fraction": "kept for the score that is printed at the end",
     "preconditioned": "far fewer rounds than the plain form",
+    "tolerance": "far below the statistical error of so many rows; the default of 1e-7 takes more rounds",
 }
 CHOSEN = ("source", "target", "ignore", "skip_unlabelled", "test_fraction")
+MIN_ROWS_FOR_TOLERANCE = 100_000
 SHOWN_LABELS = 5
 SHOWN_COLUMNS = 30
 
@@ -44,6 +47,8 @@ def run(options: argparse.Namespace) -> int:
         parse_config({"model": {"kind": options.model}})
     method = {} if options.method is None else _method_keys(options.method)
     found = look_at(keys_of_source(options.data, options.target, **given), options.model)
+    if method.get("kind", "lbfgs") == "lbfgs":
+        method |= _tolerance(found.n_samples / (1.0 - found.left_out))
     parse_config({"model": {"kind": found.model}, "method": method})
     for name in found.config.ignore[len(given.get("ignore", ())) :]:
         notify(f"column {name!r} is left out, as it identifies rows or holds no single values. See data.ignore.")
@@ -60,6 +65,21 @@ def _method_keys(kind: str) -> dict[str, Any]:
     method = method_class(kind)
     known = method.options.__struct_fields__ if method.exchange == "gossip" else ()
     return {"kind": kind} | ({"preconditioned": True} if "preconditioned" in known else {})
+
+
+def _tolerance(n_rows: float) -> dict[str, float]:
+    """Return a tolerance for large data. With it, no coefficient is off by more than a tenth of its standard error.
+
+    One standard error raises the summed loss by 1/2, and that loss is about the number of rows or less.
+    """
+    from goco_mpi.core.methods.lbfgs import LbfgsOptions
+
+    tolerance = float(f"{0.04 / math.sqrt(max(n_rows, 1.0)):.0e}")
+    return (
+        {"tolerance": tolerance}
+        if n_rows >= MIN_ROWS_FOR_TOLERANCE and tolerance > LbfgsOptions(kind="lbfgs").tolerance
+        else {}
+    )
 
 
 def _keys(values: dict[str, Any]) -> Iterator[str]:

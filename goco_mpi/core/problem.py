@@ -270,15 +270,19 @@ class Problem:
         marks[further] = True
         return ColumnSet.marked(marks)
 
-    def at_point(self, point: Array) -> Sums[Callable[[Piece], Array]]:
-        """Return a function that gives the table of a point for ``rows.matrix.columns`` of a piece."""
-        slices = self.slices
-        table = point.reshape(-1, self.objective.n_outputs) if slices.are_whole else (yield from slices.spread(point))
-        return lambda found: found.own(table, slices.held)
+    def at_point(self, point: Array, is_whole: bool = False) -> Sums[Callable[[Piece], Array]]:
+        """Return a function that gives the table of a point for ``rows.matrix.columns`` of a piece.
 
-    def gradient(self, point: Array, columns: Columns, fraction: float = 1.0) -> Sums[Array]:
+        The point is a local vector, unless it ``is_whole``.
+        """
+        if is_whole or self.slices.are_whole:
+            return lambda found: found.own(point.reshape(-1, self.objective.n_outputs))
+        table = yield from self.slices.spread(point)
+        return lambda found: found.own(table, self.slices.held)
+
+    def gradient(self, point: Array, columns: Columns, fraction: float = 1.0, is_whole: bool = False) -> Sums[Array]:
         """Return the gradient of the loss, estimated from a ``fraction`` of rows. That loss follows it in one slice."""
-        table_of, slices = (yield from self.at_point(point)), self.slices
+        table_of, slices = (yield from self.at_point(point, is_whole)), self.slices
 
         def term(piece: int) -> Term:
             found = self.piece(piece, columns, fraction)

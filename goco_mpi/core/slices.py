@@ -81,6 +81,11 @@ class Slices:
     def _own(self) -> range:
         return range(self._ends[self.part], self._ends[self.part + 1])
 
+    @property
+    def own(self) -> slice:
+        """This rank's range of the columns."""
+        return slice(self._own.start, self._own.stop)
+
     @cached_property
     def _wanted(self) -> list[Mask] | None:
         return None if self.held is None else [self.held.mask(*ends)[0] for ends in pairwise(self._ends)]
@@ -100,7 +105,7 @@ class Slices:
         if self.are_whole:
             return vector
         table, own = vector.reshape(self.n_columns, -1), self._own
-        out = np.concatenate([table[own.start : own.stop], table[self.common]])
+        out = np.concatenate([table[self.own], table[self.common]])
         out[self.common[(own.start <= self.common) & (self.common < own.stop)] - own.start] = filler
         return np.ascontiguousarray(out).reshape(-1, *vector.shape[1:])
 

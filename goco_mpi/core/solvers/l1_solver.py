@@ -21,6 +21,7 @@ from goco_mpi.core.objectives.penalties import Penalty
 from goco_mpi.core.problem import EPSILON, MAX_WHOLE, Columns, Problem
 from goco_mpi.core.solvers import checks
 from goco_mpi.core.solvers.checks import IdleCount
+from goco_mpi.core.solvers.l1_candidates import Candidates, candidates
 from goco_mpi.core.solvers.l1_faces import Mask, linear_change, steepest, would_leave_zero
 from goco_mpi.core.solvers.l1_newton import NewtonSteps, newton_steps
 from goco_mpi.core.solvers.l1_orthants import OrthantSteps, orthant_steps
@@ -150,15 +151,15 @@ class L1State(SolverState):
         course, within_set = state.course, state.course.n_steps_left > 0
         if within_set:
             total = yield from WorkingProblem(problem, working).gradient(trial, working.columns)
+            found = Candidates(working, total[:-1], float(total[-1]) if np.isfinite(total).all() else math.nan)
         else:
-            total = yield from problem.gradient(working.spread(trial), working.every)
+            n_more = max(np.count_nonzero(_kept(trial, working.n_outputs)), FIRST_SIZE)
+            found = yield from candidates(problem, working, trial, state.penalty, int(n_more))
         state.n_passes += 1
-        of_loss = total[:-1]
-        gradient = working.penalty.plus_gradient(trial, of_loss if within_set else working.taken(of_loss))
-        value = float(total[-1]) + working.penalty.value(trial)
-        is_finite = math.isfinite(value) and bool(np.isfinite(of_loss).all())
+        gradient = working.penalty.plus_gradient(trial, working.converter_from(found.columns)(found.gradient))
+        value = found.loss + working.penalty.value(trial)
         rise = 0.0 if state.value is None else value - state.value
-        value, accepted = yield from agreed((value, is_finite and rise <= state.noise))
+        value, accepted = yield from agreed((value, math.isfinite(value) and rise <= state.noise))
 
         if not accepted:
             if state.is_warm and (state.value is None or course.n_rejected + 1 >= MAX_WARM_REJECTIONS):
@@ -173,12 +174,12 @@ class L1State(SolverState):
             course.n_steps_left -= 1
             return state
 
-        move = _move_after_set(state, value, of_loss, tolerance)
+        move = _move_after_set(state, value, found, tolerance)
         move, state.course = yield from agreed((move, course))
         if isinstance(move, Ending):
             state.ending = move
         elif move is not None:
-            _change_set(state, move, of_loss)
+            _change_set(state, move, found)
         return state
 
     def params(self) -> Array:
@@ -292,8 +293,8 @@ def _accept(state: L1State, trial: Array, value: float, gradient: Array) -> None
     state.point, state.value, state.gradient, state.trial, course.n_rejected = trial, value, gradient, None, 0
 
 
-def _move_after_set(state: L1State, value: float, gradient: Array, tolerance: float) -> Ending | NextSet | None:
-    """Return the end, the next working set, or None to keep the steps; given the loss's gradient for all columns."""
+def _move_after_set(state: L1State, value: float, found: Candidates, tolerance: float) -> Ending | NextSet | None:
+    """Return the end, the next working set, or None to keep the steps."""
     course, steps, aim = state.course, state.steps, tolerance**2
     if steps is not None:
         # A step that rounding errors have spoilt must not look like the end: a single coefficient gains this much.
@@ -310,7 +311,7 @@ def _move_after_set(state: L1State, value: float, gradient: Array, tolerance: fl
         return Ending(state.is_within(ROUNDED_ERROR), checks.unbounded(course.vanishing, state.working.every))
     if is_complete and not course.n_vanishing and state.is_within(max(aim, ROUNDED_ERROR * is_idle)):
         return Ending(converged=True)
-    return Ending(False, STALLED) if is_idle else _next_set(state, gradient)
+    return Ending(False, STALLED) if is_idle else _next_set(state, found)
 
 
 def _notice_saturated(state: L1State, slopes: Array, diagonal: Array) -> None:
@@ -325,11 +326,12 @@ def _notice_saturated(state: L1State, slopes: Array, diagonal: Array) -> None:
         state.course.n_vanishing, state.course.vanishing = 1, state.column_of(found[0])
 
 
-def _next_set(state: L1State, gradient: Array) -> NextSet | None:
+def _next_set(state: L1State, found: Candidates) -> NextSet | None:
     course, working, columns = state.course, state.working, state.working.every
-    point = working.spread(state.point)
-    kept, moves = _kept(point, working.n_outputs), (point != 0.0) | would_leave_zero(gradient, state.penalty)
-    if state.quadratic and isinstance(state.steps, NewtonSteps) and state.steps.chosen[moves].all():
+    known, gradient = found.columns, found.gradient
+    point = known.converter_from(working)(state.point)
+    kept, moves = _kept(point, working.n_outputs), (point != 0.0) | would_leave_zero(gradient, known.penalty)
+    if state.quadratic and isinstance(state.steps, NewtonSteps) and known.taken(state.steps.chosen)[moves].all():
         course.is_complete = True
         return None
     n_kept, n_wanted = int(np.count_nonzero(kept)), int(np.count_nonzero(kept | moves))
@@ -341,20 +343,21 @@ def _next_set(state: L1State, gradient: Array) -> NextSet | None:
     if is_large:
         size = min(max(GROWTH * n_kept, 2 * MAX_WHOLE), n_wanted + n_kept)
     course.is_complete = size >= n_wanted
-    has_all = np.count_nonzero(working.taken(moves)) == np.count_nonzero(moves)
+    has_all = np.count_nonzero(working.converter_from(known)(moves * 1.0)) == np.count_nonzero(moves)
     if is_large and has_all and len(working.places) <= 1.5 * size:
         return NextSet(None, is_large)
-    return NextSet(
-        most_promising(kept | (moves & course.is_complete), gradient, state.penalty, columns, size), is_large
-    )
+    best = most_promising(kept | (moves & course.is_complete), gradient, known.penalty, known.columns, size)
+    chosen = np.zeros((len(columns.used), known.n_outputs), np.bool_)
+    chosen[known.places] = best.reshape(-1, known.n_outputs)
+    return NextSet(chosen.reshape(-1), is_large)
 
 
-def _change_set(state: L1State, next_set: NextSet, gradient: Array) -> None:
+def _change_set(state: L1State, next_set: NextSet, found: Candidates) -> None:
     """Carry the point and its gradient over to the next working set."""
     before = working = state.working
     if next_set.chosen is not None:
         working = _working_set(before.every, next_set.chosen, state.penalty, before.n_outputs)
-    state.working, state.next_set, state.point = working, next_set, working.taken(before.spread(state.point))
-    state.gradient = working.penalty.plus_gradient(state.point, working.taken(gradient))
+    state.working, state.next_set, state.point = working, next_set, working.converter_from(before)(state.point)
+    state.gradient = working.penalty.plus_gradient(state.point, working.converter_from(found.columns)(found.gradient))
     if state.steps is not None:
         state.old_diagonal = working.converter_from(before)(state.steps.diagonal - state.steps.ridge)
