@@ -14,7 +14,7 @@ import subprocess
 import sysconfig
 import tempfile
 import time
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -46,8 +46,8 @@ class Projection(NamedTuple):
 
     alone_s: float
     serial_s: float
-    locked_s: Counter[str]
-    tasks_s: Counter[str]
+    locked_s: dict[str, float]
+    tasks_s: dict[str, float]
 
     @property
     def gain(self) -> float:
@@ -88,7 +88,11 @@ def makespan(seconds: Sequence[float], n_cores: int) -> float:
 def project(name: str, **options: Any) -> Projection:
     """Return the projection for a workload. The time on one core is that of a fit which plans its tasks for one."""
     (x, y), model = load(name), LogisticRegression(tol=TOLERANCE, **options)
-    locked_s, tasks_s, saved_s = Counter[str](), Counter[str](), [0.0]  # by the open calls, through their cores
+    locked_s, tasks_s, saved_s = (
+        defaultdict[str, float](float),
+        defaultdict[str, float](float),
+        [0.0],
+    )  # by each open call
 
     def each(function: Callable[[Any], Any], tasks: Sequence[Any], calls_blas: bool = True) -> list[Any]:
         if len(tasks) < 2:

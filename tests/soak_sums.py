@@ -2,15 +2,18 @@
 
 Each start of mpiexec has 2 to 16 ranks, which train some tens of times. Each training has other slow ranks, and from
 outside a random rank is frozen now and then. After each training the ranks compare their parameters in all rounds, bit
-by bit. Every other training divides its vectors, and sends them in blocks, as if they were long.
+by bit. Every other training divides its vectors, and sends them in blocks, as if they were long. Every
+third has wide sparse rows, and from four ranks on its solver is in slices. One rank also stops between its sends.
 
-With --kills (Open MPI 5), each start has one training, in which a rank is killed.
+With --kills (Open MPI 5), each start has one training, in which a rank is killed: after a round, or between two sends.
 """
 
 from __future__ import annotations
 
+import itertools
 import os
 import signal
+import time
 import zlib
 from typing import Any
 
@@ -18,17 +21,23 @@ import freezing_starts
 import numpy as np
 
 
-def experiment(rng: np.random.Generator, n_ranks: int) -> dict[str, Any]:
+def experiment(rng: np.random.Generator, n_ranks: int, is_wide: bool) -> dict[str, Any]:
     """Return a random experiment with slow ranks."""
     sources = {"breast_cancer": "logistic", "diabetes": "least_squares"}
     source = str(rng.choice(list(sources)))
     slow = {"kind": "slow", "ranks": rng.choice(n_ranks, int(rng.integers(0, 3)), replace=False).tolist()}
     delays = {"kind": "delays", "probability": 0.3, "delay_s": 0.01}
+    data, model = {"source": source, "standardize": True}, {"kind": sources[source], "l2": 0.01}
+    if is_wide:
+        synthetic = {"n_samples": 1200, "n_features": 20_000, "density": 0.001, "n_classes": int(rng.choice([2, 2, 3]))}
+        data = {"source": "synthetic_sparse", "synthetic": synthetic}
+        model = {"kind": "logistic" if synthetic["n_classes"] == 2 else "softmax", "l2": 0.01}
+        model["l1"] = float(rng.choice([0.0, 0.0, 0.0, 0.001]))
     return {
         "seed": int(rng.integers(2**31)),
-        "data": {"source": source, "standardize": True},
-        "model": {"kind": sources[source], "l2": 0.01},
-        "method": {"kind": "lbfgs"},
+        "data": data,
+        "model": model,
+        "method": {"kind": "lbfgs", "tolerance": 1e-4 if is_wide else 1e-7},
         "inject": {"work_s": float(rng.choice([0.0, 1e-3, 5e-3])), **(slow if rng.random() < 0.5 else delays)},
     }
 
@@ -36,25 +45,41 @@ def experiment(rng: np.random.Generator, n_ranks: int) -> dict[str, Any]:
 def train(seed: int, n_runs: int, kills: bool) -> None:
     """Train several times, and compare the parameters of all ranks."""
     import goco_mpi
+    from goco_mpi.core import slices
+    from goco_mpi.core.solvers import hessian_plan
     from goco_mpi.mpi import broadcast_transport
     from goco_mpi.mpi.session import Session
     from goco_mpi.protocol.standby import sum_messages
 
     rng = np.random.default_rng(seed)
     limits = [(sum_messages.MAX_WHOLE_SIZE, broadcast_transport.MAX_SHORT_BYTES), (8, 16)]
+    slices.MIN_SLICED, hessian_plan.MIN_HEAD, hessian_plan.HEAD_ROUNDS = 1000, 64, 0.0
+    n_bytes = broadcast_transport.n_bytes  # it is called after each send
     with Session() as session:
         for run in range(n_runs):
             sum_messages.MAX_WHOLE_SIZE, broadcast_transport.MAX_SHORT_BYTES = limits[(seed + run) % 2]
             checksums: dict[int, int] = {}
             last = kills and run == n_runs - 1
             killed, in_round = int(rng.integers(session.size)), int(rng.integers(1, 4))
+            is_wide, is_in_send = (seed + run) % 3 == 0 or (kills and seed % 2 == 0), rng.random() < 0.5
+            in_round, n_sends = in_round + 3 * is_wide, itertools.count(-int(rng.integers(session.size)))
+
+            def after_send(message: Any) -> int:
+                if session.rank == killed and max(checksums, default=0) >= in_round - 1:  # noqa: B023
+                    number = next(n_sends)  # noqa: B023
+                    if last and is_in_send and number == 0:  # noqa: B023
+                        os.kill(os.getpid(), signal.SIGKILL)
+                    time.sleep(0.1 * (number in (0, 61, 150)))
+                return n_bytes(message)
+
+            broadcast_transport.n_bytes = after_send
 
             def after_round(round_: int, x: np.ndarray) -> None:
                 checksums[round_] = zlib.crc32(x.tobytes())  # noqa: B023
-                if last and session.rank == killed and round_ >= in_round:  # noqa: B023
+                if last and session.rank == killed and round_ >= in_round + is_in_send:  # noqa: B023
                     os.kill(os.getpid(), signal.SIGKILL)
 
-            result = goco_mpi.train(experiment(rng, session.size), callback=after_round)
+            result = goco_mpi.train(experiment(rng, session.size, is_wide), callback=after_round)
             assert result.success, result.message
             if last:
                 freezing_starts.end_after_kill(session.rank == killed, checksums)

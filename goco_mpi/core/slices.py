@@ -83,7 +83,7 @@ class Slices:
 
     @property
     def own(self) -> slice:
-        """This rank's range of the columns."""
+        """The range of the columns that this rank keeps."""
         return slice(self._own.start, self._own.stop)
 
     @cached_property

@@ -132,7 +132,7 @@ def _most_callers(libraries: Libraries) -> int:
 
     names = [f"{prefix}openblas_get_config{suffix}" for prefix in ("", "scipy_") for suffix in ("", "64_", "_64")]
     limits = [sys.maxsize]
-    for library in libraries:
+    for library in (one for one in libraries if getattr(one, "internal_api", "") == "openblas"):
         for describe in filter(None, (getattr(library.dynlib, name, None) for name in names)):
             describe.restype = ctypes.c_char_p
             built_for = int(found[1]) if (found := re.search(rb"MAX_THREADS=(\d+)", describe())) else 1

@@ -117,7 +117,7 @@ def _summary(rows: WeightedRows, settings: object, length: int | None = None) ->
     of_features = _projection(values)
     if length is not None:
         of_features = np.array([np.bincount(np.arange(len(own)) % length, own, length) for own in of_features])
-    checksum = [[_checksum_of_all(structure, settings)], [0.0]]
+    checksum = np.array([[_checksum_of_all(structure, settings)], [0.0]])
     return np.hstack([checksum, _projection(rows.targets), _projection(rows.weights), of_features])
 
 

@@ -4,6 +4,7 @@ import subprocess
 import sys
 import threading
 import tracemalloc
+from functools import partial
 
 import numpy as np
 import pytest
@@ -14,7 +15,7 @@ from threadpoolctl import threadpool_limits
 
 from goco_mpi.core import objectives, threads
 from goco_mpi.core.objectives import WeightedRows, kernels
-from goco_mpi.core.objectives.gram import gram
+from goco_mpi.core.objectives.gram import gram, symmetric
 from goco_mpi.core.problem import Problem
 
 
@@ -49,6 +50,34 @@ def test_tasks_run_at_the_same_time():
     threads.use(4)
     all_there = threading.Barrier(4)
     assert sorted(threads.each(lambda _: all_there.wait(60), range(4))) == [0, 1, 2, 3]
+
+
+def test_calls_within_tasks_get_the_idle_threads():
+    threads.use(6)
+    all_there = threading.Barrier(6)
+    found = threads.each(lambda _: threads.each(lambda _: all_there.wait(60), range(3)), range(2))
+    assert sorted(found[0] + found[1]) == list(range(6))
+
+
+def test_only_kernels_get_more_threads_than_blas_allows(monkeypatch):
+    monkeypatch.setattr(threads, "_most_callers", lambda libraries: 3)
+    threads.use(8)
+
+    def thread_after(barrier, _):
+        barrier.wait(60)
+        return threading.get_ident()
+
+    assert len(set(threads.each(partial(thread_after, threading.Barrier(8)), range(8), calls_blas=False))) == 8
+    assert len(set(threads.each(partial(thread_after, threading.Barrier(3)), range(3)))) == 3
+    assert (
+        len(set(threads.each(lambda _: (np.ones((99, 99)) @ np.ones(99), threading.get_ident())[1], range(999)))) <= 3
+    )
+
+
+def test_the_limit_of_callers_is_read_from_openblas():
+    with threads.single_blas() as libraries:
+        has_openblas = any(library.internal_api == "openblas" for library in libraries)
+        assert (25 <= threads._most_callers(libraries) <= 1024) == has_openblas
 
 
 def test_an_error_of_a_task_reaches_the_caller():
@@ -89,7 +118,7 @@ def test_wide_products_are_those_of_scipy(compiled, monkeypatch):
     expected = x.T @ (-rows.weights * rows.targets * expit(-rows.targets * (x @ params)))
     np.testing.assert_allclose(objective.gradient(params, rows), expected, atol=1e-10)
     block = x[:, head].toarray()
-    found = gram(rows.matrix, head, np.arange(rows.n_rows), rows.weights)
+    found = symmetric(gram(rows.matrix, head, np.arange(rows.n_rows), rows.weights), len(head))
     np.testing.assert_allclose(found, block.T @ (rows.weights[:, None] * block), atol=1e-9)
 
 

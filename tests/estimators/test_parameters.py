@@ -66,7 +66,7 @@ def test_rank_and_singular_values_are_those_of_lapack(x, intercept):
 
 def test_several_targets_share_one_hessian(monkeypatch):
     calls, gram = [], preconditioner.gram
-    monkeypatch.setattr(preconditioner, "gram", lambda *arguments: calls.append(1) or gram(*arguments))
+    monkeypatch.setattr(preconditioner, "gram", lambda *given, **named: calls.append(1) or gram(*given, **named))
     goco_mpi.Ridge().fit(X, Y)
     assert len(calls) == 1
 

@@ -34,10 +34,46 @@ class FirstValue(JobSums):
         return vars(self).setdefault("value", value)
 
 
+class OneOfEight(JobSums):
+    """The owner of each piece adds the term of its own rows. ``terms`` has those of the ranks that were there before."""
+
+    def __init__(self, rank, first, terms):
+        super().__init__(rank, n_ranks=8)
+        self.agree, self.terms = first.agree, terms
+
+    def run(self, computation):
+        return super().run(
+            computation, lambda piece: self.terms.get(piece) or self.terms.setdefault(piece, computation.term(piece))
+        )
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_large_data_are_compared_by_the_holders_of_pieces(form, monkeypatch):
+    monkeypatch.setattr("goco_mpi.estimators.same_rows.MAX_WHOLE_BYTES", 0)
+    monkeypatch.setattr("goco_mpi.estimators.same_rows.SAMPLE_BYTES", 1000)
+    first, terms = FirstValue(), {}
+
+    def rows_read(rank, x, y):
+        rows, read = WeightedRows(x, y, np.ones(len(y))), set()
+        check_same(
+            OneOfEight(rank, first, terms), lambda part: read.update(range(3000)[part]) or rows.part(part), x, 0, 0
+        )
+        return read
+
+    rows_read(5, FORMS[form](X), Y)
+    for rank in range(8):
+        assert 2 * 3000 / 8 <= len(rows_read(rank, rounded(X, form), Y)) < 2.3 * 3000 / 8
+    for change in CHANGES.values():
+        x, y = change(X, Y)
+        for rank in JobSums(0, 8).holders.holders(1):  # which has the changed row
+            with pytest.raises(ValueError, match="more than rounding errors"):
+                rows_read(rank, FORMS[form](x), y)
+
+
 @pytest.mark.parametrize("form", FORMS)
 def test_ranks_may_differ_by_rounding_only(form):
     def check(x, y):
-        return check_same(sums, WeightedRows(x, y, np.ones(len(y))), "settings", shared=x)
+        return check_same(sums, WeightedRows(x, y, np.ones(len(y))).part, x, "settings", shared=x)
 
     sums, first = FirstValue(), FORMS[form](X)
     assert check(first, Y) is check(rounded(X, form), Y) is first

@@ -24,7 +24,12 @@ def sums(session, monkeypatch):
     """Sums of this test alone, as mixed ranks stay mixed for the rest of their job."""
     sums, direction = RankSums(session), StepHistory.direction
     monkeypatch.setattr("goco_mpi.mpi.standby.job_sums._rank_sums", lambda: sums)
-    monkeypatch.setattr(StepHistory, "direction", lambda *arguments: rounded(direction(*arguments), session.rank))
+
+    def own_direction(*arguments):
+        step, slope = yield from direction(*arguments)
+        return rounded(step, session.rank), slope
+
+    monkeypatch.setattr(StepHistory, "direction", own_direction)
     yield sums
     sums.end()
 

@@ -31,12 +31,16 @@ SLICED = {
     "goco_mpi.core.slices.MIN_SLICED": 0,
     "goco_mpi.core.objectives.matrix.ALWAYS_TILED_COLUMNS": 0,
     f"{SOLVERS}preconditioner.MIN_SPREAD": 0,
+    f"{SOLVERS}hessian_plan.MAX_LAST_RESORT": 0,
+    f"{SOLVERS}hessian_plan.MAX_JOINT": 0,
     **WIDE,
 }
 SEARCH = {"goco_mpi.estimators.covariance.MIN_WIDE": 4}
 
 
 class Linear:
+    tolerance = 1e-9
+
     def __init__(self, kind, seed, l2=1.0, l1=0.0, shape=(120, 4), dependent=False, limits=None):
         rng = np.random.default_rng(seed)
         x = rng.standard_normal(shape) + rng.standard_normal((shape[0], 1))
@@ -70,7 +74,7 @@ class Linear:
     def computation(self, n_pieces):
         problem = self.problem(n_pieces)
         start = Start(np.zeros(problem.objective.n_params))
-        return Computation("fit", partial(minimize, problem, tolerance=1e-9, max_passes=1000), start)
+        return Computation("fit", partial(minimize, problem, tolerance=self.tolerance, max_passes=1000), start)
 
     def numbers(self, solution):
         return solution.params, solution.n_passes, solution.gap
@@ -86,7 +90,7 @@ class Linear:
         w, residuals = table[:-1], RESIDUALS[self.loss.kind](self.x @ table[:-1] + table[-1], self.y[:, None])
         gradient = centred.T @ residuals + self.loss.l2 * w
         errors = np.where(w == 0.0, np.abs(gradient) - l1, np.abs(gradient + l1 * np.sign(w)))
-        accuracy = (1e-4 if self.limits is LARGE_SETS else 1e-7) * np.linalg.norm(residuals)
+        accuracy = (1e-4 if self.limits is LARGE_SETS else 100.0 * self.tolerance) * np.linalg.norm(residuals)
         assert (accuracy * np.linalg.norm(centred, axis=0) >= errors.T).all(), errors.max()
         assert np.abs(residuals.sum(axis=0)).max() <= accuracy * len(self.y) ** 0.5
         if (self.x[:, 3] == self.x[:, 1]).all():

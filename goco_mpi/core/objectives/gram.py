@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -99,7 +100,7 @@ def _slots(stored: bytes, n_features: int, size: int) -> NDArray[np.uint16]:
     return slots
 
 
-def _add_products(block: NDArray[np.floating], total: Array) -> None:
+def _add_products(block: NDArray[Any], total: Array) -> None:
     """Add the `triangle` of block' block. With few rows, filling the whole square would take most of the time."""
     size = block.shape[1]
     height = PANEL if 4 * len(block) < size else max(size, 1)

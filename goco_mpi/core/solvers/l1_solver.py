@@ -153,8 +153,8 @@ class L1State(SolverState):
             total = yield from WorkingProblem(problem, working).gradient(trial, working.columns)
             found = Candidates(working, total[:-1], float(total[-1]) if np.isfinite(total).all() else math.nan)
         else:
-            n_more = max(np.count_nonzero(_kept(trial, working.n_outputs)), FIRST_SIZE)
-            found = yield from candidates(problem, working, trial, state.penalty, int(n_more))
+            n_more = max(int(np.count_nonzero(_kept(trial, working.n_outputs))), FIRST_SIZE)
+            found = yield from candidates(problem, working, trial, state.penalty, n_more)
         state.n_passes += 1
         gradient = working.penalty.plus_gradient(trial, working.converter_from(found.columns)(found.gradient))
         value = found.loss + working.penalty.value(trial)

@@ -181,7 +181,7 @@ class ColumnTerm:
     def _whole(self) -> Array:
         out = vectors.zeros(self.size)
         for columns, values in self.tables:
-            _move(out, values, columns.places, self.width, adds=True)
+            _move(out[: self.size - len(self.rest)], values, columns.places, self.width, adds=True)
         out[self.size - len(self.rest) :] += self.rest
         out.flags.writeable = False
         return out
