@@ -133,7 +133,7 @@ class Layout:
         def rows(shard: int) -> WeightedRows:
             return cast("Problem", own[self.placement.holders(shard)[0]].terms).rows(shard)
 
-        problem = Problem(first.objective, rows, self.placement.n_shards, first.intercept, self.config.seed)
+        problem = Problem(first.objective, rows, self.placement.n_shards, first.intercept, self.config.seed, len(own))
         return [replace(context, problem=problem) for context in own]
 
     def preconditioning(self, problem: Problem) -> Computation[tuple[FixedPreconditioner, StepSchedule]]:

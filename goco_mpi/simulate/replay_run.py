@@ -18,6 +18,7 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION
+from goco_mpi.core.problem import Problem
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data.problem import PooledProblem, load_problem
@@ -38,7 +39,7 @@ ROUNDING_MARGIN = 100.0
 MAX_TOLERANCE = 1e-3
 """Upper limit of the tolerance: a larger one would accept wrong parameters."""
 SIMILAR_SOLVER, SIMILAR_STATE = 2, 3
-"""Earlier versions of the solver and its state. It took the same steps, except for wide data on several ranks."""
+"""Earlier versions of the solver and its state. It took the steps that this one plans for a single rank."""
 
 
 @dataclass(frozen=True)
@@ -100,13 +101,11 @@ def replay(run: RunRecord) -> Replay:
             f"{str(run.path)!r} cannot be replayed: its ranks rounded differently, and the events do not say whose "
             "numbers each step took. Run the experiment on nodes of one kind to replay it."
         )
-    other_solver = InputError(
-        f"{str(run.path)!r} cannot be replayed: another version of the solver has made it, with other steps. Its "
-        "events are intact, and goco report and goco predict work. Run the experiment again to replay it."
-    )
-    solver = _solver_version(run) if config.method.kind == "lbfgs" else SOLVER_VERSION
-    if solver not in (SOLVER_VERSION, SIMILAR_SOLVER):
-        raise other_solver
+    if config.method.kind == "lbfgs" and not _has_this_solver(run):
+        raise InputError(
+            f"{str(run.path)!r} cannot be replayed: another version of the solver has made it, with other steps. Its "
+            "events are intact, and goco report and goco predict work. Run the experiment again to replay it."
+        )
     if len(tables) != len(recorded):
         raise RunError(f"{str(run.path)!r} has events of {len(tables)} ranks, but parameters of {len(recorded)}.")
     result = run.run["result"]
@@ -123,17 +122,14 @@ def replay(run: RunRecord) -> Replay:
     scale = np.where(scale > 0.0, scale, 1.0)
     differences = np.abs(found - recorded).max(axis=1) / scale
     grown = float((np.abs(found - disturbed).max(axis=1) / scale).max())
-    replayed = Replay(differences, sum(len(table) - 1 for table in tables), grown)
-    if solver == SIMILAR_SOLVER and not replayed.agrees:
-        raise other_solver
-    return replayed
+    return Replay(differences, sum(len(table) - 1 for table in tables), grown)
 
 
-def _solver_version(run: RunRecord) -> int | None:
-    """Return the version of a run's solver; None if it resumed from a state with which this one would start anew."""
+def _has_this_solver(run: RunRecord) -> bool:
+    """Return whether this solver takes the steps of a run: from the start, or from the state that the run resumed."""
     environment, is_resumed = run.run["environment"], run.run["result"].get("resumed_from") is not None
     has_state = not is_resumed or environment.get("solver_state") in (STATE_VERSION, SIMILAR_STATE)
-    return environment.get("solver") if has_state else None
+    return environment.get("solver") in (SOLVER_VERSION, SIMILAR_SOLVER) and has_state
 
 
 def _parameters(
@@ -155,6 +151,8 @@ def _parameters(
         return [_start(path, context, layout.method.start(start, context)) for context in contexts]
 
     if layout.method.exchange == "standby":
+        if isinstance(contexts[0].problem, Problem) and run.run["environment"].get("solver") == SIMILAR_SOLVER:
+            contexts[0].problem.n_ranks = 1
         events = [Events(table, 0) for table in tables]
 
         def first_state() -> State:

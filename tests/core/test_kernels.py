@@ -209,7 +209,7 @@ def test_arrays_of_wrong_length_or_type_are_rejected():
     good = (0, x, vector, vector, np.ones(3), np.zeros(3), False)
     COMPILED.dense(*good)
     for place, bad in (
-        (0, 2),
+        (0, 3),
         (0, 9),
         (1, np.ones((4, 2))),
         (2, np.ones(3)),

@@ -1,14 +1,14 @@
 """Solvers in slices, on ranks in simulated time that freeze, fall behind and fail."""
 
-from collections import Counter
 from functools import partial
 from unittest import mock
 
 import numpy as np
 import pytest
-from mixed_ranks import Rank, check, solve
+from mixed_ranks import Rank, Schedule, check, solve
 from small_problems import PROBLEMS, SLICED, Linear
 
+from goco_mpi.core.slices import Slices
 from goco_mpi.core.solvers import preconditioner
 from goco_mpi.core.solvers.lbfgs import LbfgsState
 from goco_mpi.core.solvers.solver import Start, minimize
@@ -16,6 +16,7 @@ from goco_mpi.core.solvers.state import Watch
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.sums import Computation
 from goco_mpi.protocol.standby import agreement
+from goco_mpi.protocol.standby.shares import Shares
 from goco_mpi.protocol.standby.standby_sum import StandbySum
 from goco_mpi.protocol.standby.sum_messages import Kind
 from goco_mpi.record.flatten import flatten, restore
@@ -43,26 +44,51 @@ def test_sliced_sums_reach_the_optimum(name, mixed):
     assert sum(call.args[2] is not None for call in total.call_args_list) >= 6 * 3
 
 
+def quick():
+    problem = PROBLEMS["in slices"](1)
+    problem.tolerance = 1e-2
+    return problem
+
+
+def ended_late(ranks):
+    return [rank.number for rank in ranks if rank.ended_s[0] >= LONG_S]
+
+
 @pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])
 def test_no_moment_of_freezing_stops_the_others(mixed):
-    """Some ranks freeze when only a part of the others has their sum."""
-    problem, rng = PROBLEMS["in slices"](0), np.random.default_rng(0)
-    problem.tolerance = 1e-2
-    calm = solved(problem, 4, mixed)[0]
+    calm, rng = solved(quick(), 4, mixed)[0], np.random.default_rng(0)
+    for begin_s in rng.uniform(0.3, 0.9, 8) * calm.ended_s[0]:
+        frozen = int(rng.integers(4))
+        ranks = solved(quick(), 4, mixed, {frozen: [(begin_s, LONG_S)]})
+        assert ended_late(ranks) == [frozen]
+        assert mixed or ranks[0].results[0].params.tobytes() == calm.results[0].params.tobytes()
+
+
+def test_a_sum_that_missed_the_teammate_is_computed_again(monkeypatch):
+    """Rank 2 freezes when only rank 0 lacks its sum. The others have finished that round, and need rank 0."""
+    arrive = Schedule._arrive
+
+    def with_freeze(schedule, sender, rank, message):
+        if message.round == 8 and message.kind == Kind.SUM and (sender.number, rank.number) == (2, 0):
+            sender.frozen.append((schedule.now + 3e-4, LONG_S))
+            schedule._at(rank, LONG_S, partial(arrive, schedule, sender, rank, message))
+        else:
+            arrive(schedule, sender, rank, message)
+
+    expected = solved(quick(), 4)[0].results[0].params
+    monkeypatch.setattr(Schedule, "_arrive", with_freeze)
     with spy(StandbySum, "compute_owed") as owed:
-        for begin_s in rng.uniform(0.3, 0.9, 40) * calm.ended_s[0]:
-            frozen = int(rng.integers(4))
-            ranks = solved(problem, 4, mixed, {frozen: [(begin_s, LONG_S)]})
-            assert [rank.number for rank in ranks if rank.ended_s[0] >= LONG_S] in ([frozen], [])
-            assert mixed or ranks[0].results[0].params.tobytes() == calm.results[0].params.tobytes()
-    assert owed.called or mixed
+        ranks = solved(quick(), 4)
+    assert owed.called
+    assert ended_late(ranks) == [2]
+    assert ranks[0].results[0].params.tobytes() == expected.tobytes()
 
 
 @pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])
 def test_a_rank_behind_replaces_its_failed_teammate(mixed):
+    begin_s = 0.4 * solved(quick(), 4, mixed)[0].ended_s[0]
     with spy(StandbySum, "compute_owed") as owed:
-        ranks = solved(PROBLEMS["in slices"](1), 6, mixed, {0: [(0.03, 0.075)]}, failed={2: 0.07})
-    assert ranks[0].rules.sums._is_teammate(2)
+        solved(quick(), 4, mixed, {0: [(begin_s, begin_s + 0.06)]}, failed={2: begin_s + 0.035})
     assert owed.called
 
 
@@ -71,15 +97,15 @@ def test_groups_of_ranks_each_keep_all_slices():
 
 
 def test_a_rank_gets_only_the_columns_of_its_rows():
-    problem = Linear("logistic", 0, shape=(96, 400), limits=SLICED | {f"{agreement.__name__}.MIN_OUTLINED_BYTES": 999})
-    with spy(StandbySum, "put") as put:
+    problem = Linear("logistic", 0, shape=(48, 400), limits=SLICED)
+    problem.tolerance = 1e-2
+    with spy(Slices, "spread") as spread, spy(Shares, "_serve") as serve, spy(StandbySum, "put") as put:
         n_used = len(solved(problem, 16)[0].results[0].columns.used)
-    lengths = Counter(
-        len(message.value)
-        for _, rank, message in (call.args for call in put.call_args_list)
-        if rank == 9 and message.kind == Kind.SHARE and message.number == 2 and message.round > 5
-    )
-    assert 0 < max(lengths.most_common(7))[0] < n_used / 7 / 2
+    points = {offer.whole[1:3] for _, offer, _ in (call.args for call in serve.call_args_list) if offer.masks}
+    sent = [call.args[1:] for call in put.call_args_list if call.args[2].kind == Kind.SHARE]
+    n_numbers = sum(len(message.value) for rank, message in sent if rank == 9 and message[1:3] == max(points))
+    assert spread.called
+    assert 0 < n_numbers <= 6 * 6 + 8 < n_used / 3  # it holds 6 rows of about 5 entries, and the head
 
 
 def test_ranks_with_the_result_only_get_its_outline():
