@@ -35,7 +35,7 @@ class FirstValue(JobSums):
 
 
 class OneOfEight(JobSums):
-    """The owner of each piece adds the term of its own rows. ``terms`` has those of the ranks that were there before."""
+    """Each call is another rank. ``terms`` has those of the pieces, from the first one."""
 
     def __init__(self, rank, first, terms):
         super().__init__(rank, n_ranks=8)

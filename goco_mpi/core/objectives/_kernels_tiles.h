@@ -5,6 +5,7 @@
 enum { STRIPE_BITS = 16, STRIPE_MASK = (1 << STRIPE_BITS) - 1 };
 /* The slots of a row's frequent columns come in groups. The first slots are for no column, and fill a group up. */
 enum { GROUP = 4, IS_USED = 1 };
+enum { LOOK_AHEAD = 48 };
 
 static PyObject *count_tiles(PyObject *module, PyObject *args)
 {
@@ -16,12 +17,14 @@ static PyObject *count_tiles(PyObject *module, PyObject *args)
     uint16_t *marks = view[3].buf; /* the slot of a frequent column, or IS_USED, or 0 */
     int64_t *counts = view[4].buf;
     uint32_t *n_slots = view[5].buf;
-    const Py_ssize_t n_rows = length(&indptr) - 1;
+    const Py_ssize_t n_rows = length(&indptr) - 1, n_entries = length(&indices);
     Py_BEGIN_ALLOW_THREADS
     for (Py_ssize_t i = 0; i < n_rows; i++) {
         uint32_t n = 0;
         for (int64_t e = number(&indptr, i), end = number(&indptr, i + 1); e < end; e++) {
             const int64_t column = number(&indices, e);
+            if (e + LOOK_AHEAD < n_entries)
+                __builtin_prefetch(marks + number(&indices, e + LOOK_AHEAD));
             const int is_one = value_at(&data, e) == 1.0, has_slot = is_one & (marks[column] >= GROUP);
             if (!marks[column]) /* threads share the marks, and a store would take the line from the others' caches */
                 marks[column] = IS_USED;
@@ -46,7 +49,7 @@ static PyObject *fill_tiles(PyObject *module, PyObject *args)
     uint32_t *entries = view[7].buf;
     double *values = view[8].buf;
     uint16_t *slots = view[9].buf;
-    const Py_ssize_t n_rows = length(&indptr) - 1;
+    const Py_ssize_t n_rows = length(&indptr) - 1, n_entries = length(&indices);
     Py_BEGIN_ALLOW_THREADS
     for (Py_ssize_t i = 0, n = 0; i < n_rows; i++) {
         /* Some entries at a time are sorted without a branch, as no processor predicts which ones are frequent. */
@@ -56,6 +59,10 @@ static PyObject *fill_tiles(PyObject *module, PyObject *args)
             int64_t others[TOGETHER];
             int n_frequent = 0, n_others = 0;
             for (const int64_t stop = end - e < TOGETHER ? end : e + TOGETHER; e < stop; e++) {
+                if (e + LOOK_AHEAD < n_entries) {
+                    __builtin_prefetch(marks + number(&indices, e + LOOK_AHEAD));
+                    __builtin_prefetch(places + number(&indices, e + LOOK_AHEAD));
+                }
                 const uint16_t mark = marks[number(&indices, e)];
                 const int has_slot = (value_at(&data, e) == 1.0) & (mark >= GROUP);
                 frequent[n_frequent] = mark, others[n_others] = e;

@@ -1,55 +1,68 @@
 /* Sums of products of long vectors, block by block, so that each vector is read from memory once. See fused.py. */
 
-enum { BLOCK = 128, MOST_FACTORS = 3 };
+enum { QUADS = 8, BLOCK = 4 * QUADS, MOST_FACTORS = 3 };
+
+typedef double quad __attribute__((vector_size(4 * sizeof(double)), aligned(8), may_alias));
 
 /* A number times the product of vectors. It is added to a running sum, which is then stored if there is a place. */
 struct product {
     double number, *place;
     const double *factors[MOST_FACTORS];
+    quad total;
 };
 
-/* The first n_stored products make vectors. Each of the others is added up into one of the totals. */
-static inline __attribute__((always_inline)) void combine_blocks(const struct product *products, Py_ssize_t n_stored,
+#define EACH_QUAD _Pragma("GCC unroll 8") for (int i = 0; i < QUADS; i++)
+
+/* The first n_stored products make vectors. Each of the others is added up into one of the totals. The running sum of a
+ * block stays in registers. */
+static inline __attribute__((always_inline)) void combine_blocks(struct product *products, Py_ssize_t n_stored,
                                                                  Py_ssize_t n_all, Py_ssize_t start, Py_ssize_t stop,
                                                                  double *totals)
 {
-    double sum[BLOCK] = {0.0};
-    for (Py_ssize_t at = start; at < stop; at += BLOCK) {
-        const Py_ssize_t n = stop - at < BLOCK ? stop - at : BLOCK;
-        for (Py_ssize_t k = 0; k < n_all; k++) {
-            const struct product one = products[k];
-            const double *a = one.factors[0], *b = one.factors[1], *c = one.factors[2];
-            for (int f = 0; f < MOST_FACTORS && one.factors[f]; f++) /* a processor follows only a few streams */
-                for (int i = 0; i < BLOCK; i += 8)
-                    __builtin_prefetch((const void *)((uintptr_t)(one.factors[f] + at + i) + 2 * sizeof sum), 0, 2);
-            if (c)
-                for (Py_ssize_t i = 0; i < n; i++)
-                    sum[i] += one.number * a[at + i] * b[at + i] * c[at + i];
-            else if (b)
-                for (Py_ssize_t i = 0; i < n; i++)
-                    sum[i] += one.number * a[at + i] * b[at + i];
-            else
-                for (Py_ssize_t i = 0; i < n; i++)
-                    sum[i] += one.number * a[at + i];
-            if (k >= n_stored) {
-                double lanes[16] = {0.0}, total = 0.0;
-                for (Py_ssize_t i = 0; i < n; i += 16)
-                    for (int lane = 0; lane < 16; lane++)
-                        lanes[lane] += sum[i + lane];
-                for (int lane = 0; lane < 16; lane++)
-                    total += lanes[lane];
-                totals[k - n_stored] += total;
-            } else if (one.place)
-                memcpy(one.place + at, sum, (size_t)n * sizeof *sum);
-            else
+    Py_ssize_t at = start;
+    for (; at + BLOCK <= stop; at += BLOCK) {
+        quad sum[QUADS] = {{0.0}};
+        for (struct product *one = products; one < products + n_all; one++) {
+            const double number = one->number;
+            const quad *a = (const quad *)(one->factors[0] + at);
+            for (int line = 0; line < BLOCK; line += 8) /* a processor follows only a few streams itself */
+                __builtin_prefetch((const void *)((uintptr_t)a + (4 * BLOCK + line) * sizeof(double)));
+            if (one->factors[2]) {
+                const quad *b = (const quad *)(one->factors[1] + at), *c = (const quad *)(one->factors[2] + at);
+                EACH_QUAD sum[i] += number * a[i] * b[i] * c[i];
+            } else if (one->factors[1]) {
+                const quad *b = (const quad *)(one->factors[1] + at);
+                EACH_QUAD sum[i] += number * a[i] * b[i];
+            } else
+                EACH_QUAD sum[i] += number * a[i];
+            if (one >= products + n_stored)
+                one->total += ((sum[0] + sum[1]) + (sum[2] + sum[3])) + ((sum[4] + sum[5]) + (sum[6] + sum[7]));
+            else if (one->place) {
+                quad *place = (quad *)(one->place + at);
+                EACH_QUAD place[i] = sum[i];
+            } else
                 continue;
-            memset(sum, 0, (size_t)n * sizeof *sum);
+            EACH_QUAD sum[i] = (quad){0.0};
         }
     }
+    for (double sum = 0.0; at < stop; at++)
+        for (struct product *one = products; one < products + n_all; one++) {
+            double value = one->number;
+            for (int f = 0; f < MOST_FACTORS && one->factors[f]; f++)
+                value *= one->factors[f][at];
+            if (one >= products + n_stored)
+                one->total[0] += value;
+            else if (one->place)
+                one->place[at] = sum + value, sum = 0.0;
+            else
+                sum += value;
+        }
+    for (struct product *one = products + n_stored; one < products + n_all; one++)
+        *totals++ += (one->total[0] + one->total[1]) + (one->total[2] + one->total[3]);
 }
 
 #define COMBINE_FOR(name, processor) \
-    processor static void name(const struct product *products, Py_ssize_t n_stored, Py_ssize_t n_all, \
+    processor static void name(struct product *products, Py_ssize_t n_stored, Py_ssize_t n_all, \
                                Py_ssize_t start, Py_ssize_t stop, double *totals) \
     { \
         combine_blocks(products, n_stored, n_all, start, stop, totals); \
@@ -59,7 +72,7 @@ COMBINE_FOR(combine_any, )
 COMBINE_FOR(combine_avx2, __attribute__((target("avx2"))))
 #endif
 
-static void (*combine_range)(const struct product *, Py_ssize_t, Py_ssize_t, Py_ssize_t, Py_ssize_t,
+static void (*combine_range)(struct product *, Py_ssize_t, Py_ssize_t, Py_ssize_t, Py_ssize_t,
                              double *) = combine_any;
 
 /* Return the numbers of a vector of at least this length, which the caller keeps alive; NULL for None or an error. */

@@ -22,6 +22,8 @@ MAX_ENTRIES = 1 << 23
 MAX_JOINT = 700
 """Largest number of parameters for which all classes have one Hessian."""
 MIN_HEAD = 512
+MIN_RANKS_IN_PLAN = 4
+"""On fewer ranks a smaller head costs more rounds than it saves time."""
 MIN_SINGLE = 256
 """Size of a block from which single precision saves time."""
 HEAD_ROUNDS = 1.0
@@ -89,7 +91,8 @@ def plan_hessian(
     Every rank factorises the head of wide data. That is weighed against the work of one rank, with one of the slices.
     """
     n_columns, per_row = len(columns.used), columns.n_entries / columns.n_rows
-    n_ranks, n_slices = (n_ranks, n_slices) if n_columns > MAX_WHOLE else (1, 1)
+    if n_columns <= MAX_WHOLE or n_ranks < MIN_RANKS_IN_PLAN:
+        n_ranks = n_slices = 1
     of_rows, of_solver = columns.n_entries * math.sqrt(n_outputs), WORK_PER_PARAMETER * n_columns * n_outputs
     round_work = ROUND_WORK + of_rows / n_ranks + of_solver / n_slices
     size = n_columns if whole else min(n_columns, MAX_WHOLE, math.isqrt(MAX_ENTRIES // n_outputs))
