@@ -54,7 +54,7 @@ def count() -> int:
     return _n_threads
 
 
-def parts(length: int, n_bytes: float, result_bytes: int = 0) -> list[slice]:
+def parts(length: int, n_bytes: float, result_bytes: int = 0, growth: float = 8.0) -> list[slice]:
     """Divide ``length`` items with ``n_bytes`` of data into tasks. Larger data get more tasks, and larger ones.
 
     Examples
@@ -64,7 +64,7 @@ def parts(length: int, n_bytes: float, result_bytes: int = 0) -> list[slice]:
     """
     if (size := n_bytes / MIN_TASK_BYTES) < 2.0:
         return [slice(0, length)]
-    most = min(size, 8.0 * math.sqrt(size), n_bytes / max(DATA_PER_RESULT * result_bytes, 1), MAX_TASKS, length)
+    most = min(size, growth * math.sqrt(size), n_bytes / max(DATA_PER_RESULT * result_bytes, 1), MAX_TASKS, length)
     n = 1 << (max(int(most), 1).bit_length() - 1)
     return [slice(length * k // n, length * (k + 1) // n) for k in range(n)]
 

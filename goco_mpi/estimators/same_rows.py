@@ -172,7 +172,8 @@ def fingerprint(rows: WeightedRows, settings: object) -> int:
 def _checksum_of_all(arrays: list[NDArray[Any]], settings: object) -> int:
     crc = zlib.crc32(repr(settings).encode())
     for array in arrays:
-        for found in threads.each(_checksum, [array[part] for part in threads.parts(len(array), array.nbytes)]):
+        parts = threads.parts(len(array), array.nbytes, growth=4.0)  # the directory of a fit stores the result
+        for found in threads.each(_checksum, [array[part] for part in parts], calls_blas=False):
             crc = zlib.crc32(found.to_bytes(4), crc)
     return crc
 
