@@ -7,7 +7,7 @@ import sklearn.linear_model
 
 from goco_mpi import Ridge
 from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.estimators.same_rows import check_same
+from goco_mpi.estimators.same_rows import check_same, fingerprint
 from goco_mpi.mpi.standby.job_sums import JobSums
 
 RNG = np.random.default_rng(0)
@@ -99,3 +99,8 @@ def test_a_change_that_passes_for_rounding_reaches_the_model(tmp_path):
     x[:, 1] *= -1.0
     wanted = sklearn.linear_model.Ridge(solver="svd").fit(x / [1.0, 1.0, 1.0, 1e8], Y).coef_
     np.testing.assert_allclose(Ridge(out=tmp_path).fit(sp.csr_array(x), Y).coef_[:3], wanted[:3], rtol=1e-6)
+
+
+def test_the_stored_checksum_of_large_rows_is_that_of_3e35bb6():
+    x = (np.arange(9_000_000.0) % 1001).reshape(-1, 30)
+    assert fingerprint(WeightedRows(x, x[:, 0].copy(), np.ones(len(x))), 3) == 322719125
