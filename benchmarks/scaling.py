@@ -25,8 +25,8 @@ def measure(setup: Setup) -> Iterator[Row]:
     yield figure("clicks: one pass / reading its bytes once", pass_per_reading(setup.repeats), at_most=6.0)
     one, two = (cores.launch(setup, n_ranks, 1, name="clicks", tol=TOLERANCE) for n_ranks in (1, 2))
     yield figure("clicks: one rank / two ranks, wall time", cores.ratios(one, two), at_least=1.4)
-    ratios = setup.call(stopped_rank.slowed_per_undisturbed, repeats=4 * setup.repeats)
-    yield figure("400,000 x 60: one rank stopped 90 % of the time / none", ratios, at_most=1.4)
+    for who, ratios in setup.call(stopped_rank.slowed_per_undisturbed, repeats=4 * setup.repeats).items():
+        yield figure(f"400,000 x 60, until {who} end: one rank stopped 90 % of the time / none", ratios, at_most=1.4)
     for name, aim in GAINS_OF_128_CORES.items():
         gains = [large_node.project(name).gain for _ in range(min(setup.repeats, 3))]
         yield figure(f"{name}: gain of 128 cores, projected from single tasks", gains, at_least=aim)

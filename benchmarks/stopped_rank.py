@@ -23,8 +23,11 @@ while not select.select([0], [], [], 0.01)[0]:
 """
 
 
-def slowed_per_undisturbed(session: Session, repeats: int, ranks: tuple[int, ...] = (0, 3)) -> list[float]:
-    """Return the time until the others have the model, with each of these ranks slowed in turn, relative to none."""
+def slowed_per_undisturbed(session: Session, repeats: int) -> dict[str, list[float]]:
+    """Return the time until the other ranks have the model, and until all have, relative to an undisturbed fit.
+
+    The slowed rank is the first one, which leads the agreements, and another one in turn.
+    """
     from benchmarks.workload_data import TOLERANCE
     from goco_mpi import LogisticRegression
 
@@ -32,7 +35,7 @@ def slowed_per_undisturbed(session: Session, repeats: int, ranks: tuple[int, ...
     x = rng.standard_normal((400_000, 60))
     y, pids = x @ rng.standard_normal(60) / 4.0 + rng.logistic(size=len(x)) > 0, session.comm.allgather(os.getpid())
 
-    def seconds(slowed: int | None) -> float:
+    def seconds(slowed: int | None) -> tuple[float, float]:
         stopper = None
         if slowed is not None and session.rank == session.size - 1:
             stopper = subprocess.Popen([sys.executable, "-S", "-c", STOPPER, str(pids[slowed])], stdin=subprocess.PIPE)
@@ -40,12 +43,14 @@ def slowed_per_undisturbed(session: Session, repeats: int, ranks: tuple[int, ...
         session.barrier()
         began_s = time.perf_counter()
         LogisticRegression(tol=TOLERANCE).fit(x, y)
-        own_s = 0.0 if session.rank == slowed else time.perf_counter() - began_s
+        own_s = time.perf_counter() - began_s
         session.barrier()
         if stopper is not None:
             stopper.communicate()
-        return float(max(session.comm.allgather(own_s)))
+        found = session.comm.allgather(own_s)
+        return max(one for rank, one in enumerate(found) if rank != slowed), max(found)
 
     seconds(None)
-    pairs = [(seconds(None), seconds(ranks[turn % len(ranks)] % (session.size - 1))) for turn in range(repeats)]
-    return [slowed_s / statistics.median(calm_s for calm_s, _ in pairs) for _, slowed_s in pairs]
+    pairs = [(seconds(None)[0], seconds(turn % 2 * (session.size // 2 - 1))) for turn in range(repeats)]
+    calm_s = statistics.median(calm_s for calm_s, _ in pairs)
+    return {who: [slowed[k] / calm_s for _, slowed in pairs] for k, who in enumerate(("the others", "all ranks"))}

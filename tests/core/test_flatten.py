@@ -52,7 +52,7 @@ class Network:
         layout, problem = lay_out(config, N_WORKERS), load_problem(config)
         self.method: Method[Any] = layout.method
         self.local_objectives = [problem.local_objective(layout, worker) for worker in range(N_WORKERS)]
-        self.places = [layout.context(worker, local) for worker, local in enumerate(self.local_objectives)]
+        self.places = layout.contexts(self.local_objectives, problem.train.n_rows)
         self.mixings = [layout.mixing(worker) for worker in range(N_WORKERS)]
         self.n_params = problem.objective.n_params
 
@@ -104,7 +104,9 @@ def test_every_method_continues_from_its_restored_state(name: str, half: int) ->
     # The restored states are copies, so the run that continued has not changed them.
     for params, other in zip(at_half, restored, strict=True):
         np.testing.assert_array_equal(params, other.params)
-    network.go(restored, range(half, 2 * HALF))
+    first = half - network.method.repeated_rounds(restored[0])
+    restored = [network.method.resumed(state, place) for state, place in zip(restored, network.places, strict=True)]
+    network.go(restored, range(first, 2 * HALF))
     for state, other in zip(states, restored, strict=True):
         np.testing.assert_array_equal(state.params, other.params)
     assert any(np.abs(state.params - params).max() > 0.0 for state, params in zip(states, at_half, strict=True))
