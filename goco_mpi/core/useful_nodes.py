@@ -11,7 +11,7 @@ ENTRIES_PER_PARAMETER = 8.0
 DENSE_PER_SPARSE = 5.0
 """Dense entries that take as long as a sparse one."""
 GAIN_OF_LARGE_NODE = 10.0
-"""Speed of a pass on a node with 16 cores or more, relative to one core."""
+"""Speed of a node with 16 cores or more, relative to one core. It is assumed from the projection for 128 cores."""
 
 
 def useful_nodes(n_entries: float, n_features: int, n_outputs: int, is_sparse: bool, speed: float = 1.0) -> int:
