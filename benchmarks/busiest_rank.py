@@ -36,17 +36,17 @@ class Work(NamedTuple):
     n_messages: int
 
 
-def launch(setup: Setup, n_ranks: int, names: list[str]) -> dict[str, Work]:
-    """Return the work for some workloads on ranks of one thread. They share the memory of the rows."""
+def launch(setup: Setup, n_ranks: int, name: str) -> Work:
+    """Return the work for a workload on ranks of one thread. They share the memory of the rows."""
     with tempfile.TemporaryDirectory() as folder:
-        for name in names:
-            x, y = load(name)
-            parts = {"data": x.data, "indices": x.indices, "indptr": x.indptr} if sp.issparse(x) else {"x": x}
-            for part, array in {**parts, "y": y, "shape": np.array(x.shape)}.items():
-                np.save(Path(folder, f"{name}.{part}.npy"), array)
-        program = ["-m", "benchmarks.busiest_rank", folder, str(min(setup.repeats, 2)), *names]
+        x, y = load(name)
+        parts = {"data": x.data, "indices": x.indices, "indptr": x.indptr} if sp.issparse(x) else {"x": x}
+        for part, array in {**parts, "y": y, "shape": np.array(x.shape)}.items():
+            np.save(Path(folder, part), array)
+        os.sync()  # the writing would slow down the fits
+        program = ["-m", "benchmarks.busiest_rank", folder, str(min(setup.repeats, 2))]
         printed = setup.output([*setup.mpiexec, "-n", str(n_ranks), sys.executable, *program], os.environ | YIELDING)
-    return {name: Work(*numbers) for name, numbers in json.loads(printed).items()}
+    return Work(*json.loads(printed))
 
 
 class Pauses:
@@ -76,8 +76,8 @@ class Pauses:
         return total
 
 
-def _mapped(stem: Path) -> tuple[Any, Any]:
-    arrays = {path.name.split(".")[1]: np.asarray(np.load(path, "r")) for path in stem.parent.glob(f"{stem.name}.*")}
+def _mapped(folder: Path) -> tuple[Any, Any]:
+    arrays = {path.stem: np.asarray(np.load(path, "r")) for path in folder.iterdir()}
     for array in arrays.values():
         array.reshape(-1)[::256].max()  # maps the pages
     if (x := arrays.get("x")) is None:
@@ -86,8 +86,8 @@ def _mapped(stem: Path) -> tuple[Any, Any]:
     return x, arrays["y"]
 
 
-def main(folder: str, repeats: str, *names: str) -> None:
-    """Fit each workload on this rank. Rank 0 prints the `Work`."""
+def main(folder: str, repeats: str) -> None:
+    """Fit the rows in a folder on this rank. Rank 0 prints the `Work`."""
     pauses, real_clock, start_s = Pauses(), time.perf_counter, time.perf_counter()
     vars(time).update(sleep=pauses, perf_counter=lambda: start_s + 1e-7 * (real_clock() - start_s))
     vars(os).update(sched_yield=pauses)
@@ -104,17 +104,15 @@ def main(folder: str, repeats: str, *names: str) -> None:
         return seconds, job_sums().counts.bytes_sent, job_sums().counts.messages_sent
 
     LogisticRegression().fit(np.arange(100.0)[:, None], np.arange(100) % 2)
-    found = {}
-    for name in names:
-        (x, y), fits = _mapped(Path(folder, name)), []
-        for _ in range(int(repeats)):
-            _, n_bytes, n_messages = counted()
-            pauses.polling_s()
-            began_s = time.process_time()
-            n_passes = int(LogisticRegression(tol=TOLERANCE).fit(x, y).n_iter_[0])
-            after = counted()
-            fits.append((after[0] - began_s, n_passes, after[1] - n_bytes, after[2] - n_messages))
-        found[name] = [max(numbers) for numbers in zip(*MPI.COMM_WORLD.allgather(min(fits)), strict=True)]
+    (x, y), fits = _mapped(Path(folder)), []
+    for _ in range(int(repeats)):
+        _, n_bytes, n_messages = counted()
+        pauses.polling_s()
+        began_s = time.process_time()
+        n_passes = int(LogisticRegression(tol=TOLERANCE).fit(x, y).n_iter_[0])
+        after = counted()
+        fits.append((after[0] - began_s, n_passes, after[1] - n_bytes, after[2] - n_messages))
+    found = [max(numbers) for numbers in zip(*MPI.COMM_WORLD.allgather(min(fits)), strict=True)]
     if MPI.COMM_WORLD.rank == 0:
         print(json.dumps(found))
 

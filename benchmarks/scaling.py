@@ -35,19 +35,19 @@ def measure(setup: Setup) -> Iterator[Row]:
 
 def of_ranks(setup: Setup) -> Iterator[Row]:
     """Yield the work of the busiest rank. The gain is a projection for nodes with a network without delay."""
-    alone = busiest_rank.launch(setup, 1, list(GAINS_OF_16_RANKS))
-    for n_ranks in RANKS:
-        for name, work in busiest_rank.launch(
-            setup, n_ranks, list(GAINS_OF_16_RANKS if n_ranks == 16 else DOUBLED)
-        ).items():
-            gain, aim = alone[name].seconds / work.seconds, GAINS_OF_16_RANKS[name]
+    for name, aim in GAINS_OF_16_RANKS.items():
+        for n_ranks in RANKS if name in DOUBLED else (16,):
+            # One rank is timed again each time, as the speed of a machine changes within minutes.
+            alone, work = (busiest_rank.launch(setup, n, name) for n in (1, n_ranks))
+            gain = alone.seconds / work.seconds
             yield {
                 "workload": name,
                 "ranks": str(n_ranks),
+                "one rank": f"{alone.seconds:.2f} s",
                 "busiest rank": f"{work.seconds:.2f} s",
                 "projected gain": f"{gain:.1f}",
                 "aim": f">= {aim:g}" + ", missed" * (gain < aim) if n_ranks == 16 else "",
-                "passes": str(work.n_passes),
+                "passes": f"{alone.n_passes} / {work.n_passes}",
                 "MB sent": f"{work.n_bytes / 1e6:.0f}",
                 "messages sent": str(work.n_messages),
             }

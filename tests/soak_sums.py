@@ -32,7 +32,7 @@ def experiment(rng: np.random.Generator, n_ranks: int, is_wide: bool) -> dict[st
         synthetic = {"n_samples": 1200, "n_features": 20_000, "density": 0.001, "n_classes": int(rng.choice([2, 2, 3]))}
         data = {"source": "synthetic_sparse", "synthetic": synthetic}
         model = {"kind": "logistic" if synthetic["n_classes"] == 2 else "softmax", "l2": 0.01}
-        model["l1"] = float(rng.choice([0.0, 0.0, 0.0, 0.001]))
+        model["l1"] = float(rng.choice([0.0, 0.0, 0.0, 0.002]))  # a weaker one has Hessians that take seconds
     return {
         "seed": int(rng.integers(2**31)),
         "data": data,

@@ -330,7 +330,8 @@ def measure_columns(problem: Problem) -> Sums[Columns]:
     if n_all > MAX_WHOLE:
         counts = yield _count_sum(problem, columns)  # whole numbers have no rounding errors
         used = np.flatnonzero(counts > 0.0)
-        columns = replace(columns, used=used, counts=counts[used].astype(np.float32))
+        columns = replace(columns, used=used, counts=np.empty(len(used), np.float32))
+        vectors.each(lambda own, part: np.copyto(own, counts[part]), columns.counts, used)
     while not columns.weight:
         total = yield _moment_sum(problem, columns)
         columns = yield from agreed(_with_moments(problem, columns, total))
@@ -359,7 +360,10 @@ def _moment_sum(problem: Problem, columns: Columns) -> Sum:
         rows, n_rows = found.rows, vectors.total(np.count_nonzero, found.rows.weights)
         weight, targets = vectors.total(np.sum, rows.weights), vectors.dot(rows.weights, rows.targets)
         numbers = [weight, targets, n_rows, rows.features.size, n_rows * (rows.features.dtype == np.float32)]
-        return found.term(np.append(column_sums(rows).T, numbers), 2)
+        sums, vector = column_sums(rows).T, vectors.empty(2 * rows.matrix.n_columns + len(numbers))
+        vectors.each(np.copyto, vector[: sums.size].reshape(sums.shape), sums)
+        vector[sums.size :] = numbers
+        return found.term(vector, 2)
 
     return Sum("moments", term)
 

@@ -5,10 +5,14 @@ Any process can therefore compute the draws of any worker, in any order and with
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import IntEnum
+from typing import cast
 
 import numpy as np
 from numpy.typing import NDArray
+
+from goco_mpi.core import threads, vectors
 
 
 class Purpose(IntEnum):
@@ -64,6 +68,26 @@ def stream(seed: int, purpose: Purpose, worker: int = 0, round_: int = 0) -> np.
 
 _DRAWS_PER_COUNT = 4
 """Random numbers that Philox makes from one value of its counter."""
+
+
+def many_uniforms(new_stream: Callable[[], np.random.Generator], n: int) -> NDArray[np.float64]:
+    """Return the first ``n`` numbers in [0, 1) of a `stream`, drawn by all threads.
+
+    Examples
+    --------
+    >>> found = many_uniforms(lambda: stream(1, Purpose.SAMPLE), 200_001)
+    >>> np.array_equal(found, stream(1, Purpose.SAMPLE).random(200_001))
+    True
+    """
+    out = vectors.empty(n)
+
+    def draw(part: slice) -> None:
+        rng = new_stream()
+        cast("np.random.Philox", rng.bit_generator).advance(part.start // _DRAWS_PER_COUNT)
+        rng.random(out=out[part])
+
+    threads.each(draw, vectors.parts(n), calls_blas=False)
+    return out
 
 
 def uniforms(seed: int, purpose: Purpose, round_: int, n_workers: int) -> NDArray[np.float64]:

@@ -7,8 +7,9 @@ from scipy.special import log_softmax
 
 from goco_mpi.core import objectives, threads
 from goco_mpi.core.objectives import WeightedRows, kernels
-from goco_mpi.core.objectives.gram import gram, symmetric
+from goco_mpi.core.objectives.gram import gram, lower_matrix, packed_triangle, symmetric
 from goco_mpi.core.objectives.matrix import Matrix
+from goco_mpi.core.solvers.inverse_factor import inverse_factor, inverse_of
 from goco_mpi.core.solvers.preconditioner import Preconditioner
 
 
@@ -75,3 +76,19 @@ def test_a_preconditioner_applies_the_matrix_of_its_formula(compiled, monkeypatc
         matrix = Preconditioner(np.ones((60, 1)), head, [factor], inverses, means, are_triangular)
         np.testing.assert_allclose(matrix.solve(vector[:, 0]), expected @ vector[:, 0], atol=1e-11)
         assert matrix.squared_norm(vector[:, 0]) == pytest.approx((vector.T @ expected @ vector).item())
+
+
+@pytest.mark.parametrize("compiled", [kernels.compiled, None], ids=["compiled", "numpy"])
+@pytest.mark.parametrize("size", [0, 1, 63, 64, 257, 401])
+def test_factors_from_a_packed_triangle_are_those_of_numpy(size, compiled, monkeypatch):
+    monkeypatch.setattr(kernels, "compiled", compiled)
+    rows = np.random.default_rng(size).standard_normal((2 * size, size))
+    matrix = rows.T @ rows
+    entries = packed_triangle(matrix)
+    np.testing.assert_array_equal(entries, matrix[np.tril_indices(size)])
+    np.testing.assert_array_equal(symmetric(entries, size), matrix)
+    np.testing.assert_array_equal(lower_matrix(entries, size), np.tril(matrix))
+    factor = inverse_factor(lower_matrix(entries, size))
+    np.testing.assert_allclose(factor, np.linalg.inv(np.linalg.cholesky(matrix)), atol=1e-13)
+    np.testing.assert_allclose(inverse_of(factor), np.linalg.inv(matrix), atol=1e-13)
+    assert not np.triu(factor, 1).any()

@@ -7,7 +7,7 @@ import sklearn.linear_model
 from sklearn.base import clone
 
 import goco_mpi
-from goco_mpi.core.solvers import preconditioner
+from goco_mpi.core.solvers import hessian_sums
 from goco_mpi.estimators.generalized_linear import LossRegressor
 
 RNG = np.random.default_rng(0)
@@ -65,8 +65,8 @@ def test_rank_and_singular_values_are_those_of_lapack(x, intercept):
 
 
 def test_several_targets_share_one_hessian(monkeypatch):
-    calls, gram = [], preconditioner.gram
-    monkeypatch.setattr(preconditioner, "gram", lambda *given, **named: calls.append(1) or gram(*given, **named))
+    calls, gram = [], hessian_sums.gram
+    monkeypatch.setattr(hessian_sums, "gram", lambda *given, **named: calls.append(1) or gram(*given, **named))
     goco_mpi.Ridge().fit(X, Y)
     assert len(calls) == 1
 

@@ -30,7 +30,7 @@ SAMPLED = {f"{SOLVERS}lbfgs.MIN_ENTRIES_FOR_SAMPLE": 0, f"{SOLVERS}lbfgs.MIN_SAM
 SLICED = {
     "goco_mpi.core.slices.MIN_SLICED": 0,
     "goco_mpi.core.objectives.matrix.ALWAYS_TILED_COLUMNS": 0,
-    f"{SOLVERS}preconditioner.MIN_SPREAD": 0,
+    f"{SOLVERS}hessian_sums.MIN_SPREAD": 0,
     f"{SOLVERS}hessian_plan.MAX_LAST_RESORT": 0,
     f"{SOLVERS}hessian_plan.MAX_JOINT": 0,
     **WIDE,

@@ -9,7 +9,7 @@ from mixed_ranks import Rank, Schedule, check, solve
 from small_problems import PROBLEMS, SLICED, Linear
 
 from goco_mpi.core.slices import Slices
-from goco_mpi.core.solvers import preconditioner
+from goco_mpi.core.solvers import hessian_sums
 from goco_mpi.core.solvers.lbfgs import LbfgsState
 from goco_mpi.core.solvers.solver import Start, minimize
 from goco_mpi.core.solvers.state import Watch
@@ -120,11 +120,11 @@ def test_ranks_with_the_result_only_get_its_outline():
 
 
 def test_each_team_factorises_some_classes():
-    with spy(preconditioner, "_factor") as factor:
+    with spy(hessian_sums, "_factor") as factor:
         solved(PROBLEMS["classes in slices"](0), 8)
         n_calls = factor.call_count
         factor.reset_mock()
-        with mock.patch.object(preconditioner, "MIN_SPREAD", 10**6):
+        with mock.patch.object(hessian_sums, "MIN_SPREAD", 10**6):
             problem = PROBLEMS["classes in slices"](0)
             problem.limits = {name: value for name, value in SLICED.items() if "MIN_SPREAD" not in name}
             solved(problem, 8)

@@ -457,6 +457,7 @@ static PyMethodDef methods[] = {
     {"dense_product", dense_product, METH_VARARGS, "Multiply dense rows, or their transpose, with a few vectors."},
     {"sparse_gram", sparse_gram, METH_VARARGS, "Add the weighted products of some CSR columns to a triangle."},
     {"add_triangle", add_triangle, METH_VARARGS, "Add some rows of a matrix to those of a triangle."},
+    {"spread_triangle", spread_triangle, METH_VARARGS, "Write a triangle into a square matrix."},
     {"factor_product", factor_product, METH_VARARGS, "Add W' W times a vector to out; return |W other|^2."},
     {"move_columns", move_columns, METH_VARARGS, "Add to some columns of a table, or copy them."},
     {"combine", combine, METH_VARARGS, "Compute sums of products of vectors in a range."},

@@ -1,4 +1,4 @@
-/* Move the numbers of some columns between a short table and a long one. See goco_mpi/core/standby/column_sets.py. */
+/* Move the numbers of some columns between a short table and a long one. See goco_mpi/core/standby/column_terms.py. */
 
 static inline __attribute__((always_inline)) void move_column(double *restrict column, double *restrict own,
                                                               Py_ssize_t width, int adds)

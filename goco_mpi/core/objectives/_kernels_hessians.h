@@ -95,6 +95,27 @@ static PyObject *add_triangle(PyObject *module, PyObject *args)
     return give_back(&buffers, Py_NewRef(Py_None));
 }
 
+/* Write a triangle into a square matrix, with zeros above it. */
+static PyObject *spread_triangle(PyObject *module, PyObject *args)
+{
+    PyObject *arrays;
+    Py_ssize_t size;
+    if (!PyArg_ParseTuple(args, "On", &arrays, &size))
+        return NULL;
+    TAKE("d", "!d");
+    const double *entries = view[0].buf;
+    double *row = view[1].buf;
+    if (size < 0 || 2 * length(&view[0]) != size * (size + 1) || length(&view[1]) != size * size)
+        return refuse(&buffers, "lengths of arrays do not fit");
+    Py_BEGIN_ALLOW_THREADS
+    for (Py_ssize_t n = 1; n <= size; entries += n++, row += size) {
+        memcpy(row, entries, (size_t)n * sizeof *row);
+        memset(row + n, 0, (size_t)(size - n) * sizeof *row);
+    }
+    Py_END_ALLOW_THREADS
+    return give_back(&buffers, Py_NewRef(Py_None));
+}
+
 /* For some rows W of a factor, add W' W vector to out, and return |W other|^2. Each row is read from memory once.
  * The first row has n_entries entries before its zeros, and each further row one more. */
 static inline __attribute__((always_inline)) double factor_rows(const double *row, Py_ssize_t n_rows, Py_ssize_t size,

@@ -109,11 +109,17 @@ def _add_products(block: NDArray[Any], total: Array) -> None:
         product = np.matmul(
             block[:, first:end].T, block[:, :end], out=spare_memory.empty((end - first, end), block.dtype)
         )
-        own = total[first * (first + 1) // 2 : end * (end + 1) // 2]
-        if kernels.compiled is None:
-            own += product[triangle(size)[first:end, :end]]
-        else:
-            kernels.compiled.add_triangle((product.reshape(-1), own), first, end)
+        _add_triangle(product, total, first)
+
+
+def _add_triangle(rows: NDArray[Any], total: Array, first: int) -> None:
+    """Add some rows of a matrix, from the ``first`` on and without later columns, to its `triangle`."""
+    end = first + len(rows)
+    own = total[first * (first + 1) // 2 : end * (end + 1) // 2]
+    if kernels.compiled is None:
+        own += rows[np.tri(len(rows), end, first, np.bool_)]
+    else:
+        kernels.compiled.add_triangle((rows.reshape(-1), own), first, end)
 
 
 @functools.lru_cache(maxsize=1)
@@ -124,9 +130,32 @@ def triangle(size: int) -> NDArray[np.bool_]:
 
 def symmetric(entries: Array, size: int) -> Array:
     """Return the symmetric matrix with these entries in its `triangle`."""
-    matrix = np.empty((size, size))
-    matrix[triangle(size)] = matrix.T[triangle(size)] = entries
+    matrix = lower_matrix(entries, size)
+
+    def mirror(first: int) -> None:
+        own = slice(first, first + PANEL)
+        matrix[:first, own] = matrix[own, :first].T
+        matrix[own, own] += np.tril(matrix[own, own], -1).T
+
+    threads.each(mirror, range(0, size, PANEL), calls_blas=False)
     return matrix
+
+
+def lower_matrix(entries: Array, size: int) -> Array:
+    """Return the matrix with these entries in its `triangle`, and zeros above it."""
+    matrix = vectors.empty(size, size)
+    if kernels.compiled is None:
+        matrix[triangle(size)], matrix[~triangle(size)] = entries, 0.0
+    else:
+        kernels.compiled.spread_triangle((np.ascontiguousarray(entries, np.float64), matrix.reshape(-1)), size)
+    return matrix
+
+
+def packed_triangle(matrix: Array) -> Array:
+    """Return the entries in the `triangle` of a square matrix."""
+    entries = vectors.zeros(len(matrix) * (len(matrix) + 1) // 2)
+    _add_triangle(matrix, entries, 0)
+    return entries
 
 
 def row_norms(matrix: Matrix, factors: Array) -> Array:

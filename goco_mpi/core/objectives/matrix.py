@@ -17,7 +17,7 @@ from goco_mpi.core.objectives import kernels
 from goco_mpi.core.objectives.features import Array, Buffers, Features, nbytes, view_of
 
 if TYPE_CHECKING:
-    from goco_mpi.core.objectives.tiles import Tiles
+    from goco_mpi.core.objectives.tiles import Stored, Tiles
 
 CACHED_BYTES = 3 << 17
 """Size of a block of rows that stays in the cache beside a copy of it."""
@@ -68,7 +68,11 @@ class Matrix:
             return None
         from goco_mpi.core.objectives.tiles import Tiles
 
-        return Tiles(self.features, self.copied)
+        def stored(rows: slice) -> Stored:
+            x = self.features if self.shift is None else self.copied(rows)
+            return x.data, x.indices, x.indptr[rows.start : rows.stop + 1] if self.shift is None else x.indptr
+
+        return Tiles(self.features, stored)
 
     @property
     def _is_tiled(self) -> bool:

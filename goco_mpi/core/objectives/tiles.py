@@ -31,6 +31,8 @@ from goco_mpi.core.objectives.features import Array, Features
 
 Wave = list[Callable[[], object]]
 """Tasks that may run at the same time."""
+Stored = tuple[NDArray[Any], NDArray[Any], NDArray[Any]]
+"""The data, indices and indptr of CSR rows. The first row may begin anywhere."""
 
 SIDE = 1 << 16
 ENTRY_BYTES = 4
@@ -46,7 +48,7 @@ class Tiles:
     Parameters
     ----------
     features : csr_array
-    block : callable (slice) -> csr_array
+    stored : callable (slice) -> Stored
         Returns the rows of a band as they are to be stored.
 
     Attributes
@@ -57,7 +59,7 @@ class Tiles:
         Size of the copy.
     """
 
-    def __init__(self, features: Features, block: Callable[[slice], Features]) -> None:
+    def __init__(self, features: Features, stored: Callable[[slice], Stored]) -> None:
         n_rows, n_columns = features.shape
         self._n_bands = max(len(threads.parts(n_rows, ENTRY_BYTES * features.nnz)), -(-n_rows // SIDE))
         self._bands = np.arange(self._n_bands + 1) * n_rows // self._n_bands
@@ -68,8 +70,8 @@ class Tiles:
         marks[frequent], self._n_slots = FIRST_SLOT + np.arange(len(frequent)), np.empty(n_rows, np.uint32)
 
         def count(band: int) -> int:
-            rows, own, n_slots = block(bands[band]), np.zeros(2 * n_stripes, np.int64), self._n_slots[bands[band]]
-            kernels.compiled.count_tiles((rows.data, rows.indices, rows.indptr, marks, own, n_slots))
+            own, n_slots = np.zeros(2 * n_stripes, np.int64), self._n_slots[bands[band]]
+            kernels.compiled.count_tiles((*stored(bands[band]), marks, own, n_slots))
             counts[band] = own.reshape(-1, 2)
             return int(n_slots.sum())
 
@@ -89,10 +91,9 @@ class Tiles:
         self._slots = np.empty(self._first_slots[-1], np.uint16)
 
         def fill(band: int) -> None:
-            rows, slots = block(bands[band]), self._slots[self._first_slots[band] :]
+            rows, slots = stored(bands[band]), self._slots[self._first_slots[band] :]
             cursors = (table[:-1].reshape(len(bands), -1)[band].copy() for table in (starts, value_starts))
-            stored = rows.data, rows.indices, rows.indptr
-            kernels.compiled.fill_tiles((*stored, marks, places, *cursors, entries, values, slots))
+            kernels.compiled.fill_tiles((*rows, marks, places, *cursors, entries, values, slots))
 
         threads.each(fill, range(len(bands)), calls_blas=False)
         self._arrays = entries, values, starts, value_starts, self._bands, self._stripes

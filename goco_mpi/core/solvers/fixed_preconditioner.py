@@ -22,7 +22,8 @@ from goco_mpi.core.objectives import LeastSquares, Objective, WeightedRows
 from goco_mpi.core.problem import Columns, Piece, Problem, measure_columns
 from goco_mpi.core.random_streams import Purpose, stream
 from goco_mpi.core.solvers.hessian_plan import plan_hessian
-from goco_mpi.core.solvers.preconditioner import Preconditioner, preconditioner
+from goco_mpi.core.solvers.hessian_sums import preconditioner
+from goco_mpi.core.solvers.preconditioner import Preconditioner
 from goco_mpi.core.standby.terms import Term, dense
 from goco_mpi.core.sums import Computation, Sum, Sums, agreed, computed_alone
 from goco_mpi.core.vectors import Array

@@ -9,9 +9,8 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core import threads
 from goco_mpi.core.objectives.penalties import Penalty
-from goco_mpi.core.solvers.preconditioner import PANEL, inverse_factor
+from goco_mpi.core.solvers.inverse_factor import inverse_factor, inverse_of
 from goco_mpi.core.vectors import Array
 
 Mask = NDArray[np.bool_]
@@ -54,21 +53,6 @@ def linear_change(point: Array, trial: Array, gradient: Array, penalty: Penalty)
     """Return the change of F from a point to a trial if its smooth part were linear."""
     assert penalty.l1 is not None
     return float(np.sum(gradient * (trial - point) + penalty.l1 * (np.abs(trial) - np.abs(point))))
-
-
-def inverse_of(factor: Array) -> Array:
-    """Return W' W for an inverse factor W, in all threads. Leading zeros of its columns are skipped."""
-    size = factor.shape[1]
-    out = np.empty((size, size))
-
-    def multiply(start: int) -> None:
-        end = min(start + PANEL, size)
-        rows = factor if factor[:start, start:end].any() else factor[start:]
-        panel = rows[:, start:end].T @ rows[:, :end]
-        out[start:end, :end], out[:start, start:end] = panel, panel[:, :start].T
-
-    threads.each(multiply, range(0, size, PANEL))
-    return out
 
 
 class Face:
@@ -127,7 +111,9 @@ def minimize_quadratic(hessian: Array, start: Array, gradient: Array, penalty: P
         try:
             if ridge != inverted_ridge or moves[free].sum() < max(moves.sum(), 0.7 * len(free)):
                 free, inverted_ridge = np.flatnonzero(moves), ridge
-                block = hessian[free][:, free] / norms[free] / norms[free, None]
+                block = hessian[free].take(free, axis=1)
+                block /= norms[free]
+                block /= norms[free, None]
                 np.fill_diagonal(block, 1.0 + ridge)
                 inverse = inverse_of(inverse_factor(block))
             face = Face(inverse, moves[free])

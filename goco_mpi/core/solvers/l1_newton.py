@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.objectives.gram import gram, row_cost, symmetric, triangle
+from goco_mpi.core.objectives.gram import gram, row_cost, symmetric
 from goco_mpi.core.objectives.passes import row_curvatures
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.solvers.l1_faces import Mask, minimize_quadratic
 from goco_mpi.core.solvers.l1_working_set import WorkingSet
 from goco_mpi.core.solvers.preconditioner import TINY
+from goco_mpi.core.standby.column_terms import concatenated
 from goco_mpi.core.sums import Sum, Sums
 from goco_mpi.core.vectors import Array
 
@@ -54,32 +57,63 @@ def newton_steps(problem: Problem, working: WorkingSet, chosen: Mask, point: Arr
     size, per_row = len(places), 1.0 + working.every.n_entries / working.every.n_rows
     whole = working.spread(point).reshape(-1, working.n_outputs)
 
+    in_set, outputs = np.divmod(places, working.n_outputs)
+    blocks = _blocks(working.every.used[working.places[in_set]], outputs)
+
     def term(piece: int) -> Array:
         found = problem.piece(piece, working.every)
-        table, rows = found.own(whole), found.rows
-        in_set, outputs = np.divmod(places, working.n_outputs)
-        columns = working.every.used[working.places[in_set]]
-
-        def products(columns: NDArray[np.intp], weights: Array) -> Array:
-            return symmetric(gram(rows.matrix, columns, np.arange(rows.n_rows), np.abs(weights)), len(columns))
-
-        if working.n_outputs == 1:
-            weights = np.abs(row_curvatures(problem.objective, table, rows)[:, 0])
-            return gram(rows.matrix, columns, np.arange(rows.n_rows), weights)
-        hessian = np.zeros((size, size))
-        groups = [(k, np.flatnonzero(outputs == k)) for k in np.unique(outputs).tolist()]
-        for number, (k, own) in enumerate(groups):
-            curvatures = row_curvatures(problem.objective, table, rows, k)
-            hessian[np.ix_(own, own)] = products(columns[own], curvatures[:, k])
-            for other_k, other in groups[:number]:
-                both, index = np.unique(np.append(columns[own], columns[other]), return_inverse=True)
-                block = -products(both, curvatures[:, other_k])[np.ix_(index[: len(own)], index[len(own) :])]
-                hessian[np.ix_(own, other)], hessian[np.ix_(other, own)] = block, block.T
-        return hessian[triangle(size)]
+        table, rows, parts = found.own(whole), found.rows, []
+        for k, own in itertools.groupby(blocks, lambda block: block.output):
+            weights = np.abs(row_curvatures(problem.objective, table, rows, k if working.n_outputs > 1 else None))
+            for block in own:
+                entries = gram(rows.matrix, block.columns, np.arange(rows.n_rows), weights[:, block.other].copy())
+                parts.append(entries if block.entries is None else entries.take(block.entries.ravel()))
+        return parts[0] if len(parts) == 1 else concatenated(parts)
 
     total = yield Sum("hessian", term, 1.5 + row_cost(per_row * working.n_outputs, size) / per_row)
-    hessian, squares = symmetric(total, size), working.columns.squares[places // working.n_outputs]
+    hessian, squares = _joined(total, blocks, outputs), working.columns.squares[in_set]
     lowest, diagonal = MIN_CURVATURE * (hessian.diagonal() / squares).max() * squares + TINY, np.zeros_like(point)
     diagonal[places] = np.maximum(hessian.diagonal(), lowest) + working.penalty.l2[places]
     np.fill_diagonal(hessian, diagonal[places])
     return NewtonSteps(working, chosen, hessian, diagonal)
+
+
+class _Block(NamedTuple):
+    """The second derivatives by the parameters of two outputs, from the `gram` of some columns.
+
+    Between different outputs these are only some ``entries`` of its triangle, and have the other sign.
+    """
+
+    output: int
+    other: int
+    columns: NDArray[np.intp]
+    entries: NDArray[np.intp] | None = None
+
+
+def _blocks(columns: NDArray[np.intp], outputs: NDArray[np.intp]) -> list[_Block]:
+    """Return the blocks on and below the diagonal, for parameters with these columns and outputs."""
+    blocks, of_outputs = [], {k: columns[outputs == k] for k in np.unique(outputs).tolist()}
+    for k, own in of_outputs.items():
+        blocks.append(_Block(k, k, own))
+        for other in (other for other in of_outputs if other < k):
+            both, index = np.unique(np.append(own, of_outputs[other]), return_inverse=True)
+            pair = index[: len(own), None], index[len(own) :]
+            row = np.maximum(*pair)
+            blocks.append(_Block(k, other, both, row * (row + 1) // 2 + np.minimum(*pair)))
+    return blocks
+
+
+def _joined(total: Array, blocks: list[_Block], outputs: NDArray[np.intp]) -> Array:
+    """Return the Hessian for the numbers of its blocks."""
+    if len(blocks) == 1:
+        return symmetric(total, len(outputs))
+    hessian, end = np.empty((len(outputs), len(outputs))), 0
+    for block in blocks:
+        own, other = np.flatnonzero(outputs == block.output), np.flatnonzero(outputs == block.other)
+        first, end = end, end + (len(own) * (len(own) + 1) // 2 if block.entries is None else block.entries.size)
+        if block.entries is None:
+            hessian[np.ix_(own, own)] = symmetric(total[first:end], len(own))
+        else:
+            between = -total[first:end].reshape(block.entries.shape)
+            hessian[np.ix_(own, other)], hessian[np.ix_(other, own)] = between, between.T
+    return hessian

@@ -18,9 +18,11 @@ from numpy.typing import NDArray
 from goco_mpi.core.objectives.fused import combine
 from goco_mpi.core.problem import MAX_WHOLE, Problem
 from goco_mpi.core.solvers.hessian_plan import HessianPlan, plan_hessian
-from goco_mpi.core.solvers.l1_faces import Face, Mask, inverse_of, linear_change, steepest
+from goco_mpi.core.solvers.hessian_sums import preconditioner
+from goco_mpi.core.solvers.inverse_factor import inverse_of
+from goco_mpi.core.solvers.l1_faces import Face, Mask, linear_change, steepest
 from goco_mpi.core.solvers.l1_working_set import WorkingProblem, WorkingSet, largest
-from goco_mpi.core.solvers.preconditioner import TINY, preconditioner
+from goco_mpi.core.solvers.preconditioner import TINY
 from goco_mpi.core.sums import Sums, agreed
 from goco_mpi.core.vectors import Array
 

@@ -29,8 +29,9 @@ from goco_mpi.core.slices import Slices, planned_slices
 from goco_mpi.core.solvers import checks
 from goco_mpi.core.solvers.checks import IdleCount
 from goco_mpi.core.solvers.hessian_plan import HessianPlan, plans_in_turn
+from goco_mpi.core.solvers.hessian_sums import preconditioner
 from goco_mpi.core.solvers.line_search import LineSearch
-from goco_mpi.core.solvers.preconditioner import Preconditioner, preconditioner
+from goco_mpi.core.solvers.preconditioner import Preconditioner
 from goco_mpi.core.solvers.state import Ending, Solution, SolverState
 from goco_mpi.core.solvers.step_history import StepHistory
 from goco_mpi.core.sums import Sums, agreed
