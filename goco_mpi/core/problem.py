@@ -207,6 +207,8 @@ class Problem:
     seed : int
     n_ranks : int
         Number of the ranks that share the work of a sum.
+    copies_may_differ : bool
+        Whether each holder of a piece has made its own copy, with its own rounding errors.
 
     Attributes
     ----------
@@ -224,9 +226,10 @@ class Problem:
         intercept: bool,
         seed: int = 0,
         n_ranks: int = 1,
+        copies_may_differ: bool = False,
     ) -> None:
         self.objective, self.n_pieces, self.intercept, self.n_ranks = objective, n_pieces, intercept, n_ranks
-        self.rows, self._seed = rows, seed
+        self.rows, self._seed, self.copies_may_differ = rows, seed, copies_may_differ
         self._pieces: dict[tuple[int, float], Piece] = {}
 
     def piece(self, piece: int, columns: Columns, fraction: float = 1.0) -> Piece:

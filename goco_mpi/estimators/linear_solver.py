@@ -78,8 +78,9 @@ def solve(
                 fits.append(TargetFit(**solver))
                 continue
             objective = loss.objective(n_features, intercept)
+            pieces, n_ranks = cache(partial(rows, target)), holders.n_ranks
             problem = Problem(
-                objective, cache(partial(rows, target)), holders.n_pieces, intercept, n_ranks=holders.n_ranks
+                objective, pieces, holders.n_pieces, intercept, n_ranks=n_ranks, copies_may_differ=n_ranks > 1
             )
             if solver is None:
                 solver = Start(np.zeros(objective.n_params) if start is None else _part(start, len(losses), target))

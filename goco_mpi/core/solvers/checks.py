@@ -20,6 +20,8 @@ from goco_mpi.core.vectors import Array
 
 ROUNDING = 1e-13
 """Relative change of the loss that may be a rounding error."""
+ROUNDINGS_OF_COPIES = 16.0
+"""Rounding errors by which the features of two holders may differ."""
 MAX_OVERESTIMATE, MAX_OVERESTIMATE_OF_ROUGH = 2.0, 1e3
 """Largest ratio of the preconditioner's curvature to the true one, if it should be accurate and if not."""
 MAX_STEPS = 2.0 * MAX_OVERESTIMATE_OF_ROUGH
@@ -40,6 +42,12 @@ def loss_noise(value: float | None, output_size: float, columns: Columns, n_outp
     value, of_outputs = abs(value or 0.0), 4.0 * EPSILON * output_size
     of_logarithms = EPSILON * columns.weight * (n_outputs > 1)
     return ROUNDING * value + of_outputs * (math.sqrt(value) + of_outputs) + of_logarithms
+
+
+def jump_of_loss(problem: Problem, columns: Columns, output_size: float) -> float:
+    """Return how much F may change when another holder computes a piece. It only matters for float32 rows."""
+    is_coarse = problem.copies_may_differ and columns.resolution > EPSILON
+    return ROUNDINGS_OF_COPIES * columns.resolution * output_size if is_coarse else 0.0
 
 
 @dataclass(frozen=True)

@@ -159,7 +159,8 @@ class L1State(SolverState):
         gradient = working.penalty.plus_gradient(trial, working.converter_from(found.columns)(found.gradient))
         value = found.loss + working.penalty.value(trial)
         rise = 0.0 if state.value is None else value - state.value
-        value, accepted = yield from agreed((value, math.isfinite(value) and rise <= state.noise))
+        noise = state.noise + checks.jump_of_loss(problem, working.every, course.output_size)
+        value, accepted = yield from agreed((value, math.isfinite(value) and rise <= noise))
 
         if not accepted:
             if state.is_warm and (state.value is None or course.n_rejected + 1 >= MAX_WARM_REJECTIONS):

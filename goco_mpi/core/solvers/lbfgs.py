@@ -178,7 +178,8 @@ class LbfgsState(SolverState):
         if move is Move.STEP:
             gradient_at = partial(problem.gradient, columns=state.columns, fraction=state.course.fraction)
             is_conjugate = state.quadratic and not state.has_whole_head
-            _count_sum(state, (yield from search.try_step(gradient_at, state.l2, state.noise, is_conjugate, slices)))
+            noise = state.noise + checks.jump_of_loss(problem, state.columns, state.course.output_size)
+            _count_sum(state, (yield from search.try_step(gradient_at, state.l2, noise, is_conjugate, slices)))
         elif move is Move.RENEW:
             state.matrix = None
         elif move is Move.LEAVE_SAMPLE:
