@@ -143,6 +143,10 @@ class FitRun(FitProgress):
                 self._due_s = self.seconds + max(MIN_PERIOD_S, PERIOD_PER_WRITE * joining_s)
         return state
 
+    def final_state(self) -> FitState:
+        """Return the state with the solvers of unfinished targets. The rank that writes may have skipped their end."""
+        return self.states, self.history
+
     def finish(self, table: Array, warnings: list[str]) -> None:
         """See `FitProgress`. The directory is complete when any rank returns."""
         self._status.update("ended", **self._numbers())

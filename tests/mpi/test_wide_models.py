@@ -1,5 +1,7 @@
 """Wide sparse models on real ranks. From four ranks on, the solver's vectors are in slices."""
 
+import time
+
 import numpy as np
 import pytest
 import scipy.sparse as sp
@@ -8,6 +10,7 @@ from sklearn.exceptions import ConvergenceWarning
 
 from goco_mpi import LogisticRegression, Ridge, train
 from goco_mpi.core import threads
+from goco_mpi.core.solvers.in_slices import SlicedState
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
@@ -43,9 +46,14 @@ def test_threads_on_ranks_give_the_models_of_scikit_learn(session, monkeypatch):
 
 
 @pytest.mark.mpi
-def test_an_unfinished_fit_continues_with_the_same_bits(session, tmp_path):
+def test_an_unfinished_fit_continues_with_the_same_bits(session, tmp_path, monkeypatch):
+    def late_to_join(state, made_whole=SlicedState.made_whole):
+        time.sleep(0.5 * (session.rank == 0 and state.n_passes >= 6))  # the others end without the rank that writes
+        return made_whole(state)
+
     out, expected = session.comm.bcast(tmp_path) / "fit", LogisticRegression(tol=1e-5).fit(X, Y > 0)
-    with pytest.warns(ConvergenceWarning):
+    with pytest.warns(ConvergenceWarning), monkeypatch.context() as patch:
+        patch.setattr(SlicedState, "made_whole", late_to_join)
         LogisticRegression(tol=1e-5, out=out, max_iter=6).fit(X, Y > 0)
     model = LogisticRegression(tol=1e-5, out=out).fit(X, Y > 0)
     assert (model.coef_.tobytes(), model.n_iter_) == (expected.coef_.tobytes(), expected.n_iter_)
