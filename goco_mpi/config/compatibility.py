@@ -28,7 +28,7 @@ def resolve(config: RunConfig) -> RunConfig:
     _check_effects(config)
     if method.exchange == "central":
         config = replace(config, topology=TopologyConfig(kind="star"))
-    standby = method.exchange == "standby"
+    standby = method.has_standby_holders
     if config.placement.kind == "uncoded" or not (method.coded or standby):
         config = replace(config, placement=ONE_COPY)
     elif standby:
@@ -65,7 +65,8 @@ def with_ranks(config: RunConfig, n_ranks: int, ranks_per_node: int = 1, max_cop
         If there are to be more copies of a shard than ranks, for methods with standby holders.
     """
     copies = config.placement.replication
-    standby = method_class(config.method.kind).exchange == "standby"
+    method = method_class(config.method.kind)
+    standby = method.has_standby_holders
     if copies is None:
         from goco_mpi.config.default_copies import default_copies  # only the rank that reads the experiment needs it
 
@@ -78,6 +79,8 @@ def with_ranks(config: RunConfig, n_ranks: int, ranks_per_node: int = 1, max_cop
     if config.data.shards is not None:
         return config
     n_shards = default_n_pieces(n_ranks, copies) if standby else max(config.data.n_shards, SHARDS_PER_RANK * n_ranks)
+    if standby and method.exchange == "gossip":
+        n_shards = n_ranks  # a holder computes all shards of an owner at once
     return replace(config, data=replace(config.data, shards=n_shards))
 
 
@@ -95,9 +98,9 @@ def has_effect(name: str, value: Any, kind: str) -> bool:
     """
     method = method_class(kind)
     if name.startswith("topology."):
-        return method.exchange == "gossip"
+        return method.exchange == "gossip" and not method.has_standby_holders
     if name.startswith("placement."):
-        if method.exchange == "standby":
+        if method.has_standby_holders:
             return name in ("placement.replication", "placement.ranks_per_node")
         return method.coded and name != "placement.ranks_per_node"
     return True
@@ -208,7 +211,7 @@ def _check_method(config: RunConfig) -> None:
             f"{kind} drops no gradients, so that inject.kind = '{config.inject.kind}' has no effect. Use 'slow' or "
             "'delays', which make ranks really slower."
         )
-    if method.exchange == "standby" and config.stop.on_lost_shard == "continue":
+    if method.has_standby_holders and config.stop.on_lost_shard == "continue":
         raise InputError(
             f"{kind} needs all data. Got stop.on_lost_shard = 'continue'. Leave it out: the run then ends when the "
             "last copy of a shard is lost."

@@ -11,7 +11,7 @@ from goco_mpi.core.standby import piece_holders
 
 def chooses_copies(config: RunConfig, n_ranks: int) -> bool:
     """Return whether `default_copies` decides on how many ranks each shard is."""
-    standby = method_class(config.method.kind).exchange == "standby"
+    standby = method_class(config.method.kind).has_standby_holders
     return standby and config.placement.replication is None and n_ranks > 1
 
 

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     import scipy.sparse as sp
 
     from goco_mpi.core.minibatches import Batch
+    from goco_mpi.core.share_models.grid import Grid
     from goco_mpi.core.solvers.fixed_preconditioner import FixedPreconditioner
 
 Array = NDArray[np.float64]
@@ -53,6 +54,8 @@ class Layout:
     method : Method
     code : Code or None
         The exact gradient code, for methods that use one.
+    grid : Grid or None
+        The groups of exact GOCO, from which its topology and placement follow.
     """
 
     config: RunConfig
@@ -61,6 +64,7 @@ class Layout:
     stragglers: StragglerModel
     method: Method[Any]
     code: Code | None = None
+    grid: Grid | None = None
 
     @property
     def n_workers(self) -> int:
@@ -121,6 +125,7 @@ class Layout:
             n_samples,
             self.config.seed,
             self.piece_holders,
+            grid=self.grid,
         )
 
     def contexts(self, local_objectives: Sequence[LocalObjective], n_samples: int = 0) -> list[WorkerContext]:
@@ -184,9 +189,13 @@ def lay_out(config: RunConfig, n_workers: int) -> Layout:
         If the config does not fit that number of workers.
     """
     config = with_ranks(config, n_workers)
-    graph, options, method = _topology(config, n_workers), config.method, method_class(config.method.kind)
-    standby = method.exchange == "standby"
-    holders = _piece_holders(config, n_workers).placement() if standby else _placement(config, n_workers)
+    options, method = config.method, method_class(config.method.kind)
+    grid = _grid(config, n_workers) if method.has_standby_holders and method.exchange == "gossip" else None
+    if grid is not None:
+        graph, holders = grid.topology, grid.placement()
+    else:
+        graph, standby = _topology(config, n_workers), method.exchange == "standby"
+        holders = _piece_holders(config, n_workers).placement() if standby else _placement(config, n_workers)
     code = codes.build(config.placement.kind, holders, config.seed) if method.exact else None
     chosen = method.from_options(options, graph, config.seed)
     if options.rates != "stated":
@@ -204,7 +213,7 @@ def lay_out(config: RunConfig, n_workers: int) -> Layout:
         paired_links=options.late_messages == "pairwise",
         abandons=method.exchange == "central" and _abandons(config, code, n_workers),
     )
-    layout = Layout(config, graph, holders, stragglers, chosen, code)
+    layout = Layout(config, graph, holders, stragglers, chosen, code, grid)
     _ = layout.encoding_weights  # which raises an error if a shard would never be used
     return layout
 
@@ -217,6 +226,13 @@ def _piece_holders(config: RunConfig, n_workers: int) -> PieceHolders:
         section.replication or default_copies(n_workers),
         ranks_per_node=section.ranks_per_node or 1,
     )
+
+
+def _grid(config: RunConfig, n_workers: int) -> Grid:
+    from goco_mpi.core.share_models.grid import Grid, share_holders
+
+    holders = _piece_holders(config, n_workers)
+    return Grid(share_holders(n_workers, holders.copies, holders.ranks_per_node), config.data.n_shards)
 
 
 def _placement(config: RunConfig, n_workers: int) -> Placement:
@@ -302,7 +318,7 @@ def needs_curvature(config: RunConfig) -> bool:
     """Return whether the learning rate follows from the curvature of the loss at the start."""
     if config.method.preconditioned:  # the sums for the preconditioner measure it
         return False
-    return config.method.learning_rate is None and method_class(config.method.kind).exchange != "standby"
+    return config.method.learning_rate is None and not method_class(config.method.kind).has_standby_holders
 
 
 def step_schedule(config: RunConfig, curvature: float) -> StepSchedule:

@@ -113,7 +113,7 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     given = {key: math.inf if value == "inf" else value for key, value in given.items()}  # as `to_dict` writes it
     method = _convert(given, options, "method.")
     tables = {key: table for key, table in _with_store(raw).items() if key != "method"}
-    if method_class(method.kind).exchange == "standby":  # its result does not depend on the partition
+    if method_class(method.kind).has_standby_holders:  # its result does not depend on the partition
         tables["data"] = {"partition": "in_order", **tables.get("data", {})}
     config = replace(_convert(tables, RunConfig), method=method)
     for name, key in keys_of(options).items():

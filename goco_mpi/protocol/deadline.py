@@ -58,6 +58,10 @@ class Deadline:
         """Return an automatic deadline for work that usually lasts ``seconds``."""
         return self._factor * seconds
 
+    def times(self, factor: float) -> Deadline:
+        """Return a new deadline that is so many times as long if it is automatic."""
+        return Deadline(None if self.learns else self.seconds, factor * self._factor, self.seconds)
+
     def observe(self, seconds: float) -> None:
         """Update an automatic deadline with one duration.
 

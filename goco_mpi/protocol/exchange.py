@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -156,6 +156,19 @@ class VectorExchange(Exchange):
     def must_flush(self) -> bool:
         """Whether earlier messages have to leave before the next one is sent."""
         return False
+
+    @property
+    def n_hops(self) -> int:
+        """Number of vectors that the rank sends in a round, each to other neighbours."""
+        return 1
+
+    def begin_hop(self, hop: int) -> None:
+        """Send to the neighbours of this hop, wait for them, and receive from them, until the next call."""
+        return
+
+    def pause(self, round_: int, has_news: Callable[[list[Received]], bool], action: Wait) -> Iterator[None]:
+        """Wait before a round in which the rank has nothing to compute. Each yield asks for the action."""
+        return iter(())
 
     @abstractmethod
     def send_buffer(self) -> Array:

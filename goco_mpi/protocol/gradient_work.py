@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Encoding, Gradient
+from goco_mpi.core.methods.base import Task
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.protocol.counters import GradientCounts
 
@@ -30,7 +31,7 @@ class FinishedGradient:
     step : int
         Step of the rank at whose start the gradient began.
     shards : list of int
-        Indices of the shards in it, with late_gradients = 'partial'.
+        Indices of the shards in it, with late_gradients = 'partial' or for a task.
     uses : int
         Number of local steps that have used it.
     """
@@ -83,15 +84,18 @@ class GradientWork:
         self._n_finished = 0
         self._finished: list[int] = []
         self._order: list[int] = []
+        self._task: Task | None = None
         self.counts = GradientCounts()
 
-    def start(self, params: Array, round_: int, step: int, encoding: Encoding | None = None) -> None:
-        """Begin the gradient at ``params``, with the weights of ``encoding`` if given.
+    def start(
+        self, params: Array, round_: int, step: int, encoding: Encoding | None = None, task: Task | None = None
+    ) -> None:
+        """Begin the gradient at ``params``, with the weights of ``encoding`` if given; or a ``task`` in its place.
 
         Then call `compute_block` until it returns False, and `finish`; or call `cut` at any time.
         """
         np.copyto(self._params, params)
-        self._step = step
+        self._step, self._task = step, task
         if encoding is not self._encoding:
             self._encoding = encoding
             self._local = self._own_local if encoding is None else self._own_local.reweighted(encoding.weights)
@@ -121,8 +125,9 @@ class GradientWork:
         return iter(())
 
     def _in_one_pass(self) -> Iterator[None]:
-        yield from self._drawn.gradient_blocks(self._params, self._vector)
-        yield from self._fill_time(1.0)
+        task = self._task
+        yield from self._drawn.gradient_blocks(self._params, self._vector) if task is None else task.blocks()
+        yield from self._fill_time(1.0 if task is None else task.work)
 
     def _shard_by_shard(self) -> Iterator[None]:
         self._vector[:] = 0.0
@@ -145,8 +150,9 @@ class GradientWork:
             counts.late_gradients += 1
             return self.last
         counts.gradients += 1
-        counts.shard_gradients += self._local.n_shards
-        finished = FinishedGradient(Gradient(self._vector, self._params), self._step)
+        shards = [] if self._task is None else self._task.shards
+        counts.shard_gradients += self._local.n_shards if self._task is None else len(shards)
+        finished = FinishedGradient(Gradient(self._vector, self._params, task=self._task), self._step, shards)
         if self.reuses_last:
             self._vector, self._spare = self._spare, self._vector
             self._params = np.empty_like(self._params) if self.last is None else self.last.gradient.params

@@ -8,6 +8,7 @@ time (`goco_mpi.simulate.timed`); a test can drive the rounds with a script.
 from __future__ import annotations
 
 import dataclasses
+import functools
 import math
 import operator
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -107,6 +108,8 @@ class RankRounds:
         The reason for which this rank has stopped the run.
     diverged : bool
         Whether this rank's parameters grew without bound.
+    is_idle : bool
+        Whether the rank has nothing to compute, and waits for news from its neighbours.
     encoding : Encoding or None
         Weights that replace those of the local objective; set when ranks fail.
     step_scale : float
@@ -136,7 +139,7 @@ class RankRounds:
         self.last = LastRound()
         self.counts = RunCounts()
         self.stop_reason: str | None = None
-        self.diverged = False
+        self.diverged = self.is_idle = False
         self.encoding: Encoding | None = None
         self.step_scale = 1.0
         self.local_loss = worker.context.local.loss
@@ -157,6 +160,15 @@ class RankRounds:
     def params(self) -> Array:
         """The parameters of this rank, shape (n_params,)."""
         return self._state.params
+
+    @property
+    def result(self) -> Array:
+        """The parameters that this rank would end with: `params`, or their average over the late rounds."""
+        return self.worker.method.result(self._state)
+
+    def merit(self) -> tuple[bool, float]:
+        """Return `Method.merit` of this rank."""
+        return self.worker.method.merit(self._state)
 
     def elapsed_at(self, time_s: float) -> float:
         """Return the seconds from the first round to a time, those before a resumed checkpoint included."""
@@ -282,6 +294,7 @@ class RankRounds:
                 gradient = yield from self._compute()
             else:
                 gradient = worker.gradients.last
+                yield from self._pause()
             if self._is_over():
                 break
             yield from self._exchange_and_mix(gradient)
@@ -306,6 +319,19 @@ class RankRounds:
             poll(self)
         return self.exchange.stopped
 
+    def _pause(self) -> Iterator[Action]:
+        """Wait as long as a round without a gradient would change nothing."""
+        if self._vectors is None:
+            return
+        began_s, has_news = self.clock(), functools.partial(self.worker.method.has_news, self._state)
+        for _ in self._vectors.pause(self.round, has_news, self._wait_action):
+            yield self._wait_action
+            self.is_idle = True
+            if self._is_over():
+                break
+        self.is_idle = False
+        self.counts.wait_s += self.clock() - began_s
+
     def _compute(self) -> Generator[Action, None, FinishedGradient | None]:
         """Compute the gradient at the current parameters; return the gradient for the local step.
 
@@ -314,7 +340,8 @@ class RankRounds:
         """
         gradients, exchange, action = self.worker.gradients, self.exchange, self._compute_action
         began_s, waited_s = self.clock(), self.counts.wait_s
-        gradients.start(self.params, self.round, self.counts.rounds, self._current_encoding())
+        task = self.worker.method.task(self._state)
+        gradients.start(self.params, self.round, self.counts.rounds, self._current_encoding(), task)
         action.until = began_s + self.worker.deadline.seconds
         while True:
             yield action
@@ -325,7 +352,7 @@ class RankRounds:
                 self.round = exchange.newest_round
                 if not self._is_over():
                     yield from self._exchange_and_mix(gradients.last, wait=False)
-            if self._is_over():
+            if self._is_over() or (task is not None and task.is_obsolete):
                 break
             if action.late:
                 if not gradients.reuses_last:
@@ -359,19 +386,16 @@ class RankRounds:
         last.step_size = step_size = self.worker.step_size(self.round) * self.step_scale
         if (vectors := self._vectors) is None:
             last.sent_s = self.clock()
+            yield from self._await_messages(wait)
         else:
             vector = None if gradient is None else gradient.gradient
             method.send(self._state, vector, step_size, self.round, vectors.send_buffer())
-            while vectors.must_flush:
-                self._wait_action.until = math.inf
-                yield self._wait_action
-            last.sent_s = self.clock()  # before sending, so that no message arrives before this time
-            vectors.start_send(self.round, self.counts.rounds)
-        if wait:
-            yield from exchange.wait(self.round, self._wait_action)
-        else:
-            self._wait_action.until = last.sent_s
-            yield self._wait_action
+            last.sent_s = yield from self._hop(vectors, wait)
+            for hop in range(1, vectors.n_hops):
+                inbox = vectors.received(self.round)[1]
+                vectors.begin_hop(hop)
+                method.relay(self._state, inbox, hop, vectors.send_buffer())
+                yield from self._hop(vectors, wait)
         last.waited_s = self.clock() if wait else last.sent_s
         last.sent_s += exchange.compute_s  # what was computed in the exchange comes first in the timeline
         if exchange.peer_left:
@@ -382,6 +406,8 @@ class RankRounds:
         if exchange.n_own_pieces and (exchange.work or self.work()) == 1.0:
             self.worker.gradients.count_pieces(len(exchange.computed), exchange.n_own_pieces)
         self.run_step(method.receive, self._state, own, inbox, self.worker.mixing, step_size)
+        if vectors is not None and vectors.n_hops > 1:
+            vectors.begin_hop(0)
         last.mixed_s = self.clock()
         counts = self.counts
         counts.compute_s += exchange.compute_s
@@ -396,6 +422,23 @@ class RankRounds:
             self.round = following
         for observe in self._after_round:
             observe(self)
+
+    def _hop(self, vectors: VectorExchange, wait: bool) -> Generator[Action, None, float]:
+        """Send the vector that the method has written, and take in the answers; return the time of sending."""
+        while vectors.must_flush:
+            self._wait_action.until = math.inf
+            yield self._wait_action
+        sent_s = self.clock()  # before sending, so that no message arrives before this time
+        vectors.start_send(self.round, self.counts.rounds)
+        yield from self._await_messages(wait)
+        return sent_s
+
+    def _await_messages(self, wait: bool) -> Iterator[Action]:
+        if wait:
+            yield from self.exchange.wait(self.round, self._wait_action)
+        else:
+            self._wait_action.until = -math.inf
+            yield self._wait_action
 
 
 def _overridden(observers: Sequence[Observer], name: str) -> list[Callable[[RankRounds], None]]:

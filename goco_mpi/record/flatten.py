@@ -17,7 +17,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-NOT_SAVED = ("WorkerContext", "Codec", "Computation")
+NOT_SAVED = ("WorkerContext", "Codec", "Computation", "HeldShares")
 """Classes of constant objects that follow from the experiment: `restore` takes one of each from a new state.
 
 They are given by name, so that ranks import the codecs only if their method uses them."""

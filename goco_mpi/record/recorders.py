@@ -72,7 +72,7 @@ class Snapshots(Observer):
     def _append(self, round_: int, time_s: float, rank: RankRounds) -> None:
         self.rounds.append(round_)
         self.times_s.append(time_s)
-        self.params.append(rank.params.copy())
+        self.params.append(rank.result.copy())
         self.costs.append(rank.cost())
 
 

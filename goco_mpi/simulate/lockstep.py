@@ -43,6 +43,7 @@ def run_in_lockstep(
     batch: Batch | None = None,
     observe: Observe = lambda round_, stacked_params: True,
     count: Count = lambda n_shard_gradients: None,
+    ended: Callable[[str | None, str | None], object] = lambda reason, warning: None,
 ) -> Array:
     """Run ``n_rounds`` rounds of a method and return all workers' parameters.
 
@@ -59,6 +60,8 @@ def run_in_lockstep(
         First parameters of every worker.
     late, batch, observe, count
         As in `goco_mpi.simulate.matrix_rounds.simulate`.
+    ended : callable (reason, warning)
+        Called at the end. The reason is None unless the method has ended the rounds itself.
 
     Returns
     -------
@@ -71,10 +74,10 @@ def run_in_lockstep(
     """
     states = [method.start(start, context) for context in contexts]
     works = [GradientWork(context.worker, context.local, stragglers, late, batch) for context in contexts]
-    deliver = _delivery(method, states, contexts, stragglers)
-    message_size = method.message_size(start.size)
+    *relayed, deliver = _deliveries(method, states, contexts, stragglers)
+    message_size = method.message_size_in(contexts[0])
     stacked_params = np.tile(start, (len(states), 1))
-    n_counted = 0
+    n_counted, best = 0, states[0]
     for t in range(n_rounds):
         if not observe(t, stacked_params):
             return stacked_params
@@ -86,19 +89,30 @@ def run_in_lockstep(
         n_shard_gradients = sum(work.counts.shard_gradients for work in works)
         count(n_shard_gradients - n_counted)
         n_counted = n_shard_gradients
+        for hop, of_hop_before in enumerate(relayed, 1):
+            inboxes, messages = of_hop_before(messages, t), [np.full(message_size, np.nan) for _ in states]
+            for state, inbox, message in zip(states, inboxes, messages, strict=True):
+                method.relay(state, inbox, hop, message)
         for state, message, inbox, mixing in zip(states, messages, deliver(messages, t), mixings, strict=True):
             method.receive(state, message, inbox, mixing, eta)
-        stacked_params = np.stack([state.params for state in states])
+        stacked_params = np.stack([method.result(state) for state in states])
         if not np.vdot(stacked_params, stacked_params) < DIVERGED_SQUARED_NORM:
             raise divergence(t, eta if method.steps else None)
+        best = max(states, key=method.merit)
+        if method.end_reason(best) is not None:
+            n_rounds = t + 1
+            break
+    if method.has_standby_holders:
+        stacked_params = np.tile(best.params, (len(states), 1))
     observe(n_rounds, stacked_params)
+    ended(method.end_reason(best), method.warning(best))
     return stacked_params
 
 
 def _gradient(method: Method[Any], state: State, work: GradientWork, t: int) -> Gradient | None:
     """Return the gradient that a worker uses in round ``t``: a new one, part of one, its last one, or None."""
     if method.needs_gradient(state, t):
-        work.start(state.params, t, t, method.encoding(state))
+        work.start(state.params, t, t, method.encoding(state), method.task(state))
         while work.compute_block():
             pass
         found = work.finish()
@@ -107,15 +121,16 @@ def _gradient(method: Method[Any], state: State, work: GradientWork, t: int) -> 
     return None if found is None else found.gradient
 
 
-def _delivery(
+def _deliveries(
     method: Method[Any], states: Sequence[State], contexts: Sequence[WorkerContext], stragglers: StragglerModel
-) -> Deliver:
-    """Return the function that delivers the messages of a round in the way that the method needs."""
+) -> list[Deliver]:
+    """Return a function for each hop of a round that delivers its messages in the way that the method needs."""
     if method.exchange == "allreduce":
-        return _average
+        return [_average]
     if method.exchange == "central":
-        return partial(_through_master, states[MASTER])
-    return _Edges(contexts, stragglers).deliver
+        return [partial(_through_master, states[MASTER])]
+    hops = zip(*(method.hops(context) for context in contexts), strict=True)
+    return [_Edges(contexts, places, stragglers).deliver for places in hops]
 
 
 def _average(messages: Sequence[Array], t: int) -> Iterator[list[Received]]:
@@ -135,10 +150,12 @@ def _through_master(master: State, messages: Sequence[Array], t: int) -> Iterato
 
 
 class _Edges:
-    """The newest message that each worker has received from each of its neighbours."""
+    """The newest message that each worker has received from each of its neighbours at some ``places``."""
 
-    def __init__(self, contexts: Sequence[WorkerContext], stragglers: StragglerModel) -> None:
-        edges = [(context.worker, neighbor) for context in contexts for neighbor in context.neighbors]
+    def __init__(
+        self, contexts: Sequence[WorkerContext], places: Sequence[Sequence[int]], stragglers: StragglerModel
+    ) -> None:
+        edges = [(one.worker, one.neighbors[place]) for one in contexts for place in places[one.worker]]
         self._dest, self._source = np.array(edges, dtype=np.int64).reshape(-1, 2).T
         self._stragglers = stragglers
         self._newest: list[tuple[int, Array | None]] = [(-1, None)] * len(edges)

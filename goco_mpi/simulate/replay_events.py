@@ -23,8 +23,8 @@ from goco_mpi.protocol.gradient_work import FinishedGradient
 from goco_mpi.record.events import NONE, EventLog, Events
 
 Array = NDArray[np.float64]
-_Sent = tuple[int, int]
-"""A message, as (sender, step of the sender)"""
+_Sent = tuple[int, int, int]
+"""A message, as (sender, step of the sender, hop)"""
 
 
 @dataclass(frozen=True, eq=False)
@@ -107,11 +107,11 @@ def replay_gossip(
     while ready:
         worker = workers[heapq.heappop(ready)[1]]
         if worker.message is None:
-            sent = worker.index, worker.step
-            worker.message = worker.send(step_size)
-            messages.add(sent, worker.message)
-            for other in waiting.pop(sent, []):
-                heapq.heappush(ready, (other.round, other.index))
+            worker.message = worker.send(step_size) if worker.hop == 0 else worker.relay()
+            for hop in range(len(worker.hops)) if worker.done else (worker.hop,):  # the last message goes to all
+                messages.add((worker.index, worker.step, hop), worker.message)
+                for other in waiting.pop((worker.index, worker.step, hop), []):
+                    heapq.heappush(ready, (other.round, other.index))
         if worker.done:
             continue
         needed = worker.inputs()
@@ -127,7 +127,7 @@ def replay_gossip(
                 f"The events are inconsistent: step {worker.step} of rank {worker.index} uses a message that depends "
                 "on this step."
             )
-    return np.stack([worker.state.params for worker in workers])
+    return np.stack([method.result(worker.state) for worker in workers])
 
 
 def replay_allreduce(
@@ -181,14 +181,14 @@ class _Messages:
 
     def __init__(self, workers: Sequence[_Worker]) -> None:
         self._uses_left = Counter(
-            (j, int(step))
+            (j, int(step), worker.hop_of[j])
             for worker in workers
             for j, column in worker.used_by_neighbor()
             for step in column
             if step != NONE
         )
         self._available = {
-            (j, step): message
+            (j, step, worker.hop_of[j]): message
             for worker in workers
             for j, (step, _, message) in worker.received.items()
             if step < workers[j].first
@@ -229,6 +229,10 @@ class _Worker:
         self.local = context.local
         self.method = method
         self.neighbors = context.neighbors
+        self.hops, self.hop = method.hops(context), 0
+        self.hop_of = {context.neighbors[place]: hop for hop, places in enumerate(self.hops) for place in places}
+        self.inbox: list[Received] = []
+        self.message_size = method.message_size_in(context)
         self.mixing = mixing
         self.events = events
         self.batch = batch
@@ -305,43 +309,57 @@ class _Worker:
         return RunError(f"The events of rank {self.index} are invalid: they {reason}.")
 
     def inputs(self) -> list[_Sent | None]:
-        """Return the message of each neighbour that the present step uses, or None."""
-        used = self.events.used[self.row]
-        return [None if step == NONE else (j, int(step)) for j, step in zip(self.neighbors, used, strict=True)]
+        """Return the message of each neighbour that the present hop uses, or None."""
+        used = [(self.neighbors[place], int(self.events.used[self.row, place])) for place in self.hops[self.hop]]
+        return [None if step == NONE else (j, step, self.hop) for j, step in used]
 
     def send(self, step_size: Callable[[int], float]) -> Array:
         """Compute the gradient at the present parameters, if any step uses it, and return the message of this step."""
-        params = self.state.params
         if self.step in self.last_use:
-            encoding = self.method.encoding(self.state)
-            local = self.local if encoding is None else self.local.reweighted(encoding.weights)
-            if self.batch is not None:
-                local = self.batch.of(local, self.index, self.step)
-            shards = self.events.finished_shards(self.last_use[self.step] - self.first)
-            if shards is None:
-                vector = local.gradient(params)
-            else:
-                terms = (local.gradient(params, shard) for shard in shards)
-                vector = sum(terms, start=np.zeros_like(params))
-            part = 1.0 if shards is None else len(shards) / local.n_shards
-            self.gradients[self.step] = Gradient(vector, params.copy(), part)
+            self.gradients[self.step] = self._gradient(
+                self.events.finished_shards(self.last_use[self.step] - self.first)
+            )
         point = int(self.events.points[self.row])
         gradient = None if point == NONE else self.gradients[point]
-        message = np.empty(self.method.message_size(params.size))
+        message = np.empty(self.message_size)
         self.method.send(self.state, gradient, 0.0 if self.done else step_size(self.round), self.round, message)
         if gradient is not None and self.last_use[point] == self.step:
             del self.gradients[point]
         return message
 
+    def _gradient(self, shards: list[int] | None) -> Gradient:
+        """Return the gradient of these shards, or of all, at the present parameters."""
+        params = self.state.params.copy()
+        if (task := self.method.task(self.state, shards or [])) is not None:
+            for _ in task.blocks():
+                pass
+            return Gradient(params, params, task=task)
+        encoding = self.method.encoding(self.state)
+        local = self.local if encoding is None else self.local.reweighted(encoding.weights)
+        if self.batch is not None:
+            local = self.batch.of(local, self.index, self.step)
+        if shards is None:
+            return Gradient(local.gradient(params), params)
+        vector = sum((local.gradient(params, shard) for shard in shards), start=np.zeros_like(params))
+        return Gradient(vector, params, len(shards) / local.n_shards)
+
+    def relay(self) -> Array:
+        """Return the message of a later hop."""
+        message = np.empty(self.message_size)
+        self.method.relay(self.state, self.inbox, self.hop, message)
+        return message
+
     def receive(
         self, messages: Sequence[Array | None], workers: Sequence[_Worker], step_size: Callable[[int], float]
     ) -> None:
-        """Process the messages of the neighbours, and go on to the next step."""
+        """Process the messages of the neighbours, and go on to the next hop or step."""
         assert self.message is not None
-        inbox = [
-            Received(message, 0 if message is None else self.round - self.round_of_message(workers[j], int(step)))
-            for j, step, message in zip(self.neighbors, self.events.used[self.row], messages, strict=True)
+        self.inbox = [
+            Received(message, 0 if sent is None else self.round - self.round_of_message(workers[sent[0]], sent[1]))
+            for sent, message in zip(self.inputs(), messages, strict=True)
         ]
-        self.method.receive(self.state, self.message, inbox, self.mixing, step_size(self.round))
+        self.hop = (self.hop + 1) % len(self.hops)
+        if self.hop == 0:
+            self.method.receive(self.state, self.message, self.inbox, self.mixing, step_size(self.round))
+            self.inbox, self.step = [], self.step + 1
         self.message = None
-        self.step += 1

@@ -49,6 +49,8 @@ class Simulation:
     preconditioner_set_up : PreconditionerSetUp or None
     end_reason : str or None
         The reason for which the method has ended the rounds before the last one.
+    warning : str or None
+        The method's doubt about the result.
 
     Raises
     ------
@@ -63,6 +65,7 @@ class Simulation:
         self._synchronous = self.layout.method.exchange == "allreduce"
         self._sent_bytes: list[int] = []  # in each round of a method whose messages have different sizes
         self.end_reason: str | None = None
+        self.warning: str | None = None
         self.local_objectives = [self.problem.local_objective(self.layout, worker) for worker in range(n_workers)]
         self.step_size = step_schedule(config, self._curvature() if needs_curvature(config) else 1.0)
         self.method = self.layout.method
@@ -113,7 +116,7 @@ class Simulation:
 
     def gradient_dissimilarity(self) -> float | None:
         """Return how much the shards' gradients at 0 differ; None if the method does not depend on it."""
-        return None if self.layout.method.exchange == "standby" else self.problem.gradient_dissimilarity()
+        return None if self.layout.method.has_standby_holders else self.problem.gradient_dissimilarity()
 
     @functools.cached_property
     def _pooled(self) -> WeightedRows:
@@ -123,10 +126,10 @@ class Simulation:
         """Return the number of bytes that all workers have sent before a round, headers included."""
         return sum(self._sent_bytes[:round_]) if self._sent_bytes else round_ * self._bytes_per_round
 
-    @property
+    @functools.cached_property
     def _bytes_per_round(self) -> int:
         n_workers = self.layout.n_workers
-        size = self.layout.method.message_size(self.problem.objective.n_params)
+        size = self.layout.method.message_size_in(self.layout.context(0, self.local_objectives[0]))
         if self._synchronous:
             return n_workers * (size + N_STATUS_NUMBERS) * 8
         topology = self.layout.topology
@@ -182,7 +185,11 @@ class Simulation:
             batch=batch(self.config),
             observe=observe,
             count=count,
+            ended=self._ended,
         )
+
+    def _ended(self, reason: str | None, warning: str | None) -> None:
+        self.end_reason, self.warning = reason, warning
 
     def _matrix_form(self) -> StackedMethod | None:
         """Return the matrix form of the method, ready for round 0; None if it has no such form."""
@@ -248,4 +255,5 @@ def simulate_experiment(
         stopped_by=simulation.end_reason or "rounds",
         gradient_dissimilarity=simulation.gradient_dissimilarity(),
         preparation=simulation.problem.preparation,
+        warning=simulation.warning,
     )

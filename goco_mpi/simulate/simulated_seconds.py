@@ -146,6 +146,7 @@ def simulate_in_time(
         stopped_by=reason,
         gradient_dissimilarity=simulation.gradient_dissimilarity(),
         preparation=simulation.problem.preparation,
+        warning=run.warning,
     )
     return TimedOutcome(outcome, run.n_events)
 

@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import functools
+import math
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar, Generic, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective, problem_of_shards
-from goco_mpi.core.methods.options import GossipOptions, MethodOptions
+from goco_mpi.core.methods.options import MESSAGE_DEADLINE, GossipOptions, MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.problem import CustomProblem, Problem
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.sums import Computation
 from goco_mpi.core.topology import Topology
+
+if TYPE_CHECKING:
+    from goco_mpi.core.share_models.grid import Grid
 
 Array = NDArray[np.float64]
 
@@ -62,6 +66,8 @@ class WorkerContext:
         The holders of all shards, for methods with ``exchange = 'standby'``.
     problem : Problem, optional
         In a simulation: the problem with the pieces of all workers.
+    grid : Grid, optional
+        The groups and hops of exact GOCO.
     """
 
     worker: int
@@ -76,6 +82,7 @@ class WorkerContext:
     seed: int = 0
     holders: PieceHolders | None = None
     problem: Problem | None = None
+    grid: Grid | None = None
 
     @functools.cached_property
     def terms(self) -> Problem | CustomProblem:
@@ -96,6 +103,32 @@ class Encoding:
     weights: Array
 
 
+class Task(ABC):
+    """The work of a round on some of a worker's shards, in place of a coded gradient. It has its result at the end.
+
+    Attributes
+    ----------
+    work : float
+        At the end: its duration relative to a gradient on the same shards.
+    """
+
+    work = 1.0
+
+    @property
+    @abstractmethod
+    def shards(self) -> list[int]:
+        """The shards, as positions among those that the worker holds."""
+
+    @property
+    @abstractmethod
+    def is_obsolete(self) -> bool:
+        """Whether the messages since its beginning have made the result needless."""
+
+    @abstractmethod
+    def blocks(self) -> Iterator[None]:
+        """Compute the result without a change of the worker's state, and yield after every block of work."""
+
+
 @dataclass(frozen=True, eq=False)
 class Gradient:
     """A coded gradient, and the parameters at which it was computed.
@@ -105,11 +138,14 @@ class Gradient:
     vector, params : ndarray of shape (n_params,)
     part : float
         Fraction of the worker's shards that are included.
+    task : Task or None
+        The finished work that takes the place of the vector.
     """
 
     vector: Array
     params: Array
     part: float = 1.0
+    task: Task | None = None
 
 
 S = TypeVar("S", bound=State)
@@ -135,6 +171,11 @@ class Method(ABC, Generic[S]):
         ``allreduce``: the mean over all workers, which waits for all.
         ``central``: messages between worker 0 and the others (`goco_mpi.core.methods.master`).
         ``standby``: the sum of `term` over all shards, without waiting for late workers.
+    has_standby_holders : bool
+        Whether each shard has an owner, and its other holders compute it only if the owner is late. The method then
+        places the shards itself, and all workers end with the parameters of one of them.
+    patience : float
+        A learned deadline for messages, relative to the work of a round.
     remembers : bool
         Whether the method itself uses a worker's previous gradient where the new one is late. Encoding weights then do
         not make up for late gradients.
@@ -165,6 +206,8 @@ class Method(ABC, Generic[S]):
     coded: ClassVar[bool] = True
     exact: ClassVar[bool] = False
     exchange: ClassVar[Literal["gossip", "allreduce", "central", "standby"]] = "gossip"
+    has_standby_holders: ClassVar[bool] = False
+    patience: ClassVar[float] = MESSAGE_DEADLINE
     remembers: ClassVar[bool] = False
     steps: ClassVar[bool] = True
     steps_along_gradient: ClassVar[bool] = True
@@ -184,6 +227,14 @@ class Method(ABC, Generic[S]):
         """Return the numbers in a message. By default it is one vector."""
         return n_params
 
+    def message_size_in(self, context: WorkerContext) -> int:
+        """Return the numbers in a message for the objective of a worker."""
+        return self.message_size(context.local.n_params)
+
+    def hops(self, context: WorkerContext) -> list[list[int]]:
+        """Return the neighbours of each hop of a round, by their positions. `relay` writes for the later hops."""
+        return [list(range(len(context.neighbors)))]
+
     @abstractmethod
     def start(self, params: Array, context: WorkerContext) -> S:
         """Return a worker's first state."""
@@ -195,6 +246,26 @@ class Method(ABC, Generic[S]):
     def encoding(self, state: S) -> Encoding | None:
         """Return the encoding weights for the next gradient; None: those of the worker's local objective."""
         return None
+
+    def task(self, state: S, shards: Sequence[int] | None = None) -> Task | None:
+        """Return the work that takes the place of the next gradient. A replay names its ``shards``."""
+        return None
+
+    def has_news(self, state: S, inbox: Sequence[Received]) -> bool:
+        """Return whether a round without a gradient is worth beginning, given the newest messages of all neighbours."""
+        return True
+
+    def relay(self, state: S, inbox: Sequence[Received], hop: int, out: Array) -> None:
+        """Take in the messages of the hop before, and write the message of this one."""
+        raise NotImplementedError
+
+    def result(self, state: S) -> Array:
+        """Return the parameters that the worker would end with."""
+        return state.params
+
+    def merit(self, state: S) -> tuple[bool, float]:
+        """Return a key that is largest for the best worker: whether it has ended, and minus its estimate of F - F*."""
+        return self.end_reason(state) is not None, -math.inf
 
     def counts(self, state: S) -> dict[str, int]:
         """Return what the method counts itself, by column of ``ranks.csv``."""
@@ -226,7 +297,7 @@ class Method(ABC, Generic[S]):
     def end_reason(self, state: S) -> str | None:
         """Return why more rounds would not improve the parameters: ``tolerance`` or ``no_progress``; None if they may.
 
-        All workers find that in the same round.
+        The first worker that finds a reason ends the run.
         """
         return None
 
@@ -272,7 +343,8 @@ class Method(ABC, Generic[S]):
         own : ndarray of shape (message_size,)
             The worker's own message.
         inbox : sequence of Received
-            The newest message of each neighbour. With ``exchange = 'allreduce'`` only the mean over all workers.
+            The newest message of each neighbour. With ``exchange = 'allreduce'`` only the mean over all workers. With
+            several `hops`, only the neighbours of the last one.
         mixing : Mixing
         step_size : float
         """
@@ -312,6 +384,10 @@ class Wrapper(Method[S]):
     def lose(self, state: S, context: WorkerContext, alive: NDArray[np.bool_]) -> None:
         """See `Method`."""
         self._inner.lose(self._inner_state(state), context, alive)
+
+    def result(self, state: S) -> Array:
+        """See `Method`."""
+        return self._inner.result(self._inner_state(state))
 
     def end_reason(self, state: S) -> str | None:
         """See `Method`."""

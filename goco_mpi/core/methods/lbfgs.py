@@ -69,6 +69,7 @@ class Lbfgs(Method[RoundState]):
     options = LbfgsOptions
     coded = False
     exchange = "standby"
+    has_standby_holders = True
     steps = False
     steps_along_gradient = False
     reaches_optimum = True

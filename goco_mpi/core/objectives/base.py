@@ -110,6 +110,14 @@ class Objective(ABC):
         """Return the intercept with which a solver starts. For a regression it predicts the mean target."""
         return float(self.link(np.array(mean_target))) if self.is_regression else 0.0
 
+    def first_outputs(self, targets: Array) -> Array:
+        """Return the outputs at which Newton's method first expands the losses, shape (n_rows, n_outputs)."""
+        return np.zeros((len(targets), self.n_outputs))
+
+    def nearest(self, outputs: Array, earlier: Array, reach: float) -> Array:
+        """Return the nearest outputs whose curvature is within a factor of about exp(reach) of that at earlier ones."""
+        return np.minimum(np.maximum(outputs, earlier - reach), earlier + reach)
+
     def link(self, means: Array) -> Array:
         """Return the outputs with which a regression predicts these values."""
         return means

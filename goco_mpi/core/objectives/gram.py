@@ -18,6 +18,8 @@ Index = NDArray[np.intp]
 
 MATRIX_SPEED = 30
 """Products per second in a product of dense matrices, relative to single ones in a pass over rows."""
+SPARSE_ENTRY = 3.0
+"""Time of a sparse entry in a gradient, relative to a dense one."""
 MIN_BLOCK_ROWS, PANEL = 512, 128
 MIN_MEMORY_FOR_RESULTS = 1 << 25
 """Bytes that the matrices of all tasks may take, however small the rows are."""
@@ -26,6 +28,18 @@ MIN_MEMORY_FOR_RESULTS = 1 << 25
 def row_cost(n_entries: float, size: int) -> float:
     """Return the work for a row with so many entries in the ``size`` columns, in entries of a pass over rows."""
     return min(float(n_entries) ** 2, size * (4.0 + size / MATRIX_SPEED))
+
+
+def product_passes(n_entries: float, size: int, n_outputs: int) -> float:
+    """Return the time of one `gram` relative to a gradient on the same rows, within a factor of about two.
+
+    Examples
+    --------
+    >>> round(product_passes(14, 124, 1)), round(product_passes(100, 101, 1))
+    (5, 7)
+    """
+    per_entry = 1.0 if 2 * n_entries > size else SPARSE_ENTRY
+    return row_cost(n_entries + 1.0, size) / (per_entry * max(n_entries, 1.0) * n_outputs**0.5)
 
 
 def gram(

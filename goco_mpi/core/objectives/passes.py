@@ -133,6 +133,12 @@ class GradientPass:
         outputs *= weights[:, None]
         return 0.0 if losses is None else float(weights @ losses), outputs.sum(axis=0)
 
+    @classmethod
+    def weigh(cls, objective: Objective, outputs: Array, rows: WeightedRows) -> float:
+        """Replace the outputs of all rows by weighted residuals, and return the loss."""
+        intercepts = np.zeros(objective.n_outputs)
+        return cls(objective, intercepts, rows, None)._weigh(outputs, slice(None), intercepts)[0]
+
     def _of_tiles(self, tiles: Tiles, in_steps: bool) -> Iterator[Wave]:
         assert self._out is not None  # see _waves
         matrix, n_outputs = self._rows.matrix, self._objective.n_outputs

@@ -41,6 +41,17 @@ class Tweedie(Objective):
         """See `Objective`."""
         return super().first_intercept(mean_target if mean_target > 0.0 or self.quadratic else 1.0)
 
+    def first_outputs(self, targets: Array) -> Array:
+        """See `Objective`. Each row predicts its own target, but at least a tenth of their mean."""
+        return self.link(np.maximum(targets, 0.1 * float(np.maximum(targets, 0.0).mean()) or 0.5))[:, None]
+
+    def nearest(self, outputs: Array, earlier: Array, reach: float) -> Array:
+        """See `Objective`. Without a logarithm in the link, outputs move by factors and stay above 0."""
+        reach /= max(1.0, abs(2.0 * self._is_log - self.power))
+        if self._is_log:
+            return super().nearest(outputs, earlier, reach)
+        return np.clip(outputs, earlier * np.exp(-reach), earlier * np.exp(reach))
+
     def target_error(self, targets: Array) -> str | None:
         """See `Objective`."""
         lowest = targets.min(initial=1.0)

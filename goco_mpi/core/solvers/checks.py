@@ -26,6 +26,8 @@ MAX_OVERESTIMATE, MAX_OVERESTIMATE_OF_ROUGH = 2.0, 1e3
 """Largest ratio of the preconditioner's curvature to the true one, if it should be accurate and if not."""
 MAX_STEPS = 2.0 * MAX_OVERESTIMATE_OF_ROUGH
 """Steps ahead. They reach the end of an outlier's curvature even if an overestimate shortens them."""
+SEPARATED = 1e-12
+"""Loss of a classification, relative to the first one, at which all rows are classified without doubt."""
 DEPENDENT = 1e12
 """Inflation of the variance of a coefficient from which a message names its column."""
 
@@ -114,7 +116,12 @@ def check_curvature(
 
 def unbounded(column: int, columns: Columns) -> str:
     """Return the warning for a coefficient whose curvature keeps falling."""
-    if columns.has_intercept and column == columns.n_all - 1:
+    return unbounded_column(column, columns.has_intercept and column == columns.n_all - 1)
+
+
+def unbounded_column(column: int, is_intercept: bool) -> str:
+    """Return the same for a column that may be the intercept."""
+    if is_intercept:
         return "An intercept grows without bound: a class has no weight or is separable, or all counts are 0."
     return (
         f"The coefficient of feature {column} does not settle: it separates the targets of some rows, or has extreme "

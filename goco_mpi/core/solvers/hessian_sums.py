@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core import threads, vectors
-from goco_mpi.core.objectives.gram import gram, lower_matrix, packed_triangle, symmetric
+from goco_mpi.core.objectives.gram import gram, lower_matrix, packed_triangle, product_passes, symmetric
 from goco_mpi.core.objectives.passes import row_curvatures
 from goco_mpi.core.problem import Columns, Piece, Problem
 from goco_mpi.core.random_streams import many_uniforms
@@ -135,8 +135,9 @@ class _Hessian:
 
     @property
     def work(self) -> float:
-        products = self.plan.product_rounds * (self.plan.fraction if self.is_sampled else 1.0)
-        return self.fraction * (1.5 + products / (self.n_blocks if self.are_blocks_equal else 1))
+        columns, n_outputs = self.columns, self.problem.objective.n_outputs
+        block = product_passes(columns.n_entries / columns.n_rows, len(self.plan.head), n_outputs)
+        return self.fraction * (1.5 + self.n_sent * block * (self.plan.fraction if self.is_sampled else 1.0))
 
     def curvatures(self, piece: int) -> tuple[Piece, Array]:
         """Return a piece, and the weighted second derivatives of its rows."""
@@ -207,12 +208,12 @@ class _Hessian:
         n_outputs, l2, size = self.problem.objective.n_outputs, self.l2[self.head], len(self.plan.head)
         limit = MAX_INFLATION_OF_SINGLE if self.is_single else MAX_INFLATION
         if self.plan.is_joint:
-            joint, squares = _joined([symmetric(block, size) for block in blocks], n_outputs)
-            found = [_factor(joint, np.repeat(l2, n_outputs), limit)]
+            joint, squares = joined_classes([symmetric(block, size) for block in blocks], n_outputs)
+            found = [checked_factor(joint, np.repeat(l2, n_outputs), limit)]
         else:
             n, squares = 1 if self.are_blocks_equal else n_outputs, np.arange(1, size + 1).cumsum() - 1
             squares = np.array([block[squares] for block in blocks]).T
-            found = yield from _each_factor(lambda k: _factor(lower_matrix(blocks[k], size), l2, limit), n, size)
+            found = yield from _each_factor(lambda k: checked_factor(lower_matrix(blocks[k], size), l2, limit), n, size)
             found *= n_outputs // n
         return [factor for factor, _ in found], [is_exact for _, is_exact in found], squares
 
@@ -234,7 +235,7 @@ class _Hessian:
 
 
 def _each_factor(factor: Callable[[int], tuple[Array, bool]], n: int, size: int) -> Sums[list[tuple[Array, bool]]]:
-    """Return the `_factor` of ``n`` classes. Each team of ranks computes some large ones."""
+    """Return the `checked_factor` of ``n`` classes. Each team of ranks computes some large ones."""
     team: Team = yield Team()
     if n == 1 or team.n_parts == 1 or size < MIN_SPREAD:
         return threads.each(factor, range(n))
@@ -252,7 +253,7 @@ def _each_factor(factor: Callable[[int], tuple[Array, bool]], n: int, size: int)
     return threads.each(unpacked, range(n), calls_blas=False)
 
 
-def _joined(between: list[Array], n_classes: int) -> tuple[Array, Array]:
+def joined_classes(between: list[Array], n_classes: int) -> tuple[Array, Array]:
     """Return the Hessian of all classes, and its diagonal, from the negated blocks between different classes.
 
     Adding a number to all classes has no curvature. It gets one here, and `Preconditioner` removes it from the steps.
@@ -270,7 +271,7 @@ def _joined(between: list[Array], n_classes: int) -> tuple[Array, Array]:
     return matrix, diagonal
 
 
-def _factor(hessian: Array, l2: Array, max_inflation: float) -> tuple[Array, bool]:
+def checked_factor(hessian: Array, l2: Array, max_inflation: float) -> tuple[Array, bool]:
     """Return the inverse Cholesky factor of a Hessian, and False if its columns depend too much on each other.
 
     Only its lower triangle is read, and the penalty is added to it. There is always a factor, as another rank may find

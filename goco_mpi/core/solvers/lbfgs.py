@@ -59,8 +59,6 @@ FIRST_DAMPING, MAX_DAMPING = 0.1, 1.0
 """Curvature that a row gains after rejected steps, relative to its part of the remaining error."""
 PASSES_PER_PLAN = 120
 """Passes after which the next plan for the Hessian is tried; half as many unless the data are wide."""
-SEPARATED = 1e-12
-"""Loss of a classification, relative to the first one, at which all rows are classified without doubt."""
 
 
 class Move(Enum):
@@ -343,7 +341,7 @@ def _move_at_new_point(
     if course.fraction < 1.0:
         is_done = (yield from _is_within(state, slices, SAMPLE_TOLERANCE)) or course.n_sample_steps >= MAX_SAMPLE_STEPS
         return (yield from _move_after_last_step(state, problem, tolerance)) if is_done else Move.STEP
-    if state.classifies and state.value <= SEPARATED * course.first_value and not _has_penalty(state, problem):
+    if state.classifies and state.value <= checks.SEPARATED * course.first_value and not _has_penalty(state, problem):
         return Ending(False, checks.SEPARABLE)
     if course.n_failed_checks and not course.age:
         return Move.STEP  # only another step shows whether the curvature goes on falling
@@ -456,7 +454,7 @@ def _ending(state: LbfgsState, problem: Problem, tolerance: float) -> Sums[Endin
     columns, matrix = state.columns, state.matrix
     assert matrix is not None
     if not (yield from _is_converged(state, problem.slices, tolerance)):
-        is_separated = state.classifies and state.value <= math.sqrt(SEPARATED) * state.course.first_value
+        is_separated = state.classifies and state.value <= math.sqrt(checks.SEPARATED) * state.course.first_value
         return Ending(
             False, checks.SEPARABLE if is_separated else checks.stalled(columns, matrix, state.course.plan.head)
         )

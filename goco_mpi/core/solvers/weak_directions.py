@@ -71,6 +71,8 @@ class WeakDirections:
         X' X of all rows.
     resolution : float
         Relative rounding error of the stored features.
+    weak : float
+        Eigenvalue, relative to the largest one, below which a direction is weak.
 
     Attributes
     ----------
@@ -78,10 +80,10 @@ class WeakDirections:
         Whether the `directions` that are left are the null space.
     """
 
-    def __init__(self, products: Array, resolution: float) -> None:
+    def __init__(self, products: Array, resolution: float, weak: float = WEAK) -> None:
         self._norms = np.sqrt(np.where(products.diagonal() > 0.0, products.diagonal(), 1.0))
         values, vectors = np.linalg.eigh(products / self._norms / self._norms[:, None])
-        is_strong = values > WEAK * values[-1]
+        is_strong = values > weak * values[-1]
         self._strong = vectors[:, is_strong] / np.sqrt(values[is_strong])  # X times these is orthonormal
         self._weak = vectors[:, ~is_strong]
         self._null = max(NULL * float(np.sqrt(values[-1])), resolution)
@@ -103,18 +105,18 @@ class WeakDirections:
         self._weak = weak[:, ~is_strong]
         self.is_done = bool(is_strong.all()) or (uncertain <= self._null**2 and not is_strong.any())
 
-    def factor(self, l2: Array, has_intercept: bool) -> Array:
+    def factor(self, l2: Array, n_intercepts: int) -> Array:
         """Return W, for which W' W inverts the Hessian with this penalty outside the null space."""
         size, rank = self._strong.shape
         if not rank:
             return np.zeros((0, size))
         lengths = np.linalg.norm(self._strong, axis=0)
         root = np.linalg.inv(np.hstack([self._strong / lengths, self._weak]))[:rank] / lengths[:, None]
-        basis = np.eye(size) if rank == size else self._basis(has_intercept)
+        basis = np.eye(size) if rank == size else self._basis(n_intercepts)
         stacked = np.vstack([root @ basis, ((np.sqrt(l2) / self._norms)[:, None] * basis)[l2 > 0.0]])
         return np.ascontiguousarray(np.linalg.inv(np.linalg.qr(stacked, mode="r")).T @ (basis.T / self._norms))
 
-    def _basis(self, has_intercept: bool) -> Array:
+    def _basis(self, n_intercepts: int) -> Array:
         """Return a basis of the coefficients that are orthogonal to the null space in the units of the data.
 
         In these units the rounding errors of a tiny column would outweigh all else. Each null vector is therefore
@@ -122,7 +124,7 @@ class WeakDirections:
         """
         import scipy.linalg
 
-        n_null, counted = self._weak.shape[1], slice(-1 if has_intercept else None)
+        n_null, counted = self._weak.shape[1], slice(-n_intercepts or None)
         logs = np.log(self._norms) - np.log(self._norms.min())
         preference = np.exp(-logs / max(1.0, logs.max() / np.log(MAX_PREFERENCE)))
         errors = np.minimum(self._null * np.linalg.norm(self._strong, axis=1), 1e-3)[:, None]

@@ -10,7 +10,8 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.latest_values import LatestValues
-from goco_mpi.core.methods.options import GRADIENT_DEADLINE, MESSAGE_DEADLINE
+from goco_mpi.core.methods import WorkerContext
+from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.mpi.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.deadline import FIRST_GOSSIP_S, Deadline
@@ -19,10 +20,11 @@ from goco_mpi.protocol.gossip.master_exchange import MasterExchange
 
 
 def connect_gossip(
-    session: Session, layout: Layout, message_size: int, with_loss: bool
+    session: Session, layout: Layout, context: WorkerContext, with_loss: bool
 ) -> tuple[GossipExchange, GossipTransport]:
     """Return the exchange with the neighbours or the master, with its transport. Collective."""
     config, kind = layout.config, layout.method.exchange
+    message_size = layout.method.message_size_in(context)
     exchange: GossipExchange
     losses = LatestValues(session.size) if with_loss else None
     n_values = 0 if losses is None else losses.entries.size
@@ -51,10 +53,11 @@ def connect_gossip(
         )
     else:
         options = GossipOptions(
-            Deadline(config.method.message_deadline_s, MESSAGE_DEADLINE, FIRST_GOSSIP_S),
+            Deadline(config.method.message_deadline_s, layout.method.patience, FIRST_GOSSIP_S),
             losses,
             layout.topology.diameter if layout.method.in_step else None,
             restarts=fault_tolerant and layout.method.restarts,
+            hops=layout.method.hops(context),
         )
         exchange = GossipExchange(session.rank, transport.neighbors, message_size, options, time.perf_counter)
     transport.attach(exchange)

@@ -37,6 +37,7 @@ class _End(NamedTuple):
     diverged: bool
     warning: str | None
     is_mixed: bool
+    merit: tuple[bool, float]
 
 
 def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: Path | None) -> Outcome | None:
@@ -54,16 +55,26 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     layout, config = problem.layout, problem.layout.config
     # Each collective call waits for the slowest rank, so that one carries all of this.
     ends: list[_End] = session.comm.allgather(
-        _End(session.rank, rank.round, rank.stop_reason, rank.diverged, rank.warning(), rank.exchange.is_mixed)
+        _End(
+            session.rank,
+            rank.round,
+            rank.stop_reason,
+            rank.diverged,
+            rank.warning(),
+            rank.exchange.is_mixed,
+            rank.merit(),
+        )
     )
     _check_divergence(session, run, ends)
-    equal = layout.method.exchange == "standby"
+    equal = layout.method.has_standby_holders
     # A solver that has ended has the result, even if a rank that rounds differently has taken more rounds.
-    newest = max(range(len(ends)), key=lambda place: (ends[place].reason in SOLVER_ENDS, ends[place].round))
+    newest = max(range(len(ends)), key=lambda place: (ends[place].merit, ends[place].round))
     if equal:
         losses, params = broadcast(session.comm, (losses, rank.params), newest)
         rank.adopt(params)
     stopped_by, last_round = _first_reason(ends, config.rounds)
+    if layout.grid is not None and ends[newest].reason in SOLVER_ENDS:
+        stopped_by = str(ends[newest].reason)
     if equal and last_round != ends[newest].round:  # the last row of the history has these parameters
         losses[last_round] = losses.get(ends[newest].round, np.nan)
     if recorders.checkpoints is not None:
@@ -77,7 +88,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     if recorders.failures is not None and survivors is not None:
         local = recorders.failures.with_new_owners(session.rank, survivors)
     history = evaluate.history(session, local, recorders.snapshots, {} if failed else losses, equal)
-    stacked_params = stack(session, rank.params, equal, scratch)
+    stacked_params = stack(session, rank.result, equal, scratch)
     gathered = session.comm.gather((_counts(session, run), recorders.failures.noticed if recorders.failures else {}))
     if recorders.checkpoints is not None and session.root:
         recorders.checkpoints.clean_up()  # all ranks have written their parts

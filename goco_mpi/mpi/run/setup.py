@@ -17,7 +17,7 @@ from goco_mpi.config.layout import Layout, batch, needs_curvature, step_schedule
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import objectives
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
-from goco_mpi.core.methods import State
+from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
@@ -163,7 +163,7 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
     # Connect after everything that may fail: a transport has posted receives, which only its end completes.
     with_loss = config.stop.target_loss is not None or any(observer.needs_loss for observer in control.observers)
     with_loss = session.comm.allreduce(with_loss, MPI.LOR)
-    exchange, transport = _connect(session, layout, layout.method.message_size(local.n_params), with_loss)
+    exchange, transport = _connect(session, layout, context, with_loss)
     if resume_point is not None:
         exchange.checkpoint_id = exchange.newest_checkpoint_id = resume_point.newest_id
     recorders = _recorders(session, problem, exchange, files)
@@ -176,6 +176,10 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
         _gradient_deadline(layout),
     )
     observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
+    if layout.grid is not None:
+        from goco_mpi.protocol.gossip.silence import SilenceWatch
+
+        observers.append(SilenceWatch(layout.grid, config.stop.shutdown_s, "Raise stop.shutdown_s"))
     if config.method.preconditioned:
         from goco_mpi.mpi.run.preconditioner_set_up import PreconditionerSetUp
 
@@ -255,7 +259,7 @@ def _checkpoint_files(
 
 def _recorders(session: Session, problem: RankInput, exchange: Exchange, files: CheckpointFiles | None) -> Recorders:
     layout, config = problem.layout, problem.layout.config
-    single = config.method.late_gradients == "partial" or layout.method.exchange == "standby"
+    single = config.method.late_gradients == "partial" or layout.method.has_standby_holders
     failures: RankFailureHandler | None = None
     if session.fault_tolerant:
         from goco_mpi.mpi.run.rank_failures import RankFailureHandler
@@ -276,17 +280,17 @@ def _gradient_deadline(layout: Layout) -> Deadline:
     return Deadline(math.inf if central else layout.config.method.gradient_deadline_s, GRADIENT_DEADLINE)
 
 
-def _connect(session: Session, layout: Layout, message_size: int, with_loss: bool) -> tuple[Exchange, Transport]:
+def _connect(session: Session, layout: Layout, context: WorkerContext, with_loss: bool) -> tuple[Exchange, Transport]:
     """Return the exchange that the method needs, carrying the loss or not, and its transport. Collective."""
     kind = layout.method.exchange
     if kind == "allreduce":
         from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
 
-        reductions = AllreduceTransport(session.comm, message_size, session.poll_s)
+        reductions = AllreduceTransport(session.comm, layout.method.message_size_in(context), session.poll_s)
         return reductions.exchange, reductions
     if kind == "standby":
         driver = SumDriver(session, layout.piece_holders)
         return StandbyExchange(driver.rules.sums, layout.placement.shards_of(session.rank), driver.rules), driver
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip  # the default method needs none of its modules
 
-    return connect_gossip(session, layout, message_size, with_loss)
+    return connect_gossip(session, layout, context, with_loss)

@@ -9,6 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.methods import Encoding
+from goco_mpi.core.methods.base import Task
 from goco_mpi.protocol.gradient_work import GradientWork
 
 Array = NDArray[np.float64]
@@ -23,11 +24,13 @@ class TimedGradientWork(GradientWork):
     _began_s = 0.0
     _duration_s = 0.0
 
-    def start(self, params: Array, round_: int, step: int, encoding: Encoding | None = None) -> None:
+    def start(
+        self, params: Array, round_: int, step: int, encoding: Encoding | None = None, task: Task | None = None
+    ) -> None:
         """Begin the gradient at ``params``, and start its clock; see `GradientWork.start`."""
         self._began_s = time.perf_counter()
         self._duration_s = self.duration_s(round_)
-        super().start(params, round_, step, encoding)
+        super().start(params, round_, step, encoding, task)
 
     def _fill_time(self, part: float) -> Iterator[None]:
         return _sleep_until(self._began_s + self._duration_s * part)

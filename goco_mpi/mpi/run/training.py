@@ -62,7 +62,7 @@ def train_experiment(
     with contextlib.ExitStack() as stack:
         local, loading = load(session, layout, stack)
         dissimilarity = None
-        if layout.method.exchange != "standby" and not config.method.preconditioned:  # these wait for no slow rank
+        if not (layout.method.has_standby_holders or config.method.preconditioned):  # these wait for no slow rank
             assert isinstance(local, ModelObjective)  # only exact sums read shards later
             dissimilarity = evaluate.gradient_dissimilarity(session, local, layout.placement.n_shards)
         warm = None if warm_start is None else resume.warm_start(session, warm_start, local.n_params)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.mixing import Received
+from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.exchange import VectorExchange
@@ -21,6 +22,11 @@ from goco_mpi.protocol.gossip.messages import RUNNING, SendBufferPool, SenderSta
 from goco_mpi.protocol.gossip.wait_policy import WaitPolicy
 
 Array = NDArray[np.float64]
+
+MIN_PAUSE_S, MAX_PAUSE_S, PAUSE_GROWTH = 0.02, 4.0, 2.0
+"""A rank without work or news sends its message again after a pause. The pauses grow, so that few rounds pass."""
+POLL_S = 0.25
+"""Longest time in a pause between two looks at the stop conditions."""
 
 
 @dataclass(slots=True)
@@ -71,12 +77,15 @@ class GossipOptions:
         methods require. None: each rank stops as soon as it receives the request.
     restarts : bool
         Whether ranks mix only vectors of ranks that have removed the same number of failed ranks.
+    hops : sequence of sequence of int
+        The neighbours of each hop of a round, by their positions. Default: one hop with all.
     """
 
     deadline: Deadline
     loss_values: LatestValues | None = None
     stop_within: int | None = None
     restarts: bool = False
+    hops: Sequence[Sequence[int]] = ()
 
 
 class GossipExchange(VectorExchange):
@@ -117,7 +126,17 @@ class GossipExchange(VectorExchange):
         self._failed: set[int] = set()
         self._removed: set[int] = set()
         self._n_removed = 0
-        self.wait_policy = WaitPolicy(neighbors, options.deadline, clock())
+        self._hops = [list(places) for places in options.hops] or [list(range(len(neighbors)))]
+        # The partners of a later hop may have waited in all hops before.
+        deadlines = [options.deadline, *(options.deadline.times(1 + hop) for hop in range(1, len(self._hops)))]
+        self._policies = [
+            WaitPolicy([neighbors[place] for place in places], deadline, clock())
+            for places, deadline in zip(self._hops, deadlines, strict=True)
+        ]
+        self._hop, self.wait_policy = 0, self._policies[0]
+        self._partners = [neighbors[place] for place in self._hops[0]]
+        self._steps = [-1] * len(neighbors)
+        self._pause_s = MIN_PAUSE_S
         self._postpones = self.wait_policy.synchronous
         self._counts_before = ExchangeCounts()
 
@@ -129,8 +148,36 @@ class GossipExchange(VectorExchange):
     def begin_round(self, round_: int, step: int, params: Array) -> None:
         """Begin a round, before its gradient is computed."""
         if step == 0:
-            self.wait_policy.start_work(self._clock())
+            self._start_work()
         self._next_round = round_
+
+    def _start_work(self) -> None:
+        for policy in self._policies:
+            policy.start_work(self._clock())
+
+    @property
+    def n_hops(self) -> int:
+        """Number of hops in a round."""
+        return len(self._hops)
+
+    def begin_hop(self, hop: int) -> None:
+        """Turn to the neighbours of a hop."""
+        self._hop, self.wait_policy = hop, self._policies[hop]
+        self._partners = [self.neighbors[place] for place in self._hops[hop]]
+
+    def pause(self, round_: int, has_news: Callable[[list[Received]], bool], action: Wait) -> Iterator[None]:
+        """Wait until a neighbour has begun this round or has sent news, or for a time. A synchronous rank does not."""
+        channels, end_s = [neighbor.receive for neighbor in self.neighbors], self._clock() + self._pause_s
+        while channels and not self.wait_policy.synchronous:
+            if has_news([Received(channel.vector, 0) for channel in channels]):
+                self._pause_s = MIN_PAUSE_S
+                break
+            if self.newest_round >= round_ or self._clock() >= end_s:
+                self._pause_s = min(PAUSE_GROWTH * self._pause_s, MAX_PAUSE_S)
+                break
+            action.until = min(end_s, self._clock() + POLL_S)
+            yield
+        self._start_work()
 
     # Sending.
 
@@ -147,18 +194,18 @@ class GossipExchange(VectorExchange):
         return self._message.params
 
     def start_send(self, round_: int, step: int) -> None:
-        """Send the vector to every neighbour."""
+        """Send the vector to every neighbour of the hop."""
         self._round, self._next_round = round_, round_ + 1
         if self._postpones:
             self._take_in_postponed()
-        self._send(round_, step)
+        self._send(self._partners, round_, step)
 
-    def _send(self, round_: int, step: int, **flags: bool) -> None:
+    def _send(self, neighbors: Sequence[Neighbor], round_: int, step: int, **flags: bool) -> None:
         message = self._message
         message.write_header(round_, step, self.wait_policy.end_work(self._clock()), self._current_status(**flags))
         if self._losses is not None:
             message.values[:] = self._losses.entries.ravel()
-        for neighbor in self.neighbors:
+        for neighbor in neighbors:
             if not neighbor.send.closed:
                 neighbor.send.send(message)
 
@@ -186,7 +233,7 @@ class GossipExchange(VectorExchange):
         self._postpones = False
         self._take_in_postponed()
         self.diverged |= diverged
-        self._send(round_, step, finished=True, diverged=self.diverged, stopped=self.stopped)
+        self._send(self.neighbors, round_, step, finished=True, diverged=self.diverged, stopped=self.stopped)
 
     @property
     def unfinished_neighbors(self) -> list[int]:
@@ -257,11 +304,16 @@ class GossipExchange(VectorExchange):
     def end_wait(self) -> None:
         """End the wait, and update the deadline and the failure detectors."""
         self.wait_policy.end(self._clock())
+        if 0 < self._hop == self.n_hops - 1:
+            self._start_work()
 
     def received(self, round_: int) -> tuple[Array, list[Received]]:
-        """Return this rank's own message and the newest vector of each neighbour."""
+        """Return this rank's own message and the newest vector of each neighbour of the hop."""
         self.stopped |= 0 < self._stop_round <= round_ + 1
-        channels = [neighbor.receive for neighbor in self.neighbors]
+        channels = [neighbor.receive for neighbor in self._partners]
+        if self.n_hops > 1:
+            for place, channel in zip(self._hops[self._hop], channels, strict=True):
+                self._steps[place] = channel.vector_step
         if self._options.restarts:
             usable = [channel.vector_status.n_failed == self._n_removed for channel in channels]
             return self._message.params, [
@@ -272,6 +324,8 @@ class GossipExchange(VectorExchange):
 
     def received_steps(self) -> list[int]:
         """Return the senders' steps of the vectors that `received` returns, -1 where there is none."""
+        if self.n_hops > 1:  # newer messages of an earlier hop may have arrived since
+            return list(self._steps)
         channels = [neighbor.receive for neighbor in self.neighbors]
         if self._options.restarts:
             return [c.vector_step if c.vector_status.n_failed == self._n_removed else -1 for c in channels]
@@ -350,8 +404,8 @@ class GossipExchange(VectorExchange):
             bytes_sent=n_sent * self._message.data.nbytes,
             messages_received=sum(neighbor.receive.n_received for neighbor in self.neighbors),
             superseded=sum(neighbor.send.n_superseded for neighbor in self.neighbors),
-            missed=self.wait_policy.missed,
-            suspected=self.wait_policy.suspected,
+            missed=sum(policy.missed for policy in self._policies),
+            suspected=sum(policy.suspected for policy in self._policies),
         )
 
     def state_dict(self) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.methods import Method, WorkerContext
-from goco_mpi.core.methods.options import GRADIENT_DEADLINE, MESSAGE_DEADLINE
+from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.stragglers import StragglerModel
@@ -70,6 +70,8 @@ class TimedRun:
         The highest round that a worker reached.
     stop_reason : str or None
         The reason for which the method itself ended the run.
+    warning : str or None
+        The method's doubt about the result.
     stopped : bool
         Whether the observer ended the run.
     n_events : int
@@ -83,6 +85,7 @@ class TimedRun:
     wall_s: float
     last_round: int
     stop_reason: str | None
+    warning: str | None
     stopped: bool
     n_events: int
     events: list[Events] | None
@@ -144,7 +147,7 @@ class Network:
         self._exchanges: list[Any] = []
         self._ranks: list[TimedRank] = []
         self._recorders: list[EventRecorder] = []
-        message_size = method.message_size(start.size)
+        message_size = start.size if method.exchange == "standby" else method.message_size_in(contexts[0])
         if method.exchange == "standby":
             method = cast("Method[Any]", SharedStates(method))
         for context, mixing in zip(contexts, mixings, strict=True):
@@ -159,14 +162,13 @@ class Network:
                     sums, context.shards, cost.overhead_s, transmit, lambda: self._queue.now
                 )
             else:
-                deadline = Deadline(pacing.message_deadline_s, MESSAGE_DEADLINE, FIRST_GOSSIP_S)
+                deadline = Deadline(pacing.message_deadline_s, method.patience, FIRST_GOSSIP_S)
                 neighbors = [
                     self._connect(context.worker, index, neighbor, message_size)
                     for index, neighbor in enumerate(context.neighbors)
                 ]
-                exchange = TimedGossipExchange(
-                    context.worker, neighbors, message_size, GossipOptions(deadline), clock, cost.overhead_s
-                )
+                options = GossipOptions(deadline, hops=method.hops(context))
+                exchange = TimedGossipExchange(context.worker, neighbors, message_size, options, clock, cost.overhead_s)
             self._exchanges.append(exchange)
             local = context.local
             gradients = SimulatedGradientWork(
@@ -179,7 +181,7 @@ class Network:
             recorders = []
             if record_events:
                 n_single_shards = local.n_shards if pacing.late_gradients == "partial" else 0
-                if method.exchange == "standby":
+                if method.has_standby_holders:
                     n_single_shards = local.n_shards
                 recorders = [EventRecorder(exchange.degree, n_single_shards)]
                 self._recorders += recorders
@@ -288,13 +290,13 @@ class Network:
         return self._result(stopped)
 
     def _stacked(self) -> Array:
-        """Return the parameters of all workers. If they are the same in each round, all get those of the newest."""
-        if (newest := self._newest()).worker.method.exchange == "standby":
+        """Return the parameters of all workers. If the method has one result, all get those of the best worker."""
+        if (newest := self._newest()).worker.method.has_standby_holders:
             return np.tile(newest.params, (len(self._ranks), 1))
-        return np.stack([rank.rounds.params for rank in self._ranks])
+        return np.stack([rank.rounds.result for rank in self._ranks])
 
     def _newest(self) -> RankRounds:
-        return max(self._ranks, key=lambda rank: rank.rounds.round).rounds
+        return max((rank.rounds for rank in self._ranks), key=lambda one: (one.merit(), one.round))
 
     def _spent(self) -> CumulativeCost:
         costs = np.mean([rank.rounds.cost() for rank in self._ranks], axis=0)
@@ -316,6 +318,7 @@ class Network:
             wall_s=math.inf if endless else max(rank.rounds.counts.wall_s for rank in self._ranks),
             last_round=newest.round,
             stop_reason=newest.stop_reason,
+            warning=newest.warning(),
             stopped=stopped,
             n_events=self._queue.n_done,
             events=events if events and not stopped else None,

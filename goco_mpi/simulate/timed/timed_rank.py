@@ -8,7 +8,7 @@ from functools import partial
 
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.local_objective import LocalObjective
-from goco_mpi.core.methods import Encoding
+from goco_mpi.core.methods import Encoding, base
 from goco_mpi.core.minibatches import Batch, n_rows
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.errors import divergence
@@ -56,12 +56,20 @@ class SimulatedGradientWork(GradientWork):
         self.task = Task(0.0, 0.0, 0.0)
         self._n_begun = 0
 
-    def start(self, params: object, round_: int, step: int, encoding: Encoding | None = None) -> None:
-        """Begin a gradient; see `GradientWork.start`."""
-        super().start(params, round_, step, encoding)  # type: ignore[arg-type]
+    def start(
+        self, params: object, round_: int, step: int, encoding: Encoding | None = None, task: base.Task | None = None
+    ) -> None:
+        """Begin a gradient; see `GradientWork.start`. A task is computed at once, as its duration depends on that."""
+        super().start(params, round_, step, encoding, task)  # type: ignore[arg-type]
         own_s = self._cost.gradient_s(self._rank, self._n_begun, self._n_rows) * self._stragglers.slowness(self._rank)
+        least_s = self._stragglers.duration_s(self._rank, round_)
+        if task is not None:
+            while self.compute_block():
+                pass
+            own_s *= task.work * len(task.shards) / self._local.n_shards if task.shards else 1.0
+            least_s *= task.work
         self._n_begun += 1
-        self.task = Task(self._clock(), own_s, self._stragglers.duration_s(self._rank, round_))
+        self.task = Task(self._clock(), own_s, least_s)
 
     def piece_s(self, round_: int, work: float) -> float:
         """Return the seconds of one piece of a standby sum, for this ``work`` of all pieces relative to a gradient."""

@@ -1,0 +1,172 @@
+"""The copies of shares that one rank holds, and the turns in which it computes their models."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from goco_mpi.core.local_objective import RowObjective
+from goco_mpi.core.methods.base import Task, WorkerContext
+from goco_mpi.core.problem import Problem
+from goco_mpi.core.share_models.expansion import Expansion, expand, first_expansion
+from goco_mpi.core.share_models.minimum import Inverse, Minimum, inverse_of, minimum_of
+from goco_mpi.core.share_models.model import Model, Point
+from goco_mpi.errors import InputError
+
+MAX_PARAMS = 1000
+"""A message then has 4 MB, and a factorisation takes some 20 ms on one core."""
+REACH = 3.0
+"""Distance by which the output at which a row is expanded may move per round."""
+WARM_ROUNDS = 10
+"""Rounds whose reach the first model of a warm start has."""
+
+
+def check_size(n_params: int, name: str, other: str) -> None:
+    """Raise an `InputError` if a model is too large. The method has this ``name``, and the ``other`` one would do."""
+    if n_params > MAX_PARAMS:
+        raise InputError(
+            f"{name} is for models with at most {MAX_PARAMS} parameters, as its messages grow with their square. Got "
+            f"{n_params}. Use {other}."
+        )
+
+
+class HeldShares:
+    """The shares of one rank, each with the state of its rows.
+
+    Attributes
+    ----------
+    rank : int
+    grid : Grid
+    held : list of int
+        The rank's own share, and then its copies.
+    problem : Problem
+    shape : tuple of int
+        Columns and outputs of the model.
+    has_intercept : bool
+        Whether the last column is 1 in all rows, and has no penalty.
+    n_unfinished : int
+        Turns that have begun since the last one was finished.
+
+    Raises
+    ------
+    InputError
+        If the objective is no built-in model, or has too many parameters.
+    """
+
+    def __init__(self, context: WorkerContext, is_warm: bool = False) -> None:
+        if not isinstance(context.local, RowObjective):
+            raise InputError(
+                "method.kind = 'goco_exact' needs the Hessian of a built-in model. Got an objective of your own. Use "
+                "method.kind = 'lbfgs'."
+            )
+        check_size(context.local.n_params, "method.kind = 'goco_exact'", "method.kind = 'lbfgs'")
+        assert context.grid is not None  # the layout of this method has one
+        assert isinstance(context.terms, Problem)  # as the model is built in
+        self.rank, self.grid, self.problem = context.worker, context.grid, context.terms
+        self.held = sorted(self.grid.holders.held(self.rank), key=lambda share: share != self.rank)
+        objective = self.problem.objective
+        self.shape = objective.n_features, objective.n_outputs
+        self.has_intercept = self.problem.intercept and objective.penalty.is_free(-1)
+        self._places = {shard: place for place, shard in enumerate(context.shards)}
+        self._first_round = -1 - WARM_ROUNDS if is_warm else -1
+        self._expansions: dict[int, tuple[Expansion, int]] = {}
+        self._inverse: Inverse | None = None
+        self.n_unfinished = 0
+
+    def next_of(self, wanted: Sequence[int], table: Mapping[int, Model], round_: int) -> int:
+        """Return the share whose turn it is after a round: the own one, unless a copy is older and missed it."""
+
+        def age(share: int) -> int:
+            return max(round_ - (self.round_of(table[share].stamp) if share in table else -2), 1)
+
+        return max(wanted, key=lambda share: (age(share), share == self.rank))
+
+    def stamp(self, share: int, round_: int) -> float:
+        """Return the stamp of this rank's model at the point after a round. Two holders never give the same one."""
+        return float((round_ + 2) * self.grid.holders.copies - self.grid.holders.holders(share).index(self.rank))
+
+    def round_of(self, stamp: float) -> int:
+        """Return the round of a stamp of one share."""
+        return (int(stamp) - 1) // self.grid.holders.copies - 1
+
+    def places_of(self, share: int) -> list[int]:
+        """Return the shards of a share, by their places among those of this rank."""
+        return [self._places[shard] for shard in self.grid.shards(share)]
+
+    def share_with(self, places: Sequence[int]) -> int:
+        """Return the share that has the shards at these places."""
+        return next(share for share in self.held if self.places_of(share) == list(places))
+
+    def turn(self, share: int, point: Point, round_: int, table: Mapping[int, Model], has_point: bool) -> Turn:
+        """Return the computation of a share at the point after a round. Without a point its rows do not move."""
+        earlier, last_round = self._expansions.get(share, (None, self._first_round))
+        n_rounds = max(round_ - last_round, 1) if has_point or self._first_round < -1 else 0
+        return Turn(self, share, point, round_, REACH * n_rounds, table, earlier)
+
+    def finish(self, turn: Turn) -> Model:
+        """Keep the rows' state of a finished turn, and return its model."""
+        assert turn.expansion is not None
+        assert turn.model is not None
+        self._expansions[turn.share] = turn.expansion, turn.round
+        self.n_unfinished = 0
+        return turn.model
+
+    def minimum(self, total: Model) -> Minimum:
+        """Return the minimum of a sum of models."""
+        self._inverse = inverse_of(self.problem.objective, total, self.has_intercept, self._inverse)
+        return minimum_of(self.problem.objective, total, self._inverse)
+
+
+@dataclass(eq=False)
+class Turn(Task):
+    """The computation of the model of one share.
+
+    Attributes
+    ----------
+    shares : HeldShares
+    share : int
+    point : Point
+    round : int
+        The round that has given the point.
+    reach : float
+    table : mapping of int to Model
+        The newest models, which may change meanwhile.
+    expansion : Expansion or None
+        The state of the rows; at the end the new one.
+    model : Model or None
+        The result.
+    """
+
+    shares: HeldShares
+    share: int
+    point: Point
+    round: int
+    reach: float
+    table: Mapping[int, Model]
+    expansion: Expansion | None
+    model: Model | None = None
+
+    @property
+    def shards(self) -> list[int]:
+        """See `Task`."""
+        return self.shares.places_of(self.share)
+
+    @property
+    def is_obsolete(self) -> bool:
+        """Whether another holder has sent a model that is at least as new.
+
+        The turn after an unfinished one goes on in any case. Otherwise a rank would never catch up with its Hessian.
+        """
+        newest = self.table.get(self.share)
+        return self.shares.n_unfinished < 2 and newest is not None and self.shares.round_of(newest.stamp) >= self.round
+
+    def blocks(self) -> Iterator[None]:
+        """See `Task`."""
+        shares, problem, earlier = self.shares, self.shares.problem, self.expansion
+        shares.n_unfinished += 1
+        if earlier is None:
+            rows = [problem.rows(shard) for shard in shares.grid.shards(self.share)]
+            earlier = yield from first_expansion(problem.objective, rows, shares.has_intercept)
+        self.expansion, model, self.work = yield from expand(problem.objective, earlier, self.point, self.reach)
+        stamp = shares.stamp(self.share, self.round)
+        self.model = replace(model, stamp=stamp, laggard=model.laggard._replace(share=self.share, stamp=stamp))

@@ -1,0 +1,104 @@
+"""Minimise the sum of the models and the penalty, and judge whether that is the optimum of the loss."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.core.objectives import Objective
+from goco_mpi.core.problem import EPSILON, MIN_SQUARE
+from goco_mpi.core.share_models.model import Model, Point
+from goco_mpi.core.solvers.hessian_sums import MAX_INFLATION, checked_factor, joined_classes
+from goco_mpi.core.vectors import Array
+
+WEAK = 1e-13
+"""Eigenvalue of H, relative to the largest one, that may be a rounding error. No step goes in its direction."""
+ROUNDING = 8 * EPSILON
+
+
+@dataclass(frozen=True, eq=False)
+class Inverse:
+    """The inverse of H and the penalty. It serves as long as H stays the same.
+
+    Attributes
+    ----------
+    blocks : ndarray
+        Those of H.
+    used : ndarray of bool, shape (n_columns,)
+        The columns that have curvature.
+    factor : ndarray
+        W, for which W' W is the inverse on these columns, outside their null space.
+    inflation : float
+        The factor by which it enlarges rounding errors.
+    """
+
+    blocks: Array
+    used: NDArray[np.bool_]
+    factor: Array
+    inflation: float
+
+
+@dataclass(frozen=True, eq=False)
+class Minimum:
+    """The minimum of a sum of models.
+
+    Attributes
+    ----------
+    point : Point
+    loss : float
+        F, if the `distance` is small.
+    distance : float
+        Of all rows from the point; see `Model`. Half of it estimates the remaining error before the step.
+    noise : float
+        The distance that rounding errors may cause.
+    hidden : float
+        The least error that remains in directions that are too weak for a step.
+    curvatures : ndarray of shape (n_columns, n_outputs)
+        The diagonal of H and the penalty.
+    """
+
+    point: Point
+    loss: float
+    distance: float
+    noise: float
+    hidden: float
+    curvatures: Array
+
+
+def inverse_of(objective: Objective, total: Model, has_intercept: bool, earlier: Inverse | None) -> Inverse:
+    """Return the inverse for a sum of models. If columns depend on each other, its steps have the smallest norm."""
+    if earlier is not None and np.array_equal(earlier.blocks, total.blocks):
+        return earlier
+    n_outputs, used = objective.n_outputs, total.diagonal().max(axis=1) > MIN_SQUARE
+    matrices = total.matrices() if used.all() else total.matrices()[:, used][:, :, used]
+    hessian = matrices[0] if n_outputs == 1 else joined_classes(list(matrices), n_outputs)[0]
+    l2 = objective.strengths[np.repeat(used, n_outputs)]
+    factor, is_exact = checked_factor(hessian.copy(), l2, MAX_INFLATION)
+    if not is_exact:
+        from goco_mpi.core.solvers.weak_directions import WeakDirections
+
+        factor = WeakDirections(hessian, EPSILON, WEAK).factor(l2, n_outputs * bool(has_intercept and used[-1]))
+    inflation = float(np.einsum("ij,ij->j", factor, factor) @ (hessian.diagonal() + l2))
+    return Inverse(total.blocks, used, factor, min(inflation, 1.0 / WEAK))
+
+
+def minimum_of(objective: Objective, total: Model, inverse: Inverse) -> Minimum:
+    """Return the minimum of a sum of models and the penalty."""
+    table, used, factor = total.anchor.table, inverse.used, inverse.factor
+    l2 = objective.strengths.reshape(table.shape)
+    step = np.where(l2 > 0.0, -table, 0.0)
+    step[used] = -(factor.T @ (factor @ (total.gradient + l2 * table)[used].reshape(-1))).reshape(-1, table.shape[1])
+    table = table + step
+    if objective.n_outputs > 1:  # the same number for all classes changes no probability
+        table -= table.mean(axis=1, keepdims=True)
+    point = Point(table, total.anchor.shift)
+    there, diagonal = total.at(point), total.diagonal()
+    loss, curvatures = total.loss + objective.penalty.value(table.reshape(-1)), diagonal + l2
+    noise = ROUNDING**2 * (float(np.vdot(diagonal * table, table)) + inverse.inflation * loss)
+    hidden = 0.0
+    if factor.shape[0] < factor.shape[1]:
+        rest = (there.gradient + l2 * table)[used]
+        hidden = max(float(np.vdot(rest / (curvatures[used] + MIN_SQUARE), rest)) - noise, 0.0) / WEAK
+    return Minimum(point, loss, there.distance, noise, hidden, curvatures)
