@@ -1,6 +1,7 @@
 """Seeded linear models on untidy columns, and their optimum in decimal arithmetic with 150 digits.
 
-``python tests/untidy_problems.py 0 2000`` judges that many cases.
+``python tests/untidy_problems.py 0 2000`` judges that many cases. With ``goco`` as a third argument, exact GOCO fits
+them: in the estimators on all ranks of the job, and from files on up to 20 simulated ranks with late and lost models.
 """
 
 import decimal
@@ -16,6 +17,9 @@ import numpy as np
 import scipy.sparse as sp
 
 import goco_mpi
+from goco_mpi.config.reading import parse_config
+from goco_mpi.record.result import result_of
+from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
 exact = np.frompyfunc(Decimal, 1, 1)
 KINDS = ["plain", "plain", "offset", "periodic", "rare", "constant", "duplicate"]
@@ -77,10 +81,10 @@ def make(seed):
     return Case(features[order], targets[order], weights[order], logistic, penalty, intercept, sparse, from_file)
 
 
-def fitted(case, folder):
+def fitted(case, folder, solver=None):
     """Return the coefficients and the intercept, and the warning if there is one."""
     if case.from_file:
-        return trained(case, folder)
+        return trained(case, folder, solver)
     if case.logistic:
         model = goco_mpi.LogisticRegression(C=1 / case.penalty if case.penalty else np.inf)
     else:
@@ -88,12 +92,12 @@ def fitted(case, folder):
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         features = sp.csr_array(case.features) if case.sparse else case.features
-        model.set_params(fit_intercept=case.intercept).fit(features, case.targets, case.weights)
+        model.set_params(fit_intercept=case.intercept, solver=solver).fit(features, case.targets, case.weights)
     params = np.append(model.coef_, model.intercept_ if case.intercept else [])
     return params, str(caught[0].message) if caught else None
 
 
-def trained(case, folder):
+def trained(case, folder, solver=None):
     """The same from an experiment on three shards."""
     path = Path(folder) / ("rows.svm" if case.sparse else "rows.npz")
     if case.sparse:
@@ -106,7 +110,14 @@ def trained(case, folder):
         np.savez(path, features=case.features, targets=case.targets)
     data = {"source": str(path), "intercept": case.intercept, "test_fraction": 0.0, "shards": 3}
     model = {"kind": "logistic" if case.logistic else "least_squares", "l2": case.penalty / len(case.targets)}
-    result = goco_mpi.train({"data": data, "model": model})
+    if solver == "goco":
+        n_ranks = min(len(case.targets), 2 + len(case.targets) % 19)
+        inject = {"kind": "bernoulli", "probability": 0.3, "message_loss": 0.2}
+        tables = {"data": data | {"shards": n_ranks}, "model": model, "inject": inject}
+        config = parse_config(tables | {"method": {"kind": "goco_exact"}})
+        result = result_of(config, simulate_experiment(config, n_ranks))
+    else:
+        result = goco_mpi.train({"data": data, "model": model})
     return result.x, None if result.success else result.message
 
 
@@ -145,10 +156,10 @@ def optimum(case):
     raise AssertionError("Newton's method has not converged")
 
 
-def judge(seed, folder):
+def judge(seed, folder, solver=None):
     """Return "right", or a text that begins with "warning" or "wrong"."""
     case = make(seed)
-    found, warning = fitted(case, folder)
+    found, warning = fitted(case, folder, solver)
     if warning:
         return f"warning: {warning}"
     with decimal.localcontext(prec=150):
@@ -172,7 +183,7 @@ if __name__ == "__main__":
     counts = Counter()
     with tempfile.TemporaryDirectory() as directory:
         for number in range(int(sys.argv[1]), int(sys.argv[2])):
-            verdict = judge(number, directory)
+            verdict = judge(number, directory, *sys.argv[3:])
             counts[verdict.partition(":")[0]] += 1
             if verdict != "right":
                 print(number, verdict)

@@ -6,6 +6,9 @@ import argparse
 from pathlib import Path
 from typing import Any
 
+LEAST_ESTIMATE = 1e-12
+"""Remaining error below which its estimate may be a rounding error."""
+
 
 def run_directory_of(options: argparse.Namespace) -> Path:
     """Return the run directory that the options name, by default one named like the experiment."""
@@ -36,6 +39,9 @@ def print_result(out: Path) -> None:
     facts = [f"loss {result['loss']:.6g}"]
     if result["suboptimality"] is not None:
         facts.append(f"{100 * result['suboptimality']:.3g} % of the initial error left")
+    elif (estimate := result.get("estimated_suboptimality")) is not None:
+        amount = f"about {100 * estimate:.2g}" if estimate >= LEAST_ESTIMATE else f"under {100 * LEAST_ESTIMATE:g}"
+        facts.append(f"{amount} % of the initial error left")
     if (score := score_text(config, result["test_score"])) is not None:
         facts.append(f"{score} on the test data")
     seconds = "" if result["wall_s"] is None else f" in {result['wall_s']:.3g} s"
@@ -62,7 +68,8 @@ def _ending(config: dict[str, Any], result: dict[str, Any], round_: int) -> str:
         return f"stopped in round {round_} of {config['rounds']}, because ranks failed, after {{rounds}}"
     if reason == "tolerance":
         return "converged after {rounds}"
-    if reason == "no_progress" or needs_more_rounds(reason, config):
+    is_far = reason == "rounds" and result.get("converged") is False
+    if reason == "no_progress" or is_far or needs_more_rounds(reason, config):
         return "not converged after {rounds}"
     return "ended after {rounds}" if reason == "rounds" else f"reached stop.{reason} after {{rounds}}"
 

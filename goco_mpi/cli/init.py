@@ -27,8 +27,11 @@ REASONS = {
     "skip_unlabelled": "some rows have no target",
     "test_fraction": "kept for the score that is printed at the end",
     "preconditioned": "far fewer rounds than the plain form",
+    "average": "of the late rounds; less noisy than the last one",
     "tolerance": "far below the statistical error of so many rows; the default of 1e-7 takes more rounds",
 }
+GOSSIP_REASONS = REASONS | {"tolerance": "end at a remaining error of about 0.1 %"}
+EXACT = ("lbfgs", "goco_exact")
 CHOSEN = ("source", "target", "ignore", "skip_unlabelled", "test_fraction")
 MIN_ROWS_FOR_TOLERANCE = 100_000
 SHOWN_LABELS = 5
@@ -47,9 +50,14 @@ def run(options: argparse.Namespace) -> int:
         parse_config({"model": {"kind": options.model}})
     method = {} if options.method is None else _method_keys(options.method)
     found = look_at(keys_of_source(options.data, options.target, **given), options.model)
-    if method.get("kind", "lbfgs") == "lbfgs":
+    if method.get("kind", "lbfgs") in EXACT:
         method |= _tolerance(found.n_samples / (1.0 - found.left_out))
     parse_config({"model": {"kind": found.model}, "method": method})
+    if method.get("kind") == "goco_exact":
+        from goco_mpi.core.share_models.held_shares import check_size
+
+        n_outputs = len(found.labels) if found.model == "softmax" else 1
+        check_size((found.n_features + found.config.intercept) * n_outputs, "--method goco_exact", "--method lbfgs")
     for name in found.config.ignore[len(given.get("ignore", ())) :]:
         notify(f"column {name!r} is left out, as it identifies rows or holds no single values. See data.ignore.")
     for doubt in found.doubts:
@@ -61,10 +69,14 @@ def run(options: argparse.Namespace) -> int:
 
 def _method_keys(kind: str) -> dict[str, Any]:
     from goco_mpi.core.methods import method_class
+    from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE
 
     method = method_class(kind)
     known = method.options.__struct_fields__ if method.exchange == "gossip" else ()
-    return {"kind": kind} | ({"preconditioned": True} if "preconditioned" in known else {})
+    if "preconditioned" not in known:
+        return {"kind": kind}
+    averaged = {} if method.reaches_optimum else {"average": True}
+    return {"kind": kind, "preconditioned": True, **averaged, "tolerance": DEFAULT_TOLERANCE}
 
 
 def _tolerance(n_rows: float) -> dict[str, float]:
@@ -83,8 +95,9 @@ def _tolerance(n_rows: float) -> dict[str, float]:
 
 
 def _keys(values: dict[str, Any]) -> Iterator[str]:
+    reasons = GOSSIP_REASONS if "preconditioned" in values else REASONS
     for key, value in values.items():
-        yield f"{key} = {json.dumps(value, ensure_ascii=False)}" + (f"  # {REASONS[key]}" if key in REASONS else "")
+        yield f"{key} = {json.dumps(value, ensure_ascii=False)}" + (f"  # {reasons[key]}" if key in reasons else "")
 
 
 def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> Iterator[str]:
@@ -101,7 +114,7 @@ def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> I
     chosen = {key: value for key in CHOSEN if (value := getattr(found.config, key))}
     if found.has_test:
         chosen.pop("test_fraction", None)
-    if method.get("kind", "lbfgs") != "lbfgs" and "preconditioned" not in method:
+    if method.get("kind", "lbfgs") not in EXACT and "preconditioned" not in method:
         chosen["standardize"] = given.get("standardize", True)
     yield from _keys(chosen | given | chosen)
     yield from ("", "[model]")

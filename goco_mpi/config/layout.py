@@ -18,7 +18,7 @@ from goco_mpi.core import codes, encoding, mixing, mixing_matrix, objectives, pl
 from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import Method, WorkerContext, method_class
-from goco_mpi.core.methods.options import GRADIENT_DEADLINE
+from goco_mpi.core.methods.options import GRADIENT_DEADLINE, NeighborOptions
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.placement import Placement
@@ -206,6 +206,10 @@ def lay_out(config: RunConfig, n_workers: int) -> Layout:
         from goco_mpi.core.methods.preconditioned import RecentParams
 
         chosen = RecentParams(chosen)
+    if options.average:
+        from goco_mpi.core.methods.averaged import Averaged
+
+        chosen = Averaged(chosen)
     stragglers = StragglerModel(
         config.inject,
         n_workers,
@@ -312,6 +316,11 @@ def synchronous_curvature(
         return objectives.curvature(hessian_product, n_params)
     smallest, largest = objectives.extreme_curvatures(hessian_product, n_params, agreed)
     return (largest + max(smallest, 0.1 * largest)) / 2.0
+
+
+def gossip_tolerance(config: RunConfig) -> float | None:
+    """Return the tolerance for checks of the loss; None if there is none, or the method ends by itself."""
+    return config.method.tolerance if isinstance(config.method, NeighborOptions) else None
 
 
 def needs_curvature(config: RunConfig) -> bool:

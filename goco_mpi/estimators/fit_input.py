@@ -84,7 +84,7 @@ def fit_input(
         If the input is invalid, or the ranks have different columns or parameters.
     """
     checks.check_switches(model.get_params())
-    sums = fit_sums()
+    sums = fit_sums(for_gossip=getattr(model, "solver", None) == "goco")
     if table_input.is_source(x):
         return _of_source(model, sums, x, y, weights, kind, check_range)
     is_divided = model.distributed and sums.holders.n_ranks > 1

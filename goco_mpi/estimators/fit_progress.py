@@ -70,6 +70,9 @@ class FitProgress:
             self._print_iteration(self.history[-1])
         return self.states, self.history
 
+    def count_work(self, compute_s: float, wait_s: float, n_pieces: int) -> None:
+        """Note work of this rank that was no part of a `run`."""
+
     def final_state(self) -> FitState:
         """Return the state for the other ranks at the end. Each keeps its own solver of an unfinished target."""
         return {target: state for target, state in self.states.items() if isinstance(state, dict)}, self.history

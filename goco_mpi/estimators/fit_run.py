@@ -77,7 +77,7 @@ class FitRun(FitProgress):
                 saved = {target: _continued(one, has_same_bits) for target, one in saved[0].items()}, *saved[1:]
             job = {
                 "n_ranks": n_ranks,
-                "method": "lbfgs",
+                "method": "goco_exact" if model.solver == "goco" else "lbfgs",
                 "rounds": max_rounds * len(losses),
                 "first_rounds": [len(saved[1]) if saved else 0] * n_ranks,
                 "period_s": status_files.period_s(n_ranks),
@@ -142,6 +142,12 @@ class FitRun(FitProgress):
             else:
                 self._due_s = self.seconds + max(MIN_PERIOD_S, PERIOD_PER_WRITE * joining_s)
         return state
+
+    def count_work(self, compute_s: float, wait_s: float, n_pieces: int) -> None:
+        """See `FitProgress`."""
+        self._work.compute_s += compute_s
+        self._work.own_pieces += n_pieces
+        self._earlier_wait_s -= wait_s
 
     def final_state(self) -> FitState:
         """Return the state with the solvers of unfinished targets. The rank that writes may have skipped their end."""

@@ -53,7 +53,10 @@ class LinearModel(BaseEstimator):  # type: ignore[misc]  # scikit-learn has no t
     verbose : int
         Whether rank 0 prints the loss of each iteration.
     random_state
-        Not used: a fit always takes the same steps.
+        Not used.
+    solver : str or None
+        ``'goco'``: exact GOCO, for up to 1,000 parameters without an L1 penalty. Its iterations are rounds of gossip.
+        Any other value: L-BFGS with exact sums, which always takes the same steps.
 
     Attributes
     ----------
@@ -69,6 +72,7 @@ class LinearModel(BaseEstimator):  # type: ignore[misc]  # scikit-learn has no t
     out: str | Path | None = None
     verbose: int = 0
     random_state: int | None = None
+    solver: str | None = None
 
     _counterpart: ClassVar[str]
     """The name of the same model in `sklearn.linear_model`."""
@@ -111,6 +115,7 @@ class LinearModel(BaseEstimator):  # type: ignore[misc]  # scikit-learn has no t
                 tolerance=self.tol,
                 max_rounds=max_rounds,
                 with_singular_values=with_singular_values,
+                by_gossip=self.solver == "goco",
             )
             table = np.hstack([fit.table for fit in found])
             doubts = list(dict.fromkeys(fit.warning for fit in found if fit.warning))

@@ -128,8 +128,10 @@ class Ridge(_LeastSquares):
         Strength of the penalty. The intercept is not penalised.
     positive : bool
         Whether the coefficients must be at least 0.
-    solver, copy_X
-        Not used. ``solver_`` is always ``'lbfgs'``.
+    solver : str or None
+        See `LinearModel`. ``solver_`` is ``'goco'`` or ``'lbfgs'``.
+    copy_X
+        Not used.
 
     Examples
     --------
@@ -140,7 +142,6 @@ class Ridge(_LeastSquares):
     alpha: ArrayLike = 1.0
     _: KW_ONLY
     max_iter: int | None = None
-    solver: str | None = None
 
     _counterpart = "Ridge"
     _has_float_intercept = True
@@ -152,7 +153,7 @@ class Ridge(_LeastSquares):
         if len(losses) not in (1, n_targets):
             raise ArgumentError(f"alpha must be one number, or one for each of {n_targets} targets. Got {len(losses)}.")
         self.n_iter_ = _per_target(self._solve(data, losses * (n_targets // len(losses))), "n_rounds")
-        self.solver_ = "lbfgs"
+        self.solver_ = "goco" if self.solver == "goco" else "lbfgs"
         return self
 
 

@@ -12,7 +12,7 @@ from goco_mpi.core.objectives import LinearLoss, WeightedRows
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.solvers.solver import Start, minimize
 from goco_mpi.core.solvers.state import Solution
-from goco_mpi.core.sums import Sums
+from goco_mpi.core.sums import Computation, Sums, computed_alone
 from goco_mpi.core.vectors import Array
 from goco_mpi.estimators.checks import as_floats
 from goco_mpi.estimators.fit_input import FitInput
@@ -53,6 +53,7 @@ def solve(
     tolerance: float,
     max_rounds: int,
     with_singular_values: bool,
+    by_gossip: bool = False,
 ) -> list[TargetFit]:
     """Fit a linear model for each target, the same on all ranks. ``start`` has earlier tables side by side.
 
@@ -90,7 +91,13 @@ def solve(
                 solver = replace(
                     solver, needs_hessian=is_alike or is_measured, known_hessian=hessian if is_alike else None
                 )
-            solution = yield from minimize(problem, solver, tolerance, max_rounds, progress.watch(target))
+            if by_gossip:
+                from goco_mpi.estimators.goco_solver import minimize_by_gossip
+
+                first = Start(solver.params(), n_passes=solver.n_passes)
+                solution = minimize_by_gossip(data.sums, problem, first, tolerance, max_rounds, progress, target)
+            else:
+                solution = yield from minimize(problem, solver, tolerance, max_rounds, progress.watch(target))
             hessian = solution.hessian
             fits.append(
                 TargetFit(
@@ -105,6 +112,9 @@ def solve(
                 progress.states[target] = vars(fits[-1])
         return fits, progress.final_state()
 
+    if by_gossip:  # which asks for no sum
+        alone = Computation("fit", fit_targets, (progress.states, progress.history))
+        return computed_alone(alone, holders.total)[0]
     fits, state = progress.run(fit_targets)
     progress.continue_from(state, is_final=True)
     return fits

@@ -38,7 +38,7 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
     class_weight : dict, 'balanced' or None
         Weights of the classes, by label. ``'balanced'``: inverse to their frequencies on all ranks.
     solver : str or None
-        Only ``'liblinear'`` has an effect: the intercept of two classes is penalised, too.
+        ``'goco'``: see `LinearModel`. ``'liblinear'``: the intercept of two classes is penalised, too.
     intercept_scaling : float
         With ``'liblinear'``, the intercept is divided by it for the penalty.
     n_jobs, dual
@@ -63,7 +63,6 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
     C: float = 1.0
     l1_ratio: float | None = 0.0
     class_weight: dict[Any, float] | str | None = None
-    solver: str | None = None
     intercept_scaling: float = 1.0
     n_jobs: int | None = None
     dual: bool = False

@@ -8,9 +8,9 @@ from goco_mpi.mpi import launcher
 from goco_mpi.mpi.standby.job_sums import JobSums, job_sums
 
 
-def fit_sums() -> JobSums:
+def fit_sums(for_gossip: bool = False) -> JobSums:
     """Return the sums for a fit, which computes on all cores of this rank."""
-    sums = job_sums()
+    sums = job_sums(for_gossip)
     threads.use(launcher.rank_threads())
     return sums
 

@@ -166,6 +166,10 @@ class RankRounds:
         """The parameters that this rank would end with: `params`, or their average over the late rounds."""
         return self.worker.method.result(self._state)
 
+    def method_loss(self) -> float | None:
+        """Return the method's own estimate of F, if it has one."""
+        return self.worker.method.estimated_loss(self._state)
+
     def merit(self) -> tuple[bool, float]:
         """Return `Method.merit` of this rank."""
         return self.worker.method.merit(self._state)

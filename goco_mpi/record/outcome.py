@@ -82,6 +82,10 @@ class Outcome:
         The method's doubt about the final parameters, with its cause.
     mixed_ranks : bool
         Whether the ranks of exact sums have found that they round differently.
+    remaining_error : float, optional
+        For gossip with a built-in model: an estimate of F - F* at the result.
+    converged : bool, optional
+        Whether that estimate is within the tolerance.
     """
 
     history: TableRows
@@ -102,6 +106,13 @@ class Outcome:
     preparation: Preparation | None = None
     warning: str | None = None
     mixed_ranks: bool = False
+    remaining_error: float | None = None
+    converged: bool | None = None
+
+    @property
+    def first_loss(self) -> float:
+        """F at the first parameters."""
+        return float(self.history[0]["loss"] if self.loss_start is None else self.loss_start)
 
 
 def needs_more_rounds(stopped_by: str, config: Mapping[str, Any]) -> bool:
@@ -112,4 +123,4 @@ def needs_more_rounds(stopped_by: str, config: Mapping[str, Any]) -> bool:
     >>> needs_more_rounds("rounds", {"method": {"tolerance": 1e-7}}), needs_more_rounds("rounds", {"method": {}})
     (True, False)
     """
-    return stopped_by == "rounds" and "tolerance" in config["method"]
+    return stopped_by == "rounds" and config["method"].get("tolerance") is not None

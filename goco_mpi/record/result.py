@@ -94,7 +94,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
     status, message = STATUS[outcome.stopped_by]
     if outcome.warning or outcome.stopped_by == "no_progress":
         message += f" {outcome.warning or 'Compare the gradient with the loss.'}"
-    has_tolerance = "tolerance" in config.method.__struct_fields__
+    has_tolerance = config.method.tolerance is not None
     has_goal = has_tolerance or config.stop.target_loss is not None or config.stop.gradient_norm is not None
     reached = outcome.stopped_by in ("target_loss", "gradient_norm", "callback", "tolerance")
     if has_goal and not reached:
@@ -102,7 +102,6 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
     if outcome.lost is not None:
         message += f" Lost data: {outcome.lost}."
     loss = outcome.history[-1]["loss"]
-    loss_start = outcome.history[0]["loss"] if outcome.loss_start is None else outcome.loss_start
     return Result(
         x=outcome.stacked_params.mean(axis=0),
         fun=loss,
@@ -111,7 +110,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         success=(reached or not has_goal)
         and outcome.stopped_by not in ASKED_TO_STOP
         and outcome.lost is None
-        and (loss <= loss_start or outcome.stopped_by == "tolerance"),
+        and (loss <= outcome.first_loss or outcome.stopped_by == "tolerance"),
         status=status,
         message=message,
         wall_s=outcome.wall_s or 0.0,

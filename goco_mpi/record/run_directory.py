@@ -131,7 +131,7 @@ def write_run(
         If it cannot be written. An earlier run directory then stays unchanged.
     """
     check_output(out, force)
-    loss_start = outcome.history[0]["loss"] if outcome.loss_start is None else outcome.loss_start
+    loss_start = outcome.first_loss
     history = [
         {**row, "suboptimality": _suboptimality(row["loss"], loss_start, outcome.loss_optimum)}
         for row in outcome.history
@@ -149,6 +149,10 @@ def write_run(
         "resumed_from": None if resumed is None else {"checkpoint": resumed.path.name, "rounds": resumed.rounds},
         "events_sha256": None if outcome.events is None else events_checksum(outcome.events),
     }
+    if outcome.remaining_error is not None:
+        lowest = result["loss"] - outcome.remaining_error
+        estimate = metrics.suboptimality(result["loss"], loss_start, lowest)
+        result |= {"estimated_suboptimality": estimate, "converged": outcome.converged}
     if outcome.warning:
         result["warning"] = outcome.warning
     if outcome.mixed_ranks:

@@ -9,16 +9,29 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.layout import batch, lay_out, needs_curvature, step_schedule, synchronous_curvature
+from goco_mpi.config.layout import (
+    batch,
+    gossip_tolerance,
+    lay_out,
+    needs_curvature,
+    step_schedule,
+    synchronous_curvature,
+)
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import encoding, metrics
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.placement import Placement
+from goco_mpi.core.problem import Problem
+from goco_mpi.core.remaining_error import LossChecks, lowest_loss
+from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.core.sums import computed_alone
 from goco_mpi.data.problem import load_problem
+from goco_mpi.errors import InputError
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
+from goco_mpi.record.convergence import judged
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.simulate.lockstep import run_in_lockstep
 from goco_mpi.simulate.matrix import StackedMethod, links_of, matrix_form, stacked_method
@@ -66,6 +79,7 @@ class Simulation:
         self._sent_bytes: list[int] = []  # in each round of a method whose messages have different sizes
         self.end_reason: str | None = None
         self.warning: str | None = None
+        self._checks = None if (tolerance := gossip_tolerance(config)) is None else LossChecks(tolerance)
         self.local_objectives = [self.problem.local_objective(self.layout, worker) for worker in range(n_workers)]
         self.step_size = step_schedule(config, self._curvature() if needs_curvature(config) else 1.0)
         self.method = self.layout.method
@@ -113,6 +127,24 @@ class Simulation:
             "consensus_distance": metrics.consensus_distance(stacked_params),
             "test_score": None if scores is None or not scores.size else float(scores.mean()),
         }
+
+    def has_settled(self, round_: int, stacked_params: Array) -> bool:
+        """Return whether gossip with a tolerance ends in this round."""
+        if self._checks is None or not self._checks.is_due(round_):
+            return False
+        losses = (self.problem.objective.loss(factor * stacked_params.mean(axis=0), self._pooled) for factor in (1, 0))
+        return self._checks.has_settled(round_, *losses)
+
+    def judged(self, outcome: Outcome) -> Outcome:
+        """Return the outcome of gossip with an estimate of its remaining error."""
+        if self.layout.method.exchange != "gossip":
+            return outcome
+        problem = Problem(self.problem.objective, lambda _: self._pooled, 1, self.config.data.intercept)
+        try:
+            lowest = computed_alone(lowest_loss(problem, outcome.stacked_params.mean(axis=0)), PieceHolders(1, 1).total)
+        except InputError:
+            return outcome
+        return judged(self.config, outcome, outcome.history[-1]["loss"] - lowest)
 
     def gradient_dissimilarity(self) -> float | None:
         """Return how much the shards' gradients at 0 differ; None if the method does not depend on it."""
@@ -194,7 +226,7 @@ class Simulation:
     def _matrix_form(self) -> StackedMethod | None:
         """Return the matrix form of the method, ready for round 0; None if it has no such form."""
         options = self.config.method
-        if matrix_form(options.kind) is None or options.preconditioned:
+        if matrix_form(options.kind) is None or options.preconditioned or options.average:
             return None
         matrix, stragglers = self.layout.mixing_matrix, self.layout.stragglers.scripted()
         method = stacked_method(self.local_objectives, matrix, stragglers, options)
@@ -218,6 +250,7 @@ def simulate_experiment(
     simulation = Simulation(config, n_workers)
     history: list[dict[str, Any]] = []
     shard_gradients = last_round = 0
+    has_settled = False
 
     def count(n_shard_gradients: int) -> None:
         nonlocal shard_gradients
@@ -235,25 +268,27 @@ def simulate_experiment(
         )
 
     def observe(round_: int, stacked_params: Array) -> bool:
-        nonlocal last_round
+        nonlocal last_round, has_settled
         progress(round_)
         last_round = round_
         if round_ % config.record.every == 0:
             add_row(round_, stacked_params)
-        return True
+        has_settled = simulation.has_settled(round_, stacked_params)
+        return not has_settled
 
     stacked_params = simulation.run(observe, count)
     if last_round % config.record.every:
         add_row(last_round, stacked_params)
-    return Outcome(
+    outcome = Outcome(
         history=history,
         ranks=[{"rank": worker, "rounds": last_round} for worker in range(n_workers)],
         stacked_params=stacked_params,
         step_size=simulation.step_size(0),
         wall_s=None,
         loss_optimum=simulation.problem.optimum() if config.record.optimum else None,
-        stopped_by=simulation.end_reason or "rounds",
+        stopped_by=simulation.end_reason or ("tolerance" if has_settled else "rounds"),
         gradient_dissimilarity=simulation.gradient_dissimilarity(),
         preparation=simulation.problem.preparation,
         warning=simulation.warning,
     )
+    return simulation.judged(outcome)

@@ -67,11 +67,13 @@ def simulate_in_time(
     progress: Callable[[int], None] = lambda round_: None,
     cost: CostModel | None = None,
     measured: bool = False,
+    judged: bool = True,
 ) -> TimedOutcome:
     """Run an experiment on simulated workers in simulated time.
 
     ``stop.target_loss`` applies to the mean of the parameters, and ends the run on all workers at once.
-    ``stop.time_limit_s`` ends it at the next row of the history. ``stop.gradient_norm`` is ignored.
+    ``stop.time_limit_s`` and the checks of ``method.tolerance`` end it at a row of the history. ``stop.gradient_norm``
+    is ignored.
 
     Parameters
     ----------
@@ -84,6 +86,8 @@ def simulate_in_time(
     measured : bool
         Whether the cost was measured in a run of the experiment. It then already includes the artificial delays, which
         only affect the encoding weights.
+    judged : bool
+        Whether the outcome of gossip gets an estimate of its remaining error.
 
     Raises
     ------
@@ -121,6 +125,8 @@ def simulate_in_time(
                 reason = "target_loss"
             elif config.stop.time_limit_s is not None and history[-1]["wall_s"] >= config.stop.time_limit_s:
                 reason = "time_limit_s"
+            elif simulation.has_settled(round_, stacked_params):
+                reason = "tolerance"
         return reason == "rounds"
 
     run = _run(simulation, stragglers, cost, observe)
@@ -148,7 +154,7 @@ def simulate_in_time(
         preparation=simulation.problem.preparation,
         warning=run.warning,
     )
-    return TimedOutcome(outcome, run.n_events)
+    return TimedOutcome(simulation.judged(outcome) if judged else outcome, run.n_events)
 
 
 def _run(simulation: Simulation, stragglers: StragglerModel, cost: CostModel, observe: Observe) -> TimedRun:

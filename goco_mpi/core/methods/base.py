@@ -317,6 +317,10 @@ class Method(ABC, Generic[S]):
         """Return F at the parameters if the method knows it."""
         return None
 
+    def estimated_loss(self, state: S) -> float | None:
+        """Return the `loss`, or an estimate of it that costs no pass over the rows."""
+        return self.loss(state)
+
     @abstractmethod
     def send(self, state: S, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
         """Take the local step, and write the message.

@@ -36,6 +36,8 @@ from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.share_models.held_shares import HeldShares, Turn
 from goco_mpi.core.share_models.model import Model, Point, added, message_size
 from goco_mpi.core.share_models.progress import Progress
+from goco_mpi.core.solvers.checks import INFINITE_LOSS
+from goco_mpi.core.solvers.state import Ending
 from goco_mpi.core.table import POSITIVE, Number, Seconds
 from goco_mpi.core.topology import Topology
 
@@ -162,6 +164,9 @@ class GocoExact(Method[ExactState]):
         if _version(state.tables[-1]) <= state.progress.stamp:
             return
         shares, total = state.shares, _sum(state.tables[-1], state.point)
+        if not total.is_finite:
+            state.params, state.progress.ending = np.full_like(state.params, np.nan), Ending(False, INFINITE_LOSS)
+            return
         with threads.single_blas(), np.errstate(all="ignore"):
             minimum = shares.minimum(total)
             state.point, state.params = minimum.point, minimum.point.params()
@@ -196,6 +201,10 @@ class GocoExact(Method[ExactState]):
     def merit(self, state: ExactState) -> tuple[bool, float]:
         """See `Method`. The error is half the distance of all rows, and infinite while a share is missing."""
         return state.progress.ending is not None, -state.progress.error
+
+    def estimated_loss(self, state: ExactState) -> float | None:
+        """Return F at the outputs at which the rows are expanded, if all shares are known."""
+        return state.progress.loss if state.progress.is_complete else None
 
     def end_reason(self, state: ExactState) -> str | None:
         """Return the reason for which this rank ends the run."""

@@ -47,6 +47,8 @@ class MethodOptions(Table, frozen=True):
     rates = cast("str | None", "stated")
     solver = cast("str | None", None)
     preconditioned = False
+    tolerance = cast("float | None", None)
+    average = False
 
 
 class DescentOptions(MethodOptions, frozen=True):
@@ -69,6 +71,11 @@ class NeighborOptions(DescentOptions, frozen=True, kw_only=True):
     preconditioned: bool = False
     """Multiply each gradient by the inverse of one matrix that all ranks share, about the Hessian at the start. That
     needs far fewer rounds, and no scaling of the features. For the built-in models."""
+    tolerance: Annotated[Number, POSITIVE] | None = None
+    """The run ends when the estimated remaining error is the square of this fraction of the loss, and of the error at
+    the start. Default: it takes all rounds, and is judged by 0.03."""
+    average: bool = False
+    """The result is an average of the parameters of the late rounds, which is less noisy than the last ones."""
 
 
 class DeadlineOptions(NeighborOptions, frozen=True):

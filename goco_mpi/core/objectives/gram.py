@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import math
 from typing import Any
 
 import numpy as np
@@ -39,7 +40,7 @@ def product_passes(n_entries: float, size: int, n_outputs: int) -> float:
     (5, 7)
     """
     per_entry = 1.0 if 2 * n_entries > size else SPARSE_ENTRY
-    return row_cost(n_entries + 1.0, size) / (per_entry * max(n_entries, 1.0) * n_outputs**0.5)
+    return row_cost(n_entries + 1.0, size) / (per_entry * max(n_entries, 1.0) * math.sqrt(n_outputs))
 
 
 def gram(

@@ -135,7 +135,9 @@ def expand(
         anchor=anchor,
         gradient=sum((own.gradient for own in terms), zeros),
         slope=sum((own.slope for own in terms), zeros),
-        renewal=zeros if objective.quadratic else np.abs(diagonal_of(changes, *zeros.shape)),
+        renewal=zeros
+        if objective.quadratic
+        else np.abs(diagonal_of(changes, objective.n_features, objective.n_outputs)),
         blocks=later.blocks,
     )
     return later, model, 1.0 + work

@@ -88,6 +88,11 @@ class Model:
     renewal: Array
     blocks: Array
 
+    @property
+    def is_finite(self) -> bool:
+        """Whether no number has overflowed."""
+        return bool(np.isfinite([self.loss, np.abs(self.gradient).max(), self.diagonal().max()]).all())
+
     def write(self, out: Array) -> None:
         """Write the model into a message. The stamp comes first."""
         numbers = [self.stamp, self.n_shares, self.weight, self.loss, self.distance, *self.laggard]

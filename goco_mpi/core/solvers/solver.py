@@ -34,7 +34,8 @@ def minimize(
     """
     from goco_mpi.core.solvers.in_slices import in_slices
 
-    watch, slices_begin = watch or Watch(), isinstance(problem, Problem)
+    watch = watch or Watch()
+    slices_begin = isinstance(problem, Problem) and not watch.needs_whole
     while state.ending is None:
         if slices_begin and (sliced := (yield from in_slices(state, cast("Problem", problem), watch))) is not state:
             state, slices_begin = sliced, False

@@ -62,11 +62,14 @@ class Watch:
         Returns whether a checkpoint is due. The answer of one rank counts.
     needs_params : bool
         Whether each state must have the parameters of its iteration.
+    needs_whole : bool
+        Whether the solver must do without slices.
     """
 
     observe: Callable[[SolverState], object] = lambda state: state.for_restart()
     is_due: Callable[[], bool] | None = None
     needs_params: bool = False
+    needs_whole: bool = False
 
 
 @dataclass(eq=False, kw_only=True)

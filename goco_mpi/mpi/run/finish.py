@@ -21,6 +21,7 @@ from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.run.stacked_params import stack
 from goco_mpi.mpi.session import THREADS, Session
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
+from goco_mpi.record.convergence import judged
 from goco_mpi.record.outcome import Outcome, RankFailure, needs_more_rounds
 
 Array = NDArray[np.float64]
@@ -65,6 +66,8 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
             rank.merit(),
         )
     )
+    if run.tolerance_check is not None:
+        run.tolerance_check.close(session, config.stop.shutdown_s)
     _check_divergence(session, run, ends)
     equal = layout.method.has_standby_holders
     # A solver that has ended has the result, even if a rank that rounds differently has taken more rounds.
@@ -99,6 +102,9 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         from goco_mpi.mpi.run.distributed_optimum import optimum
 
         loss_optimum = optimum(session, local, problem.loading.problem)
+    error = None
+    if layout.method.exchange == "gossip" and not failed and stopped_by not in STOPPED_EARLY:  # its job may end soon
+        error = _remaining_error(session, run, ends[newest], history[-1]["loss"])
     times = []
     if recorders.timeline is not None:
         times = list(one_by_one(session.comm, recorders.timeline.table(rank.exchange.degree, run.clock_offset_s)))
@@ -107,7 +113,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     ranks, noticed = [counts for counts, _ in gathered], [noticed for _, noticed in gathered]
     if lost and config.stop.on_lost_shard == "stop" and stopped_by != DISCONNECTED:
         stopped_by = LOST_SHARD  # also if it was noticed after the last round: the result cannot be evaluated
-    return Outcome(
+    outcome = Outcome(
         history=history,
         ranks=ranks,
         stacked_params=stacked_params,
@@ -125,7 +131,21 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         failures=[_failure(one, ranks, noticed) for one in failed],
         preparation=problem.local.preparation,
         lost=shards_text(survivors.lost_shards, problem.loading.sizes) if survivors is not None and lost else None,
+        first_params=problem.start if problem.start.any() else None,
     )
+    return judged(config, outcome, error)
+
+
+def _remaining_error(session: Session, run: Run, best: _End, loss: float) -> float | None:
+    """Return an estimate of F - F* at the result of gossip, whose loss is given; None without one. Collective."""
+    if run.problem.layout.grid is not None and best.reason == "tolerance":
+        return -best.merit[1]
+    if not isinstance(run.problem.local, RowObjective):
+        return None
+    from goco_mpi.mpi.run.remaining_error import estimated_optimum
+
+    lowest = estimated_optimum(session, run.problem.layout, run.rank.worker.context, run.rank.result)
+    return None if lowest is None else loss - lowest
 
 
 def _check_divergence(session: Session, run: Run, ends: Sequence[_End]) -> None:

@@ -13,7 +13,14 @@ import numpy as np
 from mpi4py import MPI
 from numpy.typing import NDArray
 
-from goco_mpi.config.layout import Layout, batch, needs_curvature, step_schedule, synchronous_curvature
+from goco_mpi.config.layout import (
+    Layout,
+    batch,
+    gossip_tolerance,
+    needs_curvature,
+    step_schedule,
+    synchronous_curvature,
+)
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import objectives
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
@@ -44,6 +51,7 @@ Array = NDArray[np.float64]
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.run.rank_failures import RankFailureHandler
+    from goco_mpi.mpi.run.remaining_error import ToleranceCheck
 
 
 @dataclass(frozen=True, eq=False)
@@ -126,6 +134,7 @@ class Run:
     resumed_from : CompleteCheckpoint or None
     clock_offset_s : float
         Time of this rank's clock minus that of rank 0's, for the timeline.
+    tolerance_check : ToleranceCheck or None
     """
 
     problem: RankInput
@@ -134,6 +143,7 @@ class Run:
     recorders: Recorders
     resumed_from: CompleteCheckpoint | None
     clock_offset_s: float
+    tolerance_check: ToleranceCheck | None = None
 
 
 def set_up(session: Session, problem: RankInput, control: Control) -> Run:
@@ -176,6 +186,11 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
         _gradient_deadline(layout),
     )
     observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
+    check = None
+    if (tolerance := gossip_tolerance(config)) is not None:
+        from goco_mpi.mpi.run.remaining_error import ToleranceCheck
+
+        observers.append(check := ToleranceCheck(session, tolerance, problem.start))
     if layout.grid is not None:
         from goco_mpi.protocol.gossip.silence import SilenceWatch
 
@@ -190,7 +205,7 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
     if resumed_from is not None:
         rank.load_state_dict(stored)
     clock_offset_s = session.clock_offset() if recorders.timeline else 0.0
-    return Run(problem, rank, transport, recorders, resumed_from, clock_offset_s)
+    return Run(problem, rank, transport, recorders, resumed_from, clock_offset_s, check)
 
 
 def _check_options(config: RunConfig, local: LocalObjective) -> None:

@@ -45,15 +45,24 @@ class JobSums:
     ----------
     rank : int
     holders : PieceHolders
-        The ranks that have the data of each piece. Their number never changes.
+        The ranks that have the data of each piece. Their number never changes. With ``for_gossip`` the pieces are the
+        shares of exact GOCO.
+    session : Session or None
+        None without other ranks.
     """
 
-    def __init__(self, rank: int = 0, n_ranks: int = 1, ranks_per_node: int = 1) -> None:
+    session: Session | None = None
+
+    def __init__(self, rank: int = 0, n_ranks: int = 1, ranks_per_node: int = 1, for_gossip: bool = False) -> None:
         self.rank = rank
         copies = default_copies(n_ranks)
         n_pieces = PIECES_OF_TWO_RANKS if n_ranks == 2 else default_n_pieces(n_ranks)
         n_groups = max(default_n_groups(n_ranks), 1 + (n_ranks >= MIN_RANKS_IN_TWO_GROUPS))
         self.holders = PieceHolders(n_pieces, n_ranks, copies, n_groups, ranks_per_node)
+        if for_gossip:
+            from goco_mpi.core.share_models.grid import share_holders
+
+            self.holders = share_holders(n_ranks, copies, ranks_per_node)
 
     @property
     def wait_s(self) -> float:
@@ -106,11 +115,11 @@ class JobSums:
 class RankSums(JobSums):
     """Runs computations on all ranks, without waiting for slow ones. Collective."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, for_gossip: bool = False) -> None:
         from goco_mpi.mpi.standby.piece_sums import ProgramSums
 
-        super().__init__(session.rank, session.size, session.ranks_per_node())
-        self._session = session
+        super().__init__(session.rank, session.size, session.ranks_per_node(), for_gossip)
+        self.session = self._session = session
         self._sums = ProgramSums(session, self.holders, TIME_LIMIT_S)
         self._ended = False
 
@@ -201,7 +210,7 @@ class RankSums(JobSums):
             self.end_job(error)
 
 
-def job_sums() -> JobSums:
+def job_sums(for_gossip: bool = False) -> JobSums:
     """Return the sums of this job. The first call starts MPI, if the process was started with other ranks.
 
     Child processes and threads, such as those of joblib, are not ranks: they get sums of their own.
@@ -214,7 +223,7 @@ def job_sums() -> JobSums:
     is_child = multiprocessing.current_process().name != "MainProcess"
     if is_child or threading.current_thread() is not threading.main_thread() or _is_alone():
         return JobSums()
-    return _rank_sums()
+    return _rank_sums(for_gossip)
 
 
 def _is_alone() -> bool:
@@ -225,13 +234,13 @@ def _is_alone() -> bool:
 
 
 @functools.cache
-def _rank_sums() -> JobSums:
+def _rank_sums(for_gossip: bool) -> JobSums:
     from goco_mpi.mpi.session import Session  # it starts MPI
 
     job_end.needs_all_ranks()
     session = Session()
     if session.size == 1:
         return JobSums()
-    sums = RankSums(session)
+    sums = RankSums(session, for_gossip)
     job_end.at_end(sums.end)
     return sums

@@ -74,7 +74,7 @@ class MasterExchange(GossipExchange):
         self._round_began_s = self._clock()
         if self._is_master and step > 0:
             write_message(params, False, self.send_buffer())
-            self._send(round_, step)
+            self._send(self.neighbors, round_, step)
 
     def _take_in(self, neighbor: Neighbor) -> None:
         stopped = self.stopped
@@ -117,7 +117,7 @@ class MasterExchange(GossipExchange):
             self._is_changed = True
             self._own_finished = has_gradient(self._message.params)
         elif not self.gradient_obsolete or self._requests_stop or self._losses is not None:
-            self._send(round_, step, stopped=self._requests_stop)
+            self._send(self.neighbors, round_, step, stopped=self._requests_stop)
 
     def begin_wait(self, round_: int) -> float:
         """Return the current time, so that the messages that have already arrived are taken in once."""

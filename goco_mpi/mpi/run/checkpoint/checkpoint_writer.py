@@ -99,7 +99,7 @@ class CheckpointWriter(Observer):
         exchange = rank.exchange
         if exchange.n_failed or rank.diverged or exchange.diverged or self._has_final(rank):
             return
-        if self._periodic or exchange.stopped or rank.worker.method.exchange == "standby":
+        if self._periodic or exchange.stopped or rank.worker.method.has_standby_holders:
             exchange.final_checkpoint_id = max(exchange.checkpoint_id + 1, exchange.newest_checkpoint_id)
             self._make(rank)
 

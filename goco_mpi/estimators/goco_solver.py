@@ -1,0 +1,150 @@
+"""``solver="goco"``: fit a linear model by exact GOCO (`goco_mpi.core.methods.goco_exact`), on all ranks."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from goco_mpi.config.layout import Layout, lay_out
+from goco_mpi.config.reading import parse_config
+from goco_mpi.core.methods import WorkerContext
+from goco_mpi.core.piece_objective import PieceObjective
+from goco_mpi.core.problem import Problem, measure_columns
+from goco_mpi.core.share_models.held_shares import check_size
+from goco_mpi.core.solvers.checks import INFINITE_LOSS
+from goco_mpi.core.solvers.solver import Start
+from goco_mpi.core.solvers.state import Ending, Solution, SolverState
+from goco_mpi.core.sums import Computation
+from goco_mpi.errors import ArgumentError, InputError
+from goco_mpi.estimators.fit_progress import FitProgress
+from goco_mpi.mpi.standby.job_sums import TIME_LIMIT_S, JobSums
+from goco_mpi.protocol.actions import Compute
+from goco_mpi.protocol.deadline import Deadline
+from goco_mpi.protocol.exchange import Exchange
+from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
+from goco_mpi.protocol.gossip.silence import SilenceWatch
+from goco_mpi.protocol.gradient_work import GradientWork
+from goco_mpi.protocol.observer import Observer
+from goco_mpi.protocol.rounds import RankRounds, Worker
+
+if TYPE_CHECKING:
+    from goco_mpi.mpi.session import Session
+
+LEAST_TOLERANCE = 1e-12
+SILENCE_S = 60.0
+"""Time without a message from any holder of some rows after which the job ends."""
+
+
+class _Report(Observer):
+    """Passes the parameters of each round to the progress of a fit, as the start from which a checkpoint goes on."""
+
+    def __init__(self, observe: Callable[[SolverState], object], n_earlier: int) -> None:
+        self._observe, self._n_earlier = observe, n_earlier
+
+    def after_round(self, rank: RankRounds) -> None:
+        self._observe(Start(rank.params, value=rank.method_loss(), n_passes=self._n_earlier + rank.round))
+
+
+def minimize_by_gossip(
+    sums: JobSums, problem: Problem, start: Start, tolerance: float, max_rounds: int, progress: FitProgress, target: int
+) -> Solution:
+    """Return the solution of the best rank, the same on all. Collective; it begins and ends on all ranks together.
+
+    Raises
+    ------
+    ArgumentError
+        If exact GOCO cannot fit this model, or no solver can; on all ranks.
+    """
+    objective = problem.objective
+    if not objective.penalty.is_smooth:
+        raise ArgumentError(
+            "solver = 'goco' needs a smooth penalty. Got an L1 penalty or positive = True. Use solver = 'lbfgs'."
+        )
+    try:
+        check_size(objective.n_params, "solver = 'goco'", "solver = 'lbfgs'")
+    except InputError as error:
+        raise ArgumentError(str(error)) from None
+    sums.run(Computation("columns", partial(measure_columns, problem)))  # which refuses values that are not finite
+    layout, context = _place(sums, problem, tolerance)
+    observers: list[Observer] = [_Report(progress.watch(target).observe, start.n_passes)]
+    rounds = partial(_rounds, layout, context, start, max_rounds - start.n_passes, observers)
+    try:
+        rank = (
+            _alone(layout, context, rounds)
+            if sums.session is None
+            else _on_ranks(sums.session, layout, context, rounds)
+        )
+    except Exception as error:
+        sums.end_job(error)
+        raise
+    counts = rank.all_counts()
+    progress.count_work(counts["compute_s"], counts["wait_s"], counts["gradients"])
+    return _best(sums, rank, start.n_passes, progress, target)
+
+
+def _place(sums: JobSums, problem: Problem, tolerance: float) -> tuple[Layout, WorkerContext]:
+    """Return the layout whose shards are the pieces of a fit, and this rank's place in it."""
+    holders, held = sums.holders, sums.holders.held(sums.rank)
+    method = {"kind": "goco_exact", "tolerance": min(max(float(tolerance), LEAST_TOLERANCE), 1.0)}
+    placement = {"replication": holders.copies, "ranks_per_node": holders.ranks_per_node}
+    layout = lay_out(parse_config({"method": method, "placement": placement}), holders.n_ranks)
+    sizes = [problem.rows(piece).n_rows for piece in held]
+    local = PieceObjective(
+        problem.objective, sizes, np.ones(len(held)), lambda place: problem.rows(held[place]), holders.n_pieces, None
+    )
+    return layout, replace(layout.context(sums.rank, local), problem=problem)
+
+
+def _rounds(
+    layout: Layout, context: WorkerContext, start: Start, n_rounds: int, observers: list[Observer], exchange: Exchange
+) -> RankRounds:
+    assert layout.grid is not None  # the method has one
+    gradients = GradientWork(context.worker, context.local, layout.stragglers, "drop")
+    worker = Worker(layout.method, context, layout.mixing(context.worker), gradients, float, Deadline(np.inf, 1.0))
+    observers = [*observers, SilenceWatch(layout.grid, SILENCE_S, "Use solver = 'lbfgs'")]
+    state = layout.method.start(start.first_params, context)
+    return RankRounds(worker, state, exchange, n_rounds, observers, time.perf_counter)
+
+
+def _alone(layout: Layout, context: WorkerContext, rounds: Callable[[Exchange], RankRounds]) -> RankRounds:
+    """Go through the rounds without MPI."""
+    options = GossipOptions(Deadline(0.0, 1.0))
+    rank = rounds(GossipExchange(0, [], layout.method.message_size_in(context), options, time.perf_counter))
+    for action in rank.run():
+        if isinstance(action, Compute):
+            action.done = not rank.worker.gradients.compute_block()
+    return rank
+
+
+def _on_ranks(
+    session: Session, layout: Layout, context: WorkerContext, rounds: Callable[[Exchange], RankRounds]
+) -> RankRounds:
+    from goco_mpi.mpi import job_end
+    from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
+    from goco_mpi.mpi.run.driver import drive
+
+    job_end.needs_all_ranks()
+    session.barrier()  # which does not use the core
+    exchange, transport = connect_gossip(session, layout, context, with_loss=False)
+    rank = rounds(exchange)
+    drive(rank, transport)
+    transport.close(rank.round, rank.counts.rounds, rank.diverged, TIME_LIMIT_S)
+    return rank
+
+
+def _best(sums: JobSums, rank: RankRounds, n_earlier: int, progress: FitProgress, target: int) -> Solution:
+    """Return the solution of the rank that has ended the rounds, or else of the one with the smallest error."""
+    has_ended, negated_error = rank.merit()
+    ending = Ending(rank.stop_reason == "tolerance", rank.warning()) if has_ended else None
+    own = Solution(rank.params, n_earlier + rank.round, -negated_error, ending)
+    ends = sums.gather((rank.diverged, rank.merit(), own, rank.method_loss()))
+    if any(diverged for diverged, *_ in ends):
+        raise ArgumentError(INFINITE_LOSS)
+    _, _, best, loss = max(ends, key=lambda end: end[1])
+    progress.watch(target).observe(Start(best.params, value=loss, n_passes=best.n_passes))
+    return best
