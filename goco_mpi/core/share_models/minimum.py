@@ -15,6 +15,8 @@ from goco_mpi.core.vectors import Array
 
 WEAK = 1e-13
 """Eigenvalue of H, relative to the largest one, that may be a rounding error. No step goes in its direction."""
+ERROR_OF_DIRECTIONS = 1e-11
+"""Relative error of the null space of H, which is not measured on the rows again."""
 ROUNDING = 8 * EPSILON
 
 
@@ -32,12 +34,15 @@ class Inverse:
         W, for which W' W is the inverse on these columns, outside their null space.
     inflation : float
         The factor by which it enlarges rounding errors.
+    is_damped : bool
+        Whether H has a larger diagonal in it, as it has no inverse that is exact enough.
     """
 
     blocks: Array
     used: NDArray[np.bool_]
     factor: Array
     inflation: float
+    is_damped: bool = False
 
 
 @dataclass(frozen=True, eq=False)
@@ -79,9 +84,13 @@ def inverse_of(objective: Objective, total: Model, has_intercept: bool, earlier:
     if not is_exact:
         from goco_mpi.core.solvers.weak_directions import WeakDirections
 
-        factor = WeakDirections(hessian, EPSILON, WEAK).factor(l2, n_outputs * bool(has_intercept and used[-1]))
+        factor = WeakDirections(hessian, ERROR_OF_DIRECTIONS, WEAK).factor(l2, n_outputs * bool(has_intercept and used[-1]))
     inflation = float(np.einsum("ij,ij->j", factor, factor) @ (hessian.diagonal() + l2))
-    return Inverse(total.blocks, used, factor, min(inflation, 1.0 / WEAK))
+    if inflation * WEAK <= 1.0:
+        return Inverse(total.blocks, used, factor, inflation)
+    # These steps would go far along directions that are only nearly null.
+    factor, _ = checked_factor(hessian, l2 + len(l2) * WEAK * hessian.diagonal(), MAX_INFLATION)
+    return Inverse(total.blocks, used, factor, 1.0 / WEAK, is_damped=True)
 
 
 def minimum_of(objective: Objective, total: Model, inverse: Inverse) -> Minimum:
@@ -97,7 +106,7 @@ def minimum_of(objective: Objective, total: Model, inverse: Inverse) -> Minimum:
     there, diagonal = total.at(point), total.diagonal()
     loss, curvatures = total.loss + objective.penalty.value(table.reshape(-1)), diagonal + l2
     noise = ROUNDING**2 * (float(np.vdot(diagonal * table, table)) + inverse.inflation * loss)
-    hidden = 0.0
+    hidden = np.inf if inverse.is_damped else 0.0
     if factor.shape[0] < factor.shape[1]:
         rest = (there.gradient + l2 * table)[used]
         hidden = max(float(np.vdot(rest / (curvatures[used] + MIN_SQUARE), rest)) - noise, 0.0) / WEAK

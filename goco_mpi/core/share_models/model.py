@@ -115,7 +115,7 @@ class Model:
         if not move.any():
             return self
         change = self.hessian_times(move)
-        distance = max(self.distance + float(np.vdot(2.0 * self.slope + change, move)), 0.0)
+        distance = abs(self.distance + float(np.vdot(2.0 * self.slope + change, move)))
         laggard = self.laggard._replace(distance=distance) if self.n_shares == 1 else self.laggard
         gradient, slope = self.gradient + change, self.slope + change
         return replace(self, distance=distance, laggard=laggard, anchor=anchor, gradient=gradient, slope=slope)
