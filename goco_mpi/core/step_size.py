@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+import numpy as np
+from numpy.typing import NDArray
+
 STABLE = 2.0
 """Largest step size times curvature with which gradient descent on a quadratic does not diverge."""
+MAX_EVEN_WEIGHT, MAX_MEAN_WEIGHT, MIN_FINISHING = 2.6, 1.5, 2.0
+"""Limits of `late_weight`: the largest and the mean growth of a worker's weights, and the gradients per round."""
 
 
 @dataclass(frozen=True)
@@ -31,6 +36,31 @@ class StepSchedule:
     def __call__(self, round_: int) -> float:
         """Return the step size of round ``round_``, counted from 0."""
         return self.size if self.tau is None else self.size / (1.0 + round_ / self.tau)
+
+
+def late_weight(weights: NDArray[np.float64], usual: NDArray[np.float64], at_random: bool = False) -> float:
+    """Return the factor by which to shorten a step at the limit of stability, as weights make up for late gradients.
+
+    It is 1 if the average with the neighbours evens out the larger weights. That needs moderate weights, and several
+    workers that finish in each round. Otherwise each worker's own step must be stable.
+
+    Parameters
+    ----------
+    weights, usual : ndarray of shape (n_workers, n_shards)
+        The encoding weights, and those without late workers.
+    at_random : bool
+        Whether late workers change in each round, and take part in its average. Slow workers are left out of it.
+
+    Examples
+    --------
+    >>> late_weight(np.eye(8) * 1.25, np.eye(8)), late_weight(np.eye(1) * 1.25, np.eye(1))
+    (1.0, 1.25)
+    """
+    has_shards = usual.any(axis=1)
+    growth = weights.sum(axis=1)[has_shards] / usual.sum(axis=1)[has_shards]
+    is_moderate = growth.max() <= MAX_EVEN_WEIGHT and (at_random or growth.mean() <= MAX_MEAN_WEIGHT)
+    is_even = is_moderate and len(growth) / growth.mean() >= MIN_FINISHING
+    return 1.0 if is_even else max(float(growth.max()), 1.0)
 
 
 def from_curvature(curvature: float, scale: float) -> float:

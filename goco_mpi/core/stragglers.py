@@ -23,6 +23,10 @@ from goco_mpi.errors import InputError, check_range
 KINDS = ("none", "slow", "delays", "bernoulli", "persistent")
 DISTRIBUTIONS = ("exponential", "pareto", "constant")
 
+RATES_VERSION = 2
+"""Version of the stated completion rates. In version 1 they ignored most deadlines, and the learning rate of a
+preconditioned classification ignored the weights. A replay needs the version of its run."""
+
 Array = NDArray[np.float64]
 
 
@@ -68,6 +72,10 @@ class StragglerModel:
         Whether a message is also lost if the one in the other direction is.
     abandons : bool
         Whether a worker stops computing a gradient when the others continue, so that a slow one never finishes.
+    keeps_pace : bool
+        Whether a slow worker finishes a gradient in every round, as the others wait for it or are as slow.
+    delays_are_late : bool
+        Whether a usual delay makes a gradient miss its deadline.
     """
 
     injection: Injection
@@ -75,6 +83,8 @@ class StragglerModel:
     seed: int = 0
     paired_links: bool = False
     abandons: bool = False
+    keeps_pace: bool = False
+    delays_are_late: bool = True
     _slow: frozenset[int] = field(init=False, repr=False)
     _missed: Array = field(init=False, repr=False, compare=False)
     _delayed: Array = field(init=False, repr=False, compare=False)
@@ -225,12 +235,14 @@ class StragglerModel:
     @property
     def _cut(self) -> Array:
         """Rates at which a learned deadline drops gradients. The deadline is a multiple of the median time."""
-        return np.where(self._delayed < 0.5, self._delayed, 0.0)
+        return np.where(self._delayed < 0.5, self._delayed * self.delays_are_late, 0.0)
 
     @property
     def _rounds_of_slow(self) -> float:
         """Rounds that a slow worker needs for one gradient."""
-        return math.inf if self.kind == "slow" and self.abandons else self.injection.factor
+        if self.kind != "slow":
+            return self.injection.factor
+        return math.inf if self.abandons else 1.0 if self.keeps_pace else self.injection.factor
 
     def scripted(self) -> StragglerModel:
         """Return a model with the same effects for rounds in which no time passes.
