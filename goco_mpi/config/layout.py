@@ -13,6 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.compatibility import has_own_steps, with_ranks
+from goco_mpi.config.late_ranks import with_deadlines
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import codes, encoding, mixing, mixing_matrix, objectives, placement, step_size, topology
 from goco_mpi.core.codes import Code
@@ -25,7 +26,7 @@ from goco_mpi.core.placement import Placement
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
 from goco_mpi.core.step_size import StepSchedule
-from goco_mpi.core.stragglers import StragglerModel
+from goco_mpi.core.stragglers import RATES_VERSION, StragglerModel
 from goco_mpi.core.sums import Computation
 from goco_mpi.core.survivors import Survivors, survivors
 from goco_mpi.core.topology import Topology
@@ -53,6 +54,7 @@ class Layout:
     method : Method
     code : Code or None
         The exact gradient code, for methods that use one.
+    rates_version : int
     """
 
     config: RunConfig
@@ -61,6 +63,7 @@ class Layout:
     stragglers: StragglerModel
     method: Method[Any]
     code: Code | None = None
+    rates_version: int = RATES_VERSION
 
     @property
     def n_workers(self) -> int:
@@ -140,7 +143,9 @@ class Layout:
         """Return the computation of the preconditioner and the learning rates of ``method.preconditioned``."""
         from goco_mpi.core.methods.preconditioned import precondition
 
-        arguments = problem, self.config.method, self.placement, self.encoding_weights
+        usual, at_random = encoding.equal(self.placement, np.ones(self.n_workers)), self.stragglers.kind == "bernoulli"
+        late_weight = step_size.late_weight(self.encoding_weights, usual, at_random) if self.rates_version > 1 else 1.0
+        arguments = problem, self.config.method, self.placement, self.encoding_weights, late_weight
         return Computation("preconditioner", functools.partial(precondition, *arguments))
 
     @functools.cached_property
@@ -175,7 +180,7 @@ class Layout:
         return zlib.crc32(b"".join(parts))
 
 
-def lay_out(config: RunConfig, n_workers: int) -> Layout:
+def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSION) -> Layout:
     """Build the layout of ``config`` on ``n_workers`` workers.
 
     Raises
@@ -204,7 +209,9 @@ def lay_out(config: RunConfig, n_workers: int) -> Layout:
         paired_links=options.late_messages == "pairwise",
         abandons=method.exchange == "central" and _abandons(config, code, n_workers),
     )
-    layout = Layout(config, graph, holders, stragglers, chosen, code)
+    if rates_version > 1:
+        stragglers = with_deadlines(stragglers, config)
+    layout = Layout(config, graph, holders, stragglers, chosen, code, rates_version)
     _ = layout.encoding_weights  # which raises an error if a shard would never be used
     return layout
 

@@ -91,6 +91,11 @@ class RunRecord:
         """Name of the directory, with spaces for underscores."""
         return self.path.resolve().name.replace("_", " ")
 
+    @property
+    def rates_version(self) -> int:
+        """Version of the stated completion rates with which the run was made."""
+        return int(self.run["environment"].get("stated_rates", 1))
+
 
 def check_output(out: Path, force: bool) -> None:
     """Check before a run that its run directory can be written and that nothing else is overwritten.

@@ -11,6 +11,7 @@ from typing import Any
 from goco_mpi import __version__
 from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION
 from goco_mpi.core.objectives import kernels
+from goco_mpi.core.stragglers import RATES_VERSION
 
 LIBRARIES = ("mpi4py", "msgspec", "networkx", "numpy", "scikit-learn", "scipy", "threadpoolctl")
 
@@ -26,6 +27,7 @@ def software() -> dict[str, Any]:
         "gradients": kernels.name(),
         "solver": SOLVER_VERSION,
         "solver_state": STATE_VERSION,
+        "stated_rates": RATES_VERSION,
         "command": sys.argv,
     }
 

@@ -37,7 +37,7 @@ def print_round(run: RunRecord, round_: int) -> None:
     from rich.table import Table
 
     topology, events = read_events(run)
-    layout = lay_out(parse_config(run.run["config"]), len(events))
+    layout = lay_out(parse_config(run.run["config"]), len(events), run.rates_version)
     if not topology.edges and layout.method.exchange != "standby":
         raise InputError(f"--round needs a run with gossip. The ranks of {str(run.path)!r} had no neighbours.")
     last = max(int(own.rounds[:-1].max(initial=0)) for own in events)

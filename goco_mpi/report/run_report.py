@@ -288,7 +288,7 @@ def read(path: Path) -> RunReport:
         report.missing["seconds"] = "The run was simulated without time."
     try:
         report.config = parse_config(report.record.run["config"])
-        report.layout = lay_out(report.config, report.n_ranks)
+        report.layout = lay_out(report.config, report.n_ranks, report.record.rates_version)
     except InputError as error:
         report.missing["layout"] = f"This version of goco cannot read the experiment: {error}"
     return report

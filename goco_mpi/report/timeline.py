@@ -31,7 +31,7 @@ it."""
 def read_events(run: RunRecord) -> tuple[Topology, list[Events]]:
     """Return the graph of a run, and the events of each rank."""
     tables = read_tables(run.path, "events")
-    graph = lay_out(parse_config(run.run["config"]), len(tables)).graph
+    graph = lay_out(parse_config(run.run["config"]), len(tables), run.rates_version).graph
     return graph, [Events(table, len(graph.neighbors(rank))) for rank, table in enumerate(tables)]
 
 

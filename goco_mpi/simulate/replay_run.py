@@ -137,7 +137,7 @@ def _parameters(
 ) -> tuple[Array, Array]:
     """Return the final parameters of all ranks, and for a sensitive method those with other rounding errors."""
     n_workers = len(tables)
-    layout = lay_out(config, n_workers)
+    layout = lay_out(config, n_workers, run.rates_version)
     local_objectives = [problem.local_objective(layout, worker) for worker in range(n_workers)]
     first_params = read_first_params(run.path)
     start = np.zeros(problem.objective.n_params) if first_params is None else first_params

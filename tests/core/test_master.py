@@ -281,7 +281,7 @@ def mask_of(n, missing):
 
 def test_slow_workers_within_the_deadline_keep_their_weights():
     slow = {"kind": "slow", "ranks": [1], "factor": 1.6, "work_s": 0.01}
-    for deadline, rate in ((None, 0.5), (0.02, 0.5), (0.01, 0.0)):
+    for deadline, rate in ((None, 1.0), (0.02, 1.0), (0.01, 0.0)):
         layout = lay_out(configured("sgc", inject=slow, method={"gradient_deadline_s": deadline}), 4)
         assert layout.stragglers.completion_rates()[1] == rate
     waits = configured("sgc", inject=slow, method={"gradient_deadline_s": INF})

@@ -36,9 +36,9 @@ ROUNDS_PER_AGE = 10
 
 
 def precondition(
-    problem: Problem, options: MethodOptions, placement: Placement, encoding_weights: Array
+    problem: Problem, options: MethodOptions, placement: Placement, encoding_weights: Array, late_weight: float
 ) -> Sums[tuple[FixedPreconditioner, StepSchedule]]:
-    """Return the preconditioner and the learning rates.
+    """Return the preconditioner and the learning rates; see `step_size.late_weight` for ``late_weight``.
 
     Raises
     ------
@@ -52,7 +52,7 @@ def precondition(
     whole = yield from curvature_of_all(problem, matrix, bound)
     is_cautious = method.reaches_optimum or options.late_gradients == "reuse" or options.batch_size is not None
     if classifies and not is_cautious:  # gradients are bounded, so that the decay makes up for a step that is too long
-        curvature = whole / CLASSIFICATION_RATE
+        curvature = whole / CLASSIFICATION_RATE * late_weight
     else:
         # The shards of a rank exceed F in different directions, so that their squares add up.
         weights = encoding_weights * placement.n_workers / placement.n_shards
