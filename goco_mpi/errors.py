@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from typing import Protocol
 
 
 class GocoError(Exception):
@@ -29,24 +31,69 @@ class RunError(GocoError):
     """A run that could not be finished, or whose result is not usable."""
 
 
-def divergence(round_: int, step_size: float | None) -> RunError:
-    """Return the error for a run whose parameters grow without bound; see `divergence_advice` for ``step_size``."""
-    return RunError(
-        f"The run diverged in round {round_}: the parameters grow without bound. {divergence_advice(step_size)}"
-    )
+class DivergenceError(RunError):
+    """A run whose parameters grow without bound, with the round and the learning rate; see `divergence`."""
+
+    round_: int
+    step_size: float | None
 
 
-def divergence_advice(step_size: float | None) -> str:
+class LearningRate(Protocol):
+    """The keys of ``[method]`` that set the learning rate."""
+
+    @property
+    def learning_rate(self) -> float | None:
+        """The given learning rate; None for an automatic one."""
+
+    @property
+    def learning_rate_scale(self) -> float:
+        """The factor on it."""
+
+
+def divergence(round_: int, step_size: float | None, keys: LearningRate | None = None) -> DivergenceError:
+    """Return the error for a run whose parameters grow without bound; see `divergence_advice` for the arguments."""
+    advice = divergence_advice(step_size, keys)
+    error = DivergenceError(f"The run diverged in round {round_}: the parameters grow without bound. {advice}")
+    error.round_, error.step_size = round_, step_size
+    return error
+
+
+@contextmanager
+def advice_for(keys: LearningRate) -> Iterator[None]:
+    """Name the keys of this experiment in a `DivergenceError` of code that only knows the learning rate."""
+    try:
+        yield
+    except DivergenceError as error:
+        raise divergence(error.round_, error.step_size, keys) from None
+
+
+def divergence_advice(step_size: float | None, keys: LearningRate | None = None) -> str:
     """Return why the loss has increased, and which key to change.
 
-    ``step_size`` is None for methods without a learning rate.
+    ``step_size`` is None for methods without a learning rate. Without ``keys`` it counts as given by the user.
     """
     if step_size is None:
         return "The loss is not convex enough for this method. Raise model.l2, or use method.kind = 'push_pull'."
-    return (
-        f"The learning rate {step_size:g} is too large. Set method.learning_rate = {step_size / 10.0:g} or less, or "
-        "leave it out for an automatic one. The default method, lbfgs, needs none."
-    )
+    if keys is not None and keys.learning_rate is None:
+        way = f"learning_rate_scale = {min(keys.learning_rate_scale / 10.0, 1.0):g} or less"
+    else:
+        given = (keys and keys.learning_rate) or step_size
+        way = f"learning_rate = {given / 10.0:g} or less, or leave it out for an automatic one"
+    return f"The learning rate {step_size:g} is too large. Set method.{way}. The default method, lbfgs, needs none."
+
+
+def shell_word(path: object) -> str:
+    """Return a path as one word of a suggested command.
+
+    Examples
+    --------
+    >>> print(shell_word("runs/a"), shell_word("my runs/a"), shell_word("-a"))
+    runs/a 'my runs/a' ./-a
+    """
+    import shlex  # ranks do not need it
+
+    text = str(path)
+    return shlex.quote(f"./{text}" if text.startswith("-") else text)
 
 
 def check_range(name: str, value: float, low: float, high: float, hint: str = "") -> None:

@@ -6,7 +6,7 @@ import argparse
 from typing import TYPE_CHECKING, Any
 
 from goco_mpi.cli import experiment_commands
-from goco_mpi.errors import RunError, check_range
+from goco_mpi.errors import RunError, advice_for, check_range
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -30,10 +30,11 @@ def run(options: argparse.Namespace) -> int:
     environment: dict[str, Any] = {"simulated": True, "n_ranks": options.ranks}
     with Progress(options.quiet, lambda n_ranks: experiment_commands.first_lines(options, n_ranks)) as progress:
         progress.begin(config.rounds, options.ranks)
-        if options.time:
-            outcome, environment["simulator"] = _simulate_in_time(config, options.ranks, progress.show)
-        else:
-            outcome = simulate_experiment(config, options.ranks, progress.show)
+        with advice_for(config.method):
+            if options.time:
+                outcome, environment["simulator"] = _simulate_in_time(config, options.ranks, progress.show)
+            else:
+                outcome = simulate_experiment(config, options.ranks, progress.show)
     result = run_directory.write_run(out, config, environment, outcome, options.force)
     if not options.quiet:
         experiment_commands.print_result(out)
