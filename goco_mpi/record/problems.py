@@ -37,7 +37,7 @@ def find_problem(config: RunConfig, result: dict[str, Any], out: Path) -> str | 
             f"'exponential'. {record}"
         )
     if result["stopped_by"] not in (*ASKED_TO_STOP, "tolerance") and _has_risen(result["loss_start"], result["loss"]):
-        advice = divergence_advice(None if has_own_steps(config) else result["step_size"])
+        advice = divergence_advice(None if has_own_steps(config) else result["step_size"], config.method)
         return (
             f"The run did not converge: the loss went from {result['loss_start']:.4g} to {result['loss']:.4g}. "
             f"{advice} {record}"
