@@ -2,11 +2,23 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from rich.console import Console
+
+
+def split_code(text: str) -> list[str]:
+    """Return the words and the code in backquotes of a text in turns. A quoted path in the code may have backquotes.
+
+    Examples
+    --------
+    >>> split_code("Try `goco report 'a`b'`.")
+    ['Try ', "goco report 'a`b'", '.']
+    """
+    return re.split(r"""`((?:'[^']*'|"'"|[^`'])*+|[^`]*)`""", text)
 
 
 def table_console(width: int = 120) -> Console:

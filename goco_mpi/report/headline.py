@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
+from goco_mpi.errors import shell_word
 from goco_mpi.report.curves import cost_to, percent
 from goco_mpi.report.findings.convergence import progress
 from goco_mpi.report.run_report import RunReport
@@ -51,4 +52,4 @@ def _outcome(run: RunReport) -> str:
     if run.simulated:
         simulated = f"{time} of simulated time" if time else " in the simulation"
         return f"{found.title}{simulated}. Start it on real ranks with `goco run`."
-    return f"{found.title}{time}. Apply the model to new data with `goco predict {run.path} DATA`."
+    return f"{found.title}{time}. Apply the model to new data with `goco predict {shell_word(run.path)} DATA`."

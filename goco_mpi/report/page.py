@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -13,6 +12,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.run_directory import ASKED_TO_STOP, score_text
 from goco_mpi.report import sections
+from goco_mpi.report.console import split_code
 from goco_mpi.report.curves import cost_to, percent
 from goco_mpi.report.figures import line_style
 from goco_mpi.report.findings import find
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 UNKNOWN = "-"
 LABELS = {"goco_mpi": "goco_mpi", "n_ranks": "ranks", "mpi_library": "MPI library", "mpi_standard": "MPI standard"}
 """Names for entries of the environment, where these are not the key with spaces for underscores."""
-CODE = re.compile(r"`([^`]*)`")
 
 
 def build(runs: Sequence[RunReport], gap: float) -> str:
@@ -103,7 +102,8 @@ def _code(text: str) -> Markup:
     """Escape a text and convert backquotes to HTML code elements."""
     from markupsafe import Markup, escape
 
-    return Markup(CODE.sub(r"<code>\1</code>", str(escape(text))))
+    parts = enumerate(split_code(text))
+    return Markup("".join(f"<code>{escape(part)}</code>" if number % 2 else escape(part) for number, part in parts))
 
 
 def _description(run: RunReport) -> str:

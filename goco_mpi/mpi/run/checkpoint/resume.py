@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import State
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
-from goco_mpi.errors import InputError
+from goco_mpi.errors import InputError, shell_word
 from goco_mpi.mpi.large_messages import broadcast
 from goco_mpi.mpi.session import Session
 from goco_mpi.record import checkpoint_files
@@ -141,8 +141,8 @@ def find_resume_point(out: Path, config: RunConfig, n_ranks: int, resume: bool, 
         _check_recorded_run(out, read_run(out).run, config, n_ranks)
         raise InputError(
             f"The run directory {str(out)!r} has a result, but {str(directory)!r} has no complete checkpoint to resume "
-            f"from. Begin at that result with --warm-start {out} and another --out, or start from the beginning with "
-            "--force instead of --resume."
+            f"from. Begin at that result with --warm-start {shell_word(out)} and another --out, or start from the "
+            "beginning with --force instead of --resume."
         )
     if newest_id and not checkpoints:
         _print(f"no checkpoint in {str(directory)!r} is complete: the run starts from the beginning")
