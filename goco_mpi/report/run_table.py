@@ -113,8 +113,8 @@ def print_costs(variants: Sequence[Variant], targets: Sequence[float], best_of: 
         for number, variant in enumerate(variants if best_of is None else best(variants, best_of, target)):
             medians = [median_cost(variant, cost, target, column)[0] for cost in costs]
             n_reached = median_cost(variant, "round", target, column)[1]
-            cells = [_cost(cost, value) for cost, value in zip(costs, medians, strict=True)]
             n_runs = len(variant.histories) + variant.n_failed
+            cells = [_cost(cost, value) if n_runs else "-" for cost, value in zip(costs, medians, strict=True)]
             table.add_row("" if number else percent(target), variant.label, *cells, f"{n_reached} of {n_runs}")
         table.add_section()
     console = table_console()
