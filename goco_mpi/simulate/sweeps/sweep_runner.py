@@ -1,11 +1,5 @@
 """Run the members of a sweep, and collect their histories in one table (``goco sweep``).
 
-::
-
-    OUT/runs/<checksum>/               run directory of a member
-    OUT/experiments/<checksum>.toml    its experiment file, with mode = "mpi"
-    OUT/results.csv                    one row per member and recorded round
-
 An interrupted sweep can be continued: members with a complete run directory are not run again.
 """
 
@@ -29,12 +23,13 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.errors import GocoError, InputError, RunError
+from goco_mpi.errors import GocoError, InputError, RunError, advice_for
 from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.problems import find_problem
 from goco_mpi.record.run_directory import ASKED_TO_STOP, HISTORY, RunRecord, read_run, write_run
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
+from goco_mpi.simulate.sweeps.sweep_directory import run_directory, scaling_sizes
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, MISSING, OWN_COLUMNS, RESULTS, Member, Sweep, text
 from goco_mpi.simulate.sweeps.sweep_member import write_experiment
 
@@ -51,7 +46,6 @@ def run_sweep(
     jobs: int,
     mpiexec: Sequence[str],
     report: Callable[[str], None] = lambda line: None,
-    collect: bool = False,
 ) -> int:
     """Run the members that have no complete run yet, write the table, and return the number of failed members.
 
@@ -66,8 +60,6 @@ def run_sweep(
         Launcher for ``mode = "mpi"``, where members run one after the other.
     report : callable (line)
         Called with a line of text for every member that has ended.
-    collect : bool
-        Only write the table, from runs that were started separately.
 
     Raises
     ------
@@ -78,6 +70,8 @@ def run_sweep(
     """
     if out.exists() and not (out.is_dir() and ((out / "runs").is_dir() or not any(out.iterdir()))):
         raise InputError(f"--out {str(out)!r} is not the directory of a sweep: it has no runs/. Choose another --out.")
+    if scaling_sizes(out, sweep):
+        raise InputError(f"{str(out)!r} has the runs of a scaling study. Add --collect, or choose another --out.")
     try:
         (out / "runs").mkdir(parents=True, exist_ok=True)
     except OSError as error:
@@ -88,10 +82,7 @@ def run_sweep(
             pending.setdefault(member.identity, member)
     n_members = len(sweep.members)
     n_ended = n_members - sum(member.identity in pending for member in sweep.members)
-    if collect:
-        report(f"{n_ended} of {n_members} members are finished or invalid")
-        pending.clear()
-    elif n_ended:
+    if n_ended:
         report(f"{n_ended} of {n_members} members are finished or invalid, and will not be run")
     reasons: dict[str, str] = {}
 
@@ -113,14 +104,39 @@ def run_sweep(
     return len({row["member"] for row in rows if row["status"] == FAILED})
 
 
-def _directory(out: Path, member: Member) -> Path:
-    return out / "runs" / member.identity
+def collect_sweep(sweep: Sweep, out: Path, report: Callable[[str], None] = lambda line: None) -> tuple[int, int]:
+    """Write the table from runs that were started separately; return the numbers of failed runs and of all runs.
+
+    After a scaling study each member has a run for each number of ranks.
+
+    Raises
+    ------
+    InputError
+        If no run is finished. An earlier table then stays as it is.
+    RunError
+        If the table cannot be written.
+    """
+    has_plain_runs = any(_record(out, member) for member in sweep.members)
+    sizes: Sequence[int | None] = [None] if has_plain_runs else scaling_sizes(out, sweep) or [None]
+    runs = [_rows(out, sweep, number, {}, size) for number in range(len(sweep.members)) for size in sizes]
+    if all(rows[0]["round"] is None for rows in runs):
+        raise InputError(
+            f"--collect found no finished run of this sweep in {str(out)!r}. Wait for the jobs, or read their output. "
+            "Give the same sweep file and the same --out as to goco jobscript."
+        )
+    _write_table(out / RESULTS, [row for rows in runs for row in rows])
+    missing = sorted({rows[0]["member"] for rows in runs if rows[0]["status"] == MISSING})
+    on_ranks = "" if sizes == [None] else f" on {', '.join(map(str, sizes))} ranks"
+    report(f"{len(sweep.members) - len(missing)} of {len(sweep.members)} members are finished{on_ranks} or invalid")
+    if missing:
+        report(f"missing members: {', '.join(map(str, missing))}. If their jobs have ended, their output says why.")
+    return sum(rows[0]["status"] == FAILED for rows in runs), len(runs)
 
 
-def _record(out: Path, member: Member) -> RunRecord | None:
+def _record(out: Path, member: Member, n_ranks: int | None = None) -> RunRecord | None:
     """Return the record of a member, or None if it is missing or the run was stopped from outside."""
     try:
-        record = read_run(_directory(out, member))
+        record = read_run(run_directory(out, member, n_ranks))
     except InputError:
         return None
     return None if record.run["result"].get("stopped_by") in ASKED_TO_STOP else record
@@ -198,7 +214,8 @@ def _simulate(member: Member) -> Outcome | str:
     """Return the outcome, or an error message."""
     assert member.config is not None
     try:
-        return simulate_experiment(member.config, member.workers)
+        with advice_for(member.config.method):
+            return simulate_experiment(member.config, member.workers)
     except GocoError as error:
         return str(error)
     except MemoryError:
@@ -213,7 +230,7 @@ def _write(future: Future[Outcome | str], member: Member, out: Path) -> str:
     assert member.config is not None
     environment = {"simulated": True, "n_ranks": member.workers}
     try:
-        write_run(_directory(out, member), member.config, environment, outcome, force=True)
+        write_run(run_directory(out, member), member.config, environment, outcome, force=True)
     except GocoError as error:
         return str(error)
     return ""
@@ -224,7 +241,7 @@ def _train_all(members: Sequence[Member], out: Path, mpiexec: Sequence[str], end
     for member in members:
         experiment = write_experiment(out, member)
         command = [*mpiexec, "-n", str(member.workers), sys.executable, "-m", "goco_mpi", "run", str(experiment)]
-        command += ["--ranks", str(member.workers), "--out", str(_directory(out, member)), "--force", "--quiet"]
+        command += ["--ranks", str(member.workers), "--out", str(run_directory(out, member)), "--force", "--quiet"]
         ended(member, _launch(command))
 
 
@@ -251,14 +268,18 @@ def _launch(command: Sequence[str]) -> str:
     return (own_errors or lines[-1:] or [f"exit code {process.returncode}"])[0]
 
 
-def _rows(out: Path, sweep: Sweep, number: int, reasons: dict[str, str]) -> list[dict[str, Any]]:
+def _rows(
+    out: Path, sweep: Sweep, number: int, reasons: dict[str, str], n_ranks: int | None = None
+) -> list[dict[str, Any]]:
     """Return the rows of a member: one per recorded round, or a single one with the reason if there is no record."""
     member = sweep.members[number]
     seed = member.settings.get("seed") if member.config is None else member.config.seed
     row: dict[str, Any] = {"member": number, "variant": member.variant}
     row |= {key: text(member.settings[key]) for key in sweep.keys if key not in OWN_COLUMNS}
     row |= {"ranks": member.workers, "seed": seed, "run": member.identity, "status": DONE, "reason": ""}
-    record = None if member.config is None else _record(out, member)
+    if n_ranks is not None:
+        row |= {"ranks": n_ranks, "run": member.identity and f"{member.identity}/{n_ranks}"}
+    record = None if member.config is None else _record(out, member, n_ranks)
     reason = member.config_error or reasons.get(member.identity, "") or _failure(member, record)
     if record is None:
         return [row | {"status": FAILED if reason else MISSING, "reason": reason} | dict.fromkeys(HISTORY)]

@@ -1,0 +1,54 @@
+"""The directory of a sweep: its default, and the run directories in it.
+
+::
+
+    OUT/runs/<checksum>/               run directory of a member
+    OUT/runs/<checksum>/<ranks>/       the same on one number of ranks, after ``goco jobscript --array --scaling``
+    OUT/experiments/<checksum>.toml    its experiment file, with mode = "mpi"
+    OUT/results.csv                    one row per member and recorded round
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from goco_mpi.simulate.sweeps.sweep_file import RESULTS, Member, Sweep
+
+
+def default_directory(file: str, sweep: Sweep) -> Path:
+    """Return the directory for the results of a sweep file, for all commands.
+
+    It is named like the file; for ``DIR/sweep.toml`` like ``DIR``. Version 0.1.0 had other defaults for some files.
+    Such a directory is used if it has runs of this sweep, and the usual one does not exist.
+    """
+    given, resolved = Path(os.path.abspath(file)), Path(file).resolve()  # noqa: PTH100, keeps the name of a link
+    is_here = given.parent.resolve() == Path.cwd()
+    usual = Path("runs", given.stem if is_here else _name(given))
+    if not os.path.lexists(usual):
+        for earlier in (Path("runs", _name(resolved)), Path("runs", given.stem)):
+            if any(os.path.lexists(run_directory(earlier, member)) for member in sweep.members if member.identity):
+                return earlier
+    return usual
+
+
+def _name(file: Path) -> str:
+    return file.parent.name if file.stem == "sweep" and file.parent.name else file.stem
+
+
+def is_sweep(path: Path) -> bool:
+    """Return whether a directory is that of a sweep, also before its first run has begun."""
+    has_members = any((path / "experiments").glob(f"{'[0-9a-f]' * 16}.toml"))
+    return (path / RESULTS).exists() or (path / "runs").is_dir() or has_members
+
+
+def run_directory(out: Path, member: Member, n_ranks: int | None = None) -> Path:
+    """Return the run directory of a member; with ``n_ranks`` that of one run of its scaling study."""
+    path = out / "runs" / member.identity
+    return path if n_ranks is None else path / str(n_ranks)
+
+
+def scaling_sizes(out: Path, sweep: Sweep) -> list[int]:
+    """Return the numbers of ranks on which a scaling study has run any member, ascending."""
+    files = (file for one in sweep.members if one.identity for file in run_directory(out, one).glob("*/run.json"))
+    return sorted({int(file.parent.name) for file in files if file.parent.name.isdecimal()})
