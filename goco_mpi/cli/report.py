@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import math
 
-from goco_mpi.errors import InputError, check_range
+from goco_mpi.errors import InputError, check_range, shell_word
 
 
 def run(options: argparse.Namespace) -> int:
@@ -13,8 +13,10 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.record import fit_directory, loop_directory
     from goco_mpi.record.run_directory import read_run
     from goco_mpi.report import fit_table, loop_table, round_table, run_report, run_table, timeline
+    from goco_mpi.report.console import split_code
+    from goco_mpi.report.curves import resolution
     from goco_mpi.report.headline import headline
-    from goco_mpi.simulate.sweeps.sweep_file import RESULTS
+    from goco_mpi.simulate.sweeps.sweep_directory import is_sweep
 
     if not 0.0 < options.gap < 1.0:
         raise InputError(
@@ -39,7 +41,12 @@ def run(options: argparse.Namespace) -> int:
         for path in loops:
             loop_table.print_loop(loop_directory.read(path))
         return 0
-    has_sweeps = any((path / RESULTS).exists() or (path / "runs").is_dir() for path in options.runs)
+    has_sweeps = any(map(is_sweep, options.runs))
+    for path in options.runs:
+        if not (path / "run.json").exists() and any(run.parent.name.isdecimal() for run in path.glob("*/run.json")):
+            raise InputError(
+                f"{str(path)!r} has several runs. For a scaling study: goco report {shell_word(path)} --scaling"
+            )
     if options.targets is not None or options.figure or options.best or has_sweeps:
         if needs_times or options.html:
             raise InputError(
@@ -62,7 +69,9 @@ def run(options: argparse.Namespace) -> int:
             return 0  # the table needs times, which a simulation may lack
     reference = read_run(options.reference) if options.reference else None
     run_table.print_runs(runs, reference, options.gap)
-    print(headline([run_report.read(path) for path in options.runs], options.gap).replace("`", ""))
+    if note := resolution(run.history for run in runs if run.run["result"]["suboptimality"] is not None):
+        print(note)
+    print("".join(split_code(headline([run_report.read(path) for path in options.runs], options.gap))))
     if options.timeline:
         timeline.write(runs[0], options.timeline)
         print(f"timeline in {options.timeline}: open it with https://ui.perfetto.dev or chrome://tracing")
@@ -90,12 +99,16 @@ def _write_page(options: argparse.Namespace) -> None:
 
 def _compare_variants(options: argparse.Namespace) -> int:
     """Print the cost of each variant to the targets, and draw the figure."""
-    from goco_mpi.report import comparison, figures, run_table
+    from goco_mpi.report import comparison, curves, figures, run_table
 
     check_range("--floor", options.floor, 0.0, 1.0)
     targets = run_table.TARGETS if options.targets is None else _parse_targets(options.targets)
     variants = comparison.read_variants(options.runs)
     run_table.print_costs(variants, targets, options.best)
+    if note := curves.resolution(history for variant in variants for history in variant.histories):
+        print(note)
+    if len(options.runs) == 1 and any(variant.n_missing for variant in variants):
+        print(comparison.collect_advice(options.runs[0]))
     if options.figure:
         if options.best:
             variants = comparison.best(variants, options.best, options.gap)

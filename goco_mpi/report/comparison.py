@@ -10,9 +10,10 @@ from pathlib import Path
 
 import numpy as np
 
-from goco_mpi.errors import InputError
+from goco_mpi.errors import InputError, shell_word
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run
 from goco_mpi.report.curves import History, cost_to, measure, relative
+from goco_mpi.simulate.sweeps.sweep_directory import is_sweep
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, OWN_COLUMNS, RESULTS
 
 
@@ -58,12 +59,26 @@ def read_variants(paths: Sequence[Path]) -> list[Variant]:
     runs = []
     for path in paths:
         if (path / RESULTS).is_file():
-            variants += _read_sweep(path / RESULTS)
-        elif (path / "runs").is_dir():
-            raise InputError(f"The sweep {str(path)!r} has no {RESULTS} yet. Run goco sweep again to finish it.")
+            found = _read_sweep(path / RESULTS)
+            if not any(variant.histories or variant.n_failed for variant in found):
+                raise InputError(f"The table of the sweep {str(path)!r} has no finished run. {collect_advice(path)}")
+            variants += found
+        elif is_sweep(path):
+            raise InputError(f"The sweep {str(path)!r} has no {RESULTS} yet. {collect_advice(path)}")
         else:
             runs.append(read_run(path))
     return variants + _group_runs(runs)
+
+
+def collect_advice(path: Path) -> str:
+    """Return how to write the table in the directory of a sweep."""
+    if not (path / "experiments").is_dir():  # it is no job array
+        return "Run goco sweep again to finish it."
+    word = shell_word(path)
+    advice = f"To write the table of the finished runs: goco sweep SWEEP.toml --collect --out {word}"
+    if any(path.glob("runs/*/[0-9]*/run.json")):
+        return f"{advice}\nTo compare the numbers of nodes: goco report {word} --scaling"
+    return advice
 
 
 def _group_runs(runs: Sequence[RunRecord]) -> list[Variant]:
@@ -84,12 +99,12 @@ def _read_sweep(path: Path) -> list[Variant]:
         raise InputError(f"{str(path)!r} cannot be read: {error}.") from None
     own = ("member", "variant", "run", "status", "reason", *OWN_COLUMNS, *HISTORY)
     if not rows or not {*own} <= {*rows[0]} or any(None in row.values() for row in rows):
-        raise InputError(f"{str(path)!r} is not the table of a sweep, or damaged. Run goco sweep again.")
+        raise InputError(f"{str(path)!r} is not the table of a sweep, or damaged. {collect_advice(path.parent)}")
     keys = [key for key in rows[0] if key not in own or key == "ranks"]
     varying = [key for key in keys if len({row[key] for row in rows}) > 1]
-    members: dict[str, list[dict[str, str]]] = {}
+    members: dict[tuple[str, str], list[dict[str, str]]] = {}
     for row in rows:
-        members.setdefault(row["member"], []).append(row)
+        members.setdefault((row["member"], row["ranks"]), []).append(row)
     groups: dict[tuple[str, ...], list[list[dict[str, str]]]] = {}
     for member in members.values():
         groups.setdefault((member[0]["variant"], *(member[0][key] for key in varying)), []).append(member)
@@ -109,7 +124,7 @@ def _read_sweep(path: Path) -> list[Variant]:
             for (name, *values), group in groups.items()
         ]
     except ValueError as error:
-        raise InputError(f"{str(path)!r} is damaged: {error}. Run goco sweep again.") from None
+        raise InputError(f"{str(path)!r} is damaged: {error}. {collect_advice(path.parent)}") from None
 
 
 def measure_variants(variants: Sequence[Variant]) -> str:

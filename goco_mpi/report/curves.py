@@ -64,6 +64,24 @@ def cost_to(history: History, cost: str, target: float, column: str = "suboptima
     return float(history[cost][reached[0]]) if reached.size else float("inf")
 
 
+def resolution(histories: Iterable[History]) -> str | None:
+    """Return a sentence if the runs recorded only some rounds, so that their costs to a target are too high.
+
+    Examples
+    --------
+    >>> resolution([{"round": np.array([0.0, 20.0, 40.0, 45.0])}])
+    'Rounds were recorded in steps of 20, so that a cost may be up to 19 rounds too high. Set record.every = 1.'
+    """
+    steps = [np.diff(history["round"]) for history in histories]
+    step = max((int(own[: max(own.size - 1, 1)].min()) for own in steps if own.size), default=1)
+    if step <= 1:
+        return None
+    return (
+        f"Rounds were recorded in steps of {step}, so that a cost may be up to {step - 1} round{'s' * (step > 2)} too "
+        "high. Set record.every = 1."
+    )
+
+
 def curves(histories: Sequence[History], cost: str, column: str) -> tuple[Array, Array]:
     """Return the curves of several runs at common points: costs (n_points,) and values (n_runs, n_points).
 

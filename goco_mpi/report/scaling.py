@@ -16,7 +16,7 @@ from goco_mpi.config.reading import flat
 from goco_mpi.core.standby.piece_holders import default_copies
 from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import ASKED_TO_STOP, RunRecord, read_run
-from goco_mpi.report.curves import cost_to, measure
+from goco_mpi.report.curves import cost_to, measure, resolution
 
 N_SAMPLES = "data.synthetic.n_samples"
 PROBLEM = ("data.", "model.")
@@ -78,12 +78,15 @@ class Study:
     unit : {'nodes', 'ranks'}
         ``ranks`` if some ranks shared a node.
     lines : list of Line
+    notes : tuple of str
+        Sentences on the limits of the times.
     """
 
     weak: bool
     gap: float | None
     unit: str
     lines: list[Line]
+    notes: tuple[str, ...] = ()
 
 
 def read_study(paths: Sequence[Path], gap: float) -> Study:
@@ -100,7 +103,10 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
     InputError
         If there are no runs, or they do not belong to one study.
     """
-    runs = [read_run(path) for path in _run_directories(paths)]
+    directories = _run_directories(paths)
+    parents = {path.parent for path in directories}  # a single run that had the same --out as the study
+    notes = [f"{str(path)!r} is left out: the study's runs are inside it." for path in directories if path in parents]
+    runs = [read_run(path) for path in directories if path not in parents]
     for run in runs:
         if run.run["result"]["wall_s"] is None:
             raise InputError(f"{str(run.path)!r} was simulated without time. Simulate it with --time.")
@@ -117,7 +123,9 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
         for (label, slowness), own in medians.items()
     ]
     shared = any(max(run.run["environment"].get("ranks_on_node", [1])) > 1 for run in runs)
-    return Study(weak, gap if known else None, "ranks" if shared else "nodes", lines)
+    if known and (note := resolution(run.history for run in runs)):
+        notes.append(note)
+    return Study(weak, gap if known else None, "ranks" if shared else "nodes", lines, tuple(notes))
 
 
 def _run_directories(paths: Sequence[Path]) -> list[Path]:

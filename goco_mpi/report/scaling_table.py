@@ -35,3 +35,5 @@ def print_study(study: Study) -> None:
     console = table_console()
     console.print(f"{'Weak' if study.weak else 'Strong'} scaling: time {until}", soft_wrap=True)
     console.print(table)
+    for note in study.notes:
+        console.print(note, soft_wrap=True)
