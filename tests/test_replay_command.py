@@ -170,6 +170,19 @@ def test_every_method_can_be_replayed(
     assert np.abs(np.load(out / "params.npy")).max() > 0.1  # something was learned
 
 
+def test_replay_uses_the_stated_rates_of_its_version(
+    run_experiment: Runner, capsys: pytest.CaptureFixture[str]
+) -> None:
+    out = run_experiment("all_slow", f"inject.ranks={list(range(N_RANKS))}", "rounds=5")
+    assert_replays(out, capsys)
+    # The first version made the same steps from eight times the weights and an eighth of the learning rate.
+    document = json.loads((out / "run.json").read_text())
+    del document["environment"]["stated_rates"]
+    document["result"]["step_size"] /= 8.0
+    (out / "run.json").write_text(json.dumps(document))
+    assert_replays(out, capsys)
+
+
 def test_several_runs_can_be_replayed(original: Path, copy: Path, capsys: pytest.CaptureFixture[str]) -> None:
     params = np.load(copy / "params.npy")
     params[1] *= 1.0 + 1e-9

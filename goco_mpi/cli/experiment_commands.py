@@ -20,9 +20,8 @@ def first_lines(options: argparse.Namespace, n_ranks: int) -> list[str]:
 
     chosen = default_method_of(options.experiment, options.set)
     lines = [] if chosen is None else [f"method.kind = '{chosen[0]}', as {chosen[1]}."]
-    return [
-        f"goco: {line}" for line in lines + notices(read_config(options.experiment, options.set, quiet=True), n_ranks)
-    ]
+    lines += notices(read_config(options.experiment, options.set, quiet=True), n_ranks, options.command == "run")
+    return [f"goco: {line}" for line in lines]
 
 
 def print_result(out: Path) -> None:

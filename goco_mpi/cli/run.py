@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 from pathlib import Path
 
 from goco_mpi.cli import experiment_commands
@@ -34,11 +35,20 @@ def run(options: argparse.Namespace) -> int:
     if result.record is not None and not options.quiet:
         print(_job_size(out))
         experiment_commands.print_result(out)
+        _warn_of_wrong_rates(out)
     if result.problem is not None:
         error = RunError(result.problem)
         error.silent = result.record is None  # only the rank that wrote the record prints the error
         raise error
     return 0
+
+
+def _warn_of_wrong_rates(out: Path) -> None:
+    from goco_mpi.record.run_directory import read_run
+    from goco_mpi.report.stated_rates import wrong_rates
+
+    if warning := wrong_rates(read_run(out)):
+        print(f"goco: {warning}", file=sys.stderr)
 
 
 def _job_size(out: Path) -> str:

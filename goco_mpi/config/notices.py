@@ -9,8 +9,8 @@ from goco_mpi.config.store_manifest import is_store
 from goco_mpi.core.stragglers import Injection
 
 
-def notices(config: RunConfig, n_ranks: int) -> list[str]:
-    """Return a sentence for each of these facts.
+def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]:
+    """Return a sentence for each of these facts. ``is_real`` means that the run is no simulation.
 
     Examples
     --------
@@ -23,6 +23,8 @@ def notices(config: RunConfig, n_ranks: int) -> list[str]:
     found = []
     if effects := _injected(config.inject):
         found.append(f"[inject] {' and '.join(effects)}. Remove the table for real training.")
+    if is_real:
+        found += slowness_without_effect(config.inject)
     copies = config.placement.replication or min(2, n_ranks)
     idle = n_ranks - config.data.n_shards * copies
     if config.data.shards is not None and idle > 0:
@@ -31,6 +33,13 @@ def notices(config: RunConfig, n_ranks: int) -> list[str]:
             way = "Make a shard store with more shards."
         found.append(f"{idle} of {n_ranks} ranks have no data and compute nothing. {way}")
     return found
+
+
+def slowness_without_effect(inject: Injection) -> list[str]:
+    """Return a sentence if the slow ranks of a real run would be as fast as the others."""
+    if inject.kind == "slow" and inject.ranks and inject.work_s == 0.0:
+        return ["No rank will be slower: inject.factor multiplies inject.work_s, which is 0. Set inject.work_s."]
+    return []
 
 
 def _injected(inject: Injection) -> list[str]:

@@ -1,0 +1,79 @@
+"""Advice names the keys that the experiment has, and commands that a shell accepts."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+
+import pytest
+
+from goco_mpi.cli.main import main
+from goco_mpi.record.run_directory import read_run
+from goco_mpi.report.stated_rates import wrong_rates
+
+EXPERIMENT = """\
+rounds = 200
+data = {source = "synthetic", shards = 8, synthetic = {n_samples = 100, n_features = 4}}
+model = {kind = "least_squares", l2 = 0.1}
+record = {optimum = true, every = 1}
+"""
+
+
+@pytest.fixture
+def simulate(tmp_path):
+    def run(*settings, out="run"):
+        (tmp_path / "a.toml").write_text(EXPERIMENT)
+        words = [word for setting in settings for word in ("--set", setting)]
+        return main(["simulate", str(tmp_path / "a.toml"), "--time", "--ranks", "4", f"--out={tmp_path / out}", *words])
+
+    return run
+
+
+@pytest.mark.parametrize("rounds", [3, 200], ids=["rises", "diverges"])
+@pytest.mark.parametrize(
+    ("settings", "advice"),
+    [
+        (["method.learning_rate_scale=1000"], "Set method.learning_rate_scale = 1 or less. "),
+        (
+            ["method.learning_rate=100", "method.learning_rate_scale=3"],
+            "Set method.learning_rate = 10 or less, or leave",
+        ),
+    ],
+)
+def test_divergence_advises_on_keys_that_are_set(simulate, capsys, rounds, settings, advice):
+    assert simulate(f"rounds={rounds}", *settings) == 1
+    said = capsys.readouterr().err
+    assert ("diverged" if rounds == 200 else "did not converge") in said
+    assert advice in said
+
+
+@pytest.mark.parametrize("name", ["my run", "it's `a` $b"])
+def test_the_command_to_predict_quotes_its_path(simulate, tmp_path, capsys, name):
+    assert simulate(out=name) == 0
+    file = tmp_path / name / "run.json"
+    file.write_text(file.read_text().replace('"simulated": true', '"simulated": false'))
+    assert main(["report", str(file.parent)]) == 0
+    (command,) = re.findall(r"with (goco predict .*)\.", capsys.readouterr().out)
+    assert shlex.split(command) == ["goco", "predict", str(file.parent), "DATA"]
+
+
+def test_a_slow_rank_that_was_fast_is_reported(simulate, tmp_path):
+    assert simulate("rounds=30", "method.kind=goco", "inject.kind=slow", "inject.ranks=[1]") == 0
+    assert wrong_rates(read_run(tmp_path / "run")) is None
+    assert simulate("rounds=30", "method.kind=goco", "inject.kind=slow", out="calm") == 0
+    file = tmp_path / "calm" / "run.json"
+    run = json.loads(file.read_text())
+    run["config"]["inject"]["ranks"] = [1]  # as in a real run whose gradients take longer than the slow rank sleeps
+    file.write_text(json.dumps(run))
+    warning = wrong_rates(read_run(file.parent))
+    assert "Rank 1 finished 1.00 gradients per round, but the weights assumed 0.10" in warning
+    assert "Raise inject.work_s" in warning
+
+
+def test_ranks_that_were_mostly_delayed_are_reported(simulate, tmp_path):
+    inject = ["inject.kind=delays", "inject.probability=[0.9, 0, 0, 0]", "inject.work_s=0.01", "inject.delay_s=0.2"]
+    assert simulate("rounds=100", "method.kind=goco", *inject) == 0
+    assert wrong_rates(read_run(tmp_path / "run")).endswith("Set method.rates = 'recent'.")
+    assert simulate("rounds=100", "method.kind=goco", "method.rates=recent", *inject, out="observed") == 0
+    assert wrong_rates(read_run(tmp_path / "observed")) is None
