@@ -216,8 +216,8 @@ REFUSED: dict[str, tuple[str, list[str]]] = {
     "an experiment that is not valid": ("slurm small.toml --set method.kindd=dgd", ["method.kindd", "kind"]),
     "one that does not fit the nodes": ("pbs small.toml --set placement.replication=5", ["replication", "5"]),
     "one that fits the nodes and not fewer": (
-        "pbs small.toml --scaling strong --set placement.replication=3",
-        ["replication", "3"],
+        "pbs small.toml --scaling strong --set placement.replication=4",
+        ["--scaling", "On 2 nodes", "replication", "Got 4", "raise --nodes"],
     ),
     "no nodes": ("slurm small.toml --nodes 0", ["--nodes", "between 1", "Got 0"]),
     "minutes or hours": ("slurm small.toml --time 30:00", ["--time", "HH:MM:SS", "'30:00'"]),

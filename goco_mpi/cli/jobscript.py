@@ -6,14 +6,18 @@ import argparse
 import re
 import shlex
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from goco_mpi.cli.experiment_commands import run_directory_of
+from goco_mpi.cli.scaling_series import scaled, series
 from goco_mpi.errors import InputError, check_one_of, check_range
 
 if TYPE_CHECKING:
     from goco_mpi.cluster.batch_script.job import Run
     from goco_mpi.config.schema import RunConfig
+    from goco_mpi.simulate.sweeps.sweep_file import Sweep
 
 DEFAULT_VOLUME = "goco"
 SRUN_PROTOCOLS = ("pmi2", "pmix", "cray_shasta", "none")
@@ -24,20 +28,23 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.cluster.batch_script.job import Job, job_name, parse_time
     from goco_mpi.cluster.batch_script.kubernetes import KUBERNETES, render_mpi_job
     from goco_mpi.cluster.batch_script.render import SCHEDULERS, render
-    from goco_mpi.config.notices import notices
-    from goco_mpi.config.reading import read_config
+    from goco_mpi.simulate.sweeps.sweep_directory import default_directory
+    from goco_mpi.simulate.sweeps.sweep_file import read_sweep
 
     on_kubernetes = options.scheduler == KUBERNETES
     launcher, mpi = _kubernetes_launcher(options) if on_kubernetes else _launcher(options)
     check_range("--nodes", options.nodes, 1, 2**20)
     check_range("--ranks-per-node", options.ranks_per_node, 1, 2**12)
-    name = Path(options.experiment).stem
-    out = str(options.out or Path("runs") / name)
-    runs, members = _member_runs(options, out) if options.array else (_runs(options, out), 0)
+    if options.array:
+        sweep = read_sweep(options.experiment)
+        out = options.out or default_directory(options.experiment, sweep)
+        (runs, notices), members = _member_runs(options, sweep, str(out)), len(sweep.members)
+    else:
+        (runs, notices), members = _runs(options, str(run_directory_of(options))), 0
     job = Job(
         command=shlex.join(["goco", "jobscript", *options.words]),
         experiment=options.experiment,
-        name=job_name(name),
+        name=job_name(Path(options.experiment).stem),
         nodes=options.nodes,
         runs=tuple(runs),
         time_s=parse_time(options.time),
@@ -59,9 +66,7 @@ def run(options: argparse.Namespace) -> int:
     else:
         print(render(job, SCHEDULERS[options.scheduler]), end="")
         lines += SCHEDULERS[options.scheduler].notices(job)
-    if not options.array:
-        lines += notices(read_config(options.experiment, options.set, quiet=True), job.n_ranks)
-    for line in lines:
+    for line in lines + notices:
         print(f"goco: {line}", file=sys.stderr)
     return 0
 
@@ -104,79 +109,71 @@ def _kubernetes_launcher(options: argparse.Namespace) -> tuple[str, str]:
     return MPIEXEC, options.mpi or next(iter(IMPLEMENTATIONS))
 
 
-def _runs(options: argparse.Namespace, out: str) -> list[Run]:
-    """Return the runs of an experiment, after checking the experiment for each number of ranks."""
+def _runs(options: argparse.Namespace, out: str) -> tuple[list[Run], list[str]]:
+    """Return the runs of an experiment and notices, after checking the experiment for each number of ranks."""
     from goco_mpi.cluster.batch_script.job import Run
     from goco_mpi.config.layout import lay_out
+    from goco_mpi.config.notices import notices
     from goco_mpi.config.reading import read_config
 
-    given = tuple(options.set)
+    config = read_config(options.experiment, options.set)
+
+    def settings(n_ranks: int) -> tuple[str, ...]:
+        return (*options.set, *scaled(config, options.scaling, n_ranks))
+
+    def check(n_ranks: int) -> None:
+        lay_out(read_config(options.experiment, settings(n_ranks), quiet=True), n_ranks)
+
+    sizes, lines = _sizes(options, check)
+    runs = [Run(n_ranks, f"{out}/{n_ranks}" if options.scaling else out, settings(n_ranks)) for n_ranks in sizes]
+    return runs, lines + notices(config, sizes[-1], is_real=True)
+
+
+def _sizes(options: argparse.Namespace, check: Callable[[int], None]) -> tuple[list[int], list[str]]:
+    """Return the ranks of each run, and notices. ``check`` raises an error for a number of ranks that does not fit."""
+    per_node = options.ranks_per_node
     if not options.scaling:
-        (n_ranks,) = _sizes(options)
-        lay_out(read_config(options.experiment, given), n_ranks)
-        return [Run(n_ranks, out, given)]
-    runs: list[Run] = []
-    for n_ranks in _sizes(options):
-        settings = given + _scaled(read_config(options.experiment, given, quiet=True), options.scaling, n_ranks)
-        lay_out(read_config(options.experiment, settings, quiet=bool(runs)), n_ranks)
-        runs.append(Run(n_ranks, f"{out}/{n_ranks}", settings))
-    return runs
+        check(options.nodes * per_node)
+        return [options.nodes * per_node], []
+    sizes, lines = series(options.nodes, lambda nodes: check(nodes * per_node))
+    return [nodes * per_node for nodes in sizes], lines
 
 
-def _sizes(options: argparse.Namespace) -> list[int]:
-    """Return the ranks of each run: those of all nodes, in a scaling study after those of 1, 2, 4, ... nodes."""
-    fewer = [2**power for power in range((options.nodes - 1).bit_length())] if options.scaling else []
-    return [nodes * options.ranks_per_node for nodes in (*fewer, options.nodes)]
-
-
-def _scaled(config: RunConfig, scaling: str, n_ranks: int) -> tuple[str, ...]:
-    """Return the settings that change an experiment for one rank to one of a scaling study.
-
-    Weak scaling multiplies samples and shards by the number of ranks. Strong scaling divides ``inject.work_s`` by it,
-    as each rank has that part of the data.
-    """
-    from goco_mpi.config.data_source import SYNTHETIC
-
-    if scaling == "strong":
-        return (f"inject.work_s={config.inject.work_s / n_ranks:g}",) if config.inject.work_s else ()
-    if config.data.source not in SYNTHETIC:
-        raise InputError(
-            f"--scaling weak needs generated data, such as data.source = 'synthetic_regression'. "
-            f"Got {config.data.source!r}."
-        )
-    n_samples = config.data.synthetic.n_samples * n_ranks
-    return (f"data.synthetic.n_samples={n_samples}", f"data.shards={config.data.n_shards * n_ranks}")
-
-
-def _member_runs(options: argparse.Namespace, out: str) -> tuple[list[Run], int]:
-    """Return the runs of each element of a job array, and the number of elements."""
+def _member_runs(options: argparse.Namespace, sweep: Sweep, out: str) -> tuple[list[Run], list[str]]:
+    """Return the runs of each element of a job array, and notices."""
     from goco_mpi.cluster.batch_script.job import Run
-    from goco_mpi.simulate.sweeps.sweep_file import read_sweep
+    from goco_mpi.config.notices import slowness_without_effect
 
     if options.set:
         raise InputError("--array runs a sweep without changes. Leave out --set, or edit the sweep file.")
-    sweep = read_sweep(options.experiment)
     if sweep.mode != "mpi":
         raise InputError(
             f"--array needs a sweep with mode = 'mpi'. {options.experiment!r} simulates. Set the mode in it."
         )
-    sizes = _sizes(options)
-    settings: list[tuple[str, ...]] = []
+    most = options.nodes * options.ranks_per_node
+    configs: dict[str, RunConfig] = {}
     for number, member in enumerate(sweep.members):
         name = f"Run {number} ({member.label}) of {options.experiment!r}"
         if member.config is None:
             raise InputError(f"{name} is not valid: {member.config_error}")
-        if member.workers != sizes[-1] and not options.scaling:
+        if member.workers != most and not options.scaling:
             raise InputError(
-                f"Every run must have as many ranks as the job, {sizes[-1]}. {name} has "
-                f"{member.workers}. Set ranks = {sizes[-1]}, or write a sweep for each size."
+                f"Every run must have as many ranks as the job, {most}. {name} has "
+                f"{member.workers}. Set ranks = {most}, or write a sweep for each size."
             )
-        try:
-            own = [_checked_settings(member.config, options.scaling, n_ranks) for n_ranks in sizes]
-        except InputError as error:
-            raise InputError(f"{name} is not valid: {error}") from None
-        settings = settings or own
-        if own != settings:
+        configs[name] = member.config
+
+    def check(n_ranks: int) -> None:
+        for name, config in configs.items():
+            try:
+                _check_scaled(config, options.scaling, n_ranks)
+            except InputError as error:
+                raise InputError(f"{name} is not valid: {error}") from None
+
+    sizes, lines = _sizes(options, check)
+    first = next(iter(configs.values()))
+    for name, config in configs.items():
+        if scaled(config, options.scaling, most) != scaled(first, options.scaling, most):
             raise InputError(
                 f"--scaling changes all runs of a sweep in the same way. {name} has other data or another "
                 "inject.work_s than run 0. Write a sweep for each."
@@ -186,17 +183,17 @@ def _member_runs(options: argparse.Namespace, out: str) -> tuple[list[Run], int]
             f"Two runs of {options.experiment!r} are the same, and an array would write them to one directory. Remove "
             "one of them."
         )
-    return [Run(size, out, own) for size, own in zip(sizes, settings, strict=True)], len(sweep.members)
+    lines += {line for config in configs.values() for line in slowness_without_effect(config.inject)}
+    return [Run(size, out, scaled(first, options.scaling, size)) for size in sizes], lines
 
 
-def _checked_settings(config: RunConfig, scaling: str | None, n_ranks: int) -> tuple[str, ...]:
-    """Return the settings of a sweep's run on a number of ranks, after checking the experiment with them."""
+def _check_scaled(config: RunConfig, scaling: str | None, n_ranks: int) -> None:
+    """Check the experiment of a sweep's run with its settings for a number of ranks."""
     from goco_mpi.config.layout import lay_out
     from goco_mpi.config.reading import change_keys, parse_config, parse_override
     from goco_mpi.config.schema import to_dict
 
-    settings = _scaled(config, scaling, n_ranks) if scaling else ()
+    settings = scaled(config, scaling, n_ranks)
     tables = to_dict(config)
     change_keys(tables, dict(map(parse_override, settings)))
     lay_out(parse_config(tables) if settings else config, n_ranks)
-    return settings

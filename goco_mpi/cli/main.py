@@ -306,7 +306,7 @@ def _add_jobscript(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--scaling",
         choices=["strong", "weak"],
-        help="run on 1, 2, 4, ... N nodes (weak: data grow with the number of nodes); with --array for each member",
+        help="run on those of 1, 2, 4, ... N nodes that fit (weak: the data grow too); with --array for each member",
     )
     parser.add_argument("--chain", type=int, default=1, metavar="K", help="submit K jobs that continue the same run")
     parser.add_argument("--requeue", action="store_true", help="start again after the failure of a node or a rank")

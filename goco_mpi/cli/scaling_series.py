@@ -1,0 +1,85 @@
+"""Choose the numbers of nodes of a scaling study, and the settings of its runs (``goco jobscript --scaling``)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from goco_mpi.errors import InputError
+
+if TYPE_CHECKING:
+    from goco_mpi.config.schema import RunConfig
+
+MAX_FIRST_NODES = 64
+"""Largest number of nodes that is tried as the first of a series, if no power of two fits."""
+
+
+def series(most: int, check: Callable[[int], object]) -> tuple[list[int], list[str]]:
+    """Return the numbers of nodes that fit the experiment, and a notice if some are left out.
+
+    They are 1, 2, 4, ... and ``most``. If no smaller power of two fits, they double from the fewest nodes that fit.
+
+    Parameters
+    ----------
+    most : int
+    check : callable (nodes)
+        Raises an `InputError` if the experiment does not fit so many nodes.
+
+    Raises
+    ------
+    InputError
+        If the experiment does not fit ``most`` nodes, or no smaller number.
+    """
+    check(most)
+    errors: dict[int, InputError] = {}
+
+    def fits(nodes: int) -> bool:
+        try:
+            check(nodes)
+        except InputError as error:
+            errors[nodes] = error
+        return nodes not in errors
+
+    powers = _doubled(1, most)
+    fewer = list(filter(fits, powers))
+    left_out = [nodes for nodes in powers if nodes not in fewer]
+    if not left_out:
+        return [*fewer, most], []
+    reason = f"On {_nodes(left_out[-1:])}: {errors[left_out[-1]]}"
+    if not fewer:
+        first = next(filter(fits, range(3, min(most, MAX_FIRST_NODES + 1))), None)
+        if first is None:
+            raise InputError(
+                f"--scaling needs runs on fewer nodes than {most}, and the experiment does not fit them. {reason} "
+                "Change that key, or raise --nodes."
+            )
+        fewer = list(filter(fits, _doubled(first, most)))
+    return [*fewer, most], [f"--scaling runs on {_nodes([*fewer, most])}, and leaves out {_nodes(left_out)}. {reason}"]
+
+
+def _doubled(first: int, most: int) -> list[int]:
+    return [first << power for power in range(most.bit_length()) if first << power < most]
+
+
+def _nodes(numbers: list[int]) -> str:
+    *others, last = map(str, numbers)
+    return f"{', '.join(others)} and {last} nodes" if others else f"{last} node{'s' * (last != '1')}"
+
+
+def scaled(config: RunConfig, scaling: str | None, n_ranks: int) -> tuple[str, ...]:
+    """Return the settings that change an experiment for one rank to one of a scaling study.
+
+    Weak scaling multiplies samples and shards by the number of ranks. Strong scaling divides ``inject.work_s`` by it,
+    as each rank has that part of the data.
+    """
+    from goco_mpi.config.data_source import SYNTHETIC
+
+    if scaling != "weak":
+        return (f"inject.work_s={config.inject.work_s / n_ranks:g}",) if scaling and config.inject.work_s else ()
+    if config.data.source not in SYNTHETIC:
+        raise InputError(
+            f"--scaling weak needs generated data, such as data.source = 'synthetic_regression'. "
+            f"Got {config.data.source!r}."
+        )
+    n_samples = config.data.synthetic.n_samples * n_ranks
+    return (f"data.synthetic.n_samples={n_samples}", f"data.shards={config.data.n_shards * n_ranks}")
