@@ -78,7 +78,7 @@ nav:
       - Reading a report: reading-a-report.md
       - Plan a run: plan.md
       - Sweeps: sweeps.md
-      - Scaling studies: scaling-studies.md
+      - Straggler and scaling studies: studies.md
       - Examples: gallery.md
   - Gossip:
       - How GOCO and gossip work: protocol.md

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import csv
 import json
 import os
+import re
 import signal
 import subprocess
+import tomllib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -75,6 +78,48 @@ def test_an_array_runs_the_members_of_a_sweep(cluster: Slurm, place: Path) -> No
     ended = cluster.run("bash", "-c", ". ./site.sh; goco sweep experiments/straggler_study.toml --collect", cwd=place)
     assert ended.returncode == 0, ended.stderr
     assert "2 of 6 members are finished" in ended.stdout
+
+
+@pytest.fixture
+def large_cluster(cluster: Slurm) -> Iterator[Slurm]:
+    """A second Slurm, in which two jobs of four nodes run at a time."""
+    with Slurm(n_nodes=8) as running:
+        yield running
+
+
+def test_the_page_on_studies_leads_to_both_figures(large_cluster: Slurm, place: Path) -> None:
+    rows = [(i % 7, i % 5 + 2 * (i % 2), ("no", "yes")[i % 2]) for i in range(4000)]
+    (place / "train.csv").write_text("age,size,answer\n" + "".join(f"{a},{b},{c}\n" for a, b, c in rows))
+    with (place / "site.sh").open("a") as site:
+        site.write("export SLURM_MPI_TYPE=pmi2\n")  # as the site's default, which saves a trial in each job
+    page = (jobs.REPOSITORY / "docs" / "studies.md").read_text().partition("## More nodes")[0]
+    tables = []
+    for language, text in re.findall(r"^```(\w+)[^\n]*\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
+        if language == "toml":
+            (place / "study.toml").write_text(text)
+            continue
+        ended = large_cluster.run("bash", "-ec", f". ./site.sh\n{text}", cwd=place)
+        assert ended.returncode == 0, ended.stderr
+        for job in re.findall(r"Submitted batch job (\d+)", ended.stdout):
+            states = large_cluster.wait(job, pause_s=0.5)
+            assert set(states.values()) == {"COMPLETED"}, [out.read_text() for out in place.glob("*.out")]
+        if cells := [line.split("│")[1:-1] for line in ended.stdout.splitlines() if "│" in line]:
+            tables.append([[cell.strip() for cell in row] for row in cells])
+    variants = tomllib.loads((place / "study.toml").read_text())["variant"]
+    runs = [(variant["name"], slow) for variant in variants for slow in ("[]", "[0]")]
+    for study, sizes in (("stragglers", ["4"]), ("scaling", ["2", "4"])):
+        with (place / "runs" / study / "results.csv").open(newline="") as file:
+            first_rows = [row for row in csv.DictReader(file) if row["round"] in ("0", "")]
+        found = [(row["variant"], row["inject.ranks"], row["ranks"], row["status"]) for row in first_rows]
+        assert found == [(*run, size, "done") for run in runs for size in sizes]
+        figure = (place / f"{study}.svg").read_text()
+        assert all(variant["name"] in figure for variant in variants)
+    costs, times = tables
+    assert [(row[1], row[-1]) for row in costs] == [(f"{name}, inject.ranks={slow}", "1 of 1") for name, slow in runs]
+    kinds = sorted(variant["method"]["kind"] for variant in variants)
+    assert [row[0] for row in times[::2]] == [kind + slow for kind in kinds for slow in ("", ", 1 slow (10 x)")]
+    assert [row[1] for row in times] == ["2", "4"] * len(runs)
+    assert "never" not in [row[2] for row in times]
 
 
 @pytest.mark.parametrize("kind", ["none", "pmix"])
