@@ -90,8 +90,9 @@ def large_cluster(cluster: Slurm) -> Iterator[Slurm]:
 def test_the_page_on_studies_leads_to_both_figures(large_cluster: Slurm, place: Path) -> None:
     rows = [(i % 7, i % 5 + 2 * (i % 2), ("no", "yes")[i % 2]) for i in range(4000)]
     (place / "train.csv").write_text("age,size,answer\n" + "".join(f"{a},{b},{c}\n" for a, b, c in rows))
-    with (place / "site.sh").open("a") as site:
-        site.write("export SLURM_MPI_TYPE=pmi2\n")  # as the site's default, which saves a trial in each job
+    # To save time, the site's protocol is the right one, and no job prints the versions. Other tests cover both.
+    jobs.change(place / "site.sh", ("export PYTHONPATH", "export SLURM_MPI_TYPE=pmi2 PYTHONPATH"))
+    jobs.change(place.parent / "bin" / "goco", ("exec ", '[ "$1" = info ] || exec '))
     page = (jobs.REPOSITORY / "docs" / "studies.md").read_text().partition("## More nodes")[0]
     tables = []
     for language, text in re.findall(r"^```(\w+)[^\n]*\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
