@@ -64,6 +64,13 @@ def test_a_master_waits_for_a_slow_majority(ranks, rate):
     assert layout.completion_rates[list(ranks)].tolist() == [rate] * len(ranks)
 
 
+@pytest.mark.parametrize(("wait_s", "rate"), [(0.0, 0.75), (math.inf, 1.0)])
+def test_long_delays_cost_rounds_unless_the_others_wait(wait_s, rate):
+    inject = {"kind": "delays", "probability": 0.25, "work_s": 0.01, "delay_s": 0.1}
+    config = experiment(inject, gradient_deadline_s=math.inf, message_deadline_s=wait_s)
+    assert lay_out(config, 4).completion_rates.tolist() == [rate] * 4
+
+
 def test_a_shard_that_is_always_cut_is_refused():
     with pytest.raises(InputError, match="would never be used"):
         lay_out(experiment(slow(0), copies=1, gradient_deadline_s=0.02), 4)
