@@ -7,8 +7,12 @@ from collections import deque
 from collections.abc import Collection
 from itertools import islice
 
+from goco_mpi.core.methods.options import MESSAGE_DEADLINE
+
 FIRST_GOSSIP_S = 0.05
 """Automatic deadline for messages in the first round, before any duration was measured."""
+PATIENT_FACTOR, PATIENT_FIRST_S, PATIENT_LEAST_S = 0.5, 0.5, 0.03
+"""Factor, first and shortest deadline of a patient method. The last is a few time slices of a shared core."""
 WINDOW = 31
 """Number of durations in the running median."""
 N_RECENT, RECENT_MARGIN = 3, 2.0
@@ -26,6 +30,8 @@ class Deadline:
         Ratio of an automatic deadline to the median.
     first_s : float
         An automatic deadline before the first observation.
+    least_s : float
+        The shortest automatic deadline.
 
     Attributes
     ----------
@@ -43,9 +49,9 @@ class Deadline:
     0.2
     """
 
-    def __init__(self, setting: float | None, factor: float, first_s: float = math.inf) -> None:
+    def __init__(self, setting: float | None, factor: float, first_s: float = math.inf, least_s: float = 0.0) -> None:
         self.learns = setting is None
-        self._factor = factor
+        self._factor, self.least_s = factor, least_s
         self._observed: deque[float] = deque(maxlen=WINDOW)
         self.seconds = first_s if setting is None else float(setting)
 
@@ -56,11 +62,11 @@ class Deadline:
 
     def after(self, seconds: float) -> float:
         """Return an automatic deadline for work that usually lasts ``seconds``."""
-        return self._factor * seconds
+        return max(self._factor * seconds, self.least_s)
 
     def times(self, factor: float) -> Deadline:
         """Return a new deadline that is so many times as long if it is automatic."""
-        return Deadline(None if self.learns else self.seconds, factor * self._factor, self.seconds)
+        return Deadline(None if self.learns else self.seconds, factor * self._factor, self.seconds, self.least_s)
 
     def observe(self, seconds: float) -> None:
         """Update an automatic deadline with one duration.
@@ -72,6 +78,13 @@ class Deadline:
             self._observed.append(seconds)
             recent_s = max(islice(reversed(self._observed), N_RECENT))
             self.seconds = self.after(min(_median(self._observed), RECENT_MARGIN * recent_s))
+
+
+def message_deadline(setting: float | None, is_patient: bool) -> Deadline:
+    """Return the deadline for the messages of gossip; see `goco_mpi.core.methods.Method` for ``is_patient``."""
+    if is_patient:
+        return Deadline(setting, PATIENT_FACTOR, PATIENT_FIRST_S, PATIENT_LEAST_S)
+    return Deadline(setting, MESSAGE_DEADLINE, FIRST_GOSSIP_S)
 
 
 def _median(values: Collection[float]) -> float:

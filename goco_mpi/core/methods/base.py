@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective, problem_of_shards
-from goco_mpi.core.methods.options import MESSAGE_DEADLINE, GossipOptions, MethodOptions
+from goco_mpi.core.methods.options import GossipOptions, MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.problem import CustomProblem, Problem
 from goco_mpi.core.standby.piece_holders import PieceHolders
@@ -174,8 +174,8 @@ class Method(ABC, Generic[S]):
     has_standby_holders : bool
         Whether each shard has an owner, and its other holders compute it only if the owner is late. The method then
         places the shards itself, and all workers end with the parameters of one of them.
-    patience : float
-        A learned deadline for messages, relative to the work of a round.
+    is_patient : bool
+        Whether a missing message costs much of a round's progress, so that the learned deadline for messages is longer.
     remembers : bool
         Whether the method itself uses a worker's previous gradient where the new one is late. Encoding weights then do
         not make up for late gradients.
@@ -207,7 +207,7 @@ class Method(ABC, Generic[S]):
     exact: ClassVar[bool] = False
     exchange: ClassVar[Literal["gossip", "allreduce", "central", "standby"]] = "gossip"
     has_standby_holders: ClassVar[bool] = False
-    patience: ClassVar[float] = MESSAGE_DEADLINE
+    is_patient: ClassVar[bool] = False
     remembers: ClassVar[bool] = False
     steps: ClassVar[bool] = True
     steps_along_gradient: ClassVar[bool] = True

@@ -94,7 +94,7 @@ class GocoExact(Method[ExactState]):
     steps_along_gradient = False
     reaches_optimum = True
     sensitive = True
-    patience = 0.5
+    is_patient = True
 
     def __init__(self, tolerance: float) -> None:
         self.tolerance = tolerance

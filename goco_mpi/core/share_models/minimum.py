@@ -44,6 +44,15 @@ class Inverse:
     inflation: float
     is_damped: bool = False
 
+    @property
+    def has_null_space(self) -> bool:
+        """Whether columns depend on each other."""
+        return bool(self.factor.shape[0] < self.factor.shape[1])
+
+    def times(self, table: Array) -> Array:
+        """Return the product with the ``used`` rows of a table."""
+        return np.asarray(self.factor.T @ (self.factor @ table[self.used].reshape(-1))).reshape(-1, table.shape[1])
+
 
 @dataclass(frozen=True, eq=False)
 class Minimum:
@@ -84,7 +93,9 @@ def inverse_of(objective: Objective, total: Model, has_intercept: bool, earlier:
     if not is_exact:
         from goco_mpi.core.solvers.weak_directions import WeakDirections
 
-        factor = WeakDirections(hessian, ERROR_OF_DIRECTIONS, WEAK).factor(l2, n_outputs * bool(has_intercept and used[-1]))
+        factor = WeakDirections(hessian, ERROR_OF_DIRECTIONS, WEAK).factor(
+            l2, n_outputs * bool(has_intercept and used[-1])
+        )
     inflation = float(np.einsum("ij,ij->j", factor, factor) @ (hessian.diagonal() + l2))
     if inflation * WEAK <= 1.0:
         return Inverse(total.blocks, used, factor, inflation)
@@ -95,19 +106,29 @@ def inverse_of(objective: Objective, total: Model, has_intercept: bool, earlier:
 
 def minimum_of(objective: Objective, total: Model, inverse: Inverse) -> Minimum:
     """Return the minimum of a sum of models and the penalty."""
-    table, used, factor = total.anchor.table, inverse.used, inverse.factor
+    table, used = total.anchor.table, inverse.used
     l2 = objective.strengths.reshape(table.shape)
     step = np.where(l2 > 0.0, -table, 0.0)
-    step[used] = -(factor.T @ (factor @ (total.gradient + l2 * table)[used].reshape(-1))).reshape(-1, table.shape[1])
+    step[used] = -inverse.times(total.gradient + l2 * table)
     table = table + step
+    if inverse.has_null_space:
+        table[used] -= _null_part(total, inverse, table, l2)
     if objective.n_outputs > 1:  # the same number for all classes changes no probability
         table -= table.mean(axis=1, keepdims=True)
     point = Point(table, total.anchor.shift)
     there, diagonal = total.at(point), total.diagonal()
     loss, curvatures = total.loss + objective.penalty.value(table.reshape(-1)), diagonal + l2
     noise = ROUNDING**2 * (float(np.vdot(diagonal * table, table)) + inverse.inflation * loss)
-    hidden = np.inf if inverse.is_damped else 0.0
-    if factor.shape[0] < factor.shape[1]:
+    # Beside a weak direction the null space is not exact enough for the coefficients of smallest norm.
+    hidden = np.inf if inverse.is_damped or (inverse.has_null_space and inverse.inflation > MAX_INFLATION) else 0.0
+    if inverse.has_null_space and not hidden:
         rest = (there.gradient + l2 * table)[used]
         hidden = max(float(np.vdot(rest / (curvatures[used] + MIN_SQUARE), rest)) - noise, 0.0) / WEAK
     return Minimum(point, loss, there.distance, noise, hidden, curvatures)
+
+
+def _null_part(total: Model, inverse: Inverse, table: Array, l2: Array) -> Array | float:
+    """Return the part of a point that changes no output, unless it is a rounding error. A warm start may have one."""
+    part, sizes = table[inverse.used] - inverse.times(total.hessian_times(table) + l2 * table), total.diagonal()
+    size, whole = np.vdot(sizes[inverse.used] * part, part), np.vdot(sizes * table, table)
+    return part if size > (ERROR_OF_DIRECTIONS + 16 * ROUNDING * inverse.inflation) ** 2 * whole else 0.0

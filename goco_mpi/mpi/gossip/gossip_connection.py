@@ -14,7 +14,7 @@ from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.mpi.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
 from goco_mpi.mpi.session import Session
-from goco_mpi.protocol.deadline import FIRST_GOSSIP_S, Deadline
+from goco_mpi.protocol.deadline import Deadline, message_deadline
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
 from goco_mpi.protocol.gossip.master_exchange import MasterExchange
 
@@ -53,7 +53,7 @@ def connect_gossip(
         )
     else:
         options = GossipOptions(
-            Deadline(config.method.message_deadline_s, layout.method.patience, FIRST_GOSSIP_S),
+            message_deadline(config.method.message_deadline_s, layout.method.is_patient),
             losses,
             layout.topology.diameter if layout.method.in_step else None,
             restarts=fault_tolerant and layout.method.restarts,

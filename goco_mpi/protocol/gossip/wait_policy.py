@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 from typing import Protocol
 
-from goco_mpi.protocol.deadline import Deadline
+from goco_mpi.protocol.deadline import PATIENT_FACTOR, Deadline
 from goco_mpi.protocol.gossip.channels import ReceiveChannel
 from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 
@@ -16,6 +16,7 @@ NETWORK_WEIGHT = 30.0
 With the factor 0.1 the deadline is a tenth of the work of a round plus three times the usual time in the network. It is
 short if messages are quick, and always long enough for them. Time that a neighbour spends on longer work does not count
 as network time. Otherwise the deadline would adapt to slow neighbours."""
+PATIENT_NETWORK_WEIGHT = 3.0 / PATIENT_FACTOR
 MAX_START_SKEW_S = 0.02
 """Longest time between the starts of the first round on two ranks."""
 
@@ -56,6 +57,8 @@ class WaitPolicy:
     def __init__(self, neighbors: Sequence[Neighbor], deadline: Deadline, now: float) -> None:
         self._neighbors = neighbors
         self._deadline = deadline
+        self._is_patient = deadline.least_s > 0.0
+        self._network_weight = PATIENT_NETWORK_WEIGHT if self._is_patient else NETWORK_WEIGHT
         self._work_began_s = now
         self._work_s = 0.0
         self._round = 0
@@ -81,7 +84,9 @@ class WaitPolicy:
         self._trusted = [neighbor.receive for neighbor in self._neighbors if not neighbor.detector.suspect]
         self._missing = self._trusted
         wait_s = self._deadline.seconds
-        if self._deadline.guesses:
+        if self._deadline.guesses and self._is_patient:
+            wait_s = max(wait_s, self._work_s)
+        elif self._deadline.guesses:
             # A neighbour that takes more than twice as long is slow. Waiting for it would delay the first rounds.
             wait_s = min(wait_s, max(self._work_s, MAX_START_SKEW_S))
         self._until = now + wait_s
@@ -95,7 +100,7 @@ class WaitPolicy:
         """
         if self._prompt_s is None and self._deadline.guesses and 2 * len(self._missing) <= len(self._trusted):
             self._prompt_s = self._network_s(now)
-            learned_s = self._deadline.after(self._work_s + NETWORK_WEIGHT * self._prompt_s)
+            learned_s = self._deadline.after(self._work_s + self._network_weight * self._prompt_s)
             self._until = min(self._until, now + learned_s)
         return self._until
 
@@ -118,7 +123,7 @@ class WaitPolicy:
             # If a neighbour is late in the first wait, only the time until half of the neighbours had sent counts.
             prompt_s = self._prompt_s if any(c.delivered_round < round_ for c in self._trusted) else None
             network_s = self._network_s(now) if prompt_s is None else prompt_s
-            self._deadline.observe(self._work_s + NETWORK_WEIGHT * network_s)
+            self._deadline.observe(self._work_s + self._network_weight * network_s)
         for neighbor in self._neighbors:
             late = neighbor.receive.delivered_round < round_
             if late or not neighbor.detector.settled:

@@ -19,7 +19,7 @@ from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.protocol.array_messages import Message, n_bytes
 from goco_mpi.protocol.counters import CumulativeCost
-from goco_mpi.protocol.deadline import FIRST_GOSSIP_S, Deadline
+from goco_mpi.protocol.deadline import Deadline, message_deadline
 from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
 from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 from goco_mpi.protocol.gossip.gossip_exchange import GossipOptions, Neighbor
@@ -162,7 +162,7 @@ class Network:
                     sums, context.shards, cost.overhead_s, transmit, lambda: self._queue.now
                 )
             else:
-                deadline = Deadline(pacing.message_deadline_s, method.patience, FIRST_GOSSIP_S)
+                deadline = message_deadline(pacing.message_deadline_s, method.is_patient)
                 neighbors = [
                     self._connect(context.worker, index, neighbor, message_size)
                     for index, neighbor in enumerate(context.neighbors)
