@@ -121,6 +121,9 @@ class Network:
         If the method cannot start.
     """
 
+    rank_class = TimedRank
+    """A subclass may drive the ranks in another way, such as with stalls."""
+
     def __init__(
         self,
         method: Method[Any],
@@ -174,7 +177,7 @@ class Network:
             gradients = SimulatedGradientWork(
                 context.worker, local, stragglers, pacing.late_gradients, batch, cost, clock
             )
-            rank = TimedRank(self._queue, exchange, gradients, self._round_changed)
+            rank = self.rank_class(self._queue, exchange, gradients, self._round_changed)
             worker = Worker(
                 method, context, mixing, gradients, step_size, Deadline(pacing.gradient_deadline_s, GRADIENT_DEADLINE)
             )
