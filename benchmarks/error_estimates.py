@@ -16,7 +16,12 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
-BUILT_IN = {"breast_cancer": "logistic", "digits": "softmax", "wine": "softmax", "diabetes": "least_squares"}
+BUILT_IN = {
+    "breast_cancer": "logistic",
+    "digits": "softmax",
+    "synthetic_classification": "softmax",
+    "diabetes": "least_squares",
+}
 GOCO = {"kind": "goco", "preconditioned": True, "average": True, "tolerance": DEFAULT_TOLERANCE}
 
 

@@ -121,15 +121,13 @@ class GocoExact(Method[ExactState]):
     def task(self, state: ExactState, shards: Sequence[int] | None = None) -> Turn | None:
         """Return the computation of a share: the own one, unless the model of a copy has missed a round."""
         shares, table, progress = state.shares, state.tables[0], state.progress
-        if shards is not None:
-            return shares.turn(shares.share_with(shards), state.point, state.round, table, progress.has_point)
         wanted = [share for share in shares.held if share not in table]
         if progress.is_complete or state.has_news:  # a few shares alone would lead far away
             wanted += [share for share in progress.lagging if share not in wanted]
-        if not wanted:
+        if shards is None and not wanted:
             return None
-        share = shares.next_of(wanted, table, state.round)
-        return shares.turn(share, state.point, state.round, table, progress.has_point)
+        share = shares.next_of(wanted, table, state.round) if shards is None else shares.share_with(shards)
+        return shares.turn(share, state.point, state.round, table, progress.has_point, progress.is_far)
 
     def needs_gradient(self, state: ExactState, round_: int) -> bool:
         """Return whether a new model of a share of this rank would change the sum."""

@@ -9,6 +9,7 @@ from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods.base import Task, WorkerContext
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.share_models.expansion import Expansion, expand, first_expansion
+from goco_mpi.core.share_models.hessian import sample_fraction
 from goco_mpi.core.share_models.minimum import Inverse, Minimum, inverse_of, minimum_of
 from goco_mpi.core.share_models.model import Model, Point
 from goco_mpi.errors import InputError
@@ -97,11 +98,13 @@ class HeldShares:
         """Return the share that has the shards at these places."""
         return next(share for share in self.held if self.places_of(share) == list(places))
 
-    def turn(self, share: int, point: Point, round_: int, table: Mapping[int, Model], has_point: bool) -> Turn:
+    def turn(
+        self, share: int, point: Point, round_: int, table: Mapping[int, Model], has_point: bool, is_far: bool
+    ) -> Turn:
         """Return the computation of a share at the point after a round. Without a point its rows do not move."""
         earlier, last_round = self._expansions.get(share, (None, self._first_round))
         n_rounds = max(round_ - last_round, 1) if has_point or self._first_round < -1 else 0
-        return Turn(self, share, point, round_, REACH * n_rounds, table, earlier)
+        return Turn(self, share, point, round_, REACH * n_rounds, is_far, table, earlier)
 
     def finish(self, turn: Turn) -> Model:
         """Keep the rows' state of a finished turn, and return its model."""
@@ -129,6 +132,8 @@ class Turn(Task):
     round : int
         The round that has given the point.
     reach : float
+    is_far : bool
+        Whether the point is far from the optimum.
     table : mapping of int to Model
         The newest models, which may change meanwhile.
     expansion : Expansion or None
@@ -142,6 +147,7 @@ class Turn(Task):
     point: Point
     round: int
     reach: float
+    is_far: bool
     table: Mapping[int, Model]
     expansion: Expansion | None
     model: Model | None = None
@@ -167,6 +173,10 @@ class Turn(Task):
         if earlier is None:
             rows = [problem.rows(shard) for shard in shares.grid.shards(self.share)]
             earlier = yield from first_expansion(problem.objective, rows, shares.has_intercept)
-        self.expansion, model, self.work = yield from expand(problem.objective, earlier, self.point, self.reach)
+        fraction = (
+            sample_fraction(problem.objective, earlier.parts, shares.grid.holders.n_ranks) if self.is_far else 1.0
+        )
+        self.expansion, model = yield from expand(problem.objective, earlier, self.point, self.reach, fraction)
+        self.work = 1.0 + (self.expansion.hessian.work if self.expansion.hessian else 0.0)
         stamp = shares.stamp(self.share, self.round)
         self.model = replace(model, stamp=stamp, laggard=model.laggard._replace(share=self.share, stamp=stamp))

@@ -158,7 +158,12 @@ def class_pairs(n_outputs: int) -> Array:
 
 def diagonal_of(blocks: Array, n_columns: int, n_outputs: int) -> Array:
     """Return the diagonal of the Hessian with these blocks, shape (n_columns, n_outputs)."""
-    return np.asarray(blocks[:, _places(n_columns).diagonal()].T @ np.abs(class_pairs(n_outputs)))
+    return np.asarray(blocks[:, diagonal_places(n_columns)].T @ np.abs(class_pairs(n_outputs)))
+
+
+def diagonal_places(size: int) -> NDArray[np.intp]:
+    """Return the places of the diagonal in the triangle of a symmetric matrix."""
+    return _places(size).diagonal()
 
 
 @functools.lru_cache(maxsize=1)

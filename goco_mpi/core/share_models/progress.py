@@ -14,11 +14,14 @@ from goco_mpi.core.share_models.model import Laggard, Model
 from goco_mpi.core.solvers import checks
 from goco_mpi.core.solvers.state import Ending
 from goco_mpi.core.survivors import ranks_text, shards_text
+from goco_mpi.core.vectors import Array
 
 MAX_RENEWAL = 0.01
 """Largest change of a column's curvature at the end. Behind a row with a huge value it falls in every step."""
 NEGLIGIBLE = 1e-3
 """Distance of a share, relative to the mean of all, below which a new model is not worth its work."""
+FAR = 1e-2
+"""Estimated error, relative to the loss, above which a sample of the rows is enough for the Hessian."""
 MAX_IDLE_TURNS = 80
 """Turns without progress after which a rank ends the run. A value of 1e15 in one row takes about 40."""
 STALE_ROUNDS = 10
@@ -65,6 +68,11 @@ class Progress:
     ending: Ending | None = None
     lowest: tuple[float, float] = (math.inf, math.inf)
     n_idle_turns: int = 0
+
+    @property
+    def is_far(self) -> bool:
+        """Whether the last step was so long that most rows will move again."""
+        return not self.is_complete or self.error > FAR * self.loss
 
     def count_turn(self) -> None:
         """Count a new model of this rank."""
@@ -122,6 +130,6 @@ class Progress:
         )
 
 
-def _renewals(model: Model, minimum: Minimum) -> np.typing.NDArray[np.float64]:
+def _renewals(model: Model, minimum: Minimum) -> Array:
     """Return the last change of each column's curvature in a model, relative to its curvature in the sum."""
     return np.asarray((model.renewal / (minimum.curvatures + np.finfo(np.float64).tiny)).max(axis=1))

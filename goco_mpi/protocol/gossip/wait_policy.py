@@ -60,7 +60,7 @@ class WaitPolicy:
         self._is_patient = deadline.least_s > 0.0
         self._network_weight = PATIENT_NETWORK_WEIGHT if self._is_patient else NETWORK_WEIGHT
         self._work_began_s = now
-        self._work_s = 0.0
+        self._work_s = self._longest_work_s = 0.0
         self._round = 0
         self._wait_began_s = self._until = now
         self._prompt_s: float | None = None
@@ -84,8 +84,11 @@ class WaitPolicy:
         self._trusted = [neighbor.receive for neighbor in self._neighbors if not neighbor.detector.suspect]
         self._missing = self._trusted
         wait_s = self._deadline.seconds
-        if self._deadline.guesses and self._is_patient:
-            wait_s = max(wait_s, self._work_s)
+        if self._is_patient and self._deadline.learns:
+            # The work of a round differs between the ranks. A neighbour may need as long as most once did.
+            works_s = sorted([self._work_s, *(neighbor.receive.work_s for neighbor in self._neighbors)])
+            self._longest_work_s = max(self._longest_work_s, works_s[(len(works_s) - 1) // 2])
+            wait_s = max(wait_s, self._deadline.after(max(self._longest_work_s, self._work_s)))
         elif self._deadline.guesses:
             # A neighbour that takes more than twice as long is slow. Waiting for it would delay the first rounds.
             wait_s = min(wait_s, max(self._work_s, MAX_START_SKEW_S))
