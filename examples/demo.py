@@ -1,10 +1,10 @@
-"""Train the same model by allreduce, by GOCO and by the default method, with one rank ten times slower.
+"""Train the same model by allreduce, GOCO, exact GOCO and the default method, with one rank ten times slower.
 
     python examples/demo.py --mpiexec mpiexec -n 8
 
 The allreduce is the default method without copies: the same L-BFGS and preconditioner, in sums that wait for all ranks.
 Gradients sleep for most of their time, so that ranks on few cores behave like nodes. All times include the
-preconditioner, and GOCO's gradients last longer by its number of copies.
+preconditioner. A pass for a Hessian lasts longer by its cost, and a gradient of GOCO by its number of copies.
 """
 
 from __future__ import annotations
@@ -28,10 +28,17 @@ from goco_mpi.simulate.simulated_rounds import Simulation
 
 HERE = Path(__file__).resolve().parent
 REPORTED_GAP = 0.001
+TOLERANCE = 1e-5
+"""That of the three methods that reach the optimum."""
 PADDING = 8.0
 """Shortest time of a gradient, as a multiple of the processor time of a round on all ranks."""
 TIMED_ROUNDS = 20
-LINES = {"allreduce waits\nfor the slow node": "#0072b2", "GOCO": "#d55e00", "default method": "#009e73"}
+LINES = {
+    "allreduce, which waits for the slow node": "#0072b2",
+    "GOCO": "#d55e00",
+    "exact GOCO": "#cc79a7",
+    "default method": "#009e73",
+}
 """Label and color of each variant."""
 LEAST_ERROR = 1e-12
 
@@ -43,11 +50,13 @@ def variants(experiment: Path, n_ranks: int) -> dict[str, list[str]]:
     began_s = time.thread_time()
     simulation.run(lambda round_, stacked_params: True)
     work_s = max(config.inject.work_s, PADDING * (time.thread_time() - began_s) / TIMED_ROUNDS)
-    exact = ["method.kind=lbfgs", f"inject.work_s={work_s / simulation.layout.placement.replication.mean()}"]
+    one_copy = f"inject.work_s={work_s / simulation.layout.placement.replication.mean()}"
+    exact = [one_copy, f"method.tolerance={TOLERANCE}"]
     return {
-        "allreduce": [*exact, "placement.replication=1", "method.tolerance=0.01"],  # ends soon after the reported gap
+        "allreduce": [*exact, "method.kind=lbfgs", "placement.replication=1"],
         "goco": [f"inject.work_s={work_s}"],
-        "default_lbfgs": [*exact, f"data.shards={default_n_pieces(n_ranks)}"],
+        "exact_goco": [*exact, "method.kind=goco_exact"],
+        "default_lbfgs": [*exact, "method.kind=lbfgs", f"data.shards={default_n_pieces(n_ranks)}"],
     }
 
 
@@ -72,10 +81,10 @@ def draw(runs: list[Path], path: Path) -> None:
     for run, (label, color) in zip(runs, LINES.items(), strict=True):
         history = read_run(run).history
         seconds, error = np.array(history["wall_s"]), np.maximum(history["suboptimality"], LEAST_ERROR)
-        axes.semilogy(seconds, error, color=color, linewidth=2.0)
-        axes.annotate(label, (seconds[-1], error[-1]), (6, 0), textcoords="offset points", color=color, va="center")
+        axes.semilogy(seconds, error, color=color, linewidth=2.0, label=label)
     axes.set(xlabel="seconds", ylabel="remaining error", title="Training while one of the nodes is ten times slower")
-    axes.set_xlim(0.0, 1.35 * axes.get_xlim()[1])
+    axes.set_xlim(left=0.0)
+    axes.legend(frameon=False, loc="upper right", ncols=2)
     axes.grid(alpha=0.3)
     axes.spines[["top", "right"]].set_visible(False)
     figure.savefig(path, dpi=120)

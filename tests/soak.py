@@ -148,7 +148,7 @@ def _draw_tables(rng: np.random.Generator, n_ranks: int) -> Tables:
     kinds = ["ring", "complete", "star", "exponential", "grid", "torus", "hypercube", "erdos_renyi", "random_regular"]
     n_slow = int(rng.integers(0, n_ranks // 2 + 1))
     weights = {"goco": 4, "push_sum": 2, "choco": 2, "qg_momentum": 1, "chebyshev": 1, "push_pull": 3}
-    weights |= {"exact_diffusion": 2, "dgd": 1, "allreduce": 1, "gradient_coding": 5, "sgc": 2}
+    weights |= {"exact_diffusion": 2, "dgd": 1, "allreduce": 1, "gradient_coding": 5, "sgc": 2, "goco_exact": 6}
     kind = one_of(**weights, **{new: 1 for new in method_kinds() if new not in weights})
     solver = one_of(descent=1, lbfgs=1)
     late = one_of(drop=3, partial=3, reuse=3, wait=1)
@@ -181,6 +181,8 @@ def _draw_tables(rng: np.random.Generator, n_ranks: int) -> Tables:
             "learning_rate_scale": between(0.01, 0.03 if late == "reuse" else 0.3),
             "gradient_deadline_s": seconds(learned=5, zero=1, short=2, inf=2),
             "message_deadline_s": seconds(learned=5, zero=2, short=2, inf=1),
+            "tolerance": between(1e-7, 0.3) if rng.random() < 0.4 else None,
+            "average": bool(rng.random() < 0.3),
             "progress_thread": bool(rng.random() < 0.25),
         },
         "inject": {

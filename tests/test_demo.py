@@ -48,10 +48,11 @@ def test_the_demo_runs_and_compares(mpiexec: list[str], tmp_path: Path) -> None:
         timeout=120,
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
-    names = {"allreduce", "goco", "default_lbfgs"}
+    names = {"allreduce", "goco", "exact_goco", "default_lbfgs"}
     assert {path.name for path in (tmp_path / "demo").iterdir()} == {*names, "loss.png"}
     for name in names:
         document = json.loads((tmp_path / "demo" / name / "run.json").read_text())
         assert document["environment"]["n_ranks"] == 4
         assert document["result"]["loss"] < document["result"]["loss_start"]
         assert name.replace("_", " ") in ended.stdout
+    assert "times as fast" in ended.stdout

@@ -24,7 +24,7 @@ def mean_gradient_s(row: Mapping[str, float], n_pieces: int | None = None) -> fl
     """
     n_finished = row.get("gradients", 0.0) + row.get("partial_gradients", 0.0)
     if n_pieces is not None:
-        n_gradients = row.get("shard_gradients", 0.0) / n_pieces
+        n_gradients = row.get("shard_passes", row.get("shard_gradients", 0.0)) / n_pieces
     else:
         n_gradients = n_finished + row.get("late_gradients", 0.0) if n_finished else 0.0
     return row["compute_s"] / n_gradients if n_gradients else math.nan

@@ -94,8 +94,8 @@ class RunReport:
 
     @property
     def exchange(self) -> str:
-        """Type of communication, as `goco_mpi.core.methods.base.Method.exchange`; empty if unknown."""
-        return "" if self.layout is None else self.layout.method.exchange
+        """Type of communication, as `Method.exchange`, or ``models`` for exact GOCO; empty if unknown."""
+        return "" if self.layout is None else "models" if self.layout.grid else self.layout.method.exchange
 
     @property
     def measure(self) -> str:
@@ -159,7 +159,11 @@ class RunReport:
     def age_fractions(self) -> tuple[Array, float] | None:
         """Fraction of the neighbours' vectors for each age, and fraction that was not used; None if unknown."""
         if self.exchange not in ("", "gossip"):
-            self.missing["ages"] = "This method does not use gossip."
+            self.missing["ages"] = (
+                "Exact GOCO uses a model of any age."
+                if self.exchange == "models"
+                else "This method does not use gossip."
+            )
             return None
         if self.ages is None or self.config is None:
             return None
@@ -181,8 +185,8 @@ class RunReport:
     def gradient_s(self) -> Array:
         """Mean duration of a gradient on each rank, shape (n_ranks,); NaN if unknown or if it finished none."""
         n_pieces = None
-        if self.exchange == "standby" and self.layout is not None:
-            n_pieces = self.layout.placement.n_shards // self.n_ranks
+        if self.exchange in ("standby", "models") and self.layout is not None:
+            n_pieces = max(self.layout.placement.n_shards // self.n_ranks, 1)
         return np.array([mean_gradient_s(row, n_pieces) for row in self.record.ranks])
 
     @cached_property
@@ -212,6 +216,9 @@ class RunReport:
             "optimum_known": self.measure == "suboptimality",
             "n_ranks": self.n_ranks,
             "stopped_by": result.get("stopped_by", "rounds"),
+            "estimate": result.get("estimated_suboptimality", math.nan),
+            "converged": result.get("converged"),
+            "warning": result.get("warning", ""),
         }
         start, optimum = result.get("loss_start"), result.get("loss_optimum")
         if start is not None and optimum is not None:
@@ -242,7 +249,7 @@ class RunReport:
     def _config_facts(self, config: RunConfig, layout: Layout) -> dict[str, Any]:
         """Return the facts that follow from the config."""
         facts: dict[str, Any] = {
-            "exchange": layout.method.exchange,
+            "exchange": self.exchange,
             "method": config.method.kind,
             "late": config.method.late_gradients,
             "solver": config.method.solver,
@@ -259,7 +266,7 @@ class RunReport:
 
     def _taken_over(self) -> dict[int, float]:
         """Return the fraction of each rank's pieces of a standby sum that other ranks computed, if there were any."""
-        if self.exchange != "standby" or self.layout is None or self.events is None:
+        if self.exchange not in ("standby", "models") or self.layout is None or self.events is None:
             return {}
         computed = standby_work.computed_for(self.layout, self.events)
         others, own = computed.sum(axis=0) - computed.diagonal(), computed.diagonal()

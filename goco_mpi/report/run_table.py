@@ -16,7 +16,7 @@ TARGETS = (1e-1, 1e-2, 1e-3, 1e-6)
 
 
 def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: float) -> None:
-    """Print one line per run: the time and rounds to a remaining error, its speed and its result.
+    """Print one line per run: the time and rounds to a remaining error, its gain over the first run, and its result.
 
     Parameters
     ----------
@@ -44,7 +44,7 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
     table.add_column("run", no_wrap=True)
     for title in (
         f"time to {percent(gap)}",
-        "ratio",
+        "times as fast",
         f"rounds to {percent(gap)}",
         "rounds/s",
         "waiting",
@@ -60,7 +60,9 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
         table.add_row(
             run.name,
             f"{seconds:.2f} s" if reached else "not reached" if known else "unknown",
-            f"{seconds / times[0]:.1f} x" if reached and math.isfinite(times[0]) and times[0] > 0.0 else "-",
+            f"{times[0] / seconds:.{1 + (times[0] < seconds)}f}"
+            if math.isfinite(times[0] + seconds) and seconds
+            else "-",
             f"{cost_to(run.history, 'round', gap):.0f}" if reached else "-",
             _number(median_rate(run, "rounds"), "{:.1f}"),
             _percent(median_rate(run, "wait_s")),

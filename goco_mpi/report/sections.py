@@ -197,13 +197,14 @@ def _layout(run: RunReport, place: int) -> list[PageFigure]:
     if run.exchange in ("allreduce", "standby"):
         figures.append(PageFigure(None, "There is no graph, as each round is a sum over all ranks."))
     else:
-        alt = f"{run.config.topology.kind} of {run.n_ranks} ranks, {len(topology.edges)} edges."
+        kind = "groups" if run.exchange == "models" else run.config.topology.kind
+        alt = f"{kind} of {run.n_ranks} ranks, {len(topology.edges)} edges."
         gap = (
             "" if run.spectral_gap is None else f" Spectral gap {run.spectral_gap:.3g}: {_agreement(run.spectral_gap)}"
         )
-        title = "Graph of the ranks" if run.exchange == "gossip" else "Workers and their master, rank 0"
+        title = "Workers and their master, rank 0" if run.exchange == "central" else "Graph of the ranks"
         caption = (
-            f"{title}: {run.config.topology.kind.replace('_', ' ')}, "
+            f"{title}: {kind.replace('_', ' ')}, "
             f"{_range(topology.degrees, 'neighbour')} per rank, diameter {topology.diameter}.{gap}"
         )
         if np.isfinite(run.completion).any():

@@ -126,9 +126,11 @@ def _gradient_times(run: RunRecord, layout: Layout, steps: Sequence[_Steps]) -> 
     A gradient that was stopped counts with the time until then. Without a timeline there is one number per rank, the
     mean.
     """
-    standby = layout.method.exchange == "standby"
+    standby = layout.method.has_standby_holders
     held = [layout.placement.shards_of(rank) for rank in range(layout.n_workers)]
-    seconds = [mean_gradient_s(row, len(own) if standby else None) for row, own in zip(run.ranks, held, strict=True)]
+    seconds = [
+        mean_gradient_s(row, max(len(own), 1) if standby else None) for row, own in zip(run.ranks, held, strict=True)
+    ]
     means = [np.array([math.inf if math.isnan(one) else max(one, MIN_GRADIENT_S)]) for one in seconds]
     if not steps or standby:
         return means

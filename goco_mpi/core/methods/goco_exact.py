@@ -74,6 +74,8 @@ class ExactState(State):
         That of the last message.
     has_news : bool
         Whether a model has arrived from another rank since this rank's last turn.
+    shard_passes : float
+        The work of its turns, in gradients of one shard.
     """
 
     point: Point
@@ -82,6 +84,7 @@ class ExactState(State):
     progress: Progress = field(default_factory=Progress)
     round: int = -1
     has_news: bool = False
+    shard_passes: float = 0.0
 
 
 class GocoExact(Method[ExactState]):
@@ -138,6 +141,7 @@ class GocoExact(Method[ExactState]):
         shares, table, state.round = state.shares, state.tables[0], round_
         if gradient is not None and isinstance(turn := gradient.task, Turn):
             share, state.has_news = turn.share, False
+            state.shard_passes += turn.work * len(turn.shards)
             if (model := shares.finish(turn)).stamp > _stamp(table, share):
                 table[share] = model
                 state.progress.count_turn()
@@ -195,6 +199,10 @@ class GocoExact(Method[ExactState]):
     def message_size_in(self, context: WorkerContext) -> int:
         """Return the numbers in a message."""
         return N_LABELS + message_size(*HeldShares(context).shape)
+
+    def counts(self, state: ExactState) -> dict[str, int]:
+        """Return the work of the gradients and the Hessians."""
+        return {"shard_passes": round(state.shard_passes)}
 
     def merit(self, state: ExactState) -> tuple[bool, float]:
         """See `Method`. The error is half the distance of all rows, and infinite while a share is missing."""

@@ -30,8 +30,11 @@ def progress(facts: RunFacts) -> list[Finding]:
     """Return what the last rounds achieved, and what limited them."""
     rounds, values = facts.rounds, facts.values
     if facts.stopped_by == "tolerance":
-        text = f"The gradient fell to `method.tolerance` in {rounds[-1]:.0f} rounds."
+        measure = "gradient" if facts.converged is None else "estimated remaining error"
+        text = f"The {measure} fell to `method.tolerance` in {rounds[-1]:.0f} rounds."
         return [Finding("good", "The run converged", text)]
+    if facts.converged is not None and (facts.exchange == "models" or not facts.optimum_known):
+        return [_by_estimate(facts)]
     if len(rounds) < 4 or not np.isfinite(values).all():
         text = "The history has too few rows." if len(rounds) < 4 else "The loss is not finite in every row."
         return [Finding("unknown", "The progress per round is unknown", text, ("a smaller `record.every`",))]
@@ -51,6 +54,19 @@ def progress(facts: RunFacts) -> list[Finding]:
             ("`record.optimum = true`",),
         ),
     ]
+
+
+def _by_estimate(facts: RunFacts) -> Finding:
+    text = f"An estimated {percent(facts.estimate)} of the initial error was left."
+    if facts.converged:
+        return Finding("good", "The run came near the optimum", text)
+    tries: tuple[str, ...]
+    if facts.exchange == "models":
+        tries = ('`method.kind = "lbfgs"`',) if facts.warning else (_more_rounds(facts),)
+    else:
+        more = () if facts.stopped_by == "no_progress" else (_more_rounds(facts),)
+        tries = (*more, 'an exact method: `method.kind = "goco_exact"` or `"lbfgs"`')
+    return Finding("rounds", "The run had not converged", f"{text} {facts.warning}".rstrip(), tries)
 
 
 def _by_error(facts: RunFacts, rounds: Array, gaps: Array) -> list[Finding]:

@@ -43,7 +43,7 @@ class RunFacts:
 
     Attributes
     ----------
-    exchange : {'gossip', 'allreduce', 'central', 'standby'}
+    exchange : {'gossip', 'allreduce', 'central', 'standby', 'models'}
     method, late : str
     solver : str or None
     waits : bool
@@ -72,6 +72,8 @@ class RunFacts:
         Gradient dissimilarity of the shards at 0 (`goco_mpi.core.metrics.gradient_dissimilarity`).
     n_shards, n_ranks, replication : int
     minibatches : bool
+    estimate, converged, warning
+        For gossip: the estimated remaining error, whether it is within the tolerance, and the remedy.
     stopped_by : str
     """
 
@@ -99,4 +101,7 @@ class RunFacts:
     n_ranks: int = 1
     replication: int = 1
     minibatches: bool = False
+    estimate: float = math.nan
+    converged: bool | None = None
+    warning: str = ""
     stopped_by: str = "rounds"

@@ -53,7 +53,7 @@ def _computing(facts: RunFacts, summary: str) -> Finding:
         text += f" {_slow_ranks(facts)}"
         if facts.waiting < MIN_WAITING:
             text += " The other ranks hardly waited."
-    if facts.replication > 1 and facts.exchange != "standby":
+    if facts.replication > 1 and facts.exchange not in ("standby", "models"):
         text += f" Each shard has {facts.replication} copies, which means {facts.replication} times the gradient work."
         if not facts.slow and not facts.late_fraction > MIN_LATE_FRACTION:
             tries.insert(
@@ -92,7 +92,7 @@ def _slow_ranks(facts: RunFacts) -> str:
 
 
 def _against_waiting(facts: RunFacts) -> tuple[str, ...]:
-    if facts.exchange == "standby":
+    if facts.exchange in ("standby", "models"):
         return ("more rows for each rank, as the messages of a round take as long for few rows as for many",)
     if facts.exchange == "allreduce":
         return (

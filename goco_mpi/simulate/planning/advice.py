@@ -10,6 +10,8 @@ from typing import Any
 
 from goco_mpi.core import metrics
 
+EXACT = ("lbfgs", "goco_exact")
+"""The methods that need no settings."""
 MIN_ROUNDS_TO_COMPARE = 5
 """If the best candidate needs fewer rounds, the candidates are hardly different."""
 SMALL_DEVIATION = 0.1
@@ -46,7 +48,7 @@ class Choice:
     @property
     def gossips(self) -> bool:
         """Whether ranks average their parameters with neighbours."""
-        return self.kind not in ("allreduce", "lbfgs")
+        return self.kind not in ("allreduce", *EXACT)
 
     @property
     def coded(self) -> bool:
@@ -107,7 +109,7 @@ class Plan:
         In the order in which they were simulated.
     best : Candidate or None
         None if no candidate reached the target.
-    verdict : {'lbfgs', 'code', 'uncoded', 'allreduce', 'none'}
+    verdict : {'lbfgs', 'goco_exact', 'code', 'uncoded', 'allreduce', 'none'}
     allreduce, uncoded, lbfgs : Candidate
         For comparison with the best; ``uncoded`` is the fastest gossip candidate without replication.
     tolerated_failures : int
@@ -206,6 +208,9 @@ def sentences(plan: Plan) -> list[str]:
     result = [_verdict(plan)]
     if plan.best is not None and plan.best != plan.lbfgs and plan.lbfgs.seconds is not None:
         result.append(f"The default method, lbfgs, takes {_time(plan.lbfgs)}.")
+    for found in plan.candidates:
+        if found.choice.kind == "goco_exact" and found != plan.best and found.seconds is not None:
+            result.append(f"Exact GOCO takes {_time(found)}.")
     compute_bound = plan.message_share < COMPUTE_BOUND_SHARE
     bound = "compute-bound, so that replication is expensive" if compute_bound else "not compute-bound"
     result.append(
@@ -240,8 +245,8 @@ def _verdict(plan: Plan) -> str:
             f"Use allreduce. {best}, and no gossip method is clearly faster "
             f"(the best without replication, {describe(plan.uncoded.choice)}: {_time(plan.uncoded)})."
         )
-    if plan.verdict == "lbfgs":
-        return f"Use lbfgs. {best}: {_gain(plan, plan.allreduce)}, and {_gain(plan, plan.uncoded)}."
+    if plan.verdict in EXACT:
+        return f"Use {plan.verdict}. {best}: {_gain(plan, plan.allreduce)}, and {_gain(plan, plan.uncoded)}."
     if plan.verdict == "uncoded":
         return (
             f"Do not replicate shards. {best}: {_gain(plan, plan.allreduce)}, and no candidate with replication is "

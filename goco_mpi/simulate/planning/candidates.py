@@ -1,7 +1,7 @@
 """Search for the fastest settings of an experiment by simulating candidates in seconds.
 
-The search compares methods first, and then varies the settings of the best one. If the experiment uses gossip the
-result does, too; the time of lbfgs is only given for comparison.
+The search compares methods first, and then varies the settings of the best one. If the experiment averages
+parameters the result does, too; the times of lbfgs and exact GOCO are only given for comparison.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from goco_mpi.core.methods import method_class
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError, check_range
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
-from goco_mpi.simulate.planning.advice import Candidate, Choice, Plan, describe
+from goco_mpi.simulate.planning.advice import EXACT, Candidate, Choice, Plan, describe
 from goco_mpi.simulate.simulated_seconds import cost_model, simulate_in_time
 
 SCALES = (1.0, 0.3, 1.8)
@@ -97,6 +97,10 @@ class Planner:
         self._try(Choice("goco", 1, self._graph), ratio)
         for choice in self._first_choices():
             self._try(choice)
+        if self._config.method.kind == "goco_exact":
+            self._try(Choice("goco_exact", 2, self._graph), ratio)
+        elif self._n_workers <= MAX_WORKERS_ALL_STEPS:  # each simulated rank factorises its own Hessian
+            self._try(Choice("goco_exact", 2, self._graph))
         never_finish = self._never_finish()
         n_missing = len(never_finish)
         for choice in self._variations(self._fastest(n_missing)):
@@ -166,7 +170,7 @@ class Planner:
         """
         if choice not in self._tried:
             self._progress(describe(choice))
-            has_rate = choice.kind != "lbfgs"
+            has_rate = choice.kind not in EXACT
             scales = SCALES if has_rate and self._n_workers <= MAX_WORKERS_ALL_STEPS else SCALES[:1]
             found = [self._simulate(choice, scale, max_ratio) for scale in scales]
             reached = [candidate for candidate in found if candidate.seconds is not None]
@@ -177,7 +181,7 @@ class Planner:
         best = min(map(_seconds, self._eligible()), default=math.inf)
         limit = best * max_ratio if math.isfinite(best * max_ratio) else None
         rounds = self._config.rounds * MAX_ROUNDS_RATIO
-        options = {} if choice.kind == "lbfgs" else self._options(choice, scale)
+        options = {} if choice.kind in EXACT else self._options(choice, scale)
         settings = {
             **Candidate(choice, options).settings(),
             "rounds": rounds,
@@ -186,7 +190,9 @@ class Planner:
         }
         try:
             config = self._with(settings)
-            found = simulate_in_time(config, self._n_workers, cost=self._cost, measured=self._measured).outcome
+            found = simulate_in_time(
+                config, self._n_workers, cost=self._cost, measured=self._measured, judged=False
+            ).outcome
         except (InputError, RunError) as error:
             return Candidate(choice, options, reason=re.split("[:.] ", str(error))[0].rstrip("."))
         last = found.history[-1]
@@ -211,8 +217,8 @@ class Planner:
 
     def _eligible(self, n_missing: int = 0) -> list[Candidate]:
         """Return the candidates that may be the result; their data survive the loss of ``n_missing`` workers."""
-        any_method = self._config.method.kind == "lbfgs"
-        found = [c for c in self._tried.values() if any_method or c.choice.kind != "lbfgs"]
+        any_method = self._config.method.kind in EXACT
+        found = [c for c in self._tried.values() if any_method or c.choice.kind not in EXACT]
         return [c for c in found if c.choice.replication > n_missing]
 
     def _fastest(self, n_missing: int) -> Candidate | None:
@@ -259,7 +265,7 @@ class Planner:
 
 def _complexity(choice: Choice, graph: str) -> tuple[int, ...]:
     """Return a sort key that puts choices with less gradient work, simpler methods and default settings first."""
-    kinds = {"allreduce": 0, "lbfgs": 0, "dgd": 1, "goco": 1, "push_pull": 2}
+    kinds = {"allreduce": 0, "lbfgs": 0, "goco_exact": 1, "dgd": 1, "goco": 1, "push_pull": 2}
     deadlines = (choice.gradient_deadline_s, choice.message_deadline_s)
     unusual = (choice.late not in ("drop", "reuse")) + (choice.graph != graph) + 2 - deadlines.count(None)
     computed = choice.replication if choice.gossips else 1
