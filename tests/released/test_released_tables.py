@@ -15,8 +15,12 @@ from table_calls import CALLS, ESTIMATORS, FITS, fitted, predictions
 
 from goco_mpi import load_model, train
 from goco_mpi.cli.main import main
+from goco_mpi.record.run_directory import read_run
 
 pytestmark = pytest.mark.filterwarnings("ignore::sklearn.exceptions.InconsistentVersionWarning")
+
+IN_FIRST_ITERATION = {f"{run}@state{version}-0" for run in ("dependent", "l2") for version in (3, 4)}
+"""Checkpoints after the first sum of an iteration with several sums. A resumed run repeats that sum as its round 0."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -80,7 +84,10 @@ def test_a_checkpoint_of_a_table_resumes_to_its_model(checkpoint):
     with contextlib.chdir(world.bcast(Path.cwd())):
         assert train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=checkpoint, resume=True).success
         if world.rank == 0:
-            assert pd.read_csv(f"{checkpoint}/history.csv")["round"][0] > 0
+            stored_rounds = read_run(Path(checkpoint)).run["result"]["resumed_from"]["rounds"][0]
+            first_round = pd.read_csv(f"{checkpoint}/history.csv")["round"][0]
+            assert stored_rounds > 0
+            assert first_round == stored_rounds - (checkpoint in IN_FIRST_ITERATION)
             assert_same_model(RELEASE, checkpoint, run)
             assert main(["replay", checkpoint]) == 0
         world.Barrier()
