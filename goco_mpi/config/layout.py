@@ -206,7 +206,8 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
     if options.rates != "stated":
         from goco_mpi.core.methods.adaptive_weights import AdaptiveWeights
 
-        chosen = AdaptiveWeights(chosen, options.weights, str(options.rates), n_workers, _max_growth(config))
+        limits = _max_growth(config), _max_first_growth(config) if rates_version > 1 else None
+        chosen = AdaptiveWeights(chosen, options.weights, str(options.rates), n_workers, *limits)
     if options.preconditioned:
         from goco_mpi.core.methods.preconditioned import RecentParams
 
@@ -270,6 +271,16 @@ def _max_growth(config: RunConfig) -> float:
     if config.method.learning_rate is not None:
         return math.inf
     return max(step_size.STABLE / config.method.learning_rate_scale, 1.0)
+
+
+def _max_first_growth(config: RunConfig) -> float | None:
+    """Return how much a worker's weights may grow before the learning rate decays; None if there is no such limit.
+
+    The automatic learning rate with a preconditioner leaves no room for longer steps.
+    """
+    if not config.method.preconditioned or config.method.learning_rate is not None:
+        return None
+    return max(1.0 / config.method.learning_rate_scale, 1.0)
 
 
 def batch(config: RunConfig) -> Batch | None:

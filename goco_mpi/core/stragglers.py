@@ -24,8 +24,8 @@ KINDS = ("none", "slow", "delays", "bernoulli", "persistent")
 DISTRIBUTIONS = ("exponential", "pareto", "constant")
 
 RATES_VERSION = 2
-"""Version of the stated completion rates. In version 1 they ignored most deadlines, and the learning rate of a
-preconditioned classification ignored the weights. A replay needs the version of its run."""
+"""Version of the rules for completion rates. In version 1 stated rates ignored most deadlines, the learning rate of a
+preconditioned classification ignored the weights, and there was no `StepLimit`. A replay needs its run's version."""
 
 Array = NDArray[np.float64]
 

@@ -93,7 +93,7 @@ class RunRecord:
 
     @property
     def rates_version(self) -> int:
-        """Version of the stated completion rates with which the run was made."""
+        """Version of the rules for completion rates with which the run was made."""
         return int(self.run["environment"].get("stated_rates", 1))
 
 

@@ -45,6 +45,28 @@ def test_a_resumed_run_continues_and_replays(session, tmp_path):
         assert replay(read_run(out)).agrees
 
 
+@pytest.mark.mpi(min_size=2)
+def test_observed_rates_converge_across_a_checkpoint(session, tmp_path):
+    tables = {
+        "rounds": 60,
+        "data": {"source": "breast_cancer"},
+        "model": {"kind": "logistic"},
+        "method": {**SCRIPTED["method"], "rates": "recent"},
+        "inject": {"kind": "persistent", "ranks": list(range(session.size))},
+        "record": {"optimum": True},
+        "checkpoint": {"every": 25},
+    }
+    out = session.comm.bcast(tmp_path) / "run"
+    train({**tables, "rounds": 30}, comm=session.comm, out=out)
+    train(tables, comm=session.comm, out=out, resume=True)
+    if session.root:
+        expected = simulate_experiment(parse_config(tables), session.size)
+        first, last = (expected.history[row]["loss"] - expected.loss_optimum for row in (0, -1))
+        assert last < 0.08 * first
+        np.testing.assert_allclose(read_params(out), expected.stacked_params, rtol=1e-6)
+        assert replay(read_run(out)).agrees
+
+
 class LateStart(EndOnSlowRank):
     """Rank 1 takes no part in the sums before rank 0 has gossiped."""
 

@@ -5,7 +5,8 @@
 
 For itself a worker uses the larger of its q and its q' (`goco_mpi.core.completion_rates`). The sum of its a_ik may grow
 at most to ``max_growth`` / q' times its value without late workers. With an automatic learning rate the mean of its
-steps, including those without a gradient, then stays stable.
+steps, including those without a gradient, then stays stable. The longer steps with a preconditioner need a second
+limit (`goco_mpi.core.step_limit`).
 
 The holders of a shard need not be neighbours: the tables spread with the messages, and the newest entry counts.
 """
@@ -23,17 +24,22 @@ from goco_mpi.core import completion_rates, encoding
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods.base import Array, Encoding, Gradient, Method, State, WorkerContext, Wrapper
 from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.step_limit import StepLimit
 from goco_mpi.errors import InputError
 
 
 @dataclass
 class AdaptiveWeightsState(State):
-    """The state of the inner method, the known completion rates, and the current weights."""
+    """The state of the inner method, the known completion rates, and the current weights.
+
+    The checkpoints of earlier releases have no ``limit``. Their runs continue without one.
+    """
 
     inner: State
     context: WorkerContext
     estimate: completion_rates.RateEstimate
     table: LatestValues
+    limit: StepLimit | None = None
     round: int = field(default=-1, init=False)
     encoding: Encoding | None = field(default=None, init=False)
     alive: NDArray[np.bool_] | None = field(default=None, init=False)
@@ -52,6 +58,8 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
     n_workers : int
     max_growth : float
         Of the weights of a worker that finishes every gradient. Infinite for a given learning rate.
+    max_first_growth : float, optional
+        The same at the first learning rate, for a `StepLimit`.
 
     Raises
     ------
@@ -59,7 +67,15 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         If the method has rounds without a gradient, which would count as late.
     """
 
-    def __init__(self, inner: Method[Any], weights: str, kind: str, n_workers: int, max_growth: float = np.inf) -> None:
+    def __init__(
+        self,
+        inner: Method[Any],
+        weights: str,
+        kind: str,
+        n_workers: int,
+        max_growth: float = np.inf,
+        max_first_growth: float | None = None,
+    ) -> None:
         if type(inner).needs_gradient is not Method.needs_gradient:
             raise InputError(
                 f"method.rates = '{kind}' counts how often gradients are late, and needs a method that uses one in "
@@ -70,6 +86,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         self._weights = weights
         self._kind = kind
         self._max_growth = max_growth
+        self._max_first_growth = max_first_growth
         self._table_size = 2 * n_workers
 
     def _inner_state(self, state: AdaptiveWeightsState) -> State:
@@ -83,7 +100,10 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         """Return a state in which all completion rates are 1."""
         inner = self._inner.start(params, context)
         table = LatestValues(context.n_workers, default=1.0)
-        return AdaptiveWeightsState(inner.params, inner, context, completion_rates.RateEstimate(self._kind), table)
+        limit = None if self._max_first_growth is None else StepLimit(self._max_first_growth)
+        return AdaptiveWeightsState(
+            inner.params, inner, context, completion_rates.RateEstimate(self._kind), table, limit
+        )
 
     def encoding(self, state: AdaptiveWeightsState) -> Encoding:
         """Return the weights by the rates known now: the same object as long as they do not change."""
@@ -97,7 +117,9 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         present[me] = max(present[me], of_steps)
         weights = encoding.of_worker(self._weights, held, present, me, completion_rates.LEAST_RATE)
         growth = weights.sum() / (1.0 / held.sum(axis=0)).sum() if weights.size else 0.0
-        weights *= min(1.0, self._max_growth / (growth * of_steps)) if growth > 0.0 else 1.0
+        if growth > 0.0:
+            limit = np.inf if state.limit is None else state.limit.growth(of_steps)
+            weights *= min(1.0, self._max_growth / (growth * of_steps), limit / growth)
         weights *= n_alive / context.n_shards
         if state.encoding is None or not np.array_equal(weights, state.encoding.weights):
             state.encoding = Encoding(weights)
@@ -114,6 +136,8 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         """Append the table to the message of the inner method."""
         rate = state.estimate.update(round_, 0.0 if gradient is None else gradient.part)
         state.round = round_
+        if state.limit is not None:
+            state.limit.count_step(step_size, gradient is not None)
         state.table.post(state.context.worker, round_, rate)
         self._inner.send(state.inner, gradient, step_size, round_, out[: -self._table_size])
         out[-self._table_size :] = state.table.entries.ravel()
@@ -122,10 +146,13 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         self, state: AdaptiveWeightsState, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float
     ) -> None:
         """Update the table, and pass the messages without their tables to the inner method."""
-        size = self._table_size
+        size, neighbors = self._table_size, list(state.context.neighbors)
+        before = state.table.entries[1, neighbors]
         for received in inbox:
             if received.value is not None:
                 state.table.merge(received.value[-size:])
+        if state.limit is not None:
+            state.limit.count_neighbors(mixing.weights, before, state.table.entries[1, neighbors])
         messages = [
             received if received.value is None else replace(received, value=received.value[:-size])
             for received in inbox
