@@ -197,6 +197,7 @@ def _draw_tables(rng: np.random.Generator, n_ranks: int) -> Tables:
         "record": {
             "every": int(rng.choice([20, 100] if end["rounds"] == ENDLESS else [1, 7])),
             "timeline": bool(rng.random() < 0.25),
+            "optimum": kind == "goco_exact",
         },
     }
     return _existing(tables)
@@ -367,8 +368,15 @@ def _expect_sound(out: Path, plan: Plan) -> tuple[int, str]:
         raise SoakError("its parameters are not finite")
     stopped_by = run.run["result"]["stopped_by"]
     allowed = set(plan.tables["stop"]) or {"rounds"}
-    if plan.tables["method"]["kind"] == "lbfgs":
+    method = plan.tables["method"]
+    if method["kind"] in ("lbfgs", "goco_exact"):
         allowed.add("tolerance")
+    elif "tolerance" in method:
+        allowed |= {"tolerance", "no_progress"}
+    if method["kind"] == "goco_exact" and stopped_by == "tolerance":
+        result, allowed_error = run.run["result"], method.get("tolerance", 1e-7) ** 2 + 1e-9
+        if not result["loss"] <= result["loss_optimum"] * (1.0 + allowed_error):
+            raise SoakError(f"it claims to have converged at the loss {result['loss']}, not {result['loss_optimum']}")
     if stopped_by not in allowed:
         raise SoakError(f"it was stopped by {stopped_by}, and only {', '.join(allowed)} could")
     return found.n_steps, stopped_by

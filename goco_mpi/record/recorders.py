@@ -31,6 +31,8 @@ class Snapshots(Observer):
     times_s : list of float
     params : list of ndarray
     costs : list of CumulativeCost
+    errors : dict of int to float
+        The method's own estimate of the remaining error in each of the rounds; infinite if it has none.
     """
 
     def __init__(self, every: int) -> None:
@@ -39,6 +41,7 @@ class Snapshots(Observer):
         self.times_s: list[float] = []
         self.params: list[Array] = []
         self.costs: list[CumulativeCost] = []
+        self.errors: dict[int, float] = {}
 
     def start(self, rank: RankRounds) -> None:
         """Take the first snapshot."""
@@ -68,12 +71,14 @@ class Snapshots(Observer):
         self.times_s = [self.times_s[i] for i in keep]
         self.params = [self.params[i] for i in keep]
         self.costs = [self.costs[i] for i in keep]
+        self.errors = {round_: self.errors[round_] for round_ in self.rounds}
 
     def _append(self, round_: int, time_s: float, rank: RankRounds) -> None:
         self.rounds.append(round_)
         self.times_s.append(time_s)
         self.params.append(rank.result.copy())
         self.costs.append(rank.cost())
+        self.errors[round_] = -rank.merit()[1]
 
 
 class KnownLosses(Observer):

@@ -52,7 +52,7 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
         "loss",
         "test score",
     ):
-        table.add_column(title, justify="right")
+        table.add_column(title, justify="right", no_wrap=title == "times as fast")
     times = [cost_to(run.history, "wall_s", gap) for run in runs]
     for run, seconds in zip(runs, times, strict=True):
         result = run.run["result"]
@@ -70,7 +70,7 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
             _number(result["loss"], "{:.4g}"),
             score_text(run.run["config"], result["test_score"]) or "-",
         )
-    console = table_console()
+    console = table_console(130)
     console.print(table)
     if any(run.run["result"]["suboptimality"] is None for run in runs):
         console.print(

@@ -99,11 +99,11 @@ def run_in_lockstep(
         if not np.vdot(stacked_params, stacked_params) < DIVERGED_SQUARED_NORM:
             raise divergence(t, eta if method.steps else None)
         best = max(states, key=method.merit)
+        if method.has_standby_holders:
+            stacked_params = np.tile(best.params, (len(states), 1))
         if method.end_reason(best) is not None:
             n_rounds = t + 1
             break
-    if method.has_standby_holders:
-        stacked_params = np.tile(best.params, (len(states), 1))
     observe(n_rounds, stacked_params)
     ended(method.end_reason(best), method.warning(best))
     return stacked_params

@@ -183,6 +183,15 @@ def _parameters(
         )
         return found, other
     found = replay_gossip(layout.method, contexts, mixings, schedule, events, start, drawn, starts())
+    if layout.grid is not None:  # all ranks have ended with the parameters of one
+        weights = np.nextafter(
+            problem.train.weights, problem.train.weights * np.resize([0.0, 2.0], problem.train.n_rows)
+        )
+        other = dataclasses.replace(problem, train=problem.train.changed(weights=weights))
+        contexts = layout.contexts([other.local_objective(layout, worker) for worker in range(n_workers)])
+        disturbed = replay_gossip(layout.method, contexts, mixings, schedule, events, start, drawn, starts())
+        best = [int(np.abs(found - read_params(run.path)[0]).max(axis=1).argmin())] * n_workers
+        return found[best], disturbed[best]
     return found, found
 
 

@@ -30,7 +30,9 @@ LOGISTIC = {
 }
 
 EXPERIMENTS: dict[str, dict[str, Any]] = {
-    **{kind: {"method": {"kind": kind}} for kind in method_kinds() if kind != "gradient_coding"},
+    # Exact GOCO leaves out the state of its rows, and so goes on with other steps.
+    **{kind: {"method": {"kind": kind}} for kind in method_kinds() if kind not in ("gradient_coding", "goco_exact")},
+    "average": {"method": {"kind": "goco", "average": True}},
     "lbfgs": {"method": {"kind": "lbfgs"}, **LOGISTIC},  # least squares would end within the first half
     "allreduce with lbfgs": {"method": {"kind": "allreduce", "solver": "lbfgs"}},
     "lbfgs of a convex loss": {"method": {"kind": "allreduce", "solver": "lbfgs"}, **LOGISTIC},

@@ -32,6 +32,13 @@ def close(found, expected, tolerance=1e-6):
     np.testing.assert_allclose(found, expected, rtol=0, atol=tolerance * np.abs(expected).max())
 
 
+def test_exact_goco_misses_no_untidy_optimum_in_silence(tmp_path):
+    verdicts = {seed: untidy_problems.judge(seed, tmp_path, "goco") for seed in (*range(24), 61, 63, 403, 1017)}
+    doubted = {seed: verdict.partition(":")[0] for seed, verdict in verdicts.items() if verdict != "right"}
+    assert set(doubted.values()) == {"warning"}
+    assert not any(untidy_problems.make(seed).intercept for seed in doubted)  # offsets can only be centred with one
+
+
 def test_random_untidy_problems_have_the_exact_optimum(tmp_path):
     seeds = range(16)
     assert {seed: untidy_problems.judge(seed, tmp_path) for seed in seeds} == dict.fromkeys(seeds, "right")

@@ -517,7 +517,8 @@ def rank_in(round_: int, bytes_sent: int, value: float) -> Any:
     """Return an object with the attributes of a rank that `Snapshots` uses."""
     return SimpleNamespace(
         round=round_,
-        params=np.full(2, value),
+        result=np.full(2, value),
+        merit=lambda: (False, -np.inf),
         counts=SimpleNamespace(wall_s=float(round_)),
         last=SimpleNamespace(mixed_s=float(round_)),
         elapsed_at=lambda time_s: time_s,

@@ -120,7 +120,7 @@ def test_ranks_with_the_result_only_get_its_outline():
 
 
 def test_each_team_factorises_some_classes():
-    with spy(hessian_sums, "_factor") as factor:
+    with spy(hessian_sums, "checked_factor") as factor:
         solved(PROBLEMS["classes in slices"](0), 8)
         n_calls = factor.call_count
         factor.reset_mock()

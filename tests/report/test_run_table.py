@@ -69,8 +69,8 @@ def test_table_compares_runs_with_the_first(
     text = capsys.readouterr().out
     lines = {line.split("│")[1].strip(): line.split("│")[2:-1] for line in text.splitlines() if "│" in line}
     cells = {name: [cell.strip() for cell in row] for name, row in lines.items()}
-    assert cells["quick"] == ["4.00 s", "1.0 x", "30", "7.5", "25 %", "0.5 %", "0.305", "accuracy 93.8 %"]
-    assert cells["twice as long"][:2] == ["8.00 s", "2.0 x"]
+    assert cells["quick"] == ["4.00 s", "1.0", "30", "7.5", "25 %", "0.5 %", "0.305", "accuracy 93.8 %"]
+    assert cells["twice as long"][:2] == ["8.00 s", "0.50"]
     assert cells["never"] == ["not reached", "-", "-", "7.5", "25 %", "70 %", "1", "-"]
     assert "quick: the fast ranks do 7.5 rounds/s. Without stragglers they do 15.0 rounds/s" in text
     assert "50 % of full speed" in text
@@ -78,10 +78,10 @@ def test_table_compares_runs_with_the_first(
 
 def test_target_reached_at_the_start_has_no_ratio(capsys: pytest.CaptureFixture[str]) -> None:
     run_table.print_runs([record(), record()], None, gap=0.999)
-    assert "1.0 x" in capsys.readouterr().out
+    assert " 1.0 │" in capsys.readouterr().out
     at_target = record(suboptimality=[0.5, 0.4])
     run_table.print_runs([at_target, at_target], None, gap=0.6)
-    assert "0.00 s │     - " in capsys.readouterr().out
+    assert "0.00 s │             - " in capsys.readouterr().out
 
 
 def test_run_without_rounds_has_no_rates(capsys: pytest.CaptureFixture[str]) -> None:

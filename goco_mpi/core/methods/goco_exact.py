@@ -5,7 +5,7 @@
     step     x_i <- argmin sum_k table[k] + penalty
     stop     when every share is in the table, and all are expanded near x_i
 
-Each share counts once, whoever computed it and however old it is, so there are no weights and no learning rate. An old
+Each share counts once, from any holder and at any age, so there are no weights and no learning rate. An old
 model errs only by its curvature. The other parts are in `goco_mpi.core.share_models`:
 
 =================================  ==================

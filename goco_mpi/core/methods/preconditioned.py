@@ -36,7 +36,11 @@ ROUNDS_PER_AGE = 10
 
 
 def precondition(
-    problem: Problem, options: MethodOptions, placement: Placement, encoding_weights: Array, late_weight: float
+    problem: Problem,
+    options: MethodOptions,
+    placement: Placement,
+    encoding_weights: Array,
+    late_weight: float = 1.0,
 ) -> Sums[tuple[FixedPreconditioner, StepSchedule]]:
     """Return the preconditioner and the learning rates; see `step_size.late_weight` for ``late_weight``.
 

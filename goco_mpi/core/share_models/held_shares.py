@@ -11,7 +11,7 @@ from goco_mpi.core.problem import Problem
 from goco_mpi.core.share_models.expansion import Expansion, expand, first_expansion
 from goco_mpi.core.share_models.hessian import sample_fraction
 from goco_mpi.core.share_models.minimum import Inverse, Minimum, inverse_of, minimum_of
-from goco_mpi.core.share_models.model import Model, Point
+from goco_mpi.core.share_models.model import Laggard, Model, Point
 from goco_mpi.errors import InputError
 
 MAX_PARAMS = 1000
@@ -179,4 +179,4 @@ class Turn(Task):
         self.expansion, model = yield from expand(problem.objective, earlier, self.point, self.reach, fraction)
         self.work = 1.0 + (self.expansion.hessian.work if self.expansion.hessian else 0.0)
         stamp = shares.stamp(self.share, self.round)
-        self.model = replace(model, stamp=stamp, laggard=model.laggard._replace(share=self.share, stamp=stamp))
+        self.model = replace(model, stamp=stamp, laggard=Laggard(model.distance, self.share, stamp))

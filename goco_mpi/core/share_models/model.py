@@ -12,13 +12,15 @@ from __future__ import annotations
 import functools
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.objectives.gram import triangle
 from goco_mpi.core.vectors import Array
+
+N_NUMBERS = 8
+"""Numbers before the arrays in the message of a model."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -46,7 +48,8 @@ class Point:
         return self.for_shift(np.zeros_like(self.shift)).table.reshape(-1)
 
 
-class Laggard(NamedTuple):
+@dataclass(frozen=True, order=True)
+class Laggard:
     """The share that is expanded furthest from the point: its distance, number and stamp."""
 
     distance: float
@@ -95,7 +98,7 @@ class Model:
 
     def write(self, out: Array) -> None:
         """Write the model into a message. The stamp comes first."""
-        numbers = [self.stamp, self.n_shares, self.weight, self.loss, self.distance, *self.laggard]
+        numbers = [self.stamp, self.n_shares, self.weight, self.loss, self.distance, *vars(self.laggard).values()]
         arrays = self.anchor.shift, self.anchor.table, self.gradient, self.slope, self.renewal, self.blocks
         np.concatenate([numbers, *(array.reshape(-1) for array in arrays)], out=out)
 
@@ -104,9 +107,9 @@ class Model:
         """Return a copy of the model in a message."""
         stamp, n_shares, weight, loss, distance, *laggard = message[:N_NUMBERS].tolist()
         rest, end = message[N_NUMBERS:].copy(), n_columns * (1 + 4 * n_outputs)
-        table, *vectors = rest[n_columns:end].reshape(4, n_columns, n_outputs)
+        table, gradient, slope, renewal = rest[n_columns:end].reshape(4, n_columns, n_outputs)
         anchor, blocks = Point(table, rest[:n_columns]), rest[end:].reshape(len(class_pairs(n_outputs)), -1)
-        return cls(stamp, n_shares, weight, loss, distance, Laggard(*laggard), anchor, *vectors, blocks)  # type: ignore[call-arg]
+        return cls(stamp, n_shares, weight, loss, distance, Laggard(*laggard), anchor, gradient, slope, renewal, blocks)
 
     def at(self, point: Point) -> Model:
         """Return the same function with this anchor."""
@@ -116,7 +119,7 @@ class Model:
             return self
         change = self.hessian_times(move)
         distance = abs(self.distance + float(np.vdot(2.0 * self.slope + change, move)))
-        laggard = self.laggard._replace(distance=distance) if self.n_shares == 1 else self.laggard
+        laggard = replace(self.laggard, distance=distance) if self.n_shares == 1 else self.laggard
         gradient, slope = self.gradient + change, self.slope + change
         return replace(self, distance=distance, laggard=laggard, anchor=anchor, gradient=gradient, slope=slope)
 
@@ -133,9 +136,6 @@ class Model:
     def diagonal(self) -> Array:
         """Return the diagonal of H, shape (n_columns, n_outputs)."""
         return diagonal_of(self.blocks, *self.gradient.shape)
-
-
-N_NUMBERS = 5 + len(Laggard._fields)
 
 
 def message_size(n_columns: int, n_outputs: int) -> int:

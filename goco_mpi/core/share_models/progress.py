@@ -51,8 +51,7 @@ class Progress:
         Estimates of F and F - F*. Both are infinite unless the sum was complete.
     lagging : list of int
         The shares of this rank whose models are too far from the point.
-    laggard : list of float
-        The fields of the sum's `Laggard`.
+    laggard : Laggard or None
     ending : Ending or None
     lowest, n_idle_turns
         The lowest distances, of all shares and of this rank's, and its turns since one of them has halved.
@@ -64,7 +63,7 @@ class Progress:
     loss: float = math.inf
     error: float = math.inf
     lagging: list[int] = field(default_factory=list)
-    laggard: list[float] = field(default_factory=list)
+    laggard: Laggard | None = None
     ending: Ending | None = None
     lowest: tuple[float, float] = (math.inf, math.inf)
     n_idle_turns: int = 0
@@ -90,7 +89,7 @@ class Progress:
         allowed = 2.0 * tolerance**2 * minimum.loss + minimum.noise
         self.stamp, self.has_point, self.is_complete = total.stamp, total.weight > 0.0, total.n_shares == n_shares
         self.loss, self.error = (minimum.loss, minimum.distance / 2.0) if self.is_complete else (math.inf, math.inf)
-        self.laggard = list(total.laggard)
+        self.laggard = total.laggard
         # If no share is lagging, the sum passes both tests below.
         least = max(0.5 * allowed, NEGLIGIBLE * minimum.distance) / n_shares
         is_near = minimum.distance <= allowed
@@ -117,10 +116,9 @@ class Progress:
         """Return the cause for which there is no optimum after this round, unless rounds are all that is missing."""
         if self.ending is not None or round_ < STALE_ROUNDS:
             return None if self.ending is None else self.ending.warning
-        if not self.is_complete:
+        if not self.is_complete or self.laggard is None:
             return "Some shards were never computed. Check the ranks that hold them, or raise placement.replication."
-        laggard = Laggard(*self.laggard)
-        share, age = int(laggard.share), round_ - shares.round_of(laggard.stamp)
+        share, age = int(self.laggard.share), round_ - shares.round_of(self.laggard.stamp)
         if age < STALE_ROUNDS:
             return None
         holders, shards = sorted(shares.grid.holders.holders(share)), shards_text(shares.grid.shards(share))

@@ -31,7 +31,8 @@ def history(
 
     A rank without a snapshot of that round counts with its newest older one, and with its costs until then. With a
     method that keeps the parameters of all ranks ``equal`` in each round, such a rank was late, and only the parameters
-    of the others count. The time of a row is that at which the median rank reached the round.
+    of the others count; of exact GOCO, those with the smallest estimated error. The time of a row is that at which
+    the median rank reached the round.
 
     Returns
     -------
@@ -40,12 +41,15 @@ def history(
     """
     comm, size = session.comm, session.comm.Get_size()
     snapshots.thin(max(comm.allgather(snapshots.every)))
-    of_ranks = comm.allgather((snapshots.rounds, np.array(snapshots.times_s)))
+    gathered = comm.allgather((snapshots.rounds, np.array(snapshots.times_s), snapshots.errors if equal else {}))
+    of_ranks = [(own, times_s) for own, times_s, _ in gathered]
     rounds = sorted(set().union(*(own for own, _ in of_ranks)))
     # A rank that resumed in a later round than others has no older snapshot: its first one counts.
     newest = np.maximum(np.searchsorted(snapshots.rounds, rounds, side="right") - 1, 0)
     times = np.sort([times_s[np.searchsorted(own, rounds, side="left")] for own, times_s in of_ranks], axis=0)
     counted = np.array([np.isin(rounds, own) | (not equal) for own, _ in of_ranks])
+    errors = np.array([[own.get(round_, np.inf) for round_ in rounds] for *_, own in gathered])
+    counted &= ~(errors > np.where(counted, errors, np.inf).min(axis=0))
     counts, n_counted = counted[comm.Get_rank()], counted.sum(axis=0)
     median_times = 0.5 * (times[(size - 1) // 2] + times[size // 2])  # numpy.median imports numpy.ma
     # Many rows per collective operation: each operation may cost a time slice where ranks share cores.

@@ -77,7 +77,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         rank.adopt(params)
     stopped_by, last_round = _first_reason(ends, config.rounds)
     if layout.grid is not None and ends[newest].reason in SOLVER_ENDS:
-        stopped_by = str(ends[newest].reason)
+        stopped_by, last_round = str(ends[newest].reason), ends[newest].round
     if equal and last_round != ends[newest].round:  # the last row of the history has these parameters
         losses[last_round] = losses.get(ends[newest].round, np.nan)
     if recorders.checkpoints is not None:

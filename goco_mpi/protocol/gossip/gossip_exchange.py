@@ -170,7 +170,7 @@ class GossipExchange(VectorExchange):
         channels, end_s = [neighbor.receive for neighbor in self.neighbors], self._clock() + self._pause_s
         while channels and not self.wait_policy.synchronous:
             if has_news([Received(channel.vector, 0) for channel in channels]):
-                self._pause_s = MIN_PAUSE_S
+                self._pause_s = max(self._pause_s / math.sqrt(PAUSE_GROWTH), MIN_PAUSE_S)
                 break
             if self.newest_round >= round_ or self._clock() >= end_s:
                 self._pause_s = min(PAUSE_GROWTH * self._pause_s, MAX_PAUSE_S)

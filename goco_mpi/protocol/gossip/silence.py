@@ -30,7 +30,7 @@ class SilenceWatch(Observer):
     def __init__(self, grid: Grid, time_limit_s: float, remedy: str) -> None:
         self._grid, self._time_limit_s, self._remedy = grid, time_limit_s, remedy
         self._places: dict[int, list[int]] = {}
-        self._heard: dict[int, tuple[float, int, float]] = {}
+        self._newest: dict[int, tuple[float, int, float]] = {}
 
     def start(self, rank: RankRounds) -> None:
         """Find the shares to watch, and the places of their holders among the neighbours."""
@@ -48,9 +48,9 @@ class SilenceWatch(Observer):
         arrivals, now = [-math.inf if math.isnan(one) else one for one in rank.exchange.arrivals()[0]], rank.clock()
         for share, places in self._places.items():
             newest = max(arrivals[place] for place in places)
-            if share not in self._heard or self._heard[share][0] != newest:
-                self._heard[share] = newest, rank.round, now
-            _, round_, since = self._heard[share]
+            if share not in self._newest or self._newest[share][0] != newest:
+                self._newest[share] = newest, rank.round, now
+            _, round_, since = self._newest[share]
             if now - since >= self._time_limit_s and rank.round - round_ >= MIN_ROUNDS:
                 raise self._error(share)
 
