@@ -42,7 +42,9 @@ def compared(name: str, data: Tables, n_ranks: int) -> Row:
 def measure(setup: Setup) -> Iterator[Row]:
     """Yield a row for each of ten data sets."""
     with data_sets(setup) as found, tempfile.TemporaryDirectory() as directory:
-        found |= {name: {"data": {"source": name}, "model": {"kind": kind}} for name, kind in BUILT_IN.items()}
+        found |= {
+            name: {"data": {"source": name, "shards": 16}, "model": {"kind": kind}} for name, kind in BUILT_IN.items()
+        }
         for name in ("flights", "text"):
             path = str(Path(directory, f"{name}.svm"))
             dump_svmlight_file(*workload_data.load(name), path, zero_based=False)

@@ -96,7 +96,7 @@ def times_on_a9a(setup: Setup, data: Tables, target: float) -> Iterator[Row]:
     ours, waiting, default = on_ranks(setup, target, slow("goco_exact"), slow("lbfgs", 1), slow("lbfgs"))
     yield figure("one slow rank, padded: waiting allreduce / exact GOCO", time_ratios(waiting, ours), at_least=3)
     yield figure("one slow rank, padded: lbfgs / exact GOCO", time_ratios(default, ours))
-    variants = experiment(data, "goco_exact", rounds=1000), experiment(data, "lbfgs"), experiment(data, "lbfgs", 3)
+    variants = experiment(data, "goco_exact"), experiment(data, "lbfgs"), experiment(data, "lbfgs", 3)
     for fraction, aim in ((0.1, None), (0.3, 3)):
         ours, two, three = (
             [time_to(tables, 64, target, partial(random_stalls, fraction, 0.3, seed)) for seed in range(setup.repeats)]

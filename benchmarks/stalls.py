@@ -23,8 +23,8 @@ EXPONENT, HORIZON_S = 1.5, 1000.0
 
 
 def random_stalls(fraction: float, mean_s: float, seed: int, rank: int) -> Stalls:
-    """Return stalls of Pareto length that take a ``fraction`` of the time. They have begun long before the run."""
-    rng, now, found = np.random.default_rng([seed, rank]), -100.0 * mean_s, []
+    """Return stalls of Pareto length that take a ``fraction`` of the time. All ranks begin the run together."""
+    rng, now, found = np.random.default_rng([seed, rank]), 0.0, []
     while now < HORIZON_S:
         begin = now + rng.exponential(mean_s * (1.0 - fraction) / fraction)
         now = begin + mean_s * (EXPONENT - 1.0) / EXPONENT * (1.0 + rng.pareto(EXPONENT))

@@ -24,7 +24,7 @@ from goco_mpi.config.data_source import NO_PATHS, matches, split_source
 from goco_mpi.config.default_method import default_method
 from goco_mpi.config.keys import Key, allowed, keys_of, value_of
 from goco_mpi.config.renamed_keys import refuse_old_names
-from goco_mpi.config.schema import MethodOptions, RunConfig, replace
+from goco_mpi.config.schema import ROUNDS_OF_EXACT_GOCO, MethodOptions, RunConfig, replace
 from goco_mpi.config.store_manifest import is_store, read_manifest
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.table import Table
@@ -115,6 +115,8 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     tables = {key: table for key, table in _with_store(raw).items() if key != "method"}
     if method_class(method.kind).has_standby_holders:  # its result does not depend on the partition
         tables["data"] = {"partition": "in_order", **tables.get("data", {})}
+    if method.kind == "goco_exact":  # it ends by itself, and its rounds go on while ranks are stalled
+        tables.setdefault("rounds", ROUNDS_OF_EXACT_GOCO)
     config = replace(_convert(tables, RunConfig), method=method)
     for name, key in keys_of(options).items():
         if value_of(config, name) != key.default:

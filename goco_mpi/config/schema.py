@@ -34,6 +34,8 @@ from goco_mpi.core.table import (
     unit,
 )
 
+ROUNDS_OF_EXACT_GOCO = 1000
+
 
 class ModelConfig(Table, frozen=True):
     """The model that is trained."""
@@ -145,7 +147,8 @@ class RunConfig(Table, frozen=True):
     seed: Annotated[int, unit(""), msgspec.Meta(ge=0, le=2**63 - 1)] = 0
     """Determines everything random: data, partition, graph, placement, injected slowness, minibatches."""
     rounds: Annotated[Rounds, msgspec.Meta(ge=1, le=2**31 - 1)] = 200
-    """Number of rounds, unless [stop] ends the run earlier."""
+    """Number of rounds, unless [stop] or ``method.tolerance`` ends the run earlier. For ``goco_exact`` the default is
+    1000."""
     data: DataConfig = DataConfig()
     model: ModelConfig = ModelConfig()
     topology: TopologyConfig = TopologyConfig()

@@ -43,6 +43,9 @@ from goco_mpi.core.topology import Topology
 
 N_LABELS = 2
 """Numbers before the model in a message: its hop, and its cell."""
+MAX_ROUNDS_AT_REST = 16
+"""Rounds without a new sum after which a rank computes in any case. A frozen holder may have left a poor model with
+some ranks, which only a newer stamp replaces."""
 
 
 class GocoExactOptions(MethodOptions, frozen=True):
@@ -70,8 +73,8 @@ class ExactState(State):
     tables : list of dict of int to Model
         For each hop, the newest model of each cell.
     progress : Progress
-    round : int
-        That of the last message.
+    round, round_of_step : int
+        Those of the last message, and of the last new sum.
     has_news : bool
         Whether a model has arrived from another rank since this rank's last turn.
     shard_passes : float
@@ -83,6 +86,7 @@ class ExactState(State):
     tables: list[dict[int, Model]]
     progress: Progress = field(default_factory=Progress)
     round: int = -1
+    round_of_step: int = -1
     has_news: bool = False
     shard_passes: float = 0.0
 
@@ -127,6 +131,8 @@ class GocoExact(Method[ExactState]):
         wanted = [share for share in shares.held if share not in table]
         if progress.is_complete or state.has_news:  # a few shares alone would lead far away
             wanted += [share for share in progress.lagging if share not in wanted]
+        if state.round >= state.round_of_step + MAX_ROUNDS_AT_REST:
+            wanted = shares.held
         if shards is None and not wanted:
             return None
         share = shares.next_of(wanted, table, state.round) if shards is None else shares.share_with(shards)
@@ -144,7 +150,7 @@ class GocoExact(Method[ExactState]):
             state.shard_passes += turn.work * len(turn.shards)
             if (model := shares.finish(turn)).stamp > _stamp(table, share):
                 table[share] = model
-                state.progress.count_turn()
+                state.progress.count_turn(share)
         else:
             known = [share for share in shares.held if share in table] or shares.held
             share = known[round_ % len(known)]
@@ -165,7 +171,7 @@ class GocoExact(Method[ExactState]):
         self._take_in(state, inbox, len(state.tables) - 1)
         if _version(state.tables[-1]) <= state.progress.stamp:
             return
-        shares, total = state.shares, _sum(state.tables[-1], state.point)
+        shares, total, state.round_of_step = state.shares, _sum(state.tables[-1], state.point), state.round
         if not total.is_finite:
             state.params, state.progress.ending = np.full_like(state.params, np.nan), Ending(False, INFINITE_LOSS)
             return

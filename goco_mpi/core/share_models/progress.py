@@ -18,7 +18,7 @@ from goco_mpi.core.vectors import Array
 
 MAX_RENEWAL = 0.01
 """Largest change of a column's curvature at the end. Behind a row with a huge value it falls in every step."""
-NEGLIGIBLE = 1e-3
+NEGLIGIBLE = 2e-2
 """Distance of a share, relative to the mean of all, below which a new model is not worth its work."""
 FAR = 1e-2
 """Estimated error, relative to the loss, above which a sample of the rows is enough for the Hessian."""
@@ -73,9 +73,9 @@ class Progress:
         """Whether the last step was so long that most rows will move again."""
         return not self.is_complete or self.error > FAR * self.loss
 
-    def count_turn(self) -> None:
-        """Count a new model of this rank."""
-        self.n_idle_turns += 1
+    def count_turn(self, share: int) -> None:
+        """Count a new model of this rank, if its share needed one."""
+        self.n_idle_turns += share in self.lagging
 
     def restart(self) -> None:
         """Judge the next sum, even if it is the same one."""

@@ -57,7 +57,7 @@ class WaitPolicy:
     def __init__(self, neighbors: Sequence[Neighbor], deadline: Deadline, now: float) -> None:
         self._neighbors = neighbors
         self._deadline = deadline
-        self._is_patient = deadline.least_s > 0.0
+        self._is_patient = deadline.learns and deadline.least_s > 0.0
         self._network_weight = PATIENT_NETWORK_WEIGHT if self._is_patient else NETWORK_WEIGHT
         self._work_began_s = now
         self._work_s = self._longest_work_s = 0.0
@@ -84,7 +84,7 @@ class WaitPolicy:
         self._trusted = [neighbor.receive for neighbor in self._neighbors if not neighbor.detector.suspect]
         self._missing = self._trusted
         wait_s = self._deadline.seconds
-        if self._is_patient and self._deadline.learns:
+        if self._is_patient:
             # The work of a round differs between the ranks. A neighbour may need as long as most once did.
             works_s = sorted([self._work_s, *(neighbor.receive.work_s for neighbor in self._neighbors)])
             self._longest_work_s = max(self._longest_work_s, works_s[(len(works_s) - 1) // 2])
@@ -99,11 +99,14 @@ class WaitPolicy:
         """Return the end of the wait. In the first round it becomes earlier when half of the neighbours have sent.
 
         The other neighbours then get the time that the automatic deadline would be after this round. A slow neighbour
-        must not delay the first rounds, as some methods need few rounds.
+        must not delay the first rounds, as some methods need few rounds. A patient method does this in every round.
         """
-        if self._prompt_s is None and self._deadline.guesses and 2 * len(self._missing) <= len(self._trusted):
+        is_early = self._deadline.guesses or self._is_patient
+        if self._prompt_s is None and is_early and 2 * len(self._missing) <= len(self._trusted):
             self._prompt_s = self._network_s(now)
-            learned_s = self._deadline.after(self._work_s + self._network_weight * self._prompt_s)
+            learned_s = self._deadline.after(
+                max(self._work_s, self._longest_work_s) + self._network_weight * self._prompt_s
+            )
             self._until = min(self._until, now + learned_s)
         return self._until
 
