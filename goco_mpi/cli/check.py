@@ -36,6 +36,10 @@ def run(options: argparse.Namespace) -> int:
         data_mib = source.row_bytes * n_train / MIB
         small = source.on_root
         per_row = source.n_stored / source.n_samples if source.sparse else source.n_features
+    if layout.grid is not None:
+        from goco_mpi.core.share_models.held_shares import check_size
+
+        check_size(samples.objective.n_params)
     chosen = default_method_of(options.experiment, options.set)
     l2 = default_l2(config.model.kind, samples.total_weight) if config.model.l2 is None else config.model.l2
     l1 = f", l1 = {config.model.l1:.3g}" if config.model.l1 else ""

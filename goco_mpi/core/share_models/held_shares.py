@@ -22,7 +22,7 @@ WARM_ROUNDS = 10
 """Rounds whose reach the first model of a warm start has."""
 
 
-def check_size(n_params: int, name: str, other: str) -> None:
+def check_size(n_params: int, name: str = "method.kind = 'goco_exact'", other: str = "method.kind = 'lbfgs'") -> None:
     """Raise an `InputError` if a model is too large. The method has this ``name``, and the ``other`` one would do."""
     if n_params > MAX_PARAMS:
         raise InputError(
@@ -60,7 +60,7 @@ class HeldShares:
                 "method.kind = 'goco_exact' needs the Hessian of a built-in model. Got an objective of your own. Use "
                 "method.kind = 'lbfgs'."
             )
-        check_size(context.local.n_params, "method.kind = 'goco_exact'", "method.kind = 'lbfgs'")
+        check_size(context.local.n_params)
         assert context.grid is not None  # the layout of this method has one
         assert isinstance(context.terms, Problem)  # as the model is built in
         self.rank, self.grid, self.problem = context.worker, context.grid, context.terms
