@@ -81,7 +81,7 @@ nav:
       - Straggler and scaling studies: studies.md
       - Examples: gallery.md
   - Gossip:
-      - How GOCO and gossip work: protocol.md
+      - How GOCO works: protocol.md
       - Deadlines and late ranks: deadlines.md
   - Reference:
       - The experiment file: reference/experiment-file.md
