@@ -19,7 +19,7 @@ from goco_mpi.core import codes, encoding, mixing, mixing_matrix, objectives, pl
 from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import Method, WorkerContext, method_class
-from goco_mpi.core.methods.options import GRADIENT_DEADLINE, NeighborOptions
+from goco_mpi.core.methods.options import GRADIENT_DEADLINE, common_option
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.placement import Placement
@@ -212,7 +212,7 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
         from goco_mpi.core.methods.preconditioned import RecentParams
 
         chosen = RecentParams(chosen)
-    if options.average:
+    if common_option(options, "average"):
         from goco_mpi.core.methods.averaged import Averaged
 
         chosen = Averaged(chosen)
@@ -338,7 +338,7 @@ def synchronous_curvature(
 
 def gossip_tolerance(config: RunConfig) -> float | None:
     """Return the tolerance for checks of the loss; None if there is none, or the method ends by itself."""
-    return config.method.tolerance if isinstance(config.method, NeighborOptions) else None
+    return cast("float | None", common_option(config.method, "tolerance"))
 
 
 def needs_curvature(config: RunConfig) -> bool:

@@ -197,7 +197,7 @@ class FitRun(FitProgress):
         return {
             "round": len(self.history),
             "gradients": (work.own_pieces + work.standby_pieces) / n_own,
-            "late": n_sums - work.own_pieces // n_own,
+            "late": max(n_sums - work.own_pieces // n_own, 0),
             "wait_s": round(work.wait_s, 3),
             **({"loss": self.history[-1][3] / holders.n_ranks} if self.history else {}),
         }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from goco_mpi.config.layout import gossip_tolerance
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE, allowed_error
@@ -20,7 +21,7 @@ def judged(config: RunConfig, outcome: Outcome, error: float | None) -> Outcome:
     outcome, reason = replace(outcome, remaining_error=max(error, 0.0)), outcome.stopped_by
     if method_class(config.method.kind).has_standby_holders:
         return replace(outcome, converged=reason == "tolerance")
-    first_loss, tolerance = outcome.first_loss if outcome.first_params is None else None, config.method.tolerance
+    first_loss, tolerance = outcome.first_loss if outcome.first_params is None else None, gossip_tolerance(config)
     if error <= allowed_error(tolerance or DEFAULT_TOLERANCE, outcome.history[-1]["loss"], first_loss):
         return replace(outcome, converged=True, stopped_by="tolerance" if tolerance and reason == "rounds" else reason)
     if reason not in ("rounds", "tolerance"):  # the user has chosen another end

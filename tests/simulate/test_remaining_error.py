@@ -7,6 +7,8 @@ import pytest
 
 from goco_mpi.cli.main import main
 from goco_mpi.config.reading import parse_config
+from goco_mpi.core.methods.goco import Descent
+from goco_mpi.core.methods.options import GossipOptions
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
@@ -73,3 +75,19 @@ def test_the_file_of_init_reports_its_error(method, ending, converged, tmp_path,
     assert ("'goco_exact' reaches the optimum" in printed) != converged
     assert result["converged"] is converged
     assert (result["estimated_suboptimality"] < 1e-3) is converged
+
+
+class OwnOptions(GossipOptions, frozen=True):
+    tolerance: float = 0.9
+    average: int = 3
+
+
+class OwnMethod(Descent):
+    options = OwnOptions
+
+
+def test_a_method_keeps_its_own_options_of_these_names():
+    own, plain = (config("diabetes", "least_squares", kind=kind) for kind in (f"{__name__}:OwnMethod", "goco"))
+    outcome = simulate_experiment(own, 1)
+    assert outcome.stopped_by == "rounds"
+    np.testing.assert_allclose(outcome.stacked_params, simulate_experiment(plain, 1).stacked_params, rtol=1e-9)

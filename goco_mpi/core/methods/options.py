@@ -5,8 +5,9 @@ Each method has a class for its options in its own file, which extends one of th
 
 from __future__ import annotations
 
+import inspect
 import math
-from typing import Annotated, cast
+from typing import Annotated, Any, cast
 
 import msgspec
 
@@ -76,6 +77,12 @@ class NeighborOptions(DescentOptions, frozen=True, kw_only=True):
     the start. Default: it takes all rounds, and is judged by 0.03."""
     average: bool = False
     """The result is an average of the parameters of the late rounds, which is less noisy than the last ones."""
+
+
+def common_option(options: MethodOptions, name: str) -> Any:
+    """Return an option of `NeighborOptions`; None if the method has none of that name, or one with its own meaning."""
+    owner = next((kind for kind in type(options).__mro__ if name in inspect.get_annotations(kind)), None)
+    return getattr(options, name) if owner is NeighborOptions else None
 
 
 class DeadlineOptions(NeighborOptions, frozen=True):

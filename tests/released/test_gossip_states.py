@@ -1,0 +1,36 @@
+"""The stored states of exact GOCO and of averaged GOCO go on: to scikit-learn's optimum, and with the same steps."""
+
+import tarfile
+
+import numpy as np
+import pytest
+from sklearn.datasets import load_diabetes
+from sklearn.linear_model import PoissonRegressor
+from write_gossip_states import ARCHIVE, EXPERIMENTS
+
+from goco_mpi import train
+from goco_mpi.config.reading import parse_config
+from goco_mpi.simulate.simulated_rounds import simulate_experiment
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.quick(sizes=(3,), names=())
+def test_stored_gossip_states_go_on_to_their_results(tmp_path):
+    from mpi4py import MPI
+
+    world = MPI.COMM_WORLD
+    if world.size != 3:
+        pytest.skip("3 ranks wrote the checkpoints")
+    if world.rank == 0:
+        with tarfile.open(ARCHIVE) as archive:
+            archive.extractall(tmp_path, filter="data")
+    folder, model = world.bcast(tmp_path), PoissonRegressor(alpha=0.1, solver="newton-cholesky", tol=1e-12)
+    model.fit(*load_diabetes(return_X_y=True))
+    uninterrupted = simulate_experiment(parse_config({**EXPERIMENTS["averaged"], "rounds": 18}), 3).stacked_params
+    for name, rounds, expected in (
+        ("exact", 1000, np.append(model.coef_, model.intercept_)),
+        ("averaged", 18, uninterrupted.mean(axis=0)),
+    ):
+        result = train({**EXPERIMENTS[name], "rounds": rounds}, out=folder / name, resume=True)
+        assert result.history[0]["round"] == EXPERIMENTS[name]["rounds"]
+        np.testing.assert_allclose(result.x, expected, atol=1e-7)
