@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from sklearn.datasets import load_diabetes
 from sklearn.linear_model import PoissonRegressor
-from write_gossip_states import ARCHIVE, EXPERIMENTS
+from write_gossip_states import ARCHIVE, COMMON, EXPERIMENTS
 
 from goco_mpi import train
 from goco_mpi.config.reading import parse_config
@@ -26,10 +26,11 @@ def test_stored_gossip_states_go_on_to_their_results(tmp_path):
             archive.extractall(tmp_path, filter="data")
     folder, model = world.bcast(tmp_path), PoissonRegressor(alpha=0.1, solver="newton-cholesky", tol=1e-12)
     model.fit(*load_diabetes(return_X_y=True))
-    uninterrupted = simulate_experiment(parse_config({**EXPERIMENTS["averaged"], "rounds": 18}), 3).stacked_params
+    method = {**EXPERIMENTS["averaged"]["method"], "tolerance": None}  # no check ends within one round
+    uninterrupted = simulate_experiment(parse_config({**COMMON, "method": method, "rounds": 13}), 3).stacked_params
     for name, rounds, expected in (
         ("exact", 1000, np.append(model.coef_, model.intercept_)),
-        ("averaged", 18, uninterrupted.mean(axis=0)),
+        ("averaged", 13, uninterrupted.mean(axis=0)),
     ):
         result = train({**EXPERIMENTS[name], "rounds": rounds}, out=folder / name, resume=True)
         assert result.history[0]["round"] == EXPERIMENTS[name]["rounds"]
