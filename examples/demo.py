@@ -84,7 +84,7 @@ def draw(runs: list[Path], path: Path) -> None:
         axes.semilogy(seconds, error, color=color, linewidth=2.0, label=label)
     axes.set(xlabel="seconds", ylabel="remaining error", title="Training while one of the nodes is ten times slower")
     axes.set_xlim(left=0.0)
-    axes.legend(frameon=False, loc="lower right")
+    figure.legend(frameon=False, loc="outside lower center", ncols=len(LINES))
     axes.grid(alpha=0.3)
     axes.spines[["top", "right"]].set_visible(False)
     figure.savefig(path, dpi=120)

@@ -70,7 +70,7 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
             _number(result["loss"], "{:.4g}"),
             score_text(run.run["config"], result["test_score"]) or "-",
         )
-    console = table_console(130)
+    console = table_console(140)
     console.print(table)
     if any(run.run["result"]["suboptimality"] is None for run in runs):
         console.print(

@@ -187,8 +187,8 @@ def _parameters(
         weights = np.nextafter(
             problem.train.weights, problem.train.weights * np.resize([0.0, 2.0], problem.train.n_rows)
         )
-        other = dataclasses.replace(problem, train=problem.train.changed(weights=weights))
-        contexts = layout.contexts([other.local_objective(layout, worker) for worker in range(n_workers)])
+        rounded = dataclasses.replace(problem, train=problem.train.changed(weights=weights))
+        contexts = layout.contexts([rounded.local_objective(layout, worker) for worker in range(n_workers)])
         disturbed = replay_gossip(layout.method, contexts, mixings, schedule, events, start, drawn, starts())
         best = [int(np.abs(found - read_params(run.path)[0]).max(axis=1).argmin())] * n_workers
         return found[best], disturbed[best]
