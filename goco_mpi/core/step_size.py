@@ -42,7 +42,7 @@ def late_weight(weights: NDArray[np.float64], usual: NDArray[np.float64], at_ran
     """Return the factor by which to shorten a step at the limit of stability, as weights make up for late gradients.
 
     It is 1 if the average with the neighbours evens out the larger weights. That needs moderate weights, and several
-    workers that finish in each round. Otherwise each worker's own step must be stable.
+    workers that finish in each round. Otherwise it is the mean growth of the weights, or the root of the largest.
 
     Parameters
     ----------
@@ -60,7 +60,7 @@ def late_weight(weights: NDArray[np.float64], usual: NDArray[np.float64], at_ran
     growth = weights.sum(axis=1)[has_shards] / usual.sum(axis=1)[has_shards]
     is_moderate = growth.max() <= MAX_EVEN_WEIGHT and (at_random or growth.mean() <= MAX_MEAN_WEIGHT)
     is_even = is_moderate and len(growth) / growth.mean() >= MIN_FINISHING
-    return 1.0 if is_even else max(float(growth.max()), 1.0)
+    return 1.0 if is_even else max(float(growth.mean()), float(np.sqrt(growth.max())), 1.0)
 
 
 def from_curvature(curvature: float, scale: float) -> float:
