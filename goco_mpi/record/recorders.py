@@ -52,7 +52,7 @@ class Snapshots(Observer):
         due = rank.round - rank.round % self.every
         if self.rounds[-1] >= due:
             return
-        if len(self.params) >= max(16, SNAPSHOT_BYTES // rank.params.nbytes):
+        if len(self.params) >= max(16, SNAPSHOT_BYTES // rank.result.nbytes):
             self.thin(2 * self.every)
         self._append(due, rank.elapsed_at(rank.last.mixed_s), rank)
 

@@ -70,6 +70,9 @@ class Result:
         of one row if all rows are equal.
     record : dict or None
         The result in ``run.json``; on the rank that wrote it.
+    converged : bool or None
+        For gossip with a built-in model: whether the estimated remaining error is within ``method.tolerance``, or
+        without that key below about 0.1 %.
     """
 
     x: NDArray[np.float64]
@@ -85,6 +88,7 @@ class Result:
     problem: str | None = None
     stacked_params: NDArray[np.float64] | None = None
     record: dict[str, Any] | None = None
+    converged: bool | None = None
 
 
 def result_of(config: RunConfig, outcome: Outcome) -> Result:
@@ -92,9 +96,9 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
     from goco_mpi.record.run_directory import ASKED_TO_STOP
 
     status, message = STATUS[outcome.stopped_by]
-    if outcome.warning or outcome.stopped_by == "no_progress":
-        message += f" {outcome.warning or 'Compare the gradient with the loss.'}"
     has_tolerance = config.method.tolerance is not None
+    if (outcome.warning and (has_tolerance or outcome.converged is None)) or outcome.stopped_by == "no_progress":
+        message += f" {outcome.warning or 'Compare the gradient with the loss.'}"
     has_goal = has_tolerance or config.stop.target_loss is not None or config.stop.gradient_norm is not None
     reached = outcome.stopped_by in ("target_loss", "gradient_norm", "callback", "tolerance")
     if has_goal and not reached:
@@ -116,6 +120,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         wall_s=outcome.wall_s or 0.0,
         history=list(outcome.history),
         ranks=list(outcome.ranks),
+        converged=outcome.converged,
     )
 
 

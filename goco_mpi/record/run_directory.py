@@ -287,6 +287,7 @@ def read_outcome(run: RunRecord) -> Outcome:
         loss_optimum=result["loss_optimum"],
         stopped_by=result["stopped_by"],
         warning=result.get("warning"),
+        converged=result.get("converged"),
         lost=result.get("lost"),
         loss_start=result["loss_start"],
     )

@@ -71,6 +71,7 @@ def test_train_gives_every_rank_the_same_result() -> None:
     assert len(set(on_all)) == 1
     assert result.success
     assert (result.status, result.message) == (0, "All rounds are done.")
+    assert result.converged is False
     assert result.history[-1]["loss"] == result.fun < result.history[0]["loss"]
     assert (result.stacked_params is None) == (MPI.COMM_WORLD.rank > 0)
     if result.stacked_params is not None:

@@ -1,6 +1,7 @@
 """Exact GOCO, and the tolerance of other gossip, on real ranks."""
 
 import time
+from importlib.util import find_spec
 
 import numpy as np
 import pytest
@@ -64,8 +65,10 @@ def test_a_resumed_run_converges_replays_and_has_a_report(session, tmp_path, cap
     assert train(tables, comm=session.comm, out=out, resume=True).success
     if session.root:
         assert assert_optimal_and_replayed(out).run["result"]["resumed_from"] is not None
-        assert main(["report", str(out), "--html", str(out.parent / "page.html")]) == 0
-        assert "The run converged" in (out.parent / "page.html").read_text()
+        assert main(["report", str(out)]) == 0
+        assert "The run converged" in capsys.readouterr().out
+        if find_spec("matplotlib") and find_spec("jinja2"):
+            assert main(["report", str(out), "--html", str(out.parent / "page.html")]) == 0
         assert session.size == 1 or main(["report", str(out), "--round", "6"]) == 0
 
 

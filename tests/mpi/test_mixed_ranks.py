@@ -23,7 +23,7 @@ def rounded(values, rank):
 def sums(session, monkeypatch):
     """Sums of this test alone, as mixed ranks stay mixed for the rest of their job."""
     sums, direction = RankSums(session), StepHistory.direction
-    monkeypatch.setattr("goco_mpi.mpi.standby.job_sums._rank_sums", lambda: sums)
+    monkeypatch.setattr("goco_mpi.mpi.standby.job_sums._rank_sums", lambda for_gossip: sums)
 
     def own_direction(*arguments):
         step, slope = yield from direction(*arguments)
