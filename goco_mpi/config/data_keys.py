@@ -23,7 +23,7 @@ from goco_mpi.core.table import (
 
 TABLE_KEYS = (
     *("columns", "ignore", "numbers", "categories", "dates", "date_format", "weights", "missing", "skip_unlabelled"),
-    *("max_categories", "separator", "decimal", "encoding", "header", "skip_rows", "quotes"),
+    *("max_categories", "separator", "decimal", "encoding", "header", "skip_rows", "quotes", "offset", "exposure"),
 )
 """Keys that only CSV and Parquet files have."""
 SEPARATOR_NAMES = {"comma": ",", "semicolon": ";", "tab": "\t", "space": " "}
@@ -83,7 +83,7 @@ class DataConfig(Table, frozen=True):
     """Fraction of the samples kept for testing."""
     synthetic: Annotated[SyntheticConfig, only_with("data.source", *SYNTHETIC)] = SyntheticConfig()
     columns: tuple[str, ...] = ()
-    """Tables: the columns to use as features. Default: all but the target and the weights."""
+    """Tables: the columns to use as features. Default: all that no other key names."""
     ignore: tuple[str, ...] = ()
     """Tables: columns that are no features."""
     numbers: tuple[str, ...] = ()
@@ -116,6 +116,11 @@ class DataConfig(Table, frozen=True):
     """CSV: the number of lines above the table. Default: found."""
     quotes: bool = True
     """CSV: whether double quotes enclose cells, instead of being ordinary characters."""
+    offset: str | None = None
+    """Tables: the column that is added to the model's linear output, with the coefficient 1."""
+    exposure: str | None = None
+    """Tables: the column to which the expected target is proportional, such as the years of a policy. Its logarithm is
+    added to the offset. Rows with exposure 0 and target 0 are left out."""
 
     @property
     def n_shards(self) -> int:

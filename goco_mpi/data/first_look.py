@@ -96,7 +96,7 @@ def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
         from goco_mpi.data.tables.table_files import open_table
 
         table = open_table(kind, config, files)
-        names, unused = table.names(), {*table.index, *config.ignore, config.weights}
+        names, unused = table.names(), {*table.index, *config.ignore, config.weights, config.offset, config.exposure}
         target = next((names.all[place] for place in map(names.place, TARGETS) if place is not None), None)
         if target is None:
             used = [name for name in table.stored_names(0) if name not in unused and not name.startswith("Unnamed: ")]

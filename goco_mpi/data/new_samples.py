@@ -1,14 +1,17 @@
-"""New samples for a trained model, which are read once, in blocks, and need no targets."""
+"""New samples for a trained model, which are read once, in blocks, with or without their targets."""
 
 from __future__ import annotations
 
 import functools
+import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
+from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.core.preparation import Preparation
@@ -17,14 +20,18 @@ from goco_mpi.data.files.text_files import TextFiles
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.reader_group import ReaderGroup
-from goco_mpi.data.readers import open_unlabelled
+from goco_mpi.data.readers import open_source, open_unlabelled
 from goco_mpi.data.readers.formats import TABLES, find_files
 from goco_mpi.data.readers.svmlight import parse_lines
-from goco_mpi.data.tables.columns import Column
-from goco_mpi.data.tables.encoding import Encoding
+from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.arrays import take, texts
+from goco_mpi.data.tables.cells import Array
+from goco_mpi.data.tables.columns import ROLES, Column, Plan, listed, number_columns
+from goco_mpi.data.tables.encoding import Encoding, other_spellings, reading_keys
 from goco_mpi.data.tables.table_files import TableFiles, open_table
 from goco_mpi.data.tables.table_rows import convert
 from goco_mpi.errors import InputError
+from goco_mpi.record.run_directory import read_run
 
 
 @dataclass(eq=False)
@@ -38,11 +45,24 @@ class NewRows:
         The columns that are passed on.
     unseen : dict of str to int
         For some columns, the number of values of a kind that training has not seen.
+    offsets : ndarray or None
+        The offset plus the logarithm of the exposure, if the model has them. Exposure 0 gives minus infinity.
+    targets : ndarray or None
+        Of labelled samples: numbers, or the positions among the model's classes.
+    weights : ndarray or None
+        Of labelled samples, if they have any.
+    n_skipped, n_unlabelled : int
+        Of labelled samples: the rows of the block that were left out, and those of them that have no target.
     """
 
     features: Any
     keys: list[Any] = field(default_factory=list)
     unseen: dict[str, int] = field(default_factory=dict)
+    offsets: Array | None = None
+    targets: Array | None = None
+    weights: Array | None = None
+    n_skipped: int = 0
+    n_unlabelled: int = 0
 
 
 class NewSamples:
@@ -51,11 +71,16 @@ class NewSamples:
     Parameters
     ----------
     config : DataConfig
+        The source, and the keys that the user has given for it. They replace those of the training.
     prepared : Preparation
         Of the training.
     n_features : int
     keys : sequence of str
         Columns to pass on.
+    labelled : bool
+        Whether to read targets and weights too. Rows are then left out or refused as in training.
+    run : Path, optional
+        The directory of the training, for the keys that ``prepared`` does not have.
 
     Attributes
     ----------
@@ -64,13 +89,22 @@ class NewSamples:
     notices : list of str
     """
 
-    def __init__(self, config: DataConfig, prepared: Preparation, n_features: int, keys: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        config: DataConfig,
+        prepared: Preparation,
+        n_features: int,
+        keys: Sequence[str] = (),
+        labelled: bool = False,
+        run: Path | None = None,
+    ) -> None:
         self._config, self._prepared, self._n_features, self._keys = config, prepared, n_features, keys
         self._kind, files = find_files(config)
         self.content: BlockFiles | None = TextFiles(files) if self._kind == "svmlight" else None
         self.notices: list[str] = []
         trained = None if prepared.encoding is None else Encoding.from_array(prepared.encoding)
-        self._is_plain = trained is None or trained.is_plain
+        self._trained, self._labelled = trained, labelled
+        recorded = read_run(run).run["config"].get("data", {}) if run and (run / "run.json").exists() else {}
         if self._kind not in TABLES:
             if keys:
                 raise InputError(
@@ -78,21 +112,53 @@ class NewSamples:
                 )
             if self.content:
                 self._check_encoding(None)
+                self._check_offsets(None)
+            elif self._kind == "hdf5" and trained is None and not (recorded.get("target") or "").endswith(".npy"):
+                self._config = replace(config, target=config.target or recorded.get("target"))
             return
         if trained is None and prepared.feature_names is not None:
             trained = _numbers(prepared.feature_names.tolist())
+        if trained and trained.target is None:
+            names = {role: recorded.get(role) for role in ("target", "weights")}
+            trained = replace(trained, keys=reading_keys(recorded), **names)
         self.content = table = open_table(self._kind, config, files, trained)
-        trained = trained or _numbers([name for name in table.names().all if name not in (*table.index, *keys)])
+        self.notices = table.notices
+        if trained is None:
+            unused = (*table.index, *keys, *[config.target or "target", config.weights] * labelled)
+            trained = _numbers([name for name in table.names().all if name not in unused])
         columns = tuple(replace(one, date_format=config.date_format or one.date_format) for one in trained.columns)
         self._encoding = replace(
-            trained, columns=columns, decimal=table.decimal, missing=trained.missing + config.missing
+            trained,
+            columns=columns,
+            decimal=table.decimal,
+            missing=trained.missing + config.missing,
+            **{role: getattr(config, role) or getattr(trained, role) for role in ("target", *ROLES)},
         )
+        for role in ("offset", "exposure"):
+            if getattr(config, role) and not getattr(trained, role):
+                raise InputError(f"data.{role} needs a model that was trained with this key. Leave it out.")
         self._check_width(trained.n_features)
         table.names().places(column.name for column in columns)
         for key in keys:
             if table.names().place(key) is None:
                 raise InputError(f"--key {key!r}: {table.subject(0)} has no such column.")
-        self.notices = table.notices
+        self._plan = replace(self._encoding.plan, **self._encoding.offset_columns(table.names()))
+        if labelled:
+            self._plan = self._with_targets(self._plan, table)
+
+    def _with_targets(self, plan: Plan, table: TableFiles) -> Plan:
+        names, weights, labels = table.names(), self._encoding.weights, self._prepared.labels
+        target = names.of_key("target", self._encoding.target or "target")
+        if weights and not self._config.weights and names.place(weights) is None:
+            self.notices.append(f"there is no column {weights!r} as in training, so that all rows have the weight 1.")
+            weights = None
+        words = labels.tolist() if labels is not None and labels.dtype.kind == "U" else []
+        return replace(
+            plan,
+            target=Column(target, "category" if words else "number"),
+            no_label=tuple(mark for mark in cells.NO_LABEL if mark not in words),
+            **number_columns({"weights": weights and names.of_key("weights", weights)}),
+        )
 
     def blocks(self) -> Iterator[tuple[int, Callable[[], Callable[[], NewRows]]]]:
         """Yield the file of each block, and a function to call at once if it is wanted, which returns its reader."""
@@ -103,13 +169,27 @@ class NewSamples:
             finally:
                 self.content.close()
             return
-        with open_unlabelled(self._kind, self._config) as source:
+        with open_source(self._config, 0) if self._labelled else open_unlabelled(self._kind, self._config) as source:
             self._check_encoding(source.stored_encoding)
             self._check_width(source.n_features)
             length = max(1, source.block_bytes // max(1, source.row_bytes))
+            offsets = source.offsets(ReaderGroup()) if self._trained and self._trained.has_offsets else None
+            weights = source.weights(ReaderGroup()) if self._labelled else None
+            self._check_offsets(offsets)
 
             def reader(start: int) -> Callable[[], NewRows]:
-                return functools.partial(NewRows, source.features(start, min(start + length, source.n_samples)))
+                stop = min(start + length, source.n_samples)
+                rows = NewRows(source.features(start, stop))
+                rows.offsets, rows.weights = (one if one is None else one[start:stop] for one in (offsets, weights))
+                if self._labelled:
+                    targets: Any = source.targets(start, stop)
+                    if source.words is not None:
+                        targets = cells.Words(targets.astype(np.int32), texts(source.words.tolist()))
+                    try:
+                        rows.targets = self._as_trained(targets)
+                    except CellError as error:
+                        raise error.located(f"data.source {source.name!r}", start) from None
+                return lambda: rows
 
             for start in range(0, source.n_samples, length):
                 yield 0, functools.partial(reader, start)
@@ -118,31 +198,75 @@ class NewSamples:
         fetch = content.fetch(block)
         if isinstance(content, TableFiles):
             return lambda: self._table_rows(content, block, fetch())
+        return lambda: self._svmlight_rows(fetch())
+
+    def _svmlight_rows(self, text: bytes) -> NewRows:
         first = 1 if self._prepared.first_feature is None else int(self._prepared.first_feature)
-        return lambda: NewRows(parse_lines(fetch(), np.dtype(np.float64)).matrix(first, self._n_features))
+        lines = parse_lines(text, np.dtype(np.float64))
+        targets = self._as_trained(lines.targets) if self._labelled else None
+        return NewRows(lines.matrix(first, self._n_features), targets=targets)
 
     def _table_rows(self, files: TableFiles, block: Block, content: Any) -> NewRows:
         encoding, names = self._encoding, files.names(block.file)
-        wanted = encoding.plan.wanted()
+        wanted = self._plan.wanted()
         by_place = dict(zip(names.places(wanted), wanted, strict=True))
         keys = [by_place.get(names.places([key])[0], key) for key in self._keys]
         table = files.columns(block, content, wanted | dict.fromkeys(keys, False))
         with as_input_error(f"{files.subject(block.file)} cannot be read", CellError):
-            rows = convert(table, encoding.plan, np.float64)
-        positions = encoding.positions(rows)
-        unseen = dict(
-            zip((column.name for column in encoding.categorical), (positions < 0).sum(axis=1).tolist(), strict=True)
-        )
-        for place in np.flatnonzero(rows.counts < rows.n_rows).tolist():
-            column = encoding.numeric[place]
-            if np.isnan(column.mean):
-                row = int(np.isnan(rows.numbers[place]).argmax())
-                raise CellError(
-                    f": column {column.name!r} has a missing value", row, ". This model has no mean for it."
-                )
-            if not column.has_gaps:
-                unseen[column.name] = rows.n_rows - int(rows.counts[place])
-        return NewRows(encoding.features(rows), [table[key] for key in keys], unseen)
+            rows = convert(table, self._plan, np.float64)
+        unseen = encoding.unseen(rows)
+        passed = [table[key] if rows.kept is None else take(table[key], rows.kept) for key in keys]
+        found = NewRows(encoding.features(rows), passed, unseen, rows.targets.offsets, n_skipped=rows.n_skipped)
+        if self._labelled:
+            found.targets, found.weights = self._as_trained(rows.targets.values, rows.kept), rows.targets.weights
+        if rows.unlabelled:
+            found.n_unlabelled = rows.unlabelled.n_rows
+            if not (self._config.skip_unlabelled or encoding.keys.get("skip_unlabelled")):
+                advice = ". To leave out rows without a target, set data.skip_unlabelled = true."
+                raise CellError(f": column {encoding.target or 'target'!r} has no value", rows.unlabelled.row, advice)
+        return found
+
+    def _as_trained(self, targets: Array | cells.Words, kept: NDArray[np.intp] | None = None) -> Array:
+        """Return the targets of a regression, or the positions of labels among the classes."""
+        labels = self._prepared.labels
+        if labels is None and not isinstance(targets, cells.Words):
+            return targets
+        if labels is None:
+            raise InputError(f"data.source {self._config.source!r} must have numbers as targets. Got words.")
+        codes: NDArray[Any]
+        if isinstance(targets, cells.Words):
+            codes, given = targets.codes, targets.words.to_pylist()
+        else:
+            values, codes = np.unique(targets, return_inverse=True)
+            given = [int(value) if value.is_integer() else value for value in values.tolist()]
+        positions = np.array([self._classes.get(label, -1) for label in given], np.float64)[codes]
+        if (positions < 0).any():
+            row = int(positions.argmin())
+            raise CellError(
+                f" must have the labels of the training data, {listed(map(str, labels.tolist()))}. Got "
+                f"{str(given[codes[row]])[:60]!r}",
+                row if kept is None else int(kept[row]),
+                ". Correct or remove such rows.",
+            )
+        return positions
+
+    @functools.cached_property
+    def _classes(self) -> dict[Any, int]:
+        """The position of each label, as text and as a number."""
+        labels = np.asarray(self._prepared.labels).tolist()
+        places = {label: place for place, label in enumerate(labels)}
+        words = tuple(label for label in labels if isinstance(label, str))
+        others = {other: places[word] for other, word in other_spellings(Column("", "category", words=words)).items()}
+        as_text = others | {str(label): place for label, place in places.items()}
+        numbers = {int(word): place for word, place in as_text.items() if re.fullmatch(r"-?[1-9]\d{0,17}|0", word)}
+        return numbers | as_text | places
+
+    def _check_offsets(self, offsets: Array | None) -> None:
+        if offsets is None and self._trained and self._trained.has_offsets:
+            raise InputError(
+                f"data.source {self._config.source!r} must be a table with the column "
+                f"{self._trained.exposure or self._trained.offset!r}, as the model has an offset or an exposure."
+            )
 
     def _check_width(self, n_features: int) -> None:
         if n_features != self._n_features:
@@ -152,7 +276,12 @@ class NewSamples:
             )
 
     def _check_encoding(self, stored: Any) -> None:
-        if not self._is_plain and not np.array_equal(stored, np.asarray(self._prepared.encoding)):
+        trained = self._trained
+        if (
+            trained
+            and not trained.is_plain
+            and (stored is None or not trained.has_features_of(Encoding.from_array(stored)))
+        ):
             raise InputError(
                 f"data.source {self._config.source!r} must be a CSV or Parquet table, as the model encodes its columns."
             )

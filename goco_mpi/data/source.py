@@ -121,6 +121,10 @@ class Source(ABC):
         """Return the positive weights of all rows, if they have any. Collective."""
         return None
 
+    def offsets(self, group: ReaderGroup) -> NDArray[np.float64] | None:
+        """Return the offset plus the logarithm of the exposure of all rows, if they have any. Collective."""
+        return None
+
     def column(self, name: str) -> NDArray[Any]:
         """Return a named column, such as the site of each sample, shape (n_samples,).
 

@@ -8,6 +8,7 @@ import pickle
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -25,7 +26,8 @@ from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers.checks import MAX_FEATURES
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts, to_numpy
-from goco_mpi.data.tables.columns import Column, Plan, choose, folded, infer, is_identifier, listed
+from goco_mpi.data.tables.columns import Column, Plan, choose, folded, infer, is_identifier, listed, number_columns
+from goco_mpi.data.tables.encoding import reading_keys
 from goco_mpi.data.tables.summary import TableSummary
 from goco_mpi.data.tables.table_files import TableFiles, open_table
 from goco_mpi.data.tables.table_rows import TableRows, convert
@@ -58,9 +60,7 @@ class Columns:
                 f"{table.subject(0)} must name its columns in the first line, or data.target must be one of column_1 "
                 f"to column_{len(table.stored_names(0))}. If that line holds the names, set data.header = true."
             )
-        names, self.target, weights, self._fixed = choose(config, table.names(), table.index)
-        if weights and not labelled:
-            raise InputError("data.weights needs a target. Leave it out.")
+        names, self.target, roles, self._fixed = choose(config, table.names(), table.index)
         first = table.first_rows(names + [self.target] * labelled)
         with as_input_error(f"{table.subject(0)} cannot be read"):
             features = tuple(self.infer(name, first[name], table.notices.append) for name in names)
@@ -79,10 +79,10 @@ class Columns:
         self.plan = Plan(
             features,
             target,
-            None if weights is None else Column(weights, "number"),
-            table.decimal,
-            config.missing,
-            () if marks_are_classes else cells.NO_LABEL,
+            decimal=table.decimal,
+            missing=config.missing,
+            no_label=() if marks_are_classes else cells.NO_LABEL,
+            **number_columns(roles),
         )
 
     @property
@@ -169,7 +169,10 @@ class TableSource(ParsedSource[TableRows]):
                 raise self.located(block, CellError(f": {found}, the first", row, advice))
             self._table.notices.append(f"{found}{mark}. These rows are left out.{doubt}")
         if not self.n_samples:
-            cause = "no row with a weight above 0" if self._plan.weights else "no line after the names of the columns"
+            factors = " and ".join(
+                ["a weight"] * bool(self._plan.weights) + ["an exposure"] * bool(self._plan.exposure)
+            )
+            cause = f"no row with {factors} above 0" if factors else "no line after the names of the columns"
             raise InputError(f"{self._subject} is empty: it has {cause}.")
         if self._plan.target and self._plan.target.kind == "category":
             words = summary.labels.ascending()
@@ -182,7 +185,7 @@ class TableSource(ParsedSource[TableRows]):
             self._notice_similar(name, words, "classes")
 
     def _use_features(self, summary: TableSummary) -> None:
-        encoding = summary.encoding(self._plan)
+        encoding = replace(summary.encoding(self._plan), keys=reading_keys(msgspec.structs.asdict(self._config)))
         if not self._table.has_header:
             unnamed = tuple(name for name in self._table.stored_names(0) if name != self._columns.target)
             encoding = replace(encoding, unnamed=unnamed)
@@ -263,11 +266,16 @@ class TableSource(ParsedSource[TableRows]):
 
     def weights(self, group: ReaderGroup) -> NDArray[np.float64] | None:
         """See `Source`."""
-        if self._plan.weights is None:
-            return None
+        return None if self._plan.weights is None else self._of_all_rows("weights", group)
+
+    def offsets(self, group: ReaderGroup) -> NDArray[np.float64] | None:
+        """See `Source`."""
+        return self._of_all_rows("offsets", group) if self.encoding.has_offsets else None
+
+    def _of_all_rows(self, field: str, group: ReaderGroup) -> NDArray[np.float64]:
         own = range(len(self.blocks))[group.local_slice(len(self.blocks))]
-        parts = group.gather_or_raise(lambda: [self.parsed_targets(place).weights for place in own])
-        return np.concatenate([weights for part in parts for weights in part])
+        parts = group.gather_or_raise(lambda: [getattr(self.parsed_targets(place), field) for place in own])
+        return np.concatenate([values for part in parts for values in part])
 
     def column(self, name: str) -> NDArray[Any]:
         """See `Source`."""

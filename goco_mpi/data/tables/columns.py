@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -23,6 +23,8 @@ MAX_MISTAKES = 3
 """Different words among numbers or dates that are taken for mistakes."""
 MAX_CODES = 12
 """Numbers beside words are the names of categories (1, 2, "more") if there are at most so many different ones."""
+ROLES = ("weights", "offset", "exposure")
+"""Keys that name a column of numbers which is no feature."""
 IDENTIFIER = re.compile(r"(?i:(.*[_ .])?(id|uuid)|index|row[_ .]?(names?|number)|unnamed: 0(\.\d)?)|.*[a-z]I[dD]")
 """Names of columns that may only identify the rows, such as ``id``, ``customer_id`` or ``PassengerId``."""
 
@@ -72,7 +74,7 @@ class Plan(msgspec.Struct, frozen=True):
     Attributes
     ----------
     features : tuple of Column
-    target, weights : Column or None
+    target, weights, offset, exposure : Column or None
     decimal : str
     missing : tuple of str
         Further marks for missing values.
@@ -86,11 +88,15 @@ class Plan(msgspec.Struct, frozen=True):
     decimal: str = "."
     missing: tuple[str, ...] = ()
     no_label: tuple[str, ...] = ()
+    offset: Column | None = None
+    exposure: Column | None = None
 
     def wanted(self) -> dict[str, bool]:
         """Return the name of each column, and whether a reader of text may return numbers for it."""
         found = {column.name: column.kind == "number" for column in self.features}
-        return found | {column.name: False for column in (self.target, self.weights) if column}
+        return found | {
+            column.name: False for column in (self.target, self.weights, self.offset, self.exposure) if column
+        }
 
 
 def folded(name: str) -> str:
@@ -151,13 +157,27 @@ class Names:
         return [place for place in places.values() if place is not None]
 
 
-def choose(config: DataConfig, names: Names, index: Sequence[str]) -> tuple[list[str], str, str | None, dict[str, str]]:
-    """Return the features, the target, the weights, and the kinds that keys have fixed. ``index`` is that of pandas."""
+def number_columns(names: Mapping[str, str | None]) -> dict[str, Any]:
+    """Return the columns that some of `ROLES` name, as arguments of a `Plan`."""
+    return {role: Column(name, "number") for role, name in names.items() if name is not None}
+
+
+def choose(
+    config: DataConfig, names: Names, index: Sequence[str]
+) -> tuple[list[str], str, dict[str, str], dict[str, str]]:
+    """Return the features, the target, the columns of `ROLES`, and the kinds that keys have fixed.
+
+    ``index`` is that of pandas.
+    """
     target = NO_TARGET if config.target == NO_TARGET else names.of_key("target", config.target or "target")
-    weights = None if config.weights is None else names.of_key("weights", config.weights)
-    if weights == target:
-        raise InputError(f"data.weights must name another column than data.target. Got {weights!r} for both.")
-    unused = {target, weights, *(names.of_key("ignore", name) for name in config.ignore)}
+    roles = {key: names.of_key(key, getattr(config, key)) for key in ROLES if getattr(config, key) is not None}
+    for key, name in roles.items():
+        if target == NO_TARGET:
+            raise InputError(f"data.{key} needs a target. Leave it out.")
+        if name == target or (key == "exposure" and name == roles.get("offset")):
+            other = "target" if name == target else "offset"
+            raise InputError(f"data.{key} must name another column than data.{other}. Got {name!r} for both.")
+    unused = {target, *roles.values(), *(names.of_key("ignore", name) for name in config.ignore)}
     if config.partition_column is not None:
         unused.add(names.of_key("partition", config.partition_column))
     chosen = [names.of_key("columns", name) for name in config.columns] or [n for n in names.all if n not in index]
@@ -169,7 +189,7 @@ def choose(config: DataConfig, names: Names, index: Sequence[str]) -> tuple[list
         for name in getattr(config, key):
             if fixed.setdefault(names.of_key(key, name), kind) != kind:
                 raise InputError(f"Column {name!r} must be in only one of data.numbers, data.categories, data.dates.")
-    return features, target, weights, fixed
+    return features, target, roles, fixed
 
 
 def infer(

@@ -39,6 +39,15 @@ class CsvFiles(text_files.TextFiles, TableFiles):
 
     def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
         super().__init__(files)
+        inherited = trained.keys if trained else {}
+        config = replace(
+            config,
+            **{
+                key: inherited[key]
+                for key in ("encoding", "quotes", "separator")
+                if key in inherited and getattr(config, key) == getattr(DataConfig(), key)
+            },
+        )
         self.config, self.notices = config, []
         try:
             decoded(b"a", config.encoding)

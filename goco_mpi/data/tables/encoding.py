@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
+from collections.abc import Mapping
 from functools import cached_property
 from typing import Any
 
@@ -11,13 +13,17 @@ import numpy as np
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
+from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.compiled_text import compiled
-from goco_mpi.data.parsed_source import returnable
+from goco_mpi.data.parsed_source import CellError, returnable
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import texts, to_numpy
-from goco_mpi.data.tables.columns import Column, Plan
+from goco_mpi.data.tables.columns import Column, Names, Plan, number_columns
 from goco_mpi.data.tables.table_rows import TableRows
+from goco_mpi.errors import InputError
 
+READING_KEYS = ("separator", "encoding", "header", "skip_rows", "quotes", "skip_unlabelled")
+"""Keys of ``[data]`` that new rows inherit from the training."""
 _RESPELLED = re.compile(r"-?0[0-9]+|-?[0-9]*\.[0-9]+|true|false|TRUE|FALSE")
 
 
@@ -37,6 +43,10 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         The text of labels that are numbers or booleans.
     unnamed : tuple of str
         If the training file had no header: the names of all its columns but the target.
+    target, weights, offset, exposure : str or None
+        The names of these columns in training, if it had them and they are known.
+    keys : dict
+        Those of `READING_KEYS` that were set in training.
     """
 
     columns: tuple[Column, ...]
@@ -44,6 +54,11 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     missing: tuple[str, ...] = ()
     spellings: tuple[tuple[float, str], ...] = ()
     unnamed: tuple[str, ...] = ()
+    target: str | None = None
+    weights: str | None = None
+    offset: str | None = None
+    exposure: str | None = None
+    keys: dict[str, Any] = {}
 
     def __repr__(self) -> str:
         return f"Encoding({len(self.columns)} columns, {self.n_features} features)"
@@ -61,6 +76,23 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     def plan(self) -> Plan:
         """The columns to read of new rows."""
         return Plan(self.columns, decimal=self.decimal, missing=self.missing)
+
+    @property
+    def has_offsets(self) -> bool:
+        """Whether new rows need a column of offsets or exposures."""
+        return self.offset is not None or self.exposure is not None
+
+    def offset_columns(self, names: Names) -> dict[str, Any]:
+        """Return the offset and the exposure as arguments of a `Plan`, for a table that must have them."""
+        roles = {"offset": self.offset, "exposure": self.exposure}
+        for role, name in roles.items():
+            if name is not None and names.place(name) is None:
+                neutral = "1 for rates" if role == "exposure" else "0 for predictions without it"
+                raise InputError(
+                    f"{names.subject} must have the column {name!r}, which is the {role} of the model. Add it, with "
+                    f"the value {neutral}."
+                )
+        return number_columns(roles)
 
     @cached_property
     def numeric(self) -> list[Column]:
@@ -136,6 +168,26 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         rows.positions, rows.categories = found, []
         return found
 
+    def has_features_of(self, other: Encoding) -> bool:
+        """Return whether the features of another encoding mean the same."""
+        return self.feature_names() == other.feature_names() and self.numeric == other.numeric
+
+    def unseen(self, rows: TableRows) -> dict[str, int]:
+        """Return for some columns how many values are of a kind that training has not seen: categories or gaps."""
+        counts = (self.positions(rows) < 0).sum(axis=1).tolist()
+        found = {column.name: count for column, count in zip(self.categorical, counts, strict=True) if count}
+        for place in np.flatnonzero(rows.counts < rows.n_rows).tolist():
+            column = self.numeric[place]
+            if np.isnan(column.mean):
+                row = int(np.isnan(rows.numbers[place]).argmax())
+                row = row if rows.kept is None else int(rows.kept[row])
+                raise CellError(
+                    f": column {column.name!r} has a missing value", row, ". This model has no mean for it."
+                )
+            if not column.has_gaps:
+                found[column.name] = rows.n_rows - int(rows.counts[place])
+        return found
+
     def features(self, rows: TableRows) -> Any:
         """Return the features of rows: ndarray or csr_array."""
         numbers, n_numeric, n_dense = rows.numbers, len(self.numeric), self._starts[0]
@@ -158,6 +210,18 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         matrix = sp.csr_array((values.ravel(), indices.ravel(), indptr), shape=(rows.n_rows, self.n_features))
         matrix.eliminate_zeros()
         return matrix if self.sparse else matrix.toarray()
+
+
+def unseen_notice(counts: Mapping[str, int]) -> str | None:
+    """Return the notice about the sums of `Encoding.unseen`, if there are any."""
+    found = ", ".join(f"{count} in {name!r}" for name, count in (+Counter(counts)).most_common(5))
+    text = f"values that training has not seen: {found}. A new category adds nothing; a gap gets the mean."
+    return text if found else None
+
+
+def reading_keys(keys: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of `READING_KEYS` that do not have their default."""
+    return {key: keys[key] for key in READING_KEYS if key in keys and keys[key] != getattr(DataConfig(), key)}
 
 
 def other_spellings(column: Column) -> dict[str, str]:

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import scipy.sparse as sp
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
@@ -62,6 +63,16 @@ def encoding_of(frame: Any, group: ReaderGroup) -> Encoding:
 def features_of(frame: Any, encoding: Encoding) -> Any:
     """Return the features of a frame's rows: ndarray or csr_array. Its columns are found by name."""
     return _features(_columns(frame, [column.name for column in encoding.columns]), encoding)
+
+
+def offsets_of(frame: Any, encoding: Encoding) -> NDArray[np.float64] | None:
+    """Return the offset plus the logarithm of the exposure of a frame's rows; None if the model has neither."""
+    if not encoding.has_offsets:
+        return None
+    labels = _labels(frame) if hasattr(frame, "columns") else []
+    plan = replace(encoding.plan, features=(), **encoding.offset_columns(Names("X", list(map(str, labels)))))
+    table = _columns(frame, list(plan.wanted()))
+    return np.concatenate(list(_each_block(table, plan, lambda rows: rows.targets.offsets)))
 
 
 def has_names(rows: Any, encoding: Encoding) -> bool:

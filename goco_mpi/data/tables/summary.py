@@ -13,7 +13,7 @@ from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.labels import MAX_CLASSES
 from goco_mpi.data.tables.arrays import texts
 from goco_mpi.data.tables.cells import Words
-from goco_mpi.data.tables.columns import Plan
+from goco_mpi.data.tables.columns import ROLES, Plan
 from goco_mpi.data.tables.encoding import Encoding
 from goco_mpi.data.tables.table_rows import MAX_SPELLINGS, TableRows
 
@@ -129,4 +129,5 @@ class TableSummary:
             if count:
                 columns.append(replace(column, mean=total / (count << _UNIT_BITS), has_gaps=count < self.n_rows))
         spellings = tuple(sorted(self._spellings.items())) if len(self._spellings) < MAX_SPELLINGS else ()
-        return Encoding(tuple(columns), plan.decimal, plan.missing, spellings)
+        names: dict[str, Any] = {role: one.name for role in ("target", *ROLES) if (one := getattr(plan, role))}
+        return Encoding(tuple(columns), plan.decimal, plan.missing, spellings, **names)

@@ -21,10 +21,11 @@ MAX_SPELLINGS = 4096
 
 
 class Targets(NamedTuple):
-    """The targets of a block, and their weights."""
+    """The targets of a block, their weights, and their offsets with the logarithms of their exposures."""
 
     values: Array | Words | None = None
     weights: Array | None = None
+    offsets: Array | None = None
 
 
 class Unlabelled(NamedTuple):
@@ -73,7 +74,7 @@ class TableRows(Parsed):
 
 
 def convert(table: Mapping[str, Any], plan: Plan, dtype: Any) -> TableRows:
-    """Convert Arrow columns. Rows without a target or with weight 0 are skipped.
+    """Convert Arrow columns. Rows without a target, or with a target and weight or exposure 0, are skipped.
 
     Raises
     ------
@@ -164,7 +165,7 @@ def _targets(
 ) -> tuple[Targets, NDArray[np.intp] | None, Unlabelled | None, dict[float, str]]:
     """Return the attributes ``targets``, ``kept``, ``unlabelled`` and ``spellings`` of `TableRows`."""
     if plan.target is None:
-        return Targets(), None, None, {}
+        return Targets(offsets=offsets_in(table, plan)), None, None, {}
     array, spellings, unlabelled, weights = whole(table[plan.target.name]), {}, None, None
     values: Array | Words
     if plan.target.kind == "category":
@@ -193,8 +194,39 @@ def _targets(
             rule = f": the weights in column {plan.weights.name!r} must be finite numbers that are not negative"
             raise CellError(f"{rule}. Got {weights[wrong][0]}", int(wrong.argmax()), ".")
         skipped |= weights == 0.0
+    offsets = offsets_in(table, plan, skipped)
+    if offsets is not None and plan.exposure is not None:
+        is_unexposed = np.isneginf(offsets) & ~skipped
+        if (wrong := is_unexposed & (isinstance(values, Words) or values != 0.0)).any():
+            rule = f": the exposure in column {plan.exposure.name!r} must be above 0 unless the target is 0. Got 0"
+            raise CellError(rule, int(wrong.argmax()), ". Correct or remove such rows.")
+        skipped |= is_unexposed
     if not skipped.any():
-        return Targets(values, weights), None, None, spellings
+        return Targets(values, weights, offsets), None, None, spellings
     kept = np.flatnonzero(~skipped)
     values = Words(values.codes[kept], values.words) if isinstance(values, Words) else values[kept]
-    return Targets(values, None if weights is None else weights[kept]), kept, unlabelled, spellings
+    return (
+        Targets(values, *(one if one is None else one[kept] for one in (weights, offsets))),
+        kept,
+        unlabelled,
+        spellings,
+    )
+
+
+def offsets_in(table: Mapping[str, Any], plan: Plan, skipped: NDArray[np.bool_] | bool = False) -> Array | None:
+    """Return the offset plus the logarithm of the exposure of each row, if the plan has such columns."""
+    total = None
+    for role, column in (("offset", plan.offset), ("exposure", plan.exposure)):
+        if column is None:
+            continue
+        values = numbers_of(table[column.name], column, plan)
+        is_valid = np.isfinite(values) & ((values >= 0.0) | (role == "offset"))
+        if (wrong := ~(is_valid | skipped)).any():
+            rule = "a finite number" + " that is not negative" * (role == "exposure")
+            got = "a missing value" if np.isnan(values[wrong][0]) else values[wrong][0]
+            raise CellError(
+                f": the {role} in column {column.name!r} must be {rule}. Got {got}", int(wrong.argmax()), "."
+            )
+        with np.errstate(divide="ignore", invalid="ignore"):
+            total = (0.0 if total is None else total) + (values if role == "offset" else np.log(values))
+    return total
