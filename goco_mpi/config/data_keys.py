@@ -24,8 +24,11 @@ from goco_mpi.core.table import (
 TABLE_KEYS = (
     *("columns", "ignore", "numbers", "categories", "dates", "date_format", "weights", "missing", "skip_unlabelled"),
     *("max_categories", "separator", "decimal", "encoding", "header", "skip_rows", "quotes", "offset", "exposure"),
+    "first_year",
 )
 """Keys that only CSV and Parquet files have."""
+ALL_FEATURES = "*"
+"""Stands for all features in a table in ``data.missing``."""
 SEPARATOR_NAMES = {"comma": ",", "semicolon": ";", "tab": "\t", "space": " "}
 _SEPARATOR = "|".join([*SEPARATOR_NAMES, r"[\x01-\t\x0e-!#-~]"])
 
@@ -93,11 +96,13 @@ class DataConfig(Table, frozen=True):
     dates: tuple[str, ...] = ()
     """Tables: columns to read as dates."""
     date_format: str | None = None
-    """Tables: the form of dates as for ``strptime``, such as ``%d/%m/%Y``. Default: found from the first rows."""
+    """Tables: the form of dates as for ``strptime``, such as ``%d/%m/%Y``. Default: found from all rows."""
     weights: str | None = None
     """Tables: the column with the weight of each row in the loss. Rows of weight 0 are left out."""
-    missing: tuple[str, ...] = ()
-    """Tables: further marks for a missing value, such as ``"-999"``."""
+    missing: tuple[str, ...] | dict[str, tuple[str, ...]] = ()
+    """Tables: further marks for a missing value, such as ``["-999"]``, in all columns including the target. Or by
+    column: ``{age = ["0"], "*" = ["-999"]}``, where ``*`` stands for all features. In a column of words with its own
+    list, ``NA`` and the like are only gaps if they are listed."""
     skip_unlabelled: bool = False
     """Tables: leave out rows without a target, instead of refusing them."""
     max_categories: Annotated[Columns, msgspec.Meta(ge=1, le=2**26)] = 2**16
@@ -107,7 +112,7 @@ class DataConfig(Table, frozen=True):
     )
     """CSV: the character between cells. Default: found from the first lines."""
     decimal: Annotated[str, one_of(".", ",", pattern="[.,]")] | None = None
-    """CSV: the decimal mark. Default: found from the first rows."""
+    """Tables: the decimal mark of numbers that are stored as text. Default: found from all rows."""
     encoding: str | None = None
     """CSV: the encoding of the text, such as ``cp1251``. Default: UTF-8, UTF-16 or Windows-1252."""
     header: bool | None = None
@@ -121,6 +126,13 @@ class DataConfig(Table, frozen=True):
     exposure: str | None = None
     """Tables: the column to which the expected target is proportional, such as the years of a policy. Its logarithm is
     added to the offset. Rows with exposure 0 and target 0 are left out."""
+    first_year: Annotated[int, unit("year"), msgspec.Meta(ge=1901, le=2000)] | None = None
+    """Tables: the first of the hundred years that years of two digits stand for. Default: 1969, with a notice."""
+
+    @property
+    def marks_of_all(self) -> tuple[str, ...]:
+        """The marks of ``missing`` if it is one list for all columns."""
+        return () if isinstance(self.missing, dict) else self.missing
 
     @property
     def n_shards(self) -> int:

@@ -63,23 +63,9 @@ class FirstLook:
     doubts: list[str]
 
 
-def without_identifiers(config: DataConfig, keep_numbers: bool = False) -> DataConfig:
-    """Return keys with which a table is used without identifiers, unusable columns and rows that have no target.
-
-    With ``keep_numbers``, a table that has only numbers keeps all its columns.
-    """
-    kind, files = find_files(config)
-    if kind not in TABLES:
-        return config
-    from goco_mpi.data.readers.tables import Columns
-    from goco_mpi.data.tables.table_files import open_table
-
-    columns = Columns(open_table(kind, config, files))
-    features, identifiers = columns.plan.features, set(columns.identifiers)
-    unused = [column.name for column in features if column.kind == "other" or column.name in identifiers]
-    if len(unused) == len(features) or (keep_numbers and all(one.kind in ("number", "boolean") for one in features)):
-        unused = []
-    return replace(config, ignore=(*config.ignore, *unused), skip_unlabelled=True)
+def skipping_unlabelled(config: DataConfig) -> DataConfig:
+    """Return keys with which a table is used without the rows that have no target."""
+    return replace(config, skip_unlabelled=True) if find_files(config)[0] in TABLES else config
 
 
 def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
@@ -97,14 +83,24 @@ def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
 
         table = open_table(kind, config, files)
         names, unused = table.names(), {*table.index, *config.ignore, config.weights, config.offset, config.exposure}
-        target = next((names.all[place] for place in map(names.place, TARGETS) if place is not None), None)
+        used = [name for name in table.stored_names(0) if name not in unused and not name.startswith("Unnamed: ")]
+        last = (used or ["target"])[-1]
+        named = [names.all[place] for place in map(names.place, TARGETS) if place is not None]
+        target = next((name for name in named if name not in unused), None)
         if target is None:
-            used = [name for name in table.stored_names(0) if name not in unused and not name.startswith("Unnamed: ")]
-            target = (used or ["target"])[-1]
+            target = last
             doubts.append(f"the last column, {target!r}, is taken as the target. For another one, add --target NAME.")
+        elif target != last and names.place("target") is None:
+            doubts.append(
+                f"column {target!r} is taken as the target because of its name, not the last column, {last!r}. For "
+                "another one, add --target NAME."
+            )
         config = replace(config, target=target)
-    given, config = config, without_identifiers(config)
-    with open_source(config, 0, streaming=True, sample=True, is_guess=not given.skip_unlabelled) as samples:
+    given, config = config, skipping_unlabelled(config)
+    with open_source(
+        config, 0, streaming=True, sample=True, is_guess=not given.skip_unlabelled, identifiers="drop"
+    ) as samples:
+        config = replace(config, ignore=(*config.ignore, *samples.unused_columns))
         config = replace(config, skip_unlabelled=given.skip_unlabelled or getattr(samples, "n_unlabelled", 0) > 0)
         encoding: Encoding | None = getattr(samples, "encoding", None)
         left_out = samples.content.left_out if isinstance(samples, ParsedSource) else 0.0

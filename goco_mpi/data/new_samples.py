@@ -26,8 +26,9 @@ from goco_mpi.data.readers.svmlight import parse_lines
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts
 from goco_mpi.data.tables.cells import Array
-from goco_mpi.data.tables.columns import ROLES, Column, Plan, listed, number_columns
+from goco_mpi.data.tables.columns import ROLES, Column, Plan, listed
 from goco_mpi.data.tables.encoding import Encoding, other_spellings, reading_keys
+from goco_mpi.data.tables.new_rows import with_decimal, with_keys
 from goco_mpi.data.tables.table_files import TableFiles, open_table
 from goco_mpi.data.tables.table_rows import convert
 from goco_mpi.errors import InputError
@@ -126,25 +127,24 @@ class NewSamples:
         if trained is None:
             unused = (*table.index, *keys, *[config.target or "target", config.weights] * labelled)
             trained = _numbers([name for name in table.names().all if name not in unused])
-        columns = tuple(replace(one, date_format=config.date_format or one.date_format) for one in trained.columns)
-        self._encoding = replace(
-            trained,
-            columns=columns,
-            decimal=table.decimal,
-            missing=trained.missing + config.missing,
-            **{role: getattr(config, role) or getattr(trained, role) for role in ("target", *ROLES)},
-        )
+        given = {role: name for role in ("target", *ROLES) if (name := getattr(config, role))}
+        self._encoding = replace(trained, **given)
         for role in ("offset", "exposure"):
             if getattr(config, role) and not getattr(trained, role):
                 raise InputError(f"data.{role} needs a model that was trained with this key. Leave it out.")
         self._check_width(trained.n_features)
-        table.names().places(column.name for column in columns)
+        table.names().places(column.name for column in trained.columns)
         for key in keys:
             if table.names().place(key) is None:
                 raise InputError(f"--key {key!r}: {table.subject(0)} has no such column.")
-        self._plan = replace(self._encoding.plan, **self._encoding.offset_columns(table.names()))
-        if labelled:
-            self._plan = self._with_targets(self._plan, table)
+        plan = replace(self._encoding.plan, **self._encoding.offset_columns(table.names()))
+        plan = with_keys(self._with_targets(plan, table) if labelled else plan, config, table.names())
+        table.decimal = config.decimal or trained.decimal
+        plan = replace(plan, decimal=table.decimal)
+        if not config.decimal:
+            with as_input_error(f"{table.subject(0)} cannot be read"):
+                plan = with_decimal(plan, trained, table.first_rows, table.separator == ",")
+        self._plan, table.decimal = plan, plan.decimal
 
     def _with_targets(self, plan: Plan, table: TableFiles) -> Plan:
         names, weights, labels = table.names(), self._encoding.weights, self._prepared.labels
@@ -155,9 +155,9 @@ class NewSamples:
         words = labels.tolist() if labels is not None and labels.dtype.kind == "U" else []
         return replace(
             plan,
-            target=Column(target, "category" if words else "number"),
+            target=self._encoding.other_column(target, "category" if words else "number"),
             no_label=tuple(mark for mark in cells.NO_LABEL if mark not in words),
-            **number_columns({"weights": weights and names.of_key("weights", weights)}),
+            weights=self._encoding.other_column(names.of_key("weights", weights)) if weights else None,
         )
 
     def blocks(self) -> Iterator[tuple[int, Callable[[], Callable[[], NewRows]]]]:

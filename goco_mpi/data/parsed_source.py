@@ -107,10 +107,6 @@ class ParsedSource(BlockSource, Generic[P]):
     def encode(self, parsed: P) -> Any:
         """Return the features of parsed rows, in any thread."""
 
-    def adapt(self, error: CellError) -> bool:
-        """Change the parsing so that this error does not occur, and return whether that was possible."""
-        return False
-
     def survey(self, new_summary: Callable[[], S]) -> list[S]:
         """Parse this rank's part, find the rows of all blocks, and return the summary of each rank. Collective.
 
@@ -131,7 +127,7 @@ class ParsedSource(BlockSource, Generic[P]):
                 self.content.from_beginning = True
             elif not isinstance(error, CellError):
                 raise InputError(str(error))
-            elif not self.adapt(error):
+            else:
                 raise self.located(block, error)
         self.blocks = [block for block, n_rows, _ in sizes if n_rows]
         self.bounds = np.cumsum([0, *(n_rows for _, n_rows, _ in sizes if n_rows)], dtype=np.int64)

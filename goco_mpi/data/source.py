@@ -55,6 +55,8 @@ class Source(ABC):
         For a table, `goco_mpi.core.preparation.Preparation.encoding`.
     categories : tuple of tuple of str
         For a table, the words of each categorical column.
+    unused_columns : tuple of str
+        For a table, the columns that were left out as identifiers of rows, or as they hold no single values.
     checksum : int or None
         Of all rows, if it is known without reading them.
     cuts : ndarray or None
@@ -80,6 +82,7 @@ class Source(ABC):
     first_feature: int = 1
     stored_encoding: NDArray[np.uint8] | None = None
     categories: tuple[tuple[str, ...], ...] = ()
+    unused_columns: tuple[str, ...] = ()
     checksum: int | None = None
     cuts: NDArray[np.int64] | None = None
     quick_to_read: bool = True

@@ -49,7 +49,12 @@ def read_source(
     """
     group, n_pieces = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather), sums.holders.n_pieces
     config = group.from_root(lambda: _keys(source, NO_TARGET if target == "" else target))
-    with open_source(config, 0, group, is_guess=not isinstance(source, Mapping)) as samples:
+    is_guess = not isinstance(source, Mapping)
+    with open_source(
+        config, 0, group, is_guess=is_guess, identifiers="drop beside words" if is_guess else "keep"
+    ) as samples:
+        if samples.unused_columns and sums.rank == 0:
+            notify(f"not used as features: {', '.join(map(repr, samples.unused_columns))}.")
         weights = samples.weights(ReaderGroup() if samples.on_root else group)
         read: dict[int, WeightedRows] = {}
 
@@ -75,16 +80,13 @@ def read_source(
 
 
 def _keys(source: str | Path | Mapping[str, Any], target: str | None) -> DataConfig:
-    from goco_mpi.data.first_look import without_identifiers
+    from goco_mpi.data.first_look import skipping_unlabelled
 
     if isinstance(source, Mapping):
         if other := [key for key in KEYS_OF_RUNS if key in source]:
             raise ArgumentError(f"The key {other[0]} is only for goco run. Leave it out.")
         return keys_of_source("", target, **{**source, "source": str(source["source"])})
-    config = without_identifiers(keys_of_source(str(source), target), keep_numbers=True)
-    if config.ignore:
-        notify(f"not used as features: {', '.join(map(repr, config.ignore))}.")
-    return config
+    return skipping_unlabelled(keys_of_source(str(source), target))
 
 
 def describe_columns(model: Any, n_features: int, names: Any, encoding: NDArray[np.uint8] | None) -> None:
@@ -108,10 +110,12 @@ def classes_of(model: Any, labels: NDArray[Any]) -> NDArray[Any]:
 
 
 def learn_encoding(model: Any, sums: JobSums, features: Any) -> None:
-    """Give a model the encoding of a frame that has more than numbers, or none. Collective if it is distributed."""
+    """Give a model the encoding of a frame with gaps or more than numbers, or none. Collective if it is distributed."""
     vars(model).pop("encoding_", None)
     group = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather) if model.distributed else ReaderGroup()
-    if not any(group.gather(_is_frame(features) and not all(map(_holds_numbers, _types(features))))):
+    if not any(
+        group.gather(_is_frame(features) and (not all(map(_holds_numbers, _types(features))) or _has_gaps(features)))
+    ):
         return
     from goco_mpi.data.tables.frames import encoding_of
 
@@ -159,6 +163,19 @@ def _is_frame(features: Any) -> bool:
 
 def _types(frame: Any) -> Any:
     return frame.dtypes if hasattr(frame, "dtypes") else frame.schema.types
+
+
+def _has_gaps(frame: Any) -> bool:
+    """Return whether a frame of numbers has a missing value. A sparse frame stays as it is."""
+    if any(str(kind).lower().startswith(("sparse", "complex")) for kind in _types(frame)):
+        return False
+    if hasattr(frame, "iloc"):
+        with np.errstate(all="ignore"):  # the sums need no array of the frame's size
+            return bool(frame.sum(skipna=False).isna().any() and frame.isna().any(axis=None))
+    return any(
+        (column.null_count() if callable(column.null_count) else column.null_count) or np.isnan(column.to_numpy()).any()
+        for column in (frame.columns if hasattr(frame, "column_names") else frame.iter_columns())
+    )
 
 
 def _holds_numbers(kind: Any) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,6 +12,8 @@ from goco_mpi.config.data_source import matches
 from goco_mpi.data.input_file import as_input_error
 
 COMPRESSED = (".gz", ".bz2", ".xz", ".zst", ".zstd")
+PACKING = 8
+"""Assumed ratio of text to its compressed size."""
 
 
 class DataFile(NamedTuple):
@@ -32,6 +35,11 @@ def suffix_of(path: str) -> str:
     """
     name = Path(path.lower())
     return (name.with_suffix("") if name.suffix in COMPRESSED else name).suffix
+
+
+def unpacked_bytes(files: Iterable[DataFile]) -> int:
+    """Return about the size of files without their compression."""
+    return sum(file.size * (PACKING if file.path.lower().endswith(COMPRESSED) else 1) for file in files)
 
 
 def list_files(source: str) -> list[DataFile]:

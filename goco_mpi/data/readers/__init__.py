@@ -18,6 +18,7 @@ from goco_mpi.errors import InputError
 
 if TYPE_CHECKING:
     from goco_mpi.data.files.listing import DataFile
+    from goco_mpi.data.tables.reading import Identifiers
 
 OPENERS = {
     **dict.fromkeys(BUNDLED, "bundled:read_bundled"),
@@ -44,8 +45,6 @@ READ_BY_ALL = {*GENERATED, "npy", "hdf5"}
 """Sources of which each rank reads the rows that it needs, besides large `PARSED` ones. Rank 0 reads the others."""
 SMALL_BYTES = 16 << 20
 """Rank 0 alone parses files up to this size: importing Arrow would take the other ranks longer."""
-PACKING = 8
-"""Assumed ratio of text to its compressed size."""
 
 
 class RootSource(Source):
@@ -69,6 +68,7 @@ def open_source(
     streaming: bool = False,
     sample: bool = False,
     is_guess: bool = False,
+    identifiers: Identifiers = "keep",
 ) -> Source:
     """Open the samples that ``config.source`` names. Collective.
 
@@ -85,6 +85,8 @@ def open_source(
         Whether to use only some blocks of these formats.
     is_guess : bool
         Whether ``skip_unlabelled`` is set without the user. A label that may be a class, such as NA, is then refused.
+    identifiers : {'keep', 'drop', 'drop beside words'}
+        Whether a table is used without identifiers and unusable columns. The last keeps those of a table of numbers.
 
     Raises
     ------
@@ -103,7 +105,7 @@ def open_source(
     if kind == STORE:
         return _reader("store_reader:open_store")(config, group)
     if kind in PARSED and by_all:
-        return _open_parsed(kind, config, files, group, streaming, sample, is_guess)
+        return _open_parsed(kind, config, files, group, streaming, sample, is_guess, identifiers)
     source: Source | None = None
 
     def open_here() -> tuple[int, int] | None:
@@ -111,7 +113,7 @@ def open_source(
         if group.rank != 0 and not by_all:
             return None
         if kind in PARSED:
-            source = _open_parsed(kind, config, files, ReaderGroup(), streaming, sample, is_guess)
+            source = _open_parsed(kind, config, files, ReaderGroup(), streaming, sample, is_guess, identifiers)
         elif config.target == NO_TARGET and kind in FILE_OPENERS:
             source = open_unlabelled(kind, config)
         else:
@@ -166,9 +168,10 @@ def _open_parsed(
     streaming: bool,
     sample: bool,
     is_guess: bool,
+    identifiers: Identifiers,
 ) -> Source:
     # The last collective call comes before the import of Arrow, so that fast ranks parse while a slow one imports it.
-    arguments = kind, config, files, group, is_guess
+    arguments = kind, config, files, group, is_guess, identifiers
     given = group.from_root(lambda: _reader("tables:describe")(*arguments)) if kind in TABLES else files
     return _reader(FILE_OPENERS[kind])(config, given, group, streaming, sample)
 
@@ -197,9 +200,8 @@ def _choose(config: DataConfig) -> tuple[str, list[DataFile], bool]:
     kind, files = find_files(config)
     if kind not in PARSED:
         return kind, files, kind in READ_BY_ALL
-    from goco_mpi.data.files.listing import COMPRESSED
+    from goco_mpi.data.files.listing import unpacked_bytes
 
     if kind == "parquet":  # the test rows and the shards of recorded runs follow from this order
         files.sort()
-    size = sum(file.size * (PACKING if file.path.lower().endswith(COMPRESSED) else 1) for file in files)
-    return kind, files, size > SMALL_BYTES
+    return kind, files, unpacked_bytes(files) > SMALL_BYTES

@@ -19,11 +19,11 @@ def estimated_bytes(kind: str, config: DataConfig, files: Sequence[DataFile]) ->
     if kind == "svmlight":
         text, part = TextFiles(by_size).first_text_part(SAMPLE_BYTES)
         return int(text.count(b":") * (value_bytes + 4) / part)
-    from goco_mpi.data.readers.tables import Columns
+    from goco_mpi.data.readers.tables import first_reading
     from goco_mpi.data.tables.table_files import open_table
 
     table = open_table(kind, config, files)
-    kinds = [column.kind for column in Columns(table).plan.features]
+    kinds = [column.kind for column in first_reading(table).plan.features]
     if kind == "parquet":
         from goco_mpi.data.files.block_files import Block
 

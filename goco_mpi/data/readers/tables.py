@@ -5,126 +5,96 @@ from __future__ import annotations
 import copy
 import functools
 import pickle
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
-import msgspec
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 from numpy.typing import NDArray
 
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
-from goco_mpi.data.files.listing import DataFile
+from goco_mpi.data.files.listing import DataFile, unpacked_bytes
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.labels import MAX_CLASSES
-from goco_mpi.data.parsed_source import CellError, ParsedSource
+from goco_mpi.data.parsed_source import CellError, Parsed, ParsedSource
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers.checks import MAX_FEATURES
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts, to_numpy
-from goco_mpi.data.tables.columns import Column, Plan, choose, folded, infer, is_identifier, listed, number_columns
+from goco_mpi.data.tables.columns import Plan, listed, similar
 from goco_mpi.data.tables.encoding import reading_keys
+from goco_mpi.data.tables.evidence import Findings
+from goco_mpi.data.tables.new_rows import MAX_VOTERS
+from goco_mpi.data.tables.reading import Identifiers, MisfitError, Reading
 from goco_mpi.data.tables.summary import TableSummary
 from goco_mpi.data.tables.table_files import TableFiles, open_table
 from goco_mpi.data.tables.table_rows import TableRows, convert
 from goco_mpi.data.tasks import in_order, notify
 from goco_mpi.errors import InputError
 
-COMPARED_WORDS = 2000
-"""Categories of a column among which a notice names two that hardly differ."""
+EXAMINED_BYTES = 1 << 30
+"""Up to this size, all rows decide about a column in doubt even if only a sample of blocks is asked for."""
 
 
-class Columns:
-    """The used columns of a table and their kinds, from its first rows.
-
-    Attributes
-    ----------
-    table : TableFiles
-    target : str
-    plan : Plan
-    identifiers : list of str
-        Features that seem to only identify the rows.
-    is_guess : bool
-        See `open_source`.
-    """
-
-    def __init__(self, table: TableFiles, is_guess: bool = False) -> None:
-        self.table, self.is_guess, config = table, is_guess, table.config
-        labelled = config.target != NO_TARGET
-        if labelled and not table.has_header and table.names().place(config.target or "target") is None:
-            raise InputError(
-                f"{table.subject(0)} must name its columns in the first line, or data.target must be one of column_1 "
-                f"to column_{len(table.stored_names(0))}. If that line holds the names, set data.header = true."
-            )
-        names, self.target, roles, self._fixed = choose(config, table.names(), table.index)
-        first = table.first_rows(names + [self.target] * labelled)
-        with as_input_error(f"{table.subject(0)} cannot be read"):
-            features = tuple(self.infer(name, first[name], table.notices.append) for name in names)
-            target = self.infer(self.target, first[self.target], table.notices.append) if labelled else None
-            free = [column for column in features if column.name not in self._fixed and not config.columns]
-            self.identifiers = [column.name for column in free if is_identifier(column, first[column.name])]
-            marks_are_classes = table.is_typed or (
-                self.has_named_classes
-                and infer(self.target, first[self.target], config).kind not in ("number", "boolean")
-            )
-        if target and target.kind in ("date", "other"):
-            raise InputError(
-                f"{table.subject(0)}: column {target.name!r} must hold numbers or words. Got "
-                f"{'dates' if target.kind == 'date' else first[target.name].type}. Choose another target."
-            )
-        self.plan = Plan(
-            features,
-            target,
-            decimal=table.decimal,
-            missing=config.missing,
-            no_label=() if marks_are_classes else cells.NO_LABEL,
-            **number_columns(roles),
+def first_reading(table: TableFiles, identifiers: Identifiers = "keep") -> Reading:
+    """Return the reading of a table that its first rows propose."""
+    config = table.config
+    if config.target != NO_TARGET and not table.has_header and table.names().place(config.target or "target") is None:
+        raise InputError(
+            f"{table.subject(0)} must name its columns in the first line, or data.target must be one of column_1 "
+            f"to column_{len(table.stored_names(0))}. If that line holds the names, set data.header = true."
         )
-
-    @property
-    def has_named_classes(self) -> bool:
-        """Whether the target is in ``data.categories``. Among words, a mark such as NA is then a class."""
-        return self._fixed.get(self.target) == "category"
-
-    def infer(self, name: str, values: Any, notice: Callable[[str], None] = lambda text: None) -> Column:
-        """Return the kind of a column from some values."""
-        is_typed = self.table.is_typed and name not in dict(self.table.files[0].constants)
-        fixed = self._fixed.get(name)
-        if name == self.target and is_typed and cells.typed_kind(values.type) is None and values.type != pa.null():
-            fixed = fixed or "category"
-        elif name == self.target and not fixed and cells.typed_kind(values.type) is None:
-            words = cells.words_of(values, cells.NO_LABEL + self.table.config.missing).used()
-            if cells.among(words, cells.NO_NUMBER).all() and (~cells.among(words, ("",))).sum() > 1:
-                fixed = "category"  # such as "none" and "missing"
-        return infer(name, values, replace(self.table.config, decimal=self.table.decimal), is_typed, fixed, notice)
-
-    def revised(self, table: dict[str, Any], wrong: Column) -> dict[str, Column]:
-        """Return the kinds that a later block shows: of columns that were empty, or had only codes of digits."""
-        found = {}
-        for column in (*self.plan.features, self.plan.target):
-            if column and column.name in table and (column.kind == "empty" or column == wrong):
-                values = table[column.name]
-                new = self.infer(column.name, values if self.table.is_typed else values.cast(pa.string()))
-                if new.kind not in (column.kind, "other") and (column.kind == "empty" or new.kind == "category"):
-                    found[column.name] = new
-        return found
+    constants = [name for name, _ in table.files[0].constants if name not in table.stored_names(0)]
+    reading = Reading(config, table.names(), table.is_typed, table.index, constants, identifiers)
+    reading.has_semicolons, table.decimal = table.separator == ";", config.decimal or "."
+    voters = dict.fromkeys(reading.voters[:MAX_VOTERS] if table.may_have_commas else ())
+    for names in filter(None, (list(voters), [name for name in reading.used if name not in voters])):
+        first = table.first_rows(names)
+        with as_input_error(f"{table.subject(0)} cannot be read"):
+            reading.propose(reading.of_first_rows(first))
+        table.decimal = reading.plan.decimal
+    return reading
 
 
 def describe(
-    kind: str, config: DataConfig, files: Sequence[DataFile], group: ReaderGroup, is_guess: bool = False
+    kind: str,
+    config: DataConfig,
+    files: Sequence[DataFile],
+    group: ReaderGroup,
+    is_guess: bool = False,
+    identifiers: Identifiers = "keep",
 ) -> tuple[str, bytes]:
     """Return what all ranks need to know to parse a table in the format ``kind``. They need no Arrow to receive it."""
-    columns = Columns(open_table(kind, config, files), is_guess)
-    columns.table.task_threads = columns.table.threads_for(group)
-    return kind, pickle.dumps(columns)
+    table = open_table(kind, config, files)
+    reading = first_reading(table, identifiers)
+    table.task_threads = table.threads_for(group)
+    return kind, pickle.dumps((table, reading, is_guess))
 
 
-class TableSource(ParsedSource[TableRows]):
-    """Samples in the files of a table, given the result of `describe`. All ranks get the same encoding. Collective."""
+@dataclass
+class _Examination:
+    """The summary of a pass that only collects evidence. Its blocks have their findings in the place of targets."""
+
+    findings: Findings = field(default_factory=Findings)
+
+    def add(self, block: Block, parsed: Parsed) -> None:
+        self.findings.include(parsed.targets)
+        parsed.targets = None
+
+
+class TableSource(ParsedSource[Any]):
+    """Samples in the files of a table, given the result of `describe`. All ranks get the same encoding. Collective.
+
+    Attributes
+    ----------
+    encoding : Encoding
+    n_unlabelled : int
+    """
 
     def __init__(
         self, config: DataConfig, described: tuple[str, bytes], group: ReaderGroup, streaming: bool, sample: bool
@@ -132,37 +102,58 @@ class TableSource(ParsedSource[TableRows]):
         kind, sent = described
         self.name, self.dtype, self._config = config.source, np.dtype(config.dtype), config
         self._subject, self.quick_to_read = f"data.source {config.source!r}", kind == "parquet"
-        self._columns: Columns = pickle.loads(sent)  # a copy of its own for each rank
-        self._table = self._columns.table
+        own: tuple[TableFiles, Reading, bool] = pickle.loads(sent)  # a copy of its own for each rank
+        self._table, self._reading, self._is_guess = own
         if group.rank:
             self._table.counts.clear()
         super().__init__(self._table, group, streaming, sample)
-        if others := [column.name for column in self._plan.features if column.kind == "other"]:
-            raise InputError(
-                f"{self._subject}: column {listed(others)} must hold real numbers, words or dates. Got lists, records "
-                "or bytes. Name it in data.ignore."
-            )
-        parts = self.survey(lambda: TableSummary(self._plan, config.max_categories))
-        summary = TableSummary(self._plan, config.max_categories).include(parts)
-        self.n_unlabelled = summary.n_unlabelled
+        self._examined: list[str] = []
+        self._is_settled, self._is_large = False, unpacked_bytes(self._table.files) > EXAMINED_BYTES
+        self._reading.trusts_names_only = sample and self._is_large
+        summary = self._reading.settle(self._convert_all, self._examine)
+        if self._table.left_out and not self._is_large and self._reading.confirm_unused(self._examine):
+            summary = self._reading.settle(self._convert_all, self._examine)
+        self._is_settled, self.n_unlabelled = True, summary.n_unlabelled
+        self.unused_columns = tuple(self._reading.unused)
         self._use_targets(summary)
         self._use_features(summary)
-        for text in self._table.notices if group.rank == 0 else ():
+        for text in self._reading.notices(self.encoding) + self._table.notices if group.rank == 0 else ():
             notify(text)
 
     @property
     def _plan(self) -> Plan:
-        return self._columns.plan
+        return self._reading.plan
+
+    def _convert_all(self) -> TableSummary:
+        self._table.decimal, limit = self._plan.decimal, self._config.max_categories
+        return TableSummary(self._plan, limit).include(self.survey(lambda: TableSummary(self._plan, limit)))
+
+    def _examine(self, names: list[str]) -> Findings:
+        sample = self._sample
+        self._examined, self._sample = names, sample and self._is_large
+        parts = self.survey(_Examination)
+        self._examined, self._sample = [], sample
+        return Findings().include(*(part.findings for part in parts))
+
+    def located(self, block: Block, error: CellError) -> InputError:
+        """See `ParsedSource`."""
+        found = super().located(block, error)
+        return MisfitError(str(found), error.args[3]) if error.args[3:] else found
 
     def _use_targets(self, summary: TableSummary) -> None:
-        name, n = self._columns.target, summary.n_unlabelled
+        name, n = self._reading.target, summary.n_unlabelled
         if summary.first_unlabelled:
             block, row, mark = summary.first_unlabelled
             found = f"column {name!r} has {n} missing value{'s' * (n > 1)} in {n + self.n_samples} rows"
             mark = f", written as {mark[:60]!r}" * bool(mark)
-            doubtful = [] if self._columns.has_named_classes else sorted(summary.label_marks)
+            doubtful = [] if self._reading.has_named_classes else sorted(summary.label_marks)
             doubt = f" If {listed(doubtful)} is a class, name the column in data.categories." * bool(doubtful)
-            is_in_doubt = bool(doubtful) and self._columns.is_guess
+            if summary.listed_labels:
+                doubt += (
+                    f" The list in data.missing makes the target {listed(sorted(summary.listed_labels))} a gap. To "
+                    "mark gaps only in features, write it by column, such as data.missing = {'*' = ['-999']}."
+                )
+            is_in_doubt = bool(doubt) and self._is_guess
             if not self._config.skip_unlabelled or not self.n_samples or is_in_doubt:
                 advice = f"{mark}.{doubt} To leave out rows without a target, set data.skip_unlabelled = true."
                 advice += " goco init takes keys with --set, and fit as {'source': PATH, KEY: VALUE}." * is_in_doubt
@@ -182,12 +173,15 @@ class TableSource(ParsedSource[TableRows]):
                     "Choose another target."
                 )
             self.words, self._words, self.labels = np.array(words), texts(words), np.arange(float(len(words)))
-            self._notice_similar(name, words, "classes")
+            self._table.notices += similar(name, words, "classes")
+            if "?" in words:
+                self._table.notices.append(f"'?' in column {name!r} is a class. Or name it in data.missing.")
 
     def _use_features(self, summary: TableSummary) -> None:
-        encoding = replace(summary.encoding(self._plan), keys=reading_keys(msgspec.structs.asdict(self._config)))
+        keys = reading_keys(asdict(self._config) | {"separator": self._table.separator})
+        encoding = replace(self._reading.encoding(summary), keys=keys)
         if not self._table.has_header:
-            unnamed = tuple(name for name in self._table.stored_names(0) if name != self._columns.target)
+            unnamed = tuple(name for name in self._table.stored_names(0) if name != self._reading.target)
             encoding = replace(encoding, unnamed=unnamed)
         self.encoding, self.stored_encoding = encoding, encoding.to_array()
         self.feature_names = tuple(column.name for column in encoding.columns)
@@ -201,52 +195,26 @@ class TableSource(ParsedSource[TableRows]):
                 f"{self._subject} must give at most {MAX_FEATURES} features. Got {self.n_features}. Lower "
                 "data.max_categories."
             )
-        used, notices = set(self.feature_names), self._table.notices
-        numeric = [column.name for column in self._plan.features if column.kind != "category"]
-        self._filled = np.array([name in used for name in numeric], bool)
-        if empty := [name for name in numeric if name not in used and not name.startswith("Unnamed: ")]:
-            notices.append(f"no values in {listed(empty)}, so that it is not used.")
-        if found := self._columns.identifiers:
-            notices.append(f"{listed(found)} is used as a feature. If it only identifies rows, name it in data.ignore.")
-        for column in encoding.categorical if self._group.rank == 0 else ():
-            self._notice_similar(column.name, column.words[:COMPARED_WORDS], "categories")
+        used = set(self.feature_names)
+        self._filled = np.array([one.name in used for one in self._plan.features if one.kind != "category"], bool)
 
-    def _notice_similar(self, name: str, words: Iterable[str], what: str) -> None:
-        seen: dict[str, str] = {}
-        for word in filter(None, words):
-            if (other := seen.setdefault(folded(word).replace(" ", "").removesuffix("."), word)) != word:
-                self._table.notices.append(
-                    f"{listed([other, word])} in column {name!r} are different {what}. If they mean the same, "
-                    "correct the file."
-                )
-                return
-        if what == "classes" and "?" in seen:
-            self._table.notices.append(f"'?' in column {name!r} is a class. Or name it in data.missing.")
-
-    def parse(self, block: Block, content: Any, features: bool = True) -> TableRows:
+    def parse(self, block: Block, content: Any, features: bool = True) -> Parsed:
         """See `ParsedSource`."""
+        files, reading = self._table, self._reading
         if block.file and not block.number:
-            self._table.check_names(block.file)
+            files.check_names(block.file, reading.unused)
         plan = self._plan if features else replace(self._plan, features=())
-        table = self._table.columns(block, content, plan.wanted())
-        with as_input_error(f"{self._table.subject(block.file)} cannot be read", CellError):
-            try:
-                return convert(table, plan, self.dtype)
-            except CellError as error:
-                revised = self._columns.revised(table, error.args[3]) if error.args[3:] else {}
-                raise CellError(*error.args[:3], revised) from None
-
-    def adapt(self, error: CellError) -> bool:
-        """See `ParsedSource`."""
-        revised, plan = error.args[3] if error.args[3:] else {}, self._plan
-        for column in (*plan.features, plan.target):
-            if column and column.name in revised and column.kind != "empty":
-                self._table.notices.append(
-                    f"column {column.name!r} begins with {column.kind}s, but is read as categories, as words follow."
-                )
-        features = tuple(revised.get(column.name, column) for column in plan.features)
-        self._columns.plan = replace(plan, features=features, target=revised.get(self._columns.target, plan.target))
-        return bool(revised)
+        wanted = dict.fromkeys(self._examined, False)
+        wanted = wanted or (plan.wanted() if self._is_settled else reading.wanted(lambda: files.has_padding(content)))
+        if block.file and (self._examined or reading.unused):  # a part may lack columns that are only for evidence
+            names, needed = files.names(block.file), plan.wanted()
+            wanted = {name: one for name, one in wanted.items() if name in needed or names.place(name) is not None}
+        table = files.columns(block, content, wanted or plan.wanted())
+        with as_input_error(f"{files.subject(block.file)} cannot be read", CellError):
+            if self._examined:
+                found = reading.findings_of(table)
+                return Parsed(found.n_rows, 0, found)
+            return convert(table, plan, self.dtype) if self._is_settled else reading.rows_of(table, self.dtype)
 
     def encode(self, parsed: TableRows) -> Any:
         """See `ParsedSource`."""

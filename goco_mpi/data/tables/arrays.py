@@ -9,6 +9,8 @@ import numpy as np
 import pyarrow as pa
 from numpy.typing import NDArray
 
+from goco_mpi.data.compiled_text import compiled
+
 
 def texts(words: Iterable[str]) -> Any:
     """Return an Arrow array of strings."""
@@ -38,14 +40,39 @@ def to_numpy(array: Any, dtype: Any, missing: float = 0) -> NDArray[Any]:
     return np.where(_bits(valid, stop), values, dtype(missing))[start:] if array.null_count else values[start:]
 
 
+def of_numpy(numbers: NDArray[np.int64]) -> Any:
+    """Return an Arrow array of whole numbers."""
+    return pa.Array.from_buffers(pa.int64(), len(numbers), [None, pa.py_buffer(numbers)])
+
+
 def take(values: Any, rows: NDArray[Any]) -> Any:
     """Return the rows with these numbers of an array or a table."""
-    return values.take(pa.Array.from_buffers(pa.int64(), len(rows), [None, pa.py_buffer(rows.astype(np.int64))]))
+    return values.take(of_numpy(rows.astype(np.int64)))
 
 
 def is_text(kind: Any) -> bool:
     """Return whether an Arrow type holds strings."""
     return bool(pa.types.is_string(kind) or pa.types.is_large_string(kind) or pa.types.is_string_view(kind))
+
+
+def text_of(words: Any) -> tuple[NDArray[np.uint8], NDArray[np.int32]]:
+    """Return the bytes of an array of strings, and where each begins in them, followed by their end."""
+    if not len(words):
+        return np.empty(0, np.uint8), np.zeros(1, np.int32)
+    _, offsets, text = words.buffers()
+    starts = np.frombuffer(offsets, np.int32, len(words) + 1, 4 * words.offset)
+    return np.frombuffer(text or b"", np.uint8)[starts[0] : starts[-1]], starts - starts[0] if starts[0] else starts
+
+
+def hashes(words: Any) -> NDArray[np.int32]:
+    """Return the MurmurHash3 of each word, as scikit-learn computes it."""
+    if compiled is None:
+        from sklearn.utils import murmurhash3_32
+
+        return np.array([murmurhash3_32(word) for word in words.to_pylist()], np.int32)
+    found = np.empty(len(words), np.int32)
+    compiled.hashes(*text_of(words), found)
+    return found
 
 
 def _bits(buffer: Any, count: int) -> NDArray[np.bool_]:

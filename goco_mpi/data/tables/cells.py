@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from goco_mpi.data.tables.arrays import is_text, take, texts, to_numpy, whole
+from goco_mpi.data.tables.arrays import is_text, take, text_of, texts, to_numpy, whole
 
 Array = NDArray[np.float64]
 
@@ -35,6 +35,12 @@ ISO = "ISO8601"
 WHOLE_WITH_POINT = r"^(-?\d+)\.0$"
 """A code such as 7 becomes 7.0 if pandas has read its column with gaps."""
 DAY_S = 86400.0
+FIRST_YEAR = 1969
+"""Years of two digits are read as this one or one of the next 99, unless a key sets another."""
+EXACT = 2**53
+"""Whole numbers from this one on may be rounded in float64."""
+UNCLEAR = r"^[-+\x{2212}]?[1-9]\d?\d?[.,]\d{3}$"
+"""Numbers whose size depends on the decimal mark."""
 
 _SPACES = " '\N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}"
 THOUSANDS = {".": f"[,{_SPACES}]", ",": f"[.{_SPACES}]"}
@@ -89,33 +95,64 @@ def words_of(column: Any, missing: tuple[str, ...] = ()) -> Words:
     codes, empty = to_numpy(array.indices, np.int32, len(words)), _word_set(("",))
     if array.null_count or words.null_count:
         words = pa.concat_arrays([pc.coalesce(words, empty[0]), empty])
-    characters = _characters(words)
+    characters = text_of(words)[0]
     if characters.max(initial=0) > 127:
         words = texts(unicodedata.normalize("NFC", word).strip() for word in words.to_pylist())
     elif characters.min(initial=127) <= ord(" "):
         words = pc.utf8_trim_whitespace(words)
-    present = None if len(words) < 1000 else characters.tobytes()  # a search for a character is faster than for words
-    if marks := tuple(mark for mark in missing if mark and _may_occur(mark, present)):
-        marked = pc.is_in(words, value_set=_word_set(marks))
-        if marked.true_count:
-            words = pc.if_else(marked, empty[0], words)
-    return Words(codes, words)
+    return without(Words(codes, words), missing)
 
 
-def categories_of(column: Any, missing: tuple[str, ...]) -> Words:
-    """Return a column as the names of categories."""
-    codes, words = words_of(column, NO_WORD + missing)
-    if (_characters(words) == ord(".")).any() and pc.ends_with(words, ".0").true_count:
+def marked(words: Any, marks: tuple[str, ...]) -> NDArray[np.bool_]:
+    """Return the same as `among`. For many words it is faster, as it first searches for characters of the marks."""
+    if len(words) < 1000:
+        return among(words, marks)
+    text, starts = text_of(words)
+    present = text.tobytes()
+    possible = tuple(mark for mark in marks if mark and (not mark.isascii() or ord(max(mark)) in present))
+    found = (starts[1:] == starts[:-1]) & ("" in marks)
+    if possible:
+        rows = np.flatnonzero(np.isin(np.diff(starts), [len(mark.encode(errors="replace")) for mark in possible]))
+        found[rows] |= among(take(words, rows), possible)
+    return np.asarray(found)
+
+
+def without(text: Words, missing: tuple[str, ...]) -> Words:
+    """Return words in which the marks for missing values are empty."""
+    marks = tuple(filter(None, missing))
+    if not marks or not marked(text.words, marks).any():
+        return text
+    return Words(
+        text.codes, pc.if_else(pc.is_in(text.words, value_set=_word_set(marks)), _word_set(("",))[0], text.words)
+    )
+
+
+def categories_of(text: Words, missing: tuple[str, ...]) -> Words:
+    """Return words as the names of categories, given all marks for missing values."""
+    codes, words = without(text, missing)
+    if has_character(words, ".") and pc.ends_with(words, ".0").true_count:
         words = pc.replace_substring_regex(words, WHOLE_WITH_POINT, r"\1")
     return Words(codes, words)
 
 
-def _may_occur(mark: str, text: bytes | None) -> bool:
-    return text is None or not mark.isascii() or ord(max(mark)) in text
+def has_character(words: Any, character: str) -> bool:
+    """Return whether any word has an ASCII character."""
+    return bool((text_of(words)[0] == ord(character)).any())
 
 
-def _characters(words: Any) -> NDArray[np.uint8]:
-    return np.frombuffer(words.buffers()[2] or b"", np.uint8)
+def has_only_digits(words: Any) -> bool:
+    """Return whether no word has another character than 0 to 9."""
+    text = text_of(words)[0]
+    return bool(text.min(initial=ord("0")) >= ord("0") and text.max(initial=ord("9")) <= ord("9"))
+
+
+def padded(words: Any) -> NDArray[np.bool_]:
+    """Return which words begin with a zero and another digit."""
+    text, starts = text_of(words)
+    found = np.diff(starts) > 1
+    at = starts[:-1][found]
+    found[found] = (text[at] == ord("0")) & (text[at + 1] >= ord("0")) & (text[at + 1] <= ord("9"))
+    return found
 
 
 def read_numbers(words: Any, decimal: str) -> Array:
@@ -142,7 +179,7 @@ def read_numbers(words: Any, decimal: str) -> Array:
     return values
 
 
-def read_dates(words: Any, form: str) -> Array:
+def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR) -> Array:
     """Return the days since 1970 that words stand for, in this form or as in ISO 8601, and NaN for other words.
 
     Examples
@@ -164,6 +201,8 @@ def read_dates(words: Any, form: str) -> Array:
                 time = datetime.datetime.fromisoformat(word.removesuffix(" UTC"))
             else:
                 time = datetime.datetime.strptime(word, form)
+                if "%y" in form:
+                    time = time.replace(year=first_year + (time.year - first_year) % 100)
             values[row] = time.replace(tzinfo=time.tzinfo or datetime.UTC).timestamp() / DAY_S
     return values
 

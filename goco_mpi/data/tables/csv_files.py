@@ -5,12 +5,15 @@ from __future__ import annotations
 import codecs
 import contextlib
 import dataclasses
+import itertools
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.csv
+from msgspec.structs import asdict
 
 from goco_mpi.config.schema import DataConfig, replace
 from goco_mpi.data.files import text_files
@@ -19,15 +22,17 @@ from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables import cells
-from goco_mpi.data.tables.columns import listed
+from goco_mpi.data.tables.arrays import whole
+from goco_mpi.data.tables.columns import Names, listed
 from goco_mpi.data.tables.csv_layout import Layout, decoded, find_layout
-from goco_mpi.data.tables.encoding import Encoding
+from goco_mpi.data.tables.encoding import Encoding, reading_keys
+from goco_mpi.data.tables.new_rows import MAX_VOTERS
 from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.wide_text import wide_columns
 from goco_mpi.errors import InputError
 
 FIRST_BYTES = 1 << 20
-"""Text from which the kinds of the columns follow."""
+"""Text that proposes the kinds of the columns."""
 COLUMNS_PER_BLOCK = 256
 """Wider tables get larger blocks, up to 32 times, as each column of a block has a fixed cost."""
 
@@ -39,30 +44,20 @@ class CsvFiles(text_files.TextFiles, TableFiles):
 
     def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
         super().__init__(files)
-        inherited = trained.keys if trained else {}
-        config = replace(
-            config,
-            **{
-                key: inherited[key]
-                for key in ("encoding", "quotes", "separator")
-                if key in inherited and getattr(config, key) == getattr(DataConfig(), key)
-            },
-        )
-        self.config, self.notices = config, []
+        if trained:
+            config = replace(config, **_inherited(trained, config, ("encoding", "quotes")))
+        self.config, self.notices, self._has_new_rows = config, [], trained is not None
         try:
             decoded(b"a", config.encoding)
         except (LookupError, ValueError):
             raise InputError(f"data.encoding must be a name such as 'cp1251'. Got {config.encoding!r}.") from None
-        known = [column.name for column in trained.columns] if trained else [config.target or "target"]
-        first = self._find(0, config, known)
-        if trained and not first.has_header and len(first.names) == len(trained.unnamed):
-            first = dataclasses.replace(first, names=list(trained.unnamed))
+        first = self._as_trained(trained) if trained else self._find(0, config, [config.target or "target"])
         self._layouts, self.has_header = {0: first}, first.has_header
-        self.separators = first.separator.encode() * config.quotes
+        self.separator, self.separators = first.separator, first.separator.encode() * config.quotes
         self.block_bytes *= min(32, 1 + len(first.names) // COLUMNS_PER_BLOCK)
         if first.titles:
             self.notices.append(f"skipped above the table: {listed(first.titles, 3)}. Or set data.skip_rows.")
-        if not first.has_header and config.header is None:
+        if not first.has_header and self.config.header is None:
             self.notices.append(
                 "the first line is read as data, and the columns are called column_1, column_2 and so on. If it names "
                 "the columns, set data.header = true."
@@ -75,8 +70,37 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         text = self._first_text(0)
         if config.encoding is None and decoded(text, None).encode() != text:
             self.notices.append("the text is not UTF-8, and is read as Windows-1252. Or set data.encoding.")
-        self.decimal = config.decimal or self._find_decimal(text, trained)
+        comma = rb'"[^",]*\d,\d' if self.separator == "," else rb",\d"
+        self.may_have_commas = not config.decimal and (self.separator == ";" or bool(re.search(comma, text)))
         self._notice_total()
+
+    def _as_trained(self, trained: Encoding) -> Layout:
+        """Return the layout of new rows. The keys of the training hold as far as the columns are found with them."""
+        given, known = self.config, [column.name for column in trained.columns]
+        separator, skipped = (_inherited(trained, given, [key]) for key in ("separator", "skip_rows"))
+        has_header = not trained.unnamed and (trained.target is not None or "header" in trained.keys)
+        headers = (
+            [given.header] if given.header is not None else [True, False] if trained.unnamed else [has_header or None]
+        )
+        for header, keys in itertools.product(headers, (separator | skipped, separator, skipped, {})):
+            config = replace(given, header=header, **keys)
+            try:
+                found = self._find(0, config, known)
+            except InputError:
+                continue
+            if not found.has_header:
+                if len(found.names) - len(trained.unnamed) not in (0, 1):
+                    continue
+                found = _with_names(found, trained)
+            names = Names("", [*found.names, *dict(self.files[0].constants)])
+            if all(names.place(name) is not None for name in known):
+                if "skip_rows" in keys and not found.has_header:
+                    self.notices.append(
+                        f"{config.skip_rows} lines are skipped as in training. Or set data.skip_rows = 0."
+                    )
+                self.config = config
+                return found
+        return _with_names(self._find(0, given, known), trained)
 
     def _find(self, file: int, config: DataConfig, known: Sequence[str]) -> Layout:
         size = 1 << 15
@@ -130,44 +154,38 @@ class CsvFiles(text_files.TextFiles, TableFiles):
 
     def first_rows(self, names: Sequence[str]) -> dict[str, Any]:
         """See `TableFiles`."""
-        found, layout = {}, self._layout(0)
-        with contextlib.suppress(pa.ArrowInvalid, UnicodeError):  # pyarrow recognises plain numbers much faster
-            table = self._parse(decoded(self._first_text(0), self.config.encoding).encode(), layout, {}, [])
-            pairs = zip(layout.names, table, strict=True)
-            found = {name: values for name, values in pairs if cells.typed_kind(values.type) == "number"}
-        return found | self._first_words([name for name in names if name not in found])
+        found, layout, text = {}, self._layout(0), self._first_text(0)
+        if not self.may_have_commas or len(names) > MAX_VOTERS:
+            with contextlib.suppress(pa.ArrowInvalid, UnicodeError):  # pyarrow recognises plain numbers much faster
+                table = self._parse(decoded(text, self.config.encoding).encode(), layout, {}, [])
+                wanted, pairs = set(names), zip(layout.names, table, strict=True)
+                found = {name: one for name, one in pairs if name in wanted and cells.typed_kind(one.type) == "number"}
+        has_padding = bool(found) and self.has_padding(text)
+        unsure = [name for name, one in found.items() if has_padding or (one.type == pa.int64() and _is_long(one))]
+        for name, words in self._first_words([*(name for name in names if name not in found), *unsure]).items():
+            if name not in found or cells.padded(whole(words)).any() or _is_long(found[name]):
+                found[name] = words
+        return found
+
+    def has_padding(self, content: bytes) -> bool:
+        """See `TableFiles`."""
+        text, starts = np.frombuffer(content, np.uint8), np.zeros(256, bool)
+        starts[list(f'{self.separator}\r\n\t "'.encode())] = True
+        for start in range(0, len(text), 1 << 18):
+            part = text[start : start + (1 << 18) + 2]
+            is_zero = (part[1:-1] == ord("0")) & (part[2:] - np.uint8(ord("0")) < 10)
+            if starts[part[np.flatnonzero(is_zero & (part[:-2] - np.uint8(ord("-")) > 13))]].any():
+                return True
+        return bool(re.match(rb"0\d", content))
 
     def _first_words(self, names: Sequence[str]) -> dict[str, Any]:
+        if not names:
+            return {}
         try:
             found = self.columns(Block(0, 0), self._first_text(0), dict.fromkeys(names, False))
         except CellError as error:
             raise error.located(self.subject(0), 0) from None
         return {name: values.cast(pa.string()) for name, values in found.items()}
-
-    def _find_decimal(self, text: bytes, trained: Encoding | None) -> str:
-        """Return the decimal mark with which more columns are numbers."""
-        usual = trained.decimal if trained else "."
-        if usual == "." and not re.search(rb'"[^",]*\d,\d' if self.separators == b"," else rb",\d", text):
-            return "."
-        unused = {self.names().place(name) for name in (*self.config.ignore, *self.config.categories)}
-        names = [name for place, name in enumerate(self.stored_names(0)) if place not in unused]
-        if trained:
-            names = [column.name for column in trained.columns if column.kind == "number"]
-        votes, unclear = {".": 0, ",": 0}, None
-        for name, values in self._first_words(names[:1000]).items():
-            words = cells.words_of(values, cells.NO_NUMBER + self.config.missing).words
-            point, comma = (cells.matching(words, cells.NUMBER[mark] + "|^$") for mark in votes)
-            if (point | comma).mean() > 0.5:
-                votes["."] += int((point & ~comma).sum())
-                votes[","] += int((comma & ~point).sum())
-                if (both := point & comma & cells.matching(words, ",")).any():
-                    unclear = name, words[int(both.argmax())].as_py()
-        if unclear and not any(votes.values()) and not trained:
-            raise InputError(
-                f"{self.subject(0)}: column {unclear[0]!r} has numbers such as {unclear[1]!r}, whose comma may be the "
-                "decimal mark or separate thousands. Set data.decimal = ',' or '.'."
-            )
-        return usual if votes["."] == votes[","] else max(votes, key=votes.__getitem__)
 
     def _notice_total(self) -> None:
         if not self.is_stream(0):
@@ -182,6 +200,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         layout, table = self._layout(block.file), None
         with as_input_error(f"{self.subject(block.file)} is not a CSV file"):
             text = content if content.isascii() else decoded(content, self.config.encoding).encode()
+            self._check_one_header(text, layout)
             if any(places.values()):
                 with contextlib.suppress(pa.ArrowInvalid):
                     table = self._parse(text, layout, places, [])
@@ -198,6 +217,21 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             raise CellError(f" is not a CSV file: {found}", (row.number or 1) - 1, f": {row.text[:60]!r}. {advice}")
         return len(table[0]), table
 
+    def _check_one_header(self, text: bytes, layout: Layout) -> None:
+        """Refuse a line that repeats the names of the columns, as in files that were joined."""
+        header, at = layout.header.encode(), -1
+        while header and (at := text.find(header, at + 1)) >= 0:
+            start = at - len(codecs.BOM_UTF8) * text.endswith(codecs.BOM_UTF8, 0, at)
+            is_line = text[max(0, start - 1) : start] + text[at + len(header) : at + len(header) + 1]
+            if not is_line.strip(b"\r\n") and not text_files.within_quotes(text, 0, start, self.separators):
+                row = len(self._parse(text[:start], layout, {0: False}, [])[0])
+                raise CellError(
+                    " repeats the names of its columns",
+                    row,
+                    ". Remove such lines, or keep the parts as files of a directory. If the first line is data, set "
+                    "data.header = false.",
+                )
+
     def _parse(self, text: bytes, layout: Layout, places: Mapping[int, bool], wrong: list[Any]) -> Any:
         """Return a list of columns; without ``places`` all, with the types that they seem to have."""
 
@@ -207,7 +241,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             wrong.append(row)
             return "error"
 
-        marks, width = cells.NO_NUMBER + self.config.missing, len(layout.names)
+        marks, width = cells.NO_NUMBER + self.config.marks_of_all, len(layout.names)
         wanted = places or dict.fromkeys(range(width), True)
         if self.decimal == "." and (wide := wide_columns(text, layout.separator, width, wanted, marks)):
             return wide
@@ -222,6 +256,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 delimiter=layout.separator,
                 quote_char=self.config.quotes and '"',
                 newlines_in_values=True,
+                ignore_empty_lines=not (self._has_new_rows and width == 1 and text),  # polars writes a gap in this way
                 invalid_row_handler=on_other_length,
             ),
             pyarrow.csv.ConvertOptions(
@@ -232,3 +267,18 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 decimal_point=self.decimal,
             ),
         ).columns
+
+
+def _inherited(trained: Encoding, given: DataConfig, keys: Sequence[str]) -> dict[str, Any]:
+    """Return those of some keys of the training that the user has not set for the new rows."""
+    return {key: trained.keys[key] for key in keys if key in trained.keys and key not in reading_keys(asdict(given))}
+
+
+def _with_names(layout: Layout, trained: Encoding) -> Layout:
+    """Return the layout of new rows, with the names of the training if they lack a header and the target."""
+    lacks_target = not layout.has_header and len(layout.names) == len(trained.unnamed)
+    return dataclasses.replace(layout, names=list(trained.unnamed)) if lacks_target else layout
+
+
+def _is_long(numbers: Any) -> bool:
+    return bool((cells.typed_numbers(whole(numbers)[:1000]) >= cells.EXACT).any())

@@ -62,6 +62,8 @@ class Layout:
         Bytes before the first row of data.
     titles : list of str
         The lines above the table that were skipped by a guess.
+    header : str
+        The line with the names, unless they could be values.
     """
 
     separator: str
@@ -69,6 +71,7 @@ class Layout:
     has_header: bool
     first_row: int
     titles: list[str]
+    header: str = ""
 
 
 @dataclass(frozen=True)
@@ -113,7 +116,8 @@ def find_layout(subject: str, text: bytes, is_all: bool, config: DataConfig, kno
     has_header = has_header if config.header is None else config.header
     first, titles = lines[place], [line.text for line in lines[:place]]
     if not has_header:
-        return Layout(separator, [f"column_{number + 1}" for number in range(width)], False, first.start, titles)
+        first_row = first.start if titles or stated else start  # empty lines may be rows
+        return Layout(separator, [f"column_{number + 1}" for number in range(width)], False, first_row, titles)
     names, body = list(first.cells), lines[place + 1 :]
     if len(names) == width - 1 and all(len(line.cells) == width and line.cells[-1].strip() for line in body):
         if len({line.cells[0] for line in body}) == len(body) and first.text.startswith('"'):
@@ -123,7 +127,8 @@ def find_layout(subject: str, text: bytes, is_all: bool, config: DataConfig, kno
     while len(names) > width and not names[-1].strip():
         names.pop()
     names = [name if name.strip() else f"Unnamed: {number}" for number, name in enumerate(names)]
-    return Layout(separator, names, True, first.stop, titles)
+    is_distinct = width > 1 and any(name.strip() and not _is_value(name.strip()) for name in first.cells)
+    return Layout(separator, names, True, first.stop, titles, first.text * is_distinct)
 
 
 @functools.cache

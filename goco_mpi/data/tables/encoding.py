@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -14,11 +14,11 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.data.compiled_text import compiled
 from goco_mpi.data.parsed_source import CellError, returnable
 from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.arrays import hashes as _hashes
 from goco_mpi.data.tables.arrays import texts, to_numpy
-from goco_mpi.data.tables.columns import Column, Names, Plan, number_columns
+from goco_mpi.data.tables.columns import Column, Names, Plan
 from goco_mpi.data.tables.table_rows import TableRows
 from goco_mpi.errors import InputError
 
@@ -46,7 +46,11 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     target, weights, offset, exposure : str or None
         The names of these columns in training, if it had them and they are known.
     keys : dict
-        Those of `READING_KEYS` that were set in training.
+        Those of `READING_KEYS` that were set in training, and the separator that it has found.
+    other_marks : dict of str to tuple of str
+        `Column.missing` of the columns that are no features.
+    grouped : tuple of str or None
+        The columns of numbers that had a point or a comma between thousands, if they are known.
     """
 
     columns: tuple[Column, ...]
@@ -59,6 +63,8 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     offset: str | None = None
     exposure: str | None = None
     keys: dict[str, Any] = {}
+    other_marks: dict[str, tuple[str, ...]] = {}
+    grouped: tuple[str, ...] | None = None
 
     def __repr__(self) -> str:
         return f"Encoding({len(self.columns)} columns, {self.n_features} features)"
@@ -92,7 +98,11 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
                     f"{names.subject} must have the column {name!r}, which is the {role} of the model. Add it, with "
                     f"the value {neutral}."
                 )
-        return number_columns(roles)
+        return {role: self.other_column(name) for role, name in roles.items() if name is not None}
+
+    def other_column(self, name: str, kind: str = "number") -> Column:
+        """Return a column that is no feature, with its marks for missing values."""
+        return Column(name, kind, missing=self.other_marks.get(name, ()))
 
     @cached_property
     def numeric(self) -> list[Column]:
@@ -162,7 +172,9 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         for place, (column, (codes, words)) in enumerate(zip(self.categorical, categories, strict=True)):
             known, positions = self._lookups[place]
             if column.n_hashes:
-                found[place] = (np.abs(_hashes(words).astype(np.int64)) % column.n_hashes)[codes]
+                found[place] = (
+                    np.abs(_hashes(_with_zeros(words, column.n_digits)).astype(np.int64)) % column.n_hashes
+                )[codes]
             else:
                 found[place] = positions[to_numpy(pc.index_in(words, value_set=known), np.int32, -1)][codes]
         rows.positions, rows.categories = found, []
@@ -241,12 +253,21 @@ def other_spellings(column: Column) -> dict[str, str]:
     return {other: word for other, word in found.items() if other not in known}
 
 
-def _hashes(words: Any) -> NDArray[np.int32]:
-    if compiled is None:
-        from sklearn.utils import murmurhash3_32
+def n_digits_of(words: Sequence[str]) -> int:
+    """Return `Column.n_digits` for some of the words of a hashed column.
 
-        return np.array([murmurhash3_32(word) for word in words.to_pylist()], np.int32)
-    _, offsets, text = words.buffers()
-    found = np.empty(len(words), np.int32)
-    compiled.hashes(text or b"", np.frombuffer(offsets, np.int32, len(words) + 1, 4 * words.offset), found)
-    return found
+    Examples
+    --------
+    >>> n_digits_of(["012", "345"]), n_digits_of(["12", "345"]), n_digits_of(["012", "0345"])
+    (3, 0, -1)
+    """
+    changed = [word for word in words if re.fullmatch(r"-?0[0-9]+|-?[0-9]*\.[0-9]+0", word)]
+    lengths = {len(word) for word in words if word.isdigit()}
+    return 0 if not changed else lengths.pop() if len(lengths) == 1 and all(map(str.isdigit, changed)) else -1
+
+
+def _with_zeros(words: Any, n_digits: int) -> Any:
+    """Return codes with the leading zeros that they lose as numbers."""
+    if n_digits <= 0:
+        return words
+    return pc.if_else(pc.ascii_is_decimal(words), pc.ascii_lpad(words, n_digits, "0"), words)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterator, Sequence
+import warnings
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -12,6 +14,7 @@ import scipy.sparse as sp
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.input_file import as_input_error
@@ -19,45 +22,69 @@ from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts
-from goco_mpi.data.tables.columns import Column, Names, Plan, infer, listed
-from goco_mpi.data.tables.encoding import Encoding
+from goco_mpi.data.tables.columns import Column, Names, Plan, listed
+from goco_mpi.data.tables.encoding import Encoding, unseen_notice
+from goco_mpi.data.tables.evidence import Findings
+from goco_mpi.data.tables.new_rows import with_decimal
+from goco_mpi.data.tables.reading import MisfitError, Reading
 from goco_mpi.data.tables.summary import TableSummary
 from goco_mpi.data.tables.table_rows import TableRows, convert
 from goco_mpi.data.tasks import in_order, notify
 from goco_mpi.errors import InputError
 
 BLOCK_ROWS = 1 << 16
+FIRST_ROWS = 2000
+"""Rows of each rank that propose the kinds of the columns."""
 
 
 def encoding_of(frame: Any, group: ReaderGroup) -> Encoding:
     """Return the encoding for the rows that the ranks of a group have together. Collective."""
-    config, table = DataConfig(), {}
+    config, table = DataConfig(target=NO_TARGET), {}
 
-    def kinds() -> list[Column]:
+    def own_names() -> list[str]:
         table.update(_columns(frame, None))
-        with as_input_error("X cannot be read"):
-            notice = notify if group.rank == 0 else lambda text: None
-            return [infer(name, values, config, notice=notice) for name, values in table.items()]
+        return list(table)
 
-    def summarize() -> TableSummary:
-        summary = TableSummary(plan, config.max_categories)
-        for rows in _each_block(table, plan, lambda rows: rows):
-            summary.add(Block(0, 0), rows)
+    def first_rows() -> Findings:
+        with as_input_error("X cannot be read"):
+            return Findings(evidence=reading.of_first_rows(_rows(table, 0, FIRST_ROWS)))
+
+    def summarize() -> TableSummary | tuple[str, Sequence[str]]:
+        summary = TableSummary(reading.plan, config.max_categories)
+        try:
+            for rows in _each_block(table, lambda block: reading.rows_of(block, np.float64)):
+                summary.add(Block(0, 0), rows)
+        except MisfitError as error:
+            return str(error), error.columns
         return summary
 
-    found = group.gather_or_raise(kinds)
-    names = [[column.name for column in columns] for columns in found]
+    def convert_all() -> TableSummary:
+        parts = group.gather_or_raise(summarize)
+        for part in parts:
+            if isinstance(part, tuple):
+                raise MisfitError(*part)
+        return TableSummary(reading.plan, config.max_categories).include([p for p in parts if not isinstance(p, tuple)])
+
+    def examine(names: list[str]) -> Findings:
+        some = {name: table[name] for name in names}
+        parts = group.gather_or_raise(lambda: Findings().include(*_each_block(some, reading.findings_of)))
+        return Findings().include(*parts)
+
+    names = group.gather_or_raise(own_names)
     for rank, own in enumerate(names):
         if own != names[0]:
             raise InputError(
                 f"fit must get the same columns on every rank. Rank 0 has {listed(names[0])}, "
                 f"rank {rank} has {listed(own)}."
             )
-    precedence = ("other", "category", "date", "duration", "number", "boolean", "empty")
-    plan = Plan(tuple(min(same, key=lambda one: precedence.index(one.kind)) for same in zip(*found, strict=True)))
-    if others := [column.name for column in plan.features if column.kind == "other"]:
-        raise InputError(f"X: column {listed(others)} must hold real numbers, words or dates. Remove it.")
-    return TableSummary(plan, config.max_categories).include(group.gather_or_raise(summarize)).encoding(plan)
+    reading = Reading(config, Names("X", names[0]), is_typed=True, has_keys=False)
+    reading.propose(Findings().include(*group.gather_or_raise(first_rows)).evidence)
+    encoding = reading.encoding(reading.settle(convert_all, examine))
+    if not encoding.columns:
+        raise InputError("X is empty: no column has a value.")
+    for text in reading.notices(encoding) if group.rank == 0 else ():
+        notify(text)
+    return encoding
 
 
 def features_of(frame: Any, encoding: Encoding) -> Any:
@@ -72,7 +99,7 @@ def offsets_of(frame: Any, encoding: Encoding) -> NDArray[np.float64] | None:
     labels = _labels(frame) if hasattr(frame, "columns") else []
     plan = replace(encoding.plan, features=(), **encoding.offset_columns(Names("X", list(map(str, labels)))))
     table = _columns(frame, list(plan.wanted()))
-    return np.concatenate(list(_each_block(table, plan, lambda rows: rows.targets.offsets)))
+    return np.concatenate(_new_rows(table, plan, encoding, lambda rows: rows.targets.offsets))
 
 
 def has_names(rows: Any, encoding: Encoding) -> bool:
@@ -116,28 +143,39 @@ def _as_categories(numbers: Any, column: Column, encoding: Encoding, rule: str) 
     precision = numbers.type.to_pandas_dtype() if pa.types.is_floating(numbers.type) else np.float64
     with np.errstate(over="ignore"):
         by_value = dict(zip(known.astype(precision).tolist(), column.words, strict=True))
-    codes, words = cells.categories_of(numbers, ())
+    codes, words = cells.categories_of(cells.words_of(numbers), ())
     pairs = zip(words.to_pylist(), cells.read_numbers(words, ".").tolist(), strict=True)
     exact = set(column.words)
     return take(texts(word if word in exact else by_value.get(value, word) for word, value in pairs), codes)
 
 
 def _features(table: dict[str, Any], encoding: Encoding) -> Any:
-    parts = list(_each_block(table, encoding.plan, encoding.features))
+    found = _new_rows(table, encoding.plan, encoding, lambda rows: (encoding.unseen(rows), encoding.features(rows)))
+    if notice := unseen_notice(sum((Counter(unseen) for unseen, _ in found), Counter[str]())):
+        warnings.warn(f"X has {notice}", UserWarning, stacklevel=2)
+    parts = [features for _, features in found]
     return sp.vstack(parts, format="csr") if encoding.sparse else np.ascontiguousarray(np.concatenate(parts))
 
 
-def _each_block(table: dict[str, Any], plan: Plan, use: Callable[[TableRows], Any]) -> Iterator[Any]:
+def _new_rows(table: dict[str, Any], plan: Plan, encoding: Encoding, use: Callable[[TableRows], Any]) -> list[Any]:
+    with as_input_error("X cannot be read"):
+        plan = with_decimal(plan, encoding, lambda names: _rows({name: table[name] for name in names}, 0, BLOCK_ROWS))
+    return list(_each_block(table, lambda block: use(convert(block, plan, np.float64))))
+
+
+def _rows(table: Mapping[str, Any], start: int, n_rows: int) -> dict[str, Any]:
+    return {name: values.slice(start, n_rows) for name, values in table.items()}
+
+
+def _each_block(table: Mapping[str, Any], use: Callable[[dict[str, Any]], Any]) -> Iterator[Any]:
     def task(start: int) -> Any:
-        with as_input_error("X cannot be read"):
-            try:
-                return use(
-                    convert({name: part.slice(start, BLOCK_ROWS) for name, part in table.items()}, plan, np.float64)
-                )
-            except CellError as error:
-                raise CellError(*error.args[:2], ". Correct it, or give the column another type.").located(
-                    "X", start
-                ) from None
+        try:
+            with as_input_error("X cannot be read", CellError):
+                return use(_rows(table, start, BLOCK_ROWS))
+        except CellError as error:
+            advice = error.args[2].partition(". ")[0].rstrip(".") + ". Correct it, or give the column another type."
+            found = CellError(*error.args[:2], advice).located("X", start)
+            raise MisfitError(str(found), *error.args[3:]) from None
 
     n_rows = len(next(iter(table.values())))
     return in_order(functools.partial(task, start) for start in range(0, max(1, n_rows), BLOCK_ROWS))

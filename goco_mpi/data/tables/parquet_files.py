@@ -22,6 +22,11 @@ from goco_mpi.data.tables.table_files import TableFiles
 FIRST_ROWS = 20_000
 
 
+def _parquet_file(opened: Any, metadata: Any = None) -> Any:
+    """Open a file. As nanoseconds, the INT96 timestamps of Spark would wrap around outside the years 1677 to 2262."""
+    return pq.ParquetFile(opened, metadata=metadata, pre_buffer=False, coerce_int96_timestamp_unit="us")
+
+
 class ParquetFiles(TableFiles):
     """The Parquet files of a table. A rank only opens those of which it needs rows."""
 
@@ -29,7 +34,7 @@ class ParquetFiles(TableFiles):
 
     def __init__(self, config: DataConfig, files: Sequence[DataFile]) -> None:
         super().__init__(files)
-        self.config, self.decimal, self.notices = config, config.decimal or ".", []
+        self.config, self.notices = config, []
         self._footers: dict[int, tuple[Any, Any, list[str]]] = {}
         with as_input_error(f"{self.subject(0)} is damaged"):
             written = self._footer(0)[1].pandas_metadata or {}
@@ -46,7 +51,7 @@ class ParquetFiles(TableFiles):
         """Return the metadata, the schema and the names of the columns."""
         if file not in self._footers:
             with self.opened(file) as opened, as_input_error(f"{opened.subject} is not a Parquet file, or damaged"):
-                table = pq.ParquetFile(opened, pre_buffer=False)
+                table = _parquet_file(opened)
                 schema = table.schema_arrow
                 self._footers[file] = table.metadata, schema, schema.names
         return self._footers[file]
@@ -71,7 +76,7 @@ class ParquetFiles(TableFiles):
         """See `TableFiles`."""
         with self.opened(block.file) as opened, as_input_error(f"{opened.subject} cannot be read"):
             names = [self.stored_names(block.file)[place] for place in places]
-            file = pq.ParquetFile(opened, metadata=content, pre_buffer=False)
+            file = _parquet_file(opened, content)
             table = file.read_row_group(block.number, names, use_threads=False)
             if table.num_rows != (n_rows := content.row_group(block.number).num_rows):
                 raise ValueError(f"a row group has {table.num_rows} rows instead of {n_rows}")
@@ -84,7 +89,7 @@ class ParquetFiles(TableFiles):
         wanted = {
             name: False
             for name, values in found.items()
-            if typed_kind(values.type) in (None, "category") or IDENTIFIER.fullmatch(name)
+            if typed_kind(values.type) in (None, "category") or IDENTIFIER.fullmatch(name.strip())
         }
         for block, _ in self.share(ReaderGroup()) if wanted else ():
             metadata = self.fetch(block)()

@@ -15,6 +15,7 @@ from goco_mpi.data.tables.arrays import texts
 from goco_mpi.data.tables.cells import Words
 from goco_mpi.data.tables.columns import ROLES, Plan
 from goco_mpi.data.tables.encoding import Encoding
+from goco_mpi.data.tables.evidence import Findings
 from goco_mpi.data.tables.table_rows import MAX_SPELLINGS, TableRows
 
 _UNIT_BITS = 1127
@@ -64,6 +65,9 @@ class TableSummary:
     first_unlabelled : tuple (block, row, mark) or None
     label_marks : set of str
         The marks for a missing label that may be the names of classes.
+    listed_labels : set of str
+        The targets that only a list of marks for all columns has made gaps.
+    findings : Findings
     labels : Vocabulary
         Of a target that has words.
     """
@@ -77,6 +81,8 @@ class TableSummary:
         self.n_rows = self.n_unlabelled = 0
         self.first_unlabelled: tuple[Block, int, str] | None = None
         self.label_marks: set[str] = set()
+        self.listed_labels: set[str] = set()
+        self.findings = Findings()
         self.labels = Vocabulary(MAX_CLASSES)
 
     def add(self, block: Block, parsed: TableRows) -> None:
@@ -89,7 +95,8 @@ class TableSummary:
         self.n_rows += parsed.n_rows
         for vocabulary, words in zip(self._words, parsed.used_words, strict=True):
             vocabulary.add(words)
-        parsed.used_words = []
+        self.findings.include(parsed.findings or Findings())
+        parsed.used_words, parsed.findings = [], None
         if isinstance(parsed.targets.values, Words):
             self.labels.add(parsed.targets.values.used())
         self._spell(parsed.spellings)
@@ -97,6 +104,7 @@ class TableSummary:
             self.n_unlabelled += skipped.n_rows
             self.first_unlabelled = self.first_unlabelled or (block, skipped.row, skipped.mark)
             self.label_marks |= skipped.doubtful
+            self.listed_labels |= skipped.listed
 
     def include(self, parts: Sequence[TableSummary]) -> TableSummary:
         """Include the summaries of the ranks, and return this one."""
@@ -107,6 +115,8 @@ class TableSummary:
             self.n_unlabelled += part.n_unlabelled
             self.first_unlabelled = min(filter(None, (self.first_unlabelled, part.first_unlabelled)), default=None)
             self.label_marks |= part.label_marks
+            self.listed_labels |= part.listed_labels
+            self.findings.include(part.findings)
             self._spell(part._spellings)
             for own, other in zip([self.labels, *self._words], [part.labels, *part._words], strict=True):
                 own.add(other.distinct())
@@ -114,7 +124,7 @@ class TableSummary:
 
     def _spell(self, spellings: dict[float, str]) -> None:
         if len(self._spellings) < MAX_SPELLINGS:
-            self._spellings = spellings | self._spellings
+            self._spellings |= {key: min(word, self._spellings.get(key, word)) for key, word in spellings.items()}
 
     def encoding(self, plan: Plan) -> Encoding:
         """Return the encoding for these rows."""
@@ -130,4 +140,5 @@ class TableSummary:
                 columns.append(replace(column, mean=total / (count << _UNIT_BITS), has_gaps=count < self.n_rows))
         spellings = tuple(sorted(self._spellings.items())) if len(self._spellings) < MAX_SPELLINGS else ()
         names: dict[str, Any] = {role: one.name for role in ("target", *ROLES) if (one := getattr(plan, role))}
-        return Encoding(tuple(columns), plan.decimal, plan.missing, spellings, **names)
+        marks = {column.name: column.missing for column in plan.columns()[len(plan.features) :] if column.missing}
+        return Encoding(tuple(columns), plan.decimal, plan.missing, spellings, other_marks=marks, **names)

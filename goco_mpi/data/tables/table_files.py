@@ -27,6 +27,10 @@ class TableFiles(BlockFiles):
     index : sequence of str
         Columns that hold the row index of pandas.
     decimal : str
+        With which numbers are parsed. The reader of the table sets it.
+    separator : str or None
+    may_have_commas : bool
+        Whether the first rows of text may have decimal commas. `first_rows` then returns text, unless it is wide.
     notices : list of str
         Guesses about the form of the files that the user should know.
     """
@@ -36,6 +40,8 @@ class TableFiles(BlockFiles):
     has_header = True
     index: Sequence[str] = ()
     decimal = "."
+    separator: str | None = None
+    may_have_commas = False
     notices: list[str]
 
     @abstractmethod
@@ -48,7 +54,11 @@ class TableFiles(BlockFiles):
 
     @abstractmethod
     def first_rows(self, names: Sequence[str]) -> dict[str, Any]:
-        """Return some values of columns, from which their kinds follow. Typed numbers may come without rows."""
+        """Return some values of columns, which propose their kinds. Typed numbers may come without rows."""
+
+    def has_padding(self, content: Any) -> bool:
+        """Return whether a block may have numbers with leading zeros, which a reader of numbers would lose."""
+        return False
 
     def names(self, file: int = 0) -> Names:
         """Return the names of the columns of a file, with those in the names of its directories."""
@@ -69,12 +79,12 @@ class TableFiles(BlockFiles):
             for name, place in places.items()
         }
 
-    def check_names(self, file: int) -> None:
+    def check_names(self, file: int, left_out: Sequence[str] = ()) -> None:
         """Check that a file has the same columns as the first, apart from unused ones."""
         if self.config.columns:
             return
         first, own = ({folded(name): name for name in self.names(one).all} for one in (0, file))
-        unused = {folded(name) for name in (*self.config.ignore, *self.index)}
+        unused = {folded(name) for name in (*self.config.ignore, *self.index, *left_out)}
         differing = sorted((first.keys() ^ own.keys()) - unused)
         if differing := [name for name in differing if not name.startswith(("__index_level_", "unnamed: "))]:
             raise InputError(

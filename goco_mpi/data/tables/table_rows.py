@@ -15,9 +15,12 @@ from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts, whole
 from goco_mpi.data.tables.cells import Array, Words
 from goco_mpi.data.tables.columns import Column, Plan
+from goco_mpi.data.tables.evidence import Findings
 
 MAX_SPELLINGS = 4096
 """Numbers as labels are printed as they were written if there are at most so many."""
+_LAST_DAY = 2932896.0
+"""9999-12-31. Its last microseconds are rounded up to its end."""
 
 
 class Targets(NamedTuple):
@@ -31,13 +34,15 @@ class Targets(NamedTuple):
 class Unlabelled(NamedTuple):
     """The rows that were skipped for lack of a target: their number, the first one, and the marks such as NA.
 
-    ``doubtful`` has the usual marks that stand among words, and may therefore be the names of classes.
+    ``doubtful`` has the usual marks that stand among words, and may therefore be the names of classes. ``listed``
+    has the values that only a list of marks for all columns has made gaps.
     """
 
     n_rows: int
     row: int
     mark: str
     doubtful: frozenset[str]
+    listed: frozenset[str]
 
 
 @dataclass(eq=False)
@@ -60,6 +65,8 @@ class TableRows(Parsed):
         The text of targets that are few whole numbers.
     positions : ndarray or None
         Replaces ``categories`` when the rows are first encoded.
+    findings : Findings or None
+        The evidence of the block, until a summary has taken it.
     """
 
     numbers: NDArray[Any]
@@ -71,24 +78,33 @@ class TableRows(Parsed):
     unlabelled: Unlabelled | None = None
     spellings: dict[float, str] = field(default_factory=dict)
     positions: NDArray[np.int32] | None = None
+    findings: Findings | None = None
 
 
-def convert(table: Mapping[str, Any], plan: Plan, dtype: Any) -> TableRows:
+def convert(table: Mapping[str, Any], plan: Plan, dtype: Any, text: Mapping[str, Words] | None = None) -> TableRows:
     """Convert Arrow columns. Rows without a target, or with a target and weight or exposure 0, are skipped.
+
+    ``text`` has the words of those columns for which they are already known.
 
     Raises
     ------
     CellError
-        If a cell does not fit the kind of its column. The column is a fourth argument then.
+        If a cell does not fit the kind of its column. The names of such columns are a fourth argument then.
     """
-    n_lines = len(next(iter(table.values())))
-    targets, kept, unlabelled, spellings = _targets(table, plan)
+    n_lines, text = len(next(iter(table.values()))), text or {}
+    targets, kept, unlabelled, spellings = _targets(table, plan, text)
     rows, n_rows = (slice(None), n_lines) if kept is None else (kept, len(kept))
     numeric = [column for column in plan.features if column.kind != "category"]
     numbers = returnable((len(numeric), n_rows), dtype)
     with np.errstate(over="ignore", invalid="ignore"):
+        errors = []
         for place, column in enumerate(numeric):
-            numbers[place] = numbers_of(table[column.name], column, plan)[rows]
+            try:
+                numbers[place] = numbers_of(table[column.name], column, plan, text.get(column.name))[rows]
+            except CellError as error:
+                errors.append(error.args)
+        if errors:
+            raise CellError(*errors[0][:3], [name for error in errors for name in error[3]])
         sums, counts = numbers.sum(axis=1, dtype=np.float64), np.full(len(numeric), n_rows)
         for place in np.flatnonzero(~np.isfinite(sums)).tolist():
             _check_finite(numbers[place], numeric[place], kept)
@@ -97,7 +113,11 @@ def convert(table: Mapping[str, Any], plan: Plan, dtype: Any) -> TableRows:
             counts[place] -= np.count_nonzero(gaps)
     codes, categories = returnable((len(plan.features) - len(numeric), n_rows), np.int32), []
     for place, column in enumerate(column for column in plan.features if column.kind == "category"):
-        found = cells.categories_of(table[column.name], plan.missing)
+        values = table[column.name]
+        if column.n_digits < 0 and cells.typed_kind(values.type) == "number" and values.null_count < len(values):
+            rule = f": column {column.name!r} must hold its codes as text, as numbers lose their zeros. Got numbers"
+            raise CellError(rule, 0, ".")
+        found = cells.categories_of(text.get(column.name) or cells.words_of(values), plan.word_marks(column))
         codes[place] = found.codes[rows]
         categories.append(Words(codes[place], found.words))
     used = [words.used() for words in categories]
@@ -106,16 +126,18 @@ def convert(table: Mapping[str, Any], plan: Plan, dtype: Any) -> TableRows:
     )
 
 
-def numbers_of(values: Any, column: Column, plan: Plan) -> Array:
+def numbers_of(values: Any, column: Column, plan: Plan, text: Words | None = None) -> Array:
     """Return a column that is no category as numbers, with NaN for missing values."""
-    array = whole(values)
+    array, marks = values if text else whole(values), plan.marks(column)
     kind = cells.typed_kind(array.type)
     if kind == column.kind or {kind, column.kind} == {"number", "boolean"}:
         numbers = cells.typed_numbers(array)
+    elif kind == "other":
+        raise _wrong_word(column, 0, str(array.type))
     else:
-        codes, words = cells.words_of(array, cells.NO_NUMBER + plan.missing)
+        codes, words = cells.without(text or cells.words_of(array), cells.NO_NUMBER + marks)
         if column.kind == "date":
-            numbers = cells.read_dates(words, column.date_format)
+            numbers = cells.read_dates(words, column.date_format, column.first_year)
         elif column.kind in ("number", "boolean"):
             numbers = cells.read_numbers(words, plan.decimal)
         else:
@@ -123,10 +145,56 @@ def numbers_of(values: Any, column: Column, plan: Plan) -> Array:
         if (wrong := (np.isnan(numbers) & ~cells.among(words, ("",)))[codes]).any():
             row = int(wrong.argmax())
             raise _wrong_word(column, row, words[int(codes[row])].as_py())
+        if column.name in plan.ungrouped:
+            _check_ungrouped(Words(codes, words), column, plan.decimal)
         numbers = numbers[codes]
-    if plan.missing and column.kind == "number":
-        return np.where(np.isin(numbers, cells.read_numbers(texts(plan.missing), plan.decimal)), np.nan, numbers)
+    if marks and column.kind in ("number", "date"):
+        return np.where(_is_marked(numbers, array.type, column, plan), np.nan, numbers)
     return numbers
+
+
+def marked_numbers(marks: tuple[str, ...], decimal: str) -> Array:
+    """Return the numbers among marks for missing values, also as float32 has rounded them."""
+    found = cells.read_numbers(texts(marks), decimal)
+    found = np.where(np.isnan(found), cells.read_numbers(texts(marks), "."), found)
+    with np.errstate(over="ignore"):
+        rounded = found.astype(np.float32)
+    return np.concatenate([found, rounded[np.isfinite(rounded) & (rounded != 0)]])
+
+
+def marked_days(column: Column, marks: tuple[str, ...]) -> list[tuple[float, float]]:
+    """Return the first and the last time of each date among marks. A mark without a time stands for its whole day."""
+    days = cells.read_dates(texts(marks), column.date_format, column.first_year)
+    days = np.where(np.isnan(days), cells.read_dates(texts(marks), column.date_format.split(" %H")[0]), days)
+    return [
+        (day, day if ":" in mark else day + 1 if day == _LAST_DAY else float(np.nextafter(day + 1, day)))
+        for mark, day in zip(marks, days.tolist(), strict=True)
+        if day == day
+    ]
+
+
+def _is_marked(numbers: Array, kind: Any, column: Column, plan: Plan) -> NDArray[np.bool_]:
+    if column.kind == "number":
+        marks = marked_numbers(plan.marks(column), plan.decimal)
+        with np.errstate(over="ignore"):
+            return np.isin(numbers, marks.astype(np.float16) if kind == pa.float16() else marks)
+    found = np.zeros(len(numbers), bool)
+    for first, last in marked_days(column, plan.marks(column)):
+        found |= (first <= numbers) & (numbers <= last)
+    return found
+
+
+def _check_ungrouped(text: Words, column: Column, decimal: str) -> None:
+    if cells.has_character(text.words, mark := "," if decimal == "." else "."):
+        wrong = (cells.matching(text.words, cells.UNCLEAR) & cells.matching(text.words, f"[{mark}]"))[text.codes]
+        if wrong.any():
+            row = int(wrong.argmax())
+            raise CellError(
+                f": column {column.name!r} has {text.words[int(text.codes[row])].as_py()!r}",
+                row,
+                f", whose {mark!r} may be the decimal mark or separate thousands. Set data.decimal = ',' or '.'.",
+                [column.name],
+            )
 
 
 def _wrong_word(column: Column, row: int, word: str) -> CellError:
@@ -137,7 +205,7 @@ def _wrong_word(column: Column, row: int, word: str) -> CellError:
         f": column {column.name!r} must hold {'durations' if column.kind == 'duration' else what}. Got {word[:60]!r}",
         row,
         f". Correct it, or name this text in data.missing, or the column in data.categories or data.ignore.{advice}",
-        column,
+        [column.name],
     )
 
 
@@ -161,35 +229,38 @@ def blank_rows(table: Mapping[str, Any], rows: NDArray[np.intp]) -> NDArray[np.i
 
 
 def _targets(
-    table: Mapping[str, Any], plan: Plan
+    table: Mapping[str, Any], plan: Plan, text: Mapping[str, Words]
 ) -> tuple[Targets, NDArray[np.intp] | None, Unlabelled | None, dict[float, str]]:
     """Return the attributes ``targets``, ``kept``, ``unlabelled`` and ``spellings`` of `TableRows`."""
     if plan.target is None:
         return Targets(offsets=offsets_in(table, plan)), None, None, {}
     array, spellings, unlabelled, weights = whole(table[plan.target.name]), {}, None, None
     values: Array | Words
+    marks, own = plan.marks(plan.target), text.get(plan.target.name)
     if plan.target.kind == "category":
-        values = cells.words_of(array, plan.no_label + plan.missing)
+        values = cells.without(own or cells.words_of(array), plan.no_label + marks)
         skipped = cells.among(values.words, ("",))[values.codes]
     else:
-        values = numbers_of(array, plan.target, plan)
+        values = numbers_of(array, plan.target, plan, own)
         _check_finite(values, plan.target)
         skipped = np.isnan(values)
         if cells.typed_kind(array.type) != "number" and (skipped | (values == np.round(values))).all():
-            words = cells.words_of(array).words[:MAX_SPELLINGS]
+            words = (own or cells.words_of(array)).words[:MAX_SPELLINGS]
             pairs = zip(cells.read_numbers(words, plan.decimal).tolist(), words.to_pylist(), strict=True)
-            spellings = {number: word for number, word in reversed(list(pairs)) if number == number}
+            spellings = dict(sorted((pair for pair in pairs if pair[0] == pair[0]), reverse=True))
     if skipped.any():
         lacking = skipped.copy()
         lacking[blank_rows(table, np.flatnonzero(skipped))] = False
         if lacking.any():
             row = int(lacking.argmax())
             mark = None if pa.types.is_null(array.type) else array[row].as_py()
-            marks = cells.words_of(array, plan.missing).used().to_pylist() if isinstance(values, Words) else []
-            doubtful = frozenset(plan.no_label).intersection(marks) - {""}
-            unlabelled = Unlabelled(int(lacking.sum()), row, "" if mark is None else str(mark), doubtful)
+            found = frozenset(cells.words_of(take(array, np.flatnonzero(lacking))).used().to_pylist())
+            usual = {"", *(plan.no_label if isinstance(values, Words) else cells.NO_NUMBER)}
+            doubtful = found.intersection(usual).difference(marks, [""]) if isinstance(values, Words) else frozenset()
+            listed = found.difference(usual, cells.NO_NUMBER) if plan.missing else frozenset()
+            unlabelled = Unlabelled(int(lacking.sum()), row, "" if mark is None else str(mark), doubtful, listed)
     if plan.weights is not None:
-        weights = numbers_of(table[plan.weights.name], plan.weights, plan)
+        weights = numbers_of(table[plan.weights.name], plan.weights, plan, text.get(plan.weights.name))
         if (wrong := ~(skipped | (np.isfinite(weights) & (weights >= 0.0)))).any():
             rule = f": the weights in column {plan.weights.name!r} must be finite numbers that are not negative"
             raise CellError(f"{rule}. Got {weights[wrong][0]}", int(wrong.argmax()), ".")

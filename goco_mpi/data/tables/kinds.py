@@ -1,0 +1,283 @@
+"""The rules by which evidence decides the kind of a column, the form of its dates, and the decimal mark."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from goco_mpi.config.schema import DataConfig
+from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.arrays import take, texts
+from goco_mpi.data.tables.columns import IDENTIFIER, Column, listed
+from goco_mpi.data.tables.evidence import Evidence
+
+MAX_MISTAKES = 3
+"""Different words among numbers or dates that are taken for mistakes."""
+MAX_CODES = 12
+"""Numbers beside words are the names of categories (1, 2, "more") if there are at most so many different ones."""
+CODE_DIGITS = 3
+"""Numbers with leading zeros are codes if all have at least so many digits. Shorter ones may be months or hours."""
+MAX_YEARS = 80
+"""Years of two digits that span more have probably got the wrong century."""
+
+_DAYS = (
+    *(
+        f"{order}{year}"
+        for order in ("%d/%m/", "%m/%d/", "%d-%m-", "%m-%d-", "%d.%m.", "%d-%b-", "%d/%b/", "%d%b")
+        for year in ("%Y", "%y")
+    ),
+    *("%Y/%m/%d", "%Y.%m.%d", "%d %b %Y", "%d %B %Y", "%b %d, %Y", "%B %d, %Y"),
+)
+_TIMES = (
+    *(" %H:%M", " %H:%M:%S", " %H:%M:%S.%f", " %H:%M:%S%z", " %H:%M:%S %z", " %I:%M %p", " %I:%M:%S %p"),
+    *(" %I:%M:%S.%f %p", ":%H:%M:%S", ":%H:%M:%S.%f", ":%H:%M:%S %z"),
+)
+_MONTHS = ("%Y-%m", "%Y/%m", "%m/%Y", "%b %Y", "%B %Y", "%b-%Y")
+_LIKE_DATE = r"^(\d+[-/ ]\w+[-/ ]\d\d|\d\d+\.\d\d\.\d\d|\d+\.\d+\.\d{4}|\w+ \d+, \d{4}|\d\d?[A-Za-z]{3}\d\d)"
+_LIKE_MONTH = r"^((19|20)\d\d[-/]\d\d|(\d\d/|[A-Za-z]+[- ])(19|20)\d\d)$"
+_LIKE_NUMBER = r"^[-+(]?\p{Sc}? ?\p{Nd}[\p{Nd}.,]*( ?[%\p{Sc}]|[-)]| [\pL°/]{1,4})?$"
+_SERIAL = re.compile(r"(?i:(.*[_ .])?(no|nr|number|key)\.?)|.*[a-z](No|Nr|Number|Key)|.*#")
+
+
+class Verdict(NamedTuple):
+    """The reading of a column, with a doubt about it and the keys that settle the doubt."""
+
+    column: Column
+    doubt: str = ""
+    advice: str = ""
+    is_refused: bool = False
+
+
+class Rules(NamedTuple):
+    """The facts about a column that its cells do not show.
+
+    Attributes
+    ----------
+    config : DataConfig
+    decimal : str
+    is_typed : bool
+        Whether the writer could have stored numbers. Text of digits is then a code.
+    fixed : str or None
+        The kind that a key has set.
+    is_target : bool
+    """
+
+    config: DataConfig
+    decimal: str
+    is_typed: bool
+    fixed: str | None = None
+    is_target: bool = False
+
+
+def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
+    """Return the kind of a column.
+
+    A few words among numbers or dates do not make it a category: reading then refuses these words.
+    """
+    typed, fixed = +evidence.types, rules.fixed
+    if "other" in typed:
+        return Verdict(Column(name, "other"))
+    if fixed in ("number", "category") or (not fixed and "category" in typed):
+        return Verdict(Column(name, fixed or "category"))
+    if rules.is_target and not fixed and (labels := _as_labels(name, evidence, rules)):
+        return labels
+    if fixed or "date" in typed:
+        return _as_dates(name, evidence.words.read()[0], rules, is_sure=True) or Verdict(Column(name, "date"))
+    if not evidence.words.n_rows or "duration" in typed:
+        usual = "category" if "category" in evidence.types else "empty"
+        return Verdict(Column(name, next((kind for kind in ("duration", "number", "boolean") if kind in typed), usual)))
+    words, counts = evidence.words.read()
+    is_number = ~np.isnan(cells.read_numbers(words, rules.decimal))
+    if is_number.all():
+        if not rules.is_target and cells.has_only_digits(words):
+            return _of_digits(name, words.to_pylist(), evidence, rules)
+        return Verdict(Column(name, "boolean" if cells.among(words, cells.TRUE + cells.FALSE).any() else "number"))
+    if not typed and (dates := _as_dates(name, words, rules)):
+        return dates
+    is_like, n_typed = is_number | cells.matching(words, _LIKE_NUMBER), typed.total()
+    n_like, n_words = int(is_like.sum()) + len(evidence.numbers.read()[0]), int((~is_like).sum())
+    one_mistake = counts[~is_number].sum() == 1 and (is_number.any() or n_typed)
+    if one_mistake or (n_like > MAX_CODES and n_words <= max(MAX_MISTAKES, n_like // 20)):
+        return Verdict(Column(name, "number"))
+    if n_typed or 2 * counts[is_like].sum() > counts.sum() or n_like > max(MAX_CODES, n_words):
+        word = words[int((is_like if n_words else is_number).argmin())].as_py()
+        return Verdict(
+            Column(name, "category"),
+            f"is read as categories, as {word[:60]!r} is not a number",
+            "If that marks a missing number, name it in data.missing.",
+        )
+    return Verdict(Column(name, "category"))
+
+
+def _of_digits(name: str, words: list[str], evidence: Evidence, rules: Rules) -> Verdict:
+    """Return whether digits are codes or numbers."""
+    as_numbers, as_codes = "Or name it in data.numbers.", "If it holds codes, name it in data.categories."
+    # A reader such as pandas leaves numbers as text if it does not know their mark for gaps.
+    odd = sorted(mark for mark in evidence.marks if mark not in cells.NO_WORD and not mark.lstrip("-").isdigit())
+    is_text = rules.is_typed and not +evidence.types
+    if is_text and not odd:
+        return Verdict(Column(name, "category"), "stores digits as text, and is read as categories", as_numbers)
+    if padded := [word for word in words if word[0] == "0" and len(word) > 1]:
+        doubt = f"has leading zeros, as in {padded[0][:60]!r}, and is read as"
+        if min(map(len, words)) >= CODE_DIGITS or _merged(words):
+            return Verdict(Column(name, "category"), f"{doubt} categories", as_numbers)
+        return Verdict(Column(name, "number"), f"{doubt} numbers", as_codes)
+    if is_text:
+        return Verdict(Column(name, "number"), f"has digits beside {listed(odd)}, and is read as numbers", as_codes)
+    if max(map(len, words)) > 15 and 2 * evidence.words.n_different() <= evidence.words.n_rows:
+        return Verdict(Column(name, "number"), "has more than 15 digits, and is read as rounded numbers", as_codes)
+    return Verdict(Column(name, "number"))
+
+
+def _merged(digits: list[str]) -> list[str]:
+    """Return two words that differ only in leading zeros, if there are any."""
+    seen: dict[str, str] = {}
+    return next(([other, word] for word in digits if (other := seen.setdefault(word.lstrip("0"), word)) != word), [])
+
+
+def _as_labels(name: str, evidence: Evidence, rules: Rules) -> Verdict | None:
+    """Return a target as words if it is typed text, or if numbers would lose some of its labels."""
+    column, sample = Column(name, "category"), evidence.words if evidence.words.n_rows else evidence.numbers
+    marks = {mark for mark in evidence.marks if mark}
+    if rules.is_typed and not +evidence.types and (marks or sample.n_rows):
+        return Verdict(column)
+    if not sample.n_rows:
+        named = marks.intersection(cells.NO_NUMBER).difference(cells.NO_LABEL, rules.config.marks_of_all)
+        return Verdict(column) if len(named) > 1 and not +evidence.types else None  # such as "none" and "missing"
+    words = sample.read()[0].to_pylist()
+    if not all(re.fullmatch(r"-?[0-9]{1,300}", word) for word in words):
+        return None
+    advice, padded = "Or name it in data.numbers.", [word for word in words if word[0] == "0" and len(word) > 1]
+    if pair := _merged(words) or (padded[:1] if not sample.is_whole and len(set(map(len, words))) > 1 else []):
+        return Verdict(column, f"is read as words, as leading zeros distinguish labels such as {listed(pair)}", advice)
+    long = [word for word in words if abs(int(word)) >= cells.EXACT]
+    if long and 2 * sample.n_different() <= sample.n_rows:
+        return Verdict(column, f"is read as words, as labels such as {long[0][:60]} are too long for numbers", advice)
+    return None
+
+
+def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Verdict | None:
+    """Return the reading of words as dates, if most are."""
+    given, first_year = rules.config.date_format, rules.config.first_year
+    forms = [given] if given and rules.fixed else _date_formats(words, given, with_months=not rules.is_target)
+    if not forms:
+        return None
+    form = forms[0]
+    column = Column(name, "date", form, first_year=first_year if first_year and "%y" in form else cells.FIRST_YEAR)
+    days = cells.read_dates(words, form, column.first_year)
+    is_date, others = np.isfinite(days), np.flatnonzero(np.isnan(days))
+    if len({one[:2] for one in forms}) > 1:
+        doubt = (
+            f"has dates such as {words[int(is_date.argmax())].as_py()!r}, in which the day or the month may come first"
+        )
+        return Verdict(column, doubt, f"Set data.date_format = {forms[0]!r} or {forms[1]!r}.", is_refused=True)
+    if not is_sure and len(others) > (0 if form in _MONTHS else MAX_MISTAKES):
+        doubt = f"is read as categories, as {words[int(others[0])].as_py()[:60]!r} is not a date in the form {form}"
+        return Verdict(Column(name, "category"), doubt)
+    if "%y" in form and not first_year and is_date.any():
+        first, last = int(np.nanargmin(days)), int(np.nanargmax(days))
+        read = (f"{words[at].as_py()!r} as {np.datetime64(int(days[at] // 1), 'D')}" for at in sorted({first, last}))
+        is_refused = bool(days[last] - days[first] > MAX_YEARS * 365.25)
+        doubt = f"has years of two digits, which {'would be' if is_refused else 'are'} read from 1969 to 2068: "
+        advice = "Set data.first_year to the first of the hundred years that are meant."
+        return Verdict(column, doubt + ", ".join(read), advice, is_refused)
+    return Verdict(column)
+
+
+def _date_formats(words: Any, given: str | None, with_months: bool) -> list[str]:
+    """Return the formats in which the most words are dates, if these are more than half."""
+    if not len(words):
+        return []
+    are_months = with_months and cells.matching(words, _LIKE_MONTH).mean() > 0.5 and not _are_seasons(words)
+    if given is None and not are_months and cells.matching(words, _LIKE_DATE).mean() <= 0.5:
+        return []
+    is_iso = np.isfinite(cells.read_dates(words, cells.ISO))
+    if given:
+        n_dates = np.isfinite(cells.read_dates(words, given)).sum()
+        if 2 * n_dates > len(words) and (n_dates > is_iso.sum() or given.startswith("%Y-%d")):
+            return [given]
+    rest = np.flatnonzero(~is_iso)
+    some = take(words, rest[:: max(1, len(rest) // 12)]).to_pylist()
+    characters, counts = set("".join(some)), {}
+    for form in _MONTHS if are_months else [day + time for day in _DAYS for time in ("", *_TIMES)] if some else ():
+        if set(re.sub("%.", "", form)) <= characters and np.isfinite(cells.read_dates(texts(some), form)).any():
+            counts[form] = int(np.isfinite(cells.read_dates(words, form)).sum())
+    counts = counts or {cells.ISO: int(is_iso.sum())}
+    return [form for form, count in counts.items() if count == max(counts.values()) > len(words) / 2]
+
+
+def _are_seasons(words: Any) -> bool:
+    """Return whether words are like 2010-11 and 2011-12."""
+    pairs = [re.fullmatch(r"\d\d(\d\d).(\d\d)", word) for word in words.to_pylist()]
+    return all(pair and (int(pair[1]) + 1) % 100 == int(pair[2]) for pair in pairs)
+
+
+class Vote(NamedTuple):
+    """The evidence for the decimal mark of a table.
+
+    Attributes
+    ----------
+    n_points, n_commas : int
+        Different words that are numbers only with this decimal mark.
+    has_commas : bool
+        Whether any number has a comma.
+    unclear : dict of str to list of str
+        For columns that do not show their decimal mark: words such as 1,234 and 1.234.
+    """
+
+    n_points: int
+    n_commas: int
+    has_commas: bool
+    unclear: dict[str, list[str]]
+
+    def mark(self, usual: str) -> str:
+        """Return the mark with which more words are numbers."""
+        return usual if self.n_points == self.n_commas else "." if self.n_points > self.n_commas else ","
+
+
+def vote(evidence: Mapping[str, Evidence]) -> Vote:
+    """Return the evidence for the decimal mark in those of some columns that mostly hold numbers as text."""
+    n_points, n_commas, has_commas, unclear = 0, 0, False, {}
+    for name, one in evidence.items():
+        if not one.words.n_rows or one.types["category"]:
+            continue
+        words = one.words.read()[0]
+        if not (cells.has_character(words, ".") or cells.has_character(words, ",")):
+            continue
+        point, comma = (cells.matching(words, cells.NUMBER[mark]) for mark in ".,")
+        if (point | comma).mean() > 0.5:
+            n_points, n_commas = n_points + int((point & ~comma).sum()), n_commas + int((comma & ~point).sum())
+            has_commas = has_commas or cells.has_character(take(words, np.flatnonzero(point | comma)), ",")
+            if (point == comma).all():
+                unclear[name] = take(words, np.flatnonzero(cells.matching(words, cells.UNCLEAR))).to_pylist()
+    return Vote(n_points, n_commas, has_commas, {name: words for name, words in unclear.items() if words})
+
+
+def is_identifier(column: Column, evidence: Evidence) -> bool:
+    """Return whether a column only identifies the rows: by its name, or as words that hardly repeat."""
+    is_named = bool(IDENTIFIER.fullmatch(column.name.strip()))
+    if not evidence.n_rows or not (column.kind == "category" or (column.kind == "number" and is_named)):
+        return False
+    if column.kind == "number":
+        samples = (evidence.words, evidence.numbers)
+        if any((cells.read_numbers(one.read()[0], ".").clip(-1e18, 1e18) % 1 > 0).any() for one in samples):
+            return False
+        if column.name == "Unnamed: 0":
+            return True
+    n_different = evidence.words.n_different() + evidence.numbers.n_different()
+    return n_different >= 0.95 * evidence.n_rows and (is_named or evidence.n_rows >= 10)
+
+
+def is_serial(name: str, evidence: Evidence) -> bool:
+    """Return whether whole numbers are all different, and have a name such as policy_no or too small a range for that.
+
+    Such a column may number the rows, but it may also be the year of a time series.
+    """
+    words, counts = evidence.numbers.read()
+    numbers = cells.read_numbers(words, ".").clip(-1e18, 1e18)
+    if evidence.numbers.n_rows < 20 or counts.max() > 1 or (numbers % 1 > 0).any():
+        return False
+    return bool(_SERIAL.fullmatch(name.strip()) or np.ptp(numbers) < evidence.numbers.n_rows * len(numbers) / 20)

@@ -1,0 +1,433 @@
+"""The reading of a table's columns, for files and frames alike.
+
+The first rows propose a `Plan`. Each block is converted by it, and gives evidence for the columns in which that is
+cheap. If a cell does not fit or raises a doubt, all cells of its column are examined as text. The rows are converted
+again until the plan is the one that follows from the evidence of all rows.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Literal
+
+import numpy as np
+from msgspec.structs import replace
+
+from goco_mpi.config.data_source import NO_TARGET
+from goco_mpi.config.schema import DataConfig
+from goco_mpi.data.tables import cells, kinds
+from goco_mpi.data.tables.arrays import of_numpy, texts, whole
+from goco_mpi.data.tables.columns import IDENTIFIER, Column, Names, Plan, choose, listed, marks_by_column, similar
+from goco_mpi.data.tables.encoding import Encoding, n_digits_of
+from goco_mpi.data.tables.evidence import MAX_WORDS, Evidence, Findings
+from goco_mpi.data.tables.summary import TableSummary
+from goco_mpi.data.tables.table_rows import TableRows, convert, numbers_of
+from goco_mpi.errors import InputError
+
+Identifiers = Literal["keep", "drop", "drop beside words"]
+"""The use of columns that only identify rows or hold no single values. The last keeps them in a table of numbers."""
+COMPARED_WORDS = 2000
+"""Categories of a column among which a notice names two that hardly differ."""
+MAX_SERIALS = 1000
+"""Columns of numbers among which running numbers are looked for."""
+
+_OF_TYPE = {kind: Evidence(types=Counter([kind])) for kind in ("number", "boolean", "date", "duration", "other")}
+
+
+class MisfitError(InputError):
+    """Cells do not fit the plan. ``columns`` names their columns."""
+
+    def __init__(self, message: str, columns: Sequence[str] = ()) -> None:
+        super().__init__(message)
+        self.columns = columns
+
+
+class Reading:
+    """The used columns of a table, and the evidence for their kinds. All ranks have the same.
+
+    Parameters
+    ----------
+    config : DataConfig
+    names : Names
+    is_typed : bool
+        Whether the columns have types, apart from those in ``untyped``.
+    index, untyped : sequence of str
+        The columns of the index of pandas, and those from the names of directories.
+    identifiers : Identifiers
+    has_keys : bool
+        Whether the user can set keys of ``[data]``.
+
+    Attributes
+    ----------
+    target : str
+    plan : Plan
+    unused : list of str
+        Features that are left out by ``identifiers``.
+    voters : list of str
+        The columns that may show the decimal mark.
+    has_semicolons : bool
+        Whether these separate the cells, as is usual with decimal commas.
+    trusts_names_only : bool
+        Whether too few rows are read to know that words do not repeat.
+    """
+
+    has_semicolons = trusts_names_only = False
+
+    def __init__(
+        self,
+        config: DataConfig,
+        names: Names,
+        is_typed: bool,
+        index: Sequence[str] = (),
+        untyped: Sequence[str] = (),
+        identifiers: Identifiers = "keep",
+        has_keys: bool = True,
+    ) -> None:
+        self._config, self._subject, self._is_typed, self._untyped = config, names.subject, is_typed, set(untyped)
+        self._identifiers, self._has_keys = identifiers, has_keys
+        self._features, self.target, self._roles, self._fixed = choose(config, names, index)
+        self._own_marks, self._of_features = marks_by_column(config, names)
+        self.used = [*self._features, *[self.target] * (self.target != NO_TARGET), *self._roles.values()]
+        names.places(self.used)
+        ignored = {names.of_key("ignore", name) for name in config.ignore} | names.repeated
+        self.voters = [
+            name
+            for name in dict.fromkeys([*self.used, *(() if is_typed else names.all)])
+            if name not in ignored and self._fixed.get(name, "number") == "number" and not config.decimal
+        ]
+        self._named = {name for name in self._features if IDENTIFIER.fullmatch(name.strip())}
+        self._evidence: dict[str, Evidence] = {}
+        self._serials: dict[str, Evidence] = {}
+        self._known: set[str] = set()
+        self._examined: set[str] = set()
+        self._may_be_codes: set[str] = set()
+        self._grouped: set[str] = set()
+
+    def of_first_rows(self, table: Mapping[str, Any]) -> dict[str, Evidence]:
+        """Return the evidence of the first rows. Of typed values only the type counts."""
+        found = {}
+        for name, values in table.items():
+            kind = self._kind(name, values)
+            is_enough = kind in _OF_TYPE and name not in self._named
+            found[name] = _OF_TYPE[str(kind)] if is_enough else Evidence.of(values, kind, self._marks(name))
+            if not self._is_typed and name not in self._fixed and self._may_be_code(name, values, found[name]):
+                self._may_be_codes.add(name)
+        return found
+
+    def _may_be_code(self, name: str, values: Any, evidence: Evidence) -> bool:
+        """Return whether a leading zero in a later row would turn numbers into codes."""
+        if cells.typed_kind(values.type) != "number":
+            words = evidence.words.read()[0]
+            return cells.has_only_digits(words) and all(len(word) >= kinds.CODE_DIGITS for word in words.to_pylist())
+        numbers = cells.typed_numbers(whole(values))
+        numbers = numbers[(numbers < 10 ** (kinds.CODE_DIGITS - 1)) | (numbers != np.floor(numbers))]
+        if marks := self._marks(name):
+            numbers = numbers[~np.isin(numbers, cells.read_numbers(texts(marks), "."))]
+        return bool(np.isnan(numbers).all())
+
+    def propose(self, evidence: Mapping[str, Evidence]) -> None:
+        """Set the plan from the evidence of the first rows."""
+        self._evidence |= evidence
+        self._decide()
+
+    def settle(self, convert_all: Callable[[], TableSummary], examine: Callable[[list[str]], Findings]) -> TableSummary:
+        """Convert all rows by the plan that follows from all of them, and return their summary. Collective.
+
+        Parameters
+        ----------
+        convert_all : callable () -> TableSummary
+            Applies `rows_of` to all blocks. It raises `MisfitError` on all ranks for the first wrong cell.
+        examine : callable (names) -> Findings
+            Applies `findings_of` to these columns of all blocks.
+        """
+        self._answer((), examine)
+        while True:
+            plan = self.plan
+            try:
+                summary = convert_all()
+            except MisfitError as error:
+                empty = [column.name for column in plan.features if column.kind == "empty"]
+                self._answer([*error.columns, *empty] if error.columns else [], examine)
+                if self.plan == plan:
+                    raise InputError(str(error)) from None
+                continue
+            found = summary.findings
+            self._serials, self._grouped = found.of_all_rows(found.serials), found.grouped
+            self._learn(found.of_all_rows(found.evidence))
+            if not self._answer(found.doubts, examine) and self.plan == plan:
+                return summary
+
+    def confirm_unused(self, examine: Callable[[list[str]], Findings]) -> bool:
+        """Examine the columns that only a sample of blocks has shown as identifiers; return whether there are any."""
+        names = {name for name in self.unused if name in self._identifying} - self._examined
+        self._known -= names
+        return self._answer(names, examine)
+
+    def _answer(self, doubts: Iterable[str], examine: Callable[[list[str]], Findings]) -> bool:
+        """Examine the columns in doubt, and return whether there were any. Refuse those that stay ambiguous."""
+        has_examined = False
+        while names := sorted({*doubts, *self._in_doubt()} - self._known):
+            found = examine(names).evidence
+            self._examined.update(names)
+            self._learn({name: found.get(name) or Evidence() for name in names})
+            has_examined = True
+        vote = self._vote
+        if vote.has_commas and not (vote.n_points or vote.n_commas):
+            for name, word in ((name, word) for name, words in vote.unclear.items() for word in words if "," in word):
+                doubt = f"has numbers such as {word!r}, whose comma may be the decimal mark or separate thousands"
+                raise InputError(f"{self._subject}: {self._text(name, doubt, _SET_DECIMAL)}")
+        for name, verdict in self._verdicts.items():
+            if verdict.is_refused:
+                raise InputError(f"{self._subject}: {self._text(name, verdict.doubt, verdict.advice)}")
+        return has_examined
+
+    def _in_doubt(self) -> list[str]:
+        """Return the columns of which some rows are not enough."""
+        names = [name for name, one in self._verdicts.items() if one.is_refused and one.column.kind != "other"]
+        is_unanimous = bool(self._vote.n_points) != bool(self._vote.n_commas)
+        return names + (self.voters if self._vote.has_commas and not is_unanimous else [])
+
+    def _learn(self, evidence: Mapping[str, Evidence]) -> None:
+        self._evidence |= {name: one for name, one in evidence.items() if name not in self._known}
+        self._known.update(evidence)
+        self._decide()
+
+    def _decide(self) -> None:
+        config, evidence = self._config, self._evidence
+        self._vote = vote = kinds.vote({name: evidence[name] for name in self.voters if name in evidence})
+        decimal = config.decimal or (vote.mark(".") if vote.has_commas else ".")
+        self._verdicts = {
+            name: self._verdict(name, decimal) for name in (*self._features, self.target) if name in evidence
+        }
+        features = [self._verdicts[name].column for name in self._features if name in evidence]
+        self._identifying = {
+            column.name
+            for column in features
+            if (column.kind == "category" or column.name in self._named)
+            and column.name not in self._fixed
+            and not config.columns
+            and kinds.is_identifier(column, self._counted(column.name))
+        }
+        self.unused = self._unused(features)
+        for name in self.unused:
+            del self._verdicts[name]
+        target = self._verdicts[self.target].column if self.target in self._verdicts else None
+        roles: dict[str, Any] = {key: self._marked(Column(name, "number")) for key, name in self._roles.items()}
+        self.plan = Plan(
+            tuple(column for column in features if column.name in self._verdicts),
+            target,
+            decimal=decimal,
+            missing=config.marks_of_all,
+            no_label=() if target and self._marks_are_classes(decimal) else cells.NO_LABEL,
+            **roles,
+        )
+        self._columns = {column.name: column for column in self.plan.columns()}
+
+    def _verdict(self, name: str, decimal: str) -> kinds.Verdict:
+        is_target, evidence = name == self.target, self._evidence[name]
+        rules = kinds.Rules(self._config, decimal, self._has_type(name), self._fixed.get(name), is_target)
+        if evidence.n_rows == 0 and evidence.types.total() == 1 and not rules.fixed:  # quickly, for wide tables
+            verdict = kinds.Verdict(Column(name, next(iter(+evidence.types))))
+        else:
+            verdict = kinds.infer(name, evidence, rules)
+        column = self._marked(verdict.column)
+        if is_target and column.kind in ("date", "other"):
+            doubt = f"must hold numbers or words. Got {'dates' if column.kind == 'date' else _OTHER}"
+            return kinds.Verdict(column, doubt, "Choose another target.", is_refused=True)
+        if column.kind == "other":
+            doubt = f"must hold real numbers, words or dates. Got {_OTHER}"
+            return kinds.Verdict(column, doubt, "Name it in data.ignore.", is_refused=True)
+        if column.kind == "category" and not is_target and (rules.is_typed or name in self._own_marks):
+            column = replace(column, kept_marks=cells.NO_WORD[1:])
+        return verdict if column is verdict.column else verdict._replace(column=column)
+
+    def _counted(self, name: str) -> Evidence:
+        """Return the evidence of the most rows about the different values of a column."""
+        return self._evidence[name] if name in self._known else self._serials.get(name) or self._evidence[name]
+
+    def _unused(self, features: list[Column]) -> list[str]:
+        found = self._identifying & self._named if self.trusts_names_only else self._identifying
+        unused = [column.name for column in features if column.kind == "other" or column.name in found]
+        has_only_numbers = all(column.kind in ("number", "boolean") for column in features)
+        is_dropping = self._identifiers == "drop" or (self._identifiers != "keep" and not has_only_numbers)
+        return unused if is_dropping and len(unused) < len(features) else []
+
+    @property
+    def has_named_classes(self) -> bool:
+        """Whether the target is in ``data.categories``. Among words, a mark such as NA is then a class."""
+        return self._fixed.get(self.target) == "category"
+
+    def _marks_are_classes(self, decimal: str) -> bool:
+        if self._is_typed or self.target in self._own_marks or not self.has_named_classes:
+            return self._is_typed or self.target in self._own_marks
+        free = kinds.infer(
+            self.target, self._evidence[self.target], kinds.Rules(self._config, decimal, False, None, True)
+        )
+        return free.column.kind not in ("number", "boolean")
+
+    def _has_type(self, name: str) -> bool:
+        return self._is_typed and name not in self._untyped
+
+    def _kind(self, name: str, values: Any) -> str | None:
+        """Return the kind that the type of some values fixes. The reader of text returns words as a dictionary."""
+        kind = cells.typed_kind(values.type)
+        return None if kind == "category" and not self._is_typed else kind
+
+    def _further_marks(self, name: str) -> tuple[str, ...]:
+        is_feature = name != self.target and name not in self._roles.values()
+        return self._own_marks.get(name, ()) + (self._of_features if is_feature else ())
+
+    def _marks(self, name: str) -> tuple[str, ...]:
+        return self._config.marks_of_all + self._further_marks(name)
+
+    def _marked(self, column: Column) -> Column:
+        marks = self._further_marks(column.name) if self._own_marks or self._of_features else ()
+        return replace(column, missing=marks) if marks else column
+
+    def wanted(self, has_padding: Callable[[], bool]) -> dict[str, bool]:
+        """Return `Plan.wanted` with the columns for evidence, given whether a block may have leading zeros."""
+        found = self.plan.wanted()
+        watched = [name for name in self._may_be_codes if found.get(name) and name not in self._known]
+        observed = [name for name in self.unused if name in self._identifying and name not in self._known]
+        return found | dict.fromkeys(observed + (watched if watched and has_padding() else []), False)
+
+    def findings_of(self, table: Mapping[str, Any]) -> Findings:
+        """Return the evidence of all columns of a block, in any thread."""
+        evidence = {name: Evidence.of(one, self._kind(name, one), self._marks(name)) for name, one in table.items()}
+        return Findings(len(next(iter(table.values()), ())), evidence)
+
+    def rows_of(self, table: Mapping[str, Any], dtype: Any) -> TableRows:
+        """Return the rows of a block with its findings, in any thread."""
+        found, text = Findings(len(next(iter(table.values())))), {}
+        for name, values in table.items():
+            kind, column = self._kind(name, values), self._columns.get(name)
+            if kind in (None, "category"):
+                text[name] = cells.words_of(values)
+            elif column and kind == column.kind and name != self.target:
+                continue
+            if self._needs_evidence(name, kind, values, text.get(name), found) and name not in self._known:
+                found.evidence[name] = Evidence.of(values, kind, self._marks(name), text.get(name))
+        rows = convert(table, self.plan, dtype, text)
+        values = rows.targets.values
+        if isinstance(values, np.ndarray) and max(values.max(initial=0), -values.min(initial=0)) >= cells.EXACT:
+            found.doubts.add(self.target)
+        for column in self._may_be_serial(rows):
+            numbers = numbers_of(table[column.name], column, self.plan, text.get(column.name))
+            is_whole = (numbers == np.floor(numbers)) & (np.abs(numbers) < 2.0**63)
+            if (is_whole | np.isnan(numbers)).all():
+                found.serials[column.name] = Evidence.of(of_numpy(numbers[is_whole].astype(np.int64)), "number", ())
+                found.serials[column.name].n_rows = found.n_rows
+        rows.findings = found
+        return rows
+
+    def _needs_evidence(
+        self, name: str, kind: str | None, values: Any, text: cells.Words | None, found: Findings
+    ) -> bool:
+        """Return whether a block gives the evidence of a column, and note its doubts."""
+        column = self._columns.get(name)
+        if column is None or column.kind in ("category", "empty") or (text is not None and column.kind != "number"):
+            is_other_type = column is not None and self._has_type(name) and column.kind not in ("category", "empty")
+            if is_other_type and values.null_count < len(values):
+                found.doubts.add(name)
+            return True
+        if text is None:
+            if kind != column.kind and values.null_count < len(values):
+                found.doubts.add(name)
+            return kind != column.kind
+        decimal, words = self.plan.decimal, text.words
+        if cells.has_character(words, "," if decimal == "." else "."):
+            if cells.matching(words, rf"\d[{',' if decimal == '.' else '.'}]\d\d\d").any():
+                found.grouped.add(name)
+            if not (self._config.decimal or self._vote.n_points or self._vote.n_commas):
+                found.doubts.add(name)
+        if self._has_type(name):
+            if values.null_count < len(values):
+                found.doubts.add(name)
+            return True
+        if (name == self.target or name in self._may_be_codes) and cells.padded(words).any():
+            found.doubts.add(name)
+        return name in found.doubts or (name == self.target and len(words) <= MAX_WORDS)
+
+    def _may_be_serial(self, rows: TableRows) -> list[Column]:
+        """Return the columns of numbers that have the name of an identifier, or begin with different whole numbers."""
+        if self._config.columns:
+            return []
+        numeric = [column for column in self.plan.features if column.kind != "category"]
+        first = np.sort(rows.numbers[:MAX_SERIALS, :64], axis=1)
+        is_exact = np.abs(first) < 2.0 ** np.finfo(first.dtype).nmant
+        may_be = (first == np.floor(first)).all(axis=1) & ((first[:, 1:] != first[:, :-1]) | ~is_exact[:, 1:]).all(
+            axis=1
+        )
+        places = set(np.flatnonzero(may_be).tolist())
+        return [
+            column
+            for place, column in enumerate(numeric)
+            if (place in places or column.name in self._named)
+            and column.kind == "number"
+            and column.name not in self._fixed
+        ]
+
+    def encoding(self, summary: TableSummary) -> Encoding:
+        """Return the encoding, given the result of `settle`."""
+        encoding, columns = summary.encoding(self.plan), []
+        for column in encoding.columns:
+            if column.kind == "category":
+                evidence = self._evidence[column.name]
+                kept = tuple(mark for mark in column.kept_marks if mark in evidence.marks)
+                n_digits = n_digits_of(evidence.words.read()[0].to_pylist()) if column.n_hashes else 0
+                column = replace(column, kept_marks=kept, n_digits=n_digits)
+            columns.append(column)
+        return replace(encoding, columns=tuple(columns), grouped=tuple(sorted(self._grouped)))
+
+    def notices(self, encoding: Encoding) -> list[str]:
+        """Return the doubts about the columns."""
+        found = [self._text(name, one.doubt, one.advice) for name, one in self._verdicts.items() if one.doubt]
+        found += self._decimal_notices()
+        used = {column.name for column in encoding.columns}
+        unfilled = [column.name for column in self.plan.features if column.name not in used]
+        if empty := [name for name in unfilled if not name.startswith("Unnamed: ")]:
+            found.append(f"no values in {listed(empty)}, so that it is not used.")
+        serials = {name for name, evidence in self._serials.items() if kinds.is_serial(name, evidence)}
+        if names := [
+            name for name in self._features if name in used and (name in self._identifying or name in serials)
+        ]:
+            advice = "name it in data.ignore" if self._has_keys else "remove it"
+            found.append(f"{listed(names)} is used as a feature. If it only identifies rows, {advice}.")
+        for column in encoding.categorical:
+            found += self._mark_notices(column)
+            found += similar(column.name, column.words[:COMPARED_WORDS], "categories")
+        return found
+
+    def _decimal_notices(self) -> list[str]:
+        """Return a notice if the size of some numbers rests on other columns, or on nothing."""
+        vote, decimal = self._vote, self.plan.decimal
+        for name, words in vote.unclear.items():
+            if name in self._columns and self._columns[name].kind == "number":
+                is_guess = self.has_semicolons and not (vote.n_points or vote.n_commas)
+                if words := [word for word in words if is_guess or decimal not in word]:
+                    value = cells.read_numbers(texts(words[:1]), decimal)[0]
+                    doubt = f"does not show its decimal mark, and {words[0]!r} is read as {value:g}"
+                    return [self._text(name, doubt, _SET_DECIMAL)]
+        return []
+
+    def _mark_notices(self, column: Column) -> list[str]:
+        """Return a notice if marks such as NA are categories of a typed column, or are merged in text."""
+        name, given = column.name, self._marks(column.name)
+        marks = [mark for mark in cells.NO_WORD if mark in self._evidence[name].marks and mark not in given]
+        if name in self._own_marks or not any(marks):
+            return []
+        if self._has_type(name):
+            doubt = f"has the text {listed(filter(None, marks))}, which is read as a category"
+            return [self._text(name, doubt, "If it marks a gap, name it in data.missing.")]
+        doubt = f"has {listed(marks)}, which are all read as gaps"
+        advice = "If one is a category, list only the others for this column in data.missing."
+        return [self._text(name, doubt, advice)] * (len(marks) > 1)
+
+    def _text(self, name: str, doubt: str, advice: str) -> str:
+        advice = advice if self._has_keys else "To change that, convert the column or remove it."
+        return f"column {name!r} {doubt}. {advice}".strip()
+
+
+_SET_DECIMAL = "Set data.decimal = ',' or '.'."
+_OTHER = "lists, records or bytes"
