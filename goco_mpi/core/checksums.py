@@ -20,7 +20,12 @@ HASHED_ROW_STEP = 61
 def of_rows(rows: WeightedRows) -> int:
     """Return a checksum of rows that does not depend on how the indices of CSR features are stored."""
     x = rows.features
-    return of_arrays([rows.targets, rows.weights, x if isinstance(x, np.ndarray) else x.data], of_pattern(x))
+    return of_arrays([*per_row(rows), x if isinstance(x, np.ndarray) else x.data], of_pattern(x))
+
+
+def per_row(rows: WeightedRows) -> list[NDArray[Any]]:
+    """Return the targets, the weights, and the offsets if there are any."""
+    return [rows.targets, rows.weights] + ([] if rows.offsets is None else [rows.offsets])
 
 
 def of_pattern(x: Features) -> int:

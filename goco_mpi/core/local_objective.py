@@ -189,7 +189,7 @@ class RowObjective(LocalObjective):
         return self.objective.loss_and_gradient(params, self.rows_of(shard), out)
 
     def _scores(self, params: Array, test: WeightedRows) -> tuple[float, int] | None:
-        scores = self.objective.scores(params, test.features, test.targets)
+        scores = self.objective.scores(params, test.features, test.targets, test.offsets)
         return None if scores is None else (float(scores.sum()), test.n_rows)
 
 
@@ -286,11 +286,9 @@ class ModelObjective(RowObjective):
         index = np.concatenate(
             [start + np.sort(rng.choice(size, drawn, replace=False, shuffle=False)) for size, drawn, start in pairs]
         )
-        rows = self.coded
+        rows = self.coded.chosen(index)
         scale = np.repeat([size / max(drawn, 1) for size, drawn, _ in pairs], sizes)
-        coded = WeightedRows(
-            rows.features[index], rows.targets[index], rows.weights[index] * scale, l2_weight=rows.l2_weight
-        )
+        coded = replace(rows, weights=rows.weights * scale)
         return ModelObjective(self.objective, coded, self.owned, sizes.tolist(), self.weights, self.test)
 
     def gradient_blocks(self, params: Array, out: Array, shard: int | None = None) -> Iterator[None]:

@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.core import vectors
 from goco_mpi.core.objectives import LeastSquares, Objective, WeightedRows
+from goco_mpi.core.objectives.offsets import offset_sums, typical_offset
 from goco_mpi.core.objectives.passes import GradientPass, moments
 from goco_mpi.core.random_streams import Purpose, stream
 from goco_mpi.core.slices import WHOLE, Slices
@@ -59,6 +60,8 @@ class Columns:
         Whether the last column is 1 in all rows, and has no penalty.
     shift : ndarray of shape (n_all,) or None
     target_shift : float
+        The part of the intercept that a point lacks. It is subtracted from the targets of a quadratic loss. For another
+        loss it is added to the offsets, so that the first intercept of a point is that of rows without offsets.
     constants : dict of int to float
         The value of each constant column that is left out.
     squares : ndarray like ``used``
@@ -248,7 +251,11 @@ class Problem:
             rows = replace(rows, shift=columns.shift[: rows.features.shape[1]])
             if found is not None and found.columns.shift is columns.shift:
                 rows.cache["matrix"] = found.rows.matrix
-        if columns.target_shift:
+        if rows.offsets is not None and self.objective.quadratic:  # large numbers then cancel only once
+            rows = rows.changed(targets=vectors.mapped(np.subtract, rows.targets, rows.offsets), offsets=None)
+        if columns.target_shift and rows.offsets is not None:
+            rows = rows.changed(offsets=rows.offsets + columns.target_shift)
+        elif columns.target_shift:
             rows = rows.changed(targets=vectors.mapped(lambda targets: targets - columns.target_shift, rows.targets))
         found = self._pieces[piece, fraction] = Piece(rows, columns, found)
         return found
@@ -363,6 +370,8 @@ def _moment_sum(problem: Problem, columns: Columns) -> Sum:
         rows, n_rows = found.rows, vectors.total(np.count_nonzero, found.rows.weights)
         weight, targets = vectors.total(np.sum, rows.weights), vectors.dot(rows.weights, rows.targets)
         numbers = [weight, targets, n_rows, rows.features.size, n_rows * (rows.features.dtype == np.float32)]
+        if rows.offsets is not None:
+            numbers = [*offset_sums(problem.objective, rows.weights, rows.offsets), *numbers]
         sums, vector = column_sums(rows).T, vectors.empty(2 * rows.matrix.n_columns + len(numbers))
         vectors.each(np.copyto, vector[: sums.size].reshape(sums.shape), sums)
         vector[sums.size :] = numbers
@@ -377,7 +386,8 @@ def _with_moments(problem: Problem, columns: Columns, total: Array) -> Columns:
     weight, targets, n_rows, n_entries, n_single = total[-5:].tolist()
     if not weight > 0.0:
         raise ArgumentError("sample_weight must have a value above 0. Got only zeros.")
-    means, squares = total[:-5:2] / weight, total[1:-5:2] / weight
+    end = 2 * len(columns.used)
+    means, squares, of_offsets = total[:end:2] / weight, total[1:end:2] / weight, total[end:-5]
     if error := _range_error(columns.used, means, squares, objective.strengths[:: objective.n_outputs]):
         raise ArgumentError(error)
     has_intercept = columns.used[-1:].tolist() == [columns.n_all - 1] and objective.penalty.is_free(-1)
@@ -397,6 +407,9 @@ def _with_moments(problem: Problem, columns: Columns, total: Array) -> Columns:
         kept &= ~is_constant
         columns = _without_shifts(columns, columns.used[is_constant].tolist())
     target_shift = targets / weight if has_intercept and objective.quadratic else 0.0
+    mean_target = targets / weight - target_shift
+    if has_intercept and len(of_offsets):
+        target_shift = -typical_offset(objective, of_offsets / weight)
     index = slice(None) if kept.all() else kept
     return replace(
         columns,
@@ -406,7 +419,7 @@ def _with_moments(problem: Problem, columns: Columns, total: Array) -> Columns:
         squares=squares[index],
         counts=columns.counts[index] if len(columns.counts) else columns.counts,
         weight=weight,
-        mean_target=targets / weight - target_shift,
+        mean_target=mean_target,
         n_rows=round(n_rows),
         n_entries=round(n_entries),
         resolution=float(np.finfo(np.float32).eps) if n_single else EPSILON,

@@ -121,7 +121,7 @@ class Simulation:
     def evaluate(self, stacked_params: Array) -> dict[str, float | None]:
         """Return loss, consensus distance and test score of parameters of shape (n_workers, n_params)."""
         problem, mean = self.problem, stacked_params.mean(axis=0)
-        scores = problem.objective.scores(mean, problem.test.features, problem.test.targets)
+        scores = problem.objective.scores(mean, problem.test.features, problem.test.targets, problem.test.offsets)
         return {
             "loss": problem.objective.loss(mean, self._pooled),
             "consensus_distance": metrics.consensus_distance(stacked_params),

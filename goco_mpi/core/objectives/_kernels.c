@@ -37,6 +37,7 @@ struct model {
     enum kind kind;
     const double *intercepts; /* one for each output, or NULL */
     double *intercept_gradient, *squares;
+    const double *offsets, *targets; /* NULL, or an offset for each row; a row is found by the place of its target */
 };
 
 /* Bytes of rows that are processed together: with parameters and gradient they fit into a cache of 32 KiB. */
@@ -114,10 +115,15 @@ static double of_losses(enum kind kind, double *z, const double *targets, const 
     return with_loss ? loss : 0.0;
 }
 
-/* The same for outputs without their intercepts. A row of weight 0 may have any values. */
+/* The same for outputs without their intercepts and offsets. A row of weight 0 may have any values. */
 static double residuals(const struct model *model, double *z, const double *targets, const double *weights,
                         Py_ssize_t n, Py_ssize_t n_classes, int with_loss)
 {
+    if (model->offsets) {
+        const double *offsets = model->offsets + (targets - model->targets);
+        for (Py_ssize_t i = 0; i < n; i++)
+            z[i] += offsets[i];
+    }
     for (Py_ssize_t k = 0; k < n_classes; k++) {
         const double intercept = model->intercepts ? model->intercepts[k] : 0.0;
         for (Py_ssize_t i = 0; i < n; i++)
@@ -289,15 +295,31 @@ static struct model model_of(int kind, const Py_buffer *params, const Py_buffer 
 {
     const int has = length(params) > n_coefficients;
     return (struct model){(enum kind)kind, has ? (double *)params->buf + n_coefficients : NULL,
-                          has && out ? (double *)out->buf + n_coefficients : NULL, NULL};
+                          has && out ? (double *)out->buf + n_coefficients : NULL, NULL, NULL, NULL};
+}
+
+/* Give a model the offsets of the rows with these targets, unless they are None. Return 0 after an error. */
+static int take_offsets(struct buffers *buffers, struct model *model, PyObject *offsets, const Py_buffer *targets)
+{
+    if (offsets == Py_None)
+        return 1;
+    const Py_buffer *view = take(buffers, offsets, "d", 1, 0);
+    if (view == NULL)
+        return 0;
+    if (length(view) != length(targets) || model->kind == SOFTMAX) {
+        PyErr_SetString(PyExc_ValueError, "offsets need one output, and one number for each row");
+        return 0;
+    }
+    model->offsets = view->buf, model->targets = targets->buf;
+    return 1;
 }
 
 static PyObject *dense(PyObject *module, PyObject *args)
 {
-    PyObject *features, *targets, *weights, *params, *out;
+    PyObject *features, *targets, *weights, *params, *out, *offsets = Py_None;
     int kind, with_loss, intercept = 0;
-    if (!PyArg_ParseTuple(args, "iOOOOOp|p", &kind, &features, &targets, &weights, &params, &out, &with_loss,
-                          &intercept))
+    if (!PyArg_ParseTuple(args, "iOOOOOp|pO", &kind, &features, &targets, &weights, &params, &out, &with_loss,
+                          &intercept, &offsets))
         return NULL;
     struct buffers buffers = {.n = 0};
     Py_buffer *x, *b, *c, *w, *g = NULL;
@@ -315,6 +337,8 @@ static PyObject *dense(PyObject *module, PyObject *args)
         return refuse(&buffers, "lengths of arrays do not fit");
     dense_function *function = type_of(x) == 'd' ? dense_double : dense_float;
     struct model model = model_of(kind, w, g, n_columns * n_outputs);
+    if (!take_offsets(&buffers, &model, offsets, b))
+        return give_back(&buffers, NULL);
     model.squares = moments ? (double *)g->buf + length(w) : NULL;
     double loss = 0.0, *gradient = g ? g->buf : NULL;
     int failed = 0;
@@ -349,11 +373,11 @@ static PyObject *dense_product(PyObject *module, PyObject *args)
 
 static PyObject *csr(PyObject *module, PyObject *args)
 {
-    PyObject *data, *indices, *indptr, *targets, *weights, *params, *out;
+    PyObject *data, *indices, *indptr, *targets, *weights, *params, *out, *offsets = Py_None;
     Py_ssize_t start, stop, n_columns;
     int kind, ones, with_loss, intercept = 0;
-    if (!PyArg_ParseTuple(args, "iOOOpnnnOOOOp|p", &kind, &data, &indices, &indptr, &ones, &start, &stop, &n_columns,
-                          &targets, &weights, &params, &out, &with_loss, &intercept))
+    if (!PyArg_ParseTuple(args, "iOOOpnnnOOOOp|pO", &kind, &data, &indices, &indptr, &ones, &start, &stop, &n_columns,
+                          &targets, &weights, &params, &out, &with_loss, &intercept, &offsets))
         return NULL;
     struct buffers buffers = {.n = 0};
     Py_buffer *x, *j, *p, *b, *c, *w, *g = NULL;
@@ -371,7 +395,9 @@ static PyObject *csr(PyObject *module, PyObject *args)
         (g && length(g) != length(w)) || length(j) != length(x) || j->itemsize != p->itemsize)
         return refuse(&buffers, "lengths of arrays do not fit");
     const Py_ssize_t n_outputs = length(w) / n_columns;
-    const struct model model = model_of(kind, w, g, (n_columns - intercept) * n_outputs);
+    struct model model = model_of(kind, w, g, (n_columns - intercept) * n_outputs);
+    if (!take_offsets(&buffers, &model, offsets, b))
+        return give_back(&buffers, NULL);
     double loss = 0.0;
     int failed;
     Py_BEGIN_ALLOW_THREADS
@@ -402,7 +428,7 @@ static PyObject *weigh(PyObject *module, PyObject *args)
     const Py_ssize_t n = length(&view[1]), n_outputs = length(&view[3]);
     if (length(&view[0]) != n * n_outputs || length(&view[2]) != n || length(&view[4]) != n_outputs || n_outputs < 1)
         return refuse(&buffers, "lengths of arrays do not fit");
-    const struct model model = {(enum kind)kind, view[3].buf, view[4].buf, NULL};
+    const struct model model = {(enum kind)kind, view[3].buf, view[4].buf, NULL, NULL, NULL};
     double loss = 0.0;
     Py_BEGIN_ALLOW_THREADS
     for (Py_ssize_t at = 0, together = 64; at < n; at += together) {

@@ -14,6 +14,7 @@ def dense(
     out: NDArray[np.float64] | None,
     with_loss: bool,
     intercept: bool = False,
+    offsets: NDArray[np.float64] | None = None,
     /,
 ) -> float: ...
 def csr(
@@ -31,6 +32,7 @@ def csr(
     out: NDArray[np.float64] | None,
     with_loss: bool,
     intercept: bool = False,
+    offsets: NDArray[np.float64] | None = None,
     /,
 ) -> float: ...
 def check_csr(data: NDArray[Any], indices: NDArray[Any], indptr: NDArray[Any], n_columns: int, /) -> bool: ...

@@ -8,6 +8,8 @@ where `WeightedRows` contains the row weights c_s and the regularisation weight 
 has c_s = 1/n and c_reg = 1. The coded objective of a worker has its encoding weights in c_s, so that a coded gradient
 needs one weighted pass over the worker's rows.
 
+The output of a row is its product with x, plus its offset if it has one. So x = 0 does not mean outputs of 0.
+
 An intercept is the coefficient of a last column of ones, without a penalty as in scikit-learn. Values include the
 whole `Penalty`, and derivatives only its L2 part.
 
@@ -126,6 +128,12 @@ class Objective(ABC):
         """Return the predictions of a regression."""
         return outputs
 
+    @property
+    def has_log_link(self) -> bool:
+        """Whether the prediction is exp(output), so that the logarithm of an exposure can be an offset."""
+        outputs = np.array([0.5, 1.0, 2.0])
+        return self.is_regression and bool(np.allclose(self.inverse_link(outputs.copy()), np.exp(outputs)))
+
     def target_error(self, targets: Array) -> str | None:
         """Return the rule and a value if targets are out of range, such as 'must be above 0. Got -1.'."""
         return None
@@ -150,18 +158,19 @@ class Objective(ABC):
         """See `scores`. A classification has its own."""
         return 1.0 - 2.0 * self.losses(outputs, targets) / self.test_variance if self.test_variance else None
 
-    def scores(self, params: Array, features: Features, targets: Array) -> Array | None:
+    def scores(self, params: Array, features: Features, targets: Array, offsets: Array | None = None) -> Array | None:
         """Return the score of each row; None if there is none.
 
         For a classification it is 1 or 0, and the mean of all test rows is the accuracy. For a regression the mean is
         the part of the loss that the features explain: R2 for least squares.
         """
-        matrix, scores = WeightedRows(features, targets, targets).matrix, np.empty(len(targets))
+        rows = WeightedRows(features, targets, targets, offsets=offsets)
+        matrix, scores = rows.matrix, np.empty(len(targets))
 
         def score(task: slice) -> bool:
             for block in matrix.blocks(task, self.block_bytes):
                 outputs = matrix.block_times(matrix.block(block), params.reshape(self.n_features, -1))
-                part = self._scores(self.shaped(outputs), targets[block])
+                part = self._scores(self.shaped(rows.add_offsets(outputs, block)), targets[block])
                 if part is None:
                     return False
                 scores[block] = part
@@ -186,7 +195,8 @@ class Objective(ABC):
         total = 0.0
         for block in rows.blocks(self.block_bytes):
             weights, losses = rows.weights[block], np.empty(len(rows.weights[block]))
-            self.residuals(self.shaped(np.zeros((len(losses), self.n_outputs))), rows.targets[block], losses)
+            outputs = rows.add_offsets(np.zeros((len(losses), self.n_outputs)), block)
+            self.residuals(self.shaped(outputs), rows.targets[block], losses)
             total += float(weights @ losses)
         return total
 
@@ -237,7 +247,8 @@ class Objective(ABC):
 
         def weigh(part: slice) -> None:
             own = self.shaped(changes[part])
-            own[...] = self.curvature_products(self.shaped(outputs[part]), rows.targets[part], own)
+            at = self.shaped(rows.add_offsets(outputs[part], part))
+            own[...] = self.curvature_products(at, rows.targets[part], own)
             changes[part] *= rows.weights[part, None]
 
         threads.each(weigh, matrix.tasks())

@@ -83,14 +83,15 @@ def _gradients(compiled: Any, kind: str, number: int, x: Array) -> Iterator[Comp
     weights, classes = 1.5 + _numbers(N_ROWS), np.arange(N_ROWS) % N_CLASSES
     targets = classes.astype(np.float64) if kind == "softmax" else np.where(classes % 2, 1.0, -1.0)
     outputs = np.einsum("ij,jk", x, table)  # without BLAS, which would allocate its buffers
-    losses, slopes = _losses(kind, outputs, targets[:, None])
+    offsets = _numbers(N_ROWS) if kind == "logistic" else None
+    losses, slopes = _losses(kind, outputs if offsets is None else outputs + offsets[:, None], targets[:, None])
     expected = np.append(np.einsum("ij,ik", x, weights[:, None] * slopes), (weights * losses.ravel()).sum())
     indices, indptr = np.arange(x.size, dtype=np.int32) % N_COLUMNS, np.arange(N_ROWS + 1, dtype=np.int32) * N_COLUMNS
     for features in (x, x.astype(np.float32)):
         stored = features.ravel(), indices, indptr, False, 0, N_ROWS, N_COLUMNS
         for layout, kernel, rows in (("dense", compiled.dense, (features,)), ("sparse", compiled.csr, stored)):
             found = np.zeros(table.size + 1)
-            found[-1] = kernel(number, *rows, targets, weights, table.ravel(), found[:-1], True)
+            found[-1] = kernel(number, *rows, targets, weights, table.ravel(), found[:-1], True, False, offsets)
             yield f"the {kind} gradient of {layout} rows", found, expected
 
 

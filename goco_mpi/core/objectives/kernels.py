@@ -66,15 +66,16 @@ def of_dense_tasks(
     if key not in rows.cache:
         blocks = [matrix.blocks(task, block_bytes) for task in matrix.tasks(8 * n_results)]
         rows.cache[key] = [
-            [(rows.features[own], rows.targets[own], rows.weights[own]) for own in task] for task in blocks
+            [(rows.features[own], rows.targets[own], rows.weights[own], rows.offsets_of(own)) for own in task]
+            for task in blocks
         ]
     tasks, intercept = rows.cache[key], rows.intercept
     results = vectors.zeros(len(tasks) * n_results).reshape(len(tasks), n_results)
 
     def compute(task: int) -> float:
         loss, out = 0.0, results[task]
-        for x, targets, weights in tasks[task]:
-            loss += compiled.dense(number, x, targets, weights, params, out, with_loss, intercept)
+        for x, targets, weights, offsets in tasks[task]:
+            loss += compiled.dense(number, x, targets, weights, params, out, with_loss, intercept, offsets)
         return loss
 
     loss = sum(threads.each(optional(compute), range(len(tasks)), calls_blas=False))
@@ -95,15 +96,13 @@ def add(
     """
     x, matrix, common = rows.features, rows.matrix, (params, out, with_loss, rows.intercept)
     if not matrix.is_dense:
-        stored = x.data, x.indices, x.indptr, matrix.all_ones
-        return float(
-            compiled.csr(number, *stored, block.start, block.stop, x.shape[1], rows.targets, rows.weights, *common)
-        )
+        stored = x.data, x.indices, x.indptr, matrix.all_ones, block.start, block.stop, x.shape[1]
+        return float(compiled.csr(number, *stored, rows.targets, rows.weights, *common, rows.offsets))
+
+    def dense(features: Any, part: slice) -> float:
+        per_row = rows.targets[part], rows.weights[part]
+        return float(compiled.dense(number, features, *per_row, *common, rows.offsets_of(part)))
+
     if matrix.is_plain_dense:
-        return float(compiled.dense(number, x[block], rows.targets[block], rows.weights[block], *common))
-    return float(
-        sum(
-            compiled.dense(number, matrix.copied(part), rows.targets[part], rows.weights[part], *common)
-            for part in matrix.blocks(block)
-        )
-    )
+        return dense(x[block], block)
+    return float(sum(dense(matrix.copied(part), part) for part in matrix.blocks(block)))

@@ -115,7 +115,7 @@ class GradientPass:
         matrix, n_outputs = self._rows.matrix, self._objective.n_outputs
         block = matrix.block(rows)
         outputs = matrix.block_times(block, self._params.reshape(-1, n_outputs))
-        loss, _ = self._weigh(outputs, rows, np.zeros(n_outputs))
+        loss, _ = self._weigh(self._rows.add_offsets(outputs, rows), rows, np.zeros(n_outputs))
         if out is not None:
             matrix.block_pull_back(block, outputs, out.reshape(-1, n_outputs))
         return loss
@@ -135,7 +135,7 @@ class GradientPass:
 
     @classmethod
     def weigh(cls, objective: Objective, outputs: Array, rows: WeightedRows) -> float:
-        """Replace the outputs of all rows by weighted residuals, and return the loss."""
+        """Replace the outputs of all rows, which include their offsets, by weighted residuals, and return the loss."""
         intercepts = np.zeros(objective.n_outputs)
         return cls(objective, intercepts, rows, None)._weigh(outputs, slice(None), intercepts)[0]
 
@@ -151,7 +151,7 @@ class GradientPass:
         intercepts = table[-1] if matrix.intercept else np.zeros(n_outputs)
 
         def weigh(rows: slice) -> None:
-            sums[rows.start] = self._weigh(outputs[rows], rows, intercepts)
+            sums[rows.start] = self._weigh(self._rows.add_offsets(outputs[rows], rows), rows, intercepts)
 
         yield tiles.times(table, outputs, weigh, in_steps)
         yield from tiles.pull_back(outputs, out)
@@ -176,7 +176,7 @@ def row_curvatures(
     outputs = np.zeros((rows.n_rows, n_outputs)) if constant else rows.matrix.times(table)
 
     def weigh(part: slice) -> None:
-        own, targets = objective.shaped(outputs[part]), rows.targets[part]
+        own, targets = objective.shaped(rows.add_offsets(outputs[part], part)), rows.targets[part]
         _ignore_weightless(own, rows.weights[part])
         if column is None:
             own[...] = objective.curvatures(own, targets)

@@ -39,6 +39,8 @@ class WeightedRows:
         c_reg, the weight of the regulariser.
     intercept, shift
         See `goco_mpi.core.objectives.matrix.Matrix`.
+    offsets : ndarray of shape (n_rows,) or None
+        Added to the output of each row, for a model with one output. Either all rows of a problem have them, or none.
     """
 
     features: Features
@@ -47,12 +49,14 @@ class WeightedRows:
     l2_weight: float = 0.0
     intercept: bool = False
     shift: Array | None = None
+    offsets: Array | None = None
     cache: dict[Any, Any] = field(default_factory=dict, init=False, repr=False)
     """Results computed from these rows, such as views of parts. They are not pickled."""
 
     def __post_init__(self) -> None:
         features, targets, weights = with_readable_parts(self.features), readable(self.targets), readable(self.weights)
-        vars(self).update(features=features, targets=targets, weights=weights)
+        offsets = None if self.offsets is None else np.require(self.offsets, np.float64, ["C", "A"])
+        vars(self).update(features=features, targets=targets, weights=weights, offsets=offsets)
 
     def __getstate__(self) -> dict[str, object]:
         return {**self.__dict__, "cache": {}}
@@ -81,10 +85,21 @@ class WeightedRows:
         return self._with(copy, index, self.l2_weight)
 
     def _with(self, features: Features, index: Any, l2_weight: float) -> WeightedRows:
-        return WeightedRows(features, self.targets[index], self.weights[index], l2_weight, self.intercept, self.shift)
+        targets, weights, offsets = self.targets[index], self.weights[index], self.offsets_of(index)
+        return WeightedRows(features, targets, weights, l2_weight, self.intercept, self.shift, offsets)
+
+    def offsets_of(self, index: Any) -> Array | None:
+        """Return the offsets of some rows, if there are any."""
+        return None if self.offsets is None else self.offsets[index]
+
+    def add_offsets(self, outputs: Array, index: slice = slice(None)) -> Array:
+        """Add the offsets of some rows in place to their products with the parameters, shape (n, 1). Return these."""
+        if self.offsets is not None:
+            outputs += self.offsets[index, None]
+        return outputs
 
     def changed(self, **changes: Any) -> WeightedRows:
-        """Return the same features with other targets or weights. Both objects share one `matrix`."""
+        """Return the same features with other targets, weights or offsets. Both objects share one `matrix`."""
         rows = replace(self, **changes)
         rows.cache["matrix"] = self.matrix
         return rows

@@ -133,7 +133,7 @@ def _terms(
 ) -> _Terms:
     """Move the outputs of a part towards those of a point, and return the derivatives of its model there."""
     matrix, shaped = rows.matrix, objective.shaped
-    wanted = matrix.times(table[matrix.columns])
+    wanted = rows.add_offsets(matrix.times(table[matrix.columns]))
     gradient, slope, distance = np.zeros(table.shape), np.zeros(table.shape), 0.0
     if objective.quadratic:
         loss = GradientPass.weigh(objective, wanted, rows)

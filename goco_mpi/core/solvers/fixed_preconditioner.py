@@ -119,12 +119,16 @@ def fixed_preconditioner(problem: Problem, spread: float) -> Sums[tuple[FixedPre
     if not len(columns.used):
         raise InputError("method.preconditioned = true needs a feature that is not 0. Check data.source.")
     if columns.has_intercept:
-        intercept = columns.target_shift if objective.quadratic else objective.first_intercept(columns.mean_target)
+        intercept = columns.target_shift + (
+            0.0 if objective.quadratic else objective.first_intercept(columns.mean_target)
+        )
     columns = replace(columns, target_shift=0.0)
 
     def rows(shard: int) -> WeightedRows:
         own = problem.piece(shard, columns).rows
-        return own.changed(weights=own.weights * row_bounds(objective, own.targets, intercept))
+        return own.changed(
+            weights=own.weights * row_bounds(objective, own.targets, intercept, own.offsets), offsets=None
+        )
 
     squares = Problem(LeastSquares(objective.n_features, 0.0), rows, problem.n_pieces, problem.intercept)
     l2 = objective.strengths[:: objective.n_outputs][columns.used]
@@ -138,17 +142,17 @@ def fixed_preconditioner(problem: Problem, spread: float) -> Sums[tuple[FixedPre
     return FixedPreconditioner(columns, block, intercept), bound
 
 
-def row_bounds(objective: Objective, targets: Array, intercept: float) -> Array | float:
+def row_bounds(objective: Objective, targets: Array, intercept: float, offsets: Array | None = None) -> Array | float:
     """Return the second derivative of each row's loss for P.
 
     With a log link it has no upper bound. The mean of its values at the start and at the row's own target is then at
-    least half of those in between.
+    least half of those in between. That of a classification is largest at the output 0, whatever the offsets are.
     """
     if objective.n_outputs > 1:
         return 1.0 / objective.n_outputs
-    first = objective.curvatures(np.full(len(targets), intercept), targets)
     if objective.quadratic or not objective.is_regression:
-        return first
+        return objective.curvatures(np.zeros(len(targets)), targets)
+    first = objective.curvatures(np.full(len(targets), intercept) if offsets is None else intercept + offsets, targets)
     fitted = objective.curvatures(np.array(objective.link(targets)), targets)
     return 0.5 * (first + np.where(np.isfinite(fitted), fitted, 0.0))  # a target of 0 has no logarithm
 

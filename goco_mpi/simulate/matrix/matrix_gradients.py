@@ -171,6 +171,8 @@ class _Stack:
             self.features = np.stack([part.features for part in rows]).astype(np.float64, copy=False)
         self.targets = np.concatenate([part.targets for part in rows])
         self.weights = np.concatenate([part.weights for part in rows])
+        offsets = [part.offsets for part in rows if part.offsets is not None]
+        self.offsets = np.concatenate(offsets)[:, None] if offsets else None
         self.l2_weights = np.array([part.l2_weight for part in rows])
         replicas = [starts[i] + np.arange(local.n_shards) for i, local in zip(workers, members, strict=True)]
         sizes = [np.array(local.sizes, dtype=np.int64) for local in members]
@@ -192,7 +194,7 @@ class _Stack:
 
     def hessian_products(self, x: Array, directions: Array) -> Array:
         """Return the derivatives of the gradients at ``x`` along ``directions``, all of shape (n_members, n_params)."""
-        changes, shaped = self._outputs(directions), self.objective.shaped
+        changes, shaped = self._products(directions), self.objective.shaped
         shaped(changes)[...] = self.objective.curvature_products(
             shaped(self._outputs(x)), self.targets, shaped(changes)
         )
@@ -201,6 +203,9 @@ class _Stack:
         return result
 
     def _outputs(self, x: Array) -> Array:
+        return self._products(x) if self.offsets is None else self._products(x) + self.offsets
+
+    def _products(self, x: Array) -> Array:
         n_features = self.objective.n_features
         shape = (self.n_members * n_features, -1) if self.sparse else (self.n_members, n_features, -1)
         outputs = np.asarray(self.features @ x.reshape(shape))
