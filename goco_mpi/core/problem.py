@@ -235,13 +235,17 @@ class Problem:
         self.rows, self._seed, self.copies_may_differ = rows, seed, copies_may_differ
         self._pieces: dict[tuple[int, float], Piece] = {}
 
+    def read(self, piece: int) -> WeightedRows:
+        """Return the rows of a piece as they are. Threads may ask for several at once."""
+        with _reading:
+            return self.rows(piece)
+
     def piece(self, piece: int, columns: Columns, fraction: float = 1.0) -> Piece:
         """Return a piece, or always the same random ``fraction`` of its rows."""
         found = self._pieces.get((piece, fraction))
         if found is not None and found.columns is columns:
             return found
-        with _reading:  # threads prepare several pieces at once
-            rows = self.rows(piece)
+        rows = self.read(piece)
         if fraction < 1.0:
             n_all, n = rows.n_rows, math.ceil(fraction * rows.n_rows)
             rows = rows.chosen(np.sort(self.random(piece).choice(n_all, n, replace=False, shuffle=False)))
@@ -268,6 +272,18 @@ class Problem:
         """Return the same problem for a solver whose points and sums are local vectors."""
         problem = copy.copy(self)
         problem.slices = slices
+        return problem
+
+    def with_objective(self, objective: Objective) -> Problem:
+        """Return the problem with another penalty. Both share their prepared pieces."""
+        problem = copy.copy(self)
+        problem.objective = objective
+        return problem
+
+    def with_rows(self, rows: Callable[[int], WeightedRows]) -> Problem:
+        """Return the problem on other rows."""
+        problem = copy.copy(self)
+        problem.rows, problem._pieces = rows, {}
         return problem
 
     def held_columns(self, pieces: Sequence[int], columns: Columns, further: NDArray[np.intp]) -> ColumnSet:

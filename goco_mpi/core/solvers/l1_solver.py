@@ -107,7 +107,7 @@ class L1State(SolverState):
     penalty : Penalty
         That of all columns that are used.
     quadratic, is_warm : bool
-        Whether the Hessian is constant, and whether the first parameters were given.
+        Whether the Hessian is constant, and whether the first parameters were given by the user.
     curvature : float
         The second derivative of the loss for a model with only an intercept.
     working : WorkingSet
@@ -182,6 +182,13 @@ class L1State(SolverState):
         elif move is not None:
             _change_set(state, move, found)
         return state
+
+    def with_penalty(self, problem: Problem, params: Array) -> Sums[L1State | None]:
+        """See `SolverState`."""
+        if problem.objective.penalty.is_smooth:
+            return None
+        state = yield from first_state(problem, self.working.every, params)
+        return replace(state, is_warm=False)  # these parameters are too good to be dropped
 
     def params(self) -> Array:
         """See `SolverState`."""

@@ -190,6 +190,10 @@ class LbfgsState(SolverState):
             state.ending = move
         return state
 
+    def with_penalty(self, problem: Problem, params: Array) -> Sums[LbfgsState | None]:
+        """See `SolverState`."""
+        return (yield from first_state(problem, self.columns, params, False, None))
+
     def params(self) -> Array:
         """See `SolverState`."""
         return self.columns.params(self.search.point, self.n_outputs)

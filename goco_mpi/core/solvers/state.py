@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from goco_mpi.core.problem import Columns
+from goco_mpi.core.problem import Columns, Problem
 from goco_mpi.core.sums import Sums
 from goco_mpi.core.vectors import Array
 
@@ -56,7 +56,7 @@ class Watch:
 
     Attributes
     ----------
-    observe : callable (SolverState) -> object
+    observe : callable (InterimResult) -> object
         Gets the state after each iteration. It returns the state of the computation, which may have more.
     is_due : callable () -> bool, or None
         Returns whether a checkpoint is due. The answer of one rank counts.
@@ -66,15 +66,15 @@ class Watch:
         Whether the solver must do without slices.
     """
 
-    observe: Callable[[SolverState], object] = lambda state: state.for_restart()
+    observe: Callable[[InterimResult], object] = lambda state: state.for_restart()
     is_due: Callable[[], bool] | None = None
     needs_params: bool = False
     needs_whole: bool = False
 
 
 @dataclass(eq=False, kw_only=True)
-class SolverState(ABC):
-    """All that a solver knows between two iterations. It holds no rows, and a checkpoint stores its fields.
+class InterimResult(ABC):
+    """The state of a fit between two iterations, as its caller sees it. A checkpoint stores its fields.
 
     Attributes
     ----------
@@ -87,6 +87,28 @@ class SolverState(ABC):
     ending: Ending | None = None
 
     @abstractmethod
+    def params(self) -> Array:
+        """Return the best parameters so far."""
+
+    def loss(self) -> float | None:
+        """Return F at `params`; None before it has been computed on all rows."""
+        return None
+
+    @property
+    def can_be_saved(self) -> bool:
+        """Whether `for_restart` returns the state of this iteration."""
+        return True
+
+    def for_restart(self) -> InterimResult:
+        """Return a state from which any rank can go on: this one, or an earlier one if this is in slices."""
+        return self
+
+
+@dataclass(eq=False, kw_only=True)
+class SolverState(InterimResult):
+    """All that a solver knows between two iterations. It holds no rows."""
+
+    @abstractmethod
     def iterate(self, problem: Any, tolerance: float) -> Sums[SolverState]:
         """Return the state after one more iteration. This state stays as it is, as the iteration may be repeated.
 
@@ -96,17 +118,8 @@ class SolverState(ABC):
             If no model can be fitted to the data.
         """
 
-    @abstractmethod
-    def params(self) -> Array:
-        """Return the best parameters so far."""
-
-    @property
-    def can_be_saved(self) -> bool:
-        """Whether `for_restart` returns the state of this iteration."""
-        return True
-
     def for_restart(self) -> SolverState:
-        """Return a state from which any rank can go on: this one, or an earlier one if this is in slices."""
+        """See `InterimResult`."""
         return self
 
     def made_whole(self) -> Sums[SolverState]:
@@ -114,8 +127,9 @@ class SolverState(ABC):
         yield from ()
         return self
 
-    def loss(self) -> float | None:
-        """Return F at `params`; None before it has been computed on all rows."""
+    def with_penalty(self, problem: Problem, params: Array) -> Sums[SolverState | None]:
+        """Return the first state for the same rows with another penalty; None if this one is of no use for it."""
+        yield from ()
         return None
 
     def solution(self) -> Solution:

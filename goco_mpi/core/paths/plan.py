@@ -1,0 +1,169 @@
+"""The penalties that a path tries, and its scores."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+
+from goco_mpi.core.objectives import Objective, Penalty, WeightedRows
+from goco_mpi.core.paths.folds import Folds
+from goco_mpi.core.vectors import Array
+
+MAX_PENALTIES, MAX_FOLDS = 1000, 1000
+TOLERANCE = 1e-4
+"""The default for the fits of a path. They are only scored, which needs fewer digits than a model."""
+
+
+@dataclass(frozen=True, eq=False)
+class PathPlan:
+    """A path for each mixture of L1 and L2, from the strongest penalty to the weakest.
+
+    A strength s adds s * l1_ratio to the L1 penalty of the problem, and s * (1 - l1_ratio) to its L2 penalty.
+
+    Attributes
+    ----------
+    folds : Folds
+    unit : Penalty
+        Both penalties at the strength 1.
+    l1_ratios : tuple of float
+    strengths : ndarray of shape (n,), or int
+        In falling order; or only their number, if they follow from the data.
+    depth : float or None
+        The weakest of these for an L1 penalty, relative to the strongest. None: it follows from the data, too.
+    criterion : str
+        One of `goco_mpi.core.paths.scoring.CRITERIA`.
+    tolerance, max_passes
+        Of each fit on a fold.
+    is_per_weight : bool
+        Whether the penalty stands beside the mean loss, so that it shrinks with the weight of a fold's training rows.
+    keeps_params : bool
+        Whether the scores keep the parameters of all fits.
+    scored : callable (WeightedRows) -> WeightedRows, optional
+        Gives held-out rows other weights than they have in training.
+    """
+
+    folds: Folds
+    unit: Penalty
+    l1_ratios: tuple[float, ...]
+    strengths: Array | int
+    depth: float | None = None
+    criterion: str = "loss"
+    tolerance: float = TOLERANCE
+    max_passes: float = 1000
+    is_per_weight: bool = True
+    keeps_params: bool = False
+    scored: Callable[[WeightedRows], WeightedRows] | None = None
+
+    def penalised(self, objective: Objective, strength: float, l1_ratio: float, share: float = 1.0) -> Objective:
+        """Return an objective with one penalty of the path, for rows that have a ``share`` of the whole weight."""
+        fixed, unit, share = objective.penalty, self.unit, share if self.is_per_weight else 1.0
+        assert unit.l1 is not None
+        result, l2 = copy.copy(objective), share * (fixed.l2 + strength * (1.0 - l1_ratio) * unit.l2)
+        if fixed.is_smooth and not strength * l1_ratio:
+            result.penalty = Penalty(l2)
+        else:
+            l1 = share * ((0.0 if fixed.l1 is None else fixed.l1) + strength * l1_ratio * unit.l1)
+            result.penalty = Penalty(l2, l1, unit.positive)
+        return result
+
+
+@dataclass(frozen=True, eq=False)
+class ScoredFit:
+    """The model of one penalty on one fold.
+
+    Attributes
+    ----------
+    loss, score : float
+        The mean loss of the held-out rows, and their criterion, of which a higher one is better.
+    n_nonzero, n_passes : int
+        Numbers of the coefficients that are not 0, and of the gradients on all rows.
+    doubt : str or None
+        The cause if the model may not be the optimum.
+    params : ndarray or None
+    """
+
+    loss: float
+    score: float
+    n_nonzero: int
+    n_passes: int
+    doubt: str | None = None
+    params: Array | None = None
+
+
+@dataclass(frozen=True, eq=False)
+class PathScores:
+    """The fits of a path so far: fold after fold, within a fold by ``l1_ratios``, and then by ``strengths``.
+
+    Attributes
+    ----------
+    l1_ratios : tuple of float
+    strengths : ndarray of shape (n_ratios, n)
+    shares : ndarray of shape (n_folds,)
+        The part of the whole weight on which each fold is trained.
+    criterion : str
+    fits : tuple of ScoredFit
+    """
+
+    l1_ratios: tuple[float, ...]
+    strengths: Array
+    shares: Array
+    criterion: str
+    fits: tuple[ScoredFit, ...] = ()
+
+    @property
+    def shape(self) -> tuple[int, int, int]:
+        """The numbers of folds, ratios and strengths."""
+        return len(self.shares), self.strengths.shape[0], self.strengths.shape[1]
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all fits are scored."""
+        return len(self.fits) == len(self.shares) * self.strengths.size
+
+    def place(self, number: int) -> tuple[int, int, int]:
+        """Return the fold, the ratio and the strength of a fit, by their numbers."""
+        fold, rest = divmod(number, self.strengths.size)
+        return fold, *divmod(rest, self.strengths.shape[1])
+
+    def table(self, name: str) -> Array:
+        """Return a number of all fits, in `shape`. It is NaN for those that are not scored yet."""
+        table = np.full(self.shape, np.nan)
+        table.flat[: len(self.fits)] = [getattr(fit, name) for fit in self.fits]
+        return table
+
+    def best(self) -> tuple[int, int]:
+        """Return the ratio and the strength of the highest mean score, by their numbers. Of equal ones the first."""
+        totals = sum(self.table("score"), np.zeros(self.strengths.shape))  # the same additions on every processor
+        return self.place(int(np.argmax(np.where(np.isnan(totals), -np.inf, totals))))[1:]
+
+    def chosen(self) -> tuple[float, float]:
+        """Return the best strength, and its ratio."""
+        ratio, number = self.best()
+        return float(self.strengths[ratio, number]), self.l1_ratios[ratio]
+
+    def doubts(self) -> list[str]:
+        """Return the causes for which the choice may be wrong."""
+        found = []
+        if doubtful := [fit.doubt for fit in self.fits if fit.doubt]:
+            found.append(f"{len(doubtful)} of {len(self.fits)} fits of the path may be inexact. {doubtful[0]}")
+        return found
+
+    def summary(self) -> dict[str, Any]:
+        """Return the table that the record of a run or a fit has. A number that is not finite is None in it."""
+
+        def plain(table: Array) -> Any:
+            return np.where(np.isfinite(table), table.astype(object), None).tolist()
+
+        return {
+            "l1_ratios": list(self.l1_ratios),
+            "strengths": self.strengths.tolist(),
+            "criterion": self.criterion,
+            "losses": plain(self.table("loss")),
+            "scores": plain(self.table("score")),
+            "nonzero": plain(self.table("n_nonzero")),
+            "best": list(self.best()) if self.is_complete else None,
+        }
