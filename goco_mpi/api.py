@@ -251,7 +251,7 @@ def _check_arguments(
     for name in ("loss", "gradient"):
         if not callable(getattr(objective, name, None)):
             raise InputError(f"objective must have a method {name}(x, shard, ...). Got {objective!r}.")
-    for name in ("data", "model"):
+    for name in ("data", "model", "path"):
         if name in tables:
             raise InputError(f"minimize takes no table {name!r}. Use objective and shards instead.")
     if not (hasattr(shards, "__len__") and hasattr(shards, "__getitem__")):

@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.config.schema import PlacementConfig, RunConfig, TopologyConfig, replace
+from goco_mpi.config.schema import PathConfig, PlacementConfig, RunConfig, TopologyConfig, replace
 from goco_mpi.core import codes
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.standby.piece_holders import default_n_pieces
@@ -39,7 +39,10 @@ def resolve(config: RunConfig) -> RunConfig:
     _check_deadlines(config)
     _check_rates(config)
     _check_method(config)
-    if config.model.l1 and config.model.l2 is None:
+    if config.path.penalty is not None:
+        _check_path(config)
+        config = replace(config, model=replace(config.model, **{config.path.penalty: 0.0}))
+    if (config.model.l1 or config.path.penalty) and config.model.l2 is None:
         config = replace(config, model=replace(config.model, l2=0.0))
     changes: dict[str, Any] = {}
     if options.rates is None:
@@ -180,6 +183,21 @@ def _check_rates(config: RunConfig) -> None:
             f"{given} does not go with method.late_gradients = 'reuse': a late rank's previous gradient is used in "
             "every round, so that its rate does not matter. Use 'live' or 'stated'."
         )
+
+
+def _check_path(config: RunConfig) -> None:
+    path, usual = config.path, PathConfig()
+    if method_class(config.method.kind).exchange != "standby":
+        raise InputError(
+            f"path.penalty needs method.kind = 'lbfgs'. Got '{config.method.kind}'. Choose the penalty with 'lbfgs', "
+            f"and then set model.{path.penalty}."
+        )
+    if config.stop.target_loss is not None:
+        raise InputError("stop.target_loss does not go with path.penalty, which changes the loss. Leave it out.")
+    if path.folds > 1 and path.held_out != usual.held_out:
+        raise InputError(f"path.held_out needs path.folds = 1. Got {path.folds} folds. Set that, or leave it out.")
+    if path.values and path.count != usual.count:
+        raise InputError("path.count does not go with path.values. Leave out one of them.")
 
 
 def _check_method(config: RunConfig) -> None:

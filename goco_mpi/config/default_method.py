@@ -28,6 +28,8 @@ def default_method(tables: dict[str, Any]) -> tuple[str, str]:
     for name in ("l1", "positive"):
         if isinstance(tables.get("model"), dict) and tables["model"].get(name):
             return EXACT, f"the experiment has model.{name}"
+    if isinstance(tables.get("path"), dict) and tables["path"].get("penalty"):
+        return EXACT, "the experiment has path.penalty"
     options = tables.get("method", {})
     known = method_class(EXACT).options.__struct_fields__
     found = [f"method.{name}" for name in options if name not in known]

@@ -203,6 +203,8 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
         holders = _piece_holders(config, n_workers).placement() if standby else _placement(config, n_workers)
     code = codes.build(config.placement.kind, holders, config.seed) if method.exact else None
     chosen = method.from_options(options, graph, config.seed)
+    if config.path.penalty is not None:
+        chosen = _with_path(config, config.path.penalty)
     if options.rates != "stated":
         from goco_mpi.core.methods.adaptive_weights import AdaptiveWeights
 
@@ -228,6 +230,15 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
     layout = Layout(config, graph, holders, stragglers, chosen, code, grid, rates_version)
     _ = layout.encoding_weights  # which raises an error if a shard would never be used
     return layout
+
+
+def _with_path(config: RunConfig, penalty: str) -> Method[Any]:
+    from goco_mpi.core.methods.lbfgs_path import LbfgsPath
+    from goco_mpi.core.paths.folds import SpreadFolds
+
+    path, tolerance = config.path, cast("float", config.method.tolerance)
+    strengths = np.unique(path.values)[::-1].copy() if path.values else path.count
+    return LbfgsPath(tolerance, penalty, SpreadFolds(path.folds, path.held_out, config.seed), strengths, path.tolerance)
 
 
 def _piece_holders(config: RunConfig, n_workers: int) -> PieceHolders:

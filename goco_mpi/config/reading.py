@@ -118,6 +118,8 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     if method.kind == "goco_exact":  # it ends by itself, and its rounds go on while ranks are stalled
         tables.setdefault("rounds", ROUNDS_OF_EXACT_GOCO)
     config = replace(_convert(tables, RunConfig), method=method)
+    if "rounds" not in tables:
+        config = replace(config, rounds=config.rounds * config.path.n_fits)
     for name, key in keys_of(options).items():
         if value_of(config, name) != key.default:
             _check_goes_with(name, key, config)

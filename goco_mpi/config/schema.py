@@ -62,6 +62,32 @@ class ModelConfig(Table, frozen=True):
         return {"power": self.power} if self.kind == "tweedie" else {}
 
 
+_WITH_PATH = only_with("path.penalty", "l2", "l1")
+
+
+class PathConfig(Table, frozen=True):
+    """The choice of a penalty on held-out rows. The result has the best one, and is fitted to all training rows."""
+
+    penalty: Annotated[str, one_of("l2", "l1")] | None = None
+    """The key of [model] that is chosen; its value there is not used. It needs the method ``lbfgs``."""
+    values: Annotated[tuple[Annotated[float, NOT_NEGATIVE], ...], msgspec.Meta(max_length=1000), _WITH_PATH] = ()
+    """The strengths to try. Default for ``l2``: from 1e4 to 1e-4, divided by the number of training rows. For ``l1``:
+    from the strength at which all coefficients are 0 to at most a thousandth of it."""
+    count: Annotated[int, unit("penalties"), msgspec.Meta(ge=2, le=1000), _WITH_PATH] = 20
+    """Number of these default strengths."""
+    folds: Annotated[int, unit("folds"), msgspec.Meta(ge=1, le=1000), _WITH_PATH] = 5
+    """Number of parts of the training rows, each of which is held out once. With 1, only ``held_out`` is."""
+    held_out: Annotated[Number, msgspec.Meta(gt=0.0, lt=1.0), _WITH_PATH] = 0.2
+    """With ``folds = 1``: the fraction of the training rows that is held out. The test rows never take part."""
+    tolerance: Annotated[Number, POSITIVE, _WITH_PATH] = 1e-4
+    """As ``method.tolerance``, for the fits that are only scored."""
+
+    @property
+    def n_fits(self) -> int:
+        """The number of the fits of a run, with the last one."""
+        return 1 if self.penalty is None else 1 + self.folds * (len(set(self.values)) or self.count)
+
+
 class TopologyConfig(Table, frozen=True):
     """The graph of ranks that exchange messages."""
 
@@ -148,9 +174,10 @@ class RunConfig(Table, frozen=True):
     """Determines everything random: data, partition, graph, placement, injected slowness, minibatches."""
     rounds: Annotated[Rounds, msgspec.Meta(ge=1, le=2**31 - 1)] = 200
     """Number of rounds, unless [stop] or ``method.tolerance`` ends the run earlier. For ``goco_exact`` the default is
-    1000."""
+    1000, and with [path] 200 for each fit."""
     data: DataConfig = DataConfig()
     model: ModelConfig = ModelConfig()
+    path: PathConfig = PathConfig()
     topology: TopologyConfig = TopologyConfig()
     placement: PlacementConfig = PlacementConfig()
     method: MethodOptions = LbfgsOptions(kind="lbfgs")
@@ -179,6 +206,7 @@ __all__ = [
     "Injection",
     "MethodOptions",
     "ModelConfig",
+    "PathConfig",
     "PlacementConfig",
     "RecordConfig",
     "RunConfig",

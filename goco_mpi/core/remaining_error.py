@@ -11,7 +11,7 @@ from goco_mpi.core.sums import Computation, Sums
 from goco_mpi.core.vectors import Array
 
 if TYPE_CHECKING:
-    from goco_mpi.core.solvers.state import SolverState
+    from goco_mpi.core.solvers.state import InterimResult, SolverState
 
 DEFAULT_TOLERANCE = 0.03
 """The tolerance by which a run without one is judged, and which ``goco init`` writes: an error of about 0.1 %."""
@@ -74,9 +74,9 @@ def lowest_loss(problem: Problem, params: Array) -> Computation[float]:
     from goco_mpi.core.solvers.state import Watch
 
     def estimate(first: SolverState) -> Sums[float]:
-        states = [first]
+        states: list[InterimResult] = [first]
 
-        def observe(state: SolverState) -> SolverState:
+        def observe(state: InterimResult) -> InterimResult:
             states[0] = state
             return state
 

@@ -201,6 +201,10 @@ class RankRounds:
         """Return the method's warning about its result, if it has one."""
         return self.worker.method.warning(self._state)
 
+    def path(self) -> dict[str, Any] | None:
+        """Return `Method.path` of this rank."""
+        return self.worker.method.path(self._state)
+
     def all_counts(self) -> dict[str, Any]:
         """Return the counters of rounds, gradients, method and messages, by column of ``ranks.csv``."""
         return {

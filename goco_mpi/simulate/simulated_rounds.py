@@ -72,6 +72,8 @@ class Simulation:
     """
 
     def __init__(self, config: RunConfig, n_workers: int) -> None:
+        if config.path.penalty is not None:
+            raise InputError("path.penalty needs goco run: a simulation chooses no penalty. Leave out [path].")
         self.layout = lay_out(config, n_workers)
         self.config = config = self.layout.config
         self.problem = load_problem(config)

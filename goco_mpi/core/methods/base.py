@@ -267,6 +267,10 @@ class Method(ABC, Generic[S]):
         """Return a key that is largest for the best worker: whether it has ended, and minus its estimate of F - F*."""
         return self.end_reason(state) is not None, -math.inf
 
+    def path(self, state: S) -> dict[str, Any] | None:
+        """Return the scores of the penalties so far, if the method chooses one; see `goco_mpi.core.paths.plan`."""
+        return None
+
     def counts(self, state: S) -> dict[str, int]:
         """Return what the method counts itself, by column of ``ranks.csv``."""
         return {}

@@ -7,20 +7,21 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import numpy as np
 
 from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.sums import Computation, Sum
+from goco_mpi.core.sums import Computation, Sum, Sums
 from goco_mpi.core.table import POSITIVE, Number
 from goco_mpi.core.topology import Topology
 from goco_mpi.errors import InputError
 
 if TYPE_CHECKING:
-    from goco_mpi.core.solvers.state import Solution, SolverState
+    from goco_mpi.core.problem import CustomProblem, Problem
+    from goco_mpi.core.solvers.state import InterimResult, Solution, SolverState
 
 SOLVER_VERSION = 3
 """Recorded with each run. It rises when the solver takes other steps, as older runs then cannot be replayed."""
@@ -42,7 +43,7 @@ class RoundState(State):
 
     Attributes
     ----------
-    solver : SolverState
+    solver : InterimResult
         Its state after the last iteration.
     n_repeated : int
         Rounds of the iteration in progress. A resumed run repeats them.
@@ -50,7 +51,7 @@ class RoundState(State):
         That iteration and the later ones. A checkpoint leaves it out.
     """
 
-    solver: SolverState
+    solver: InterimResult
     n_repeated: int
     computation: Computation[Solution]
 
@@ -104,18 +105,18 @@ class Lbfgs(Method[RoundState]):
 
         return self._continued(start_of_run(state), context)
 
-    def _continued(self, solver: SolverState, context: WorkerContext) -> RoundState:
-        from goco_mpi.core.solvers.solver import minimize
-        from goco_mpi.core.solvers.state import Watch
-
-        watch = Watch(needs_params=True)
-        computation = Computation(
-            "lbfgs", partial(minimize, context.terms, tolerance=self.tolerance, watch=watch), solver
-        )
+    def _continued(self, solver: InterimResult, context: WorkerContext) -> RoundState:
+        computation = Computation("lbfgs", partial(self._algorithm, context.terms), solver)
         computation.start()
         state = RoundState(solver.params(), solver, 0, computation)
         _update(state)
         return state
+
+    def _algorithm(self, problem: Problem | CustomProblem, state: InterimResult) -> Sums[Solution]:
+        from goco_mpi.core.solvers.solver import minimize
+        from goco_mpi.core.solvers.state import Watch
+
+        return minimize(problem, cast("SolverState", state), self.tolerance, watch=Watch(needs_params=True))
 
     def repeated_rounds(self, state: Any) -> int:
         """Return the rounds of the iteration in progress."""

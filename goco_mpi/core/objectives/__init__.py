@@ -28,6 +28,7 @@ __all__ = [
     "LinearLoss",
     "Logistic",
     "Objective",
+    "Penalty",
     "Softmax",
     "WeightedRows",
     "build",

@@ -58,7 +58,7 @@ class SpreadFolds:
             is_held = places < int(self.held_out * 2**32)
         else:
             is_held = (places * np.uint64(self.n_folds)) >> np.uint64(32) == fold
-        return 1.0 - is_held, 1.0 * is_held
+        return (~is_held).astype(np.float64), is_held.astype(np.float64)
 
 
 @dataclass(frozen=True, eq=False)

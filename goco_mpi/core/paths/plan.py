@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -13,7 +13,8 @@ from goco_mpi.core.objectives import Objective, Penalty, WeightedRows
 from goco_mpi.core.paths.folds import Folds
 from goco_mpi.core.vectors import Array
 
-MAX_PENALTIES, MAX_FOLDS = 1000, 1000
+STILL_FALLING = 1e-3
+"""Relative fall of the held-out loss in the last step of a path from which it should have gone on."""
 TOLERANCE = 1e-4
 """The default for the fits of a path. They are only scored, which needs fewer digits than a model."""
 
@@ -44,6 +45,10 @@ class PathPlan:
         Whether the scores keep the parameters of all fits.
     scored : callable (WeightedRows) -> WeightedRows, optional
         Gives held-out rows other weights than they have in training.
+    name : str
+        The key or the parameter that is chosen.
+    shown : callable (strengths) -> ndarray
+        Returns its values.
     """
 
     folds: Folds
@@ -57,6 +62,8 @@ class PathPlan:
     is_per_weight: bool = True
     keeps_params: bool = False
     scored: Callable[[WeightedRows], WeightedRows] | None = None
+    name: str = "strength"
+    shown: Callable[[Array], Array] = np.asarray
 
     def penalised(self, objective: Objective, strength: float, l1_ratio: float, share: float = 1.0) -> Objective:
         """Return an objective with one penalty of the path, for rows that have a ``share`` of the whole weight."""
@@ -69,6 +76,39 @@ class PathPlan:
             l1 = share * ((0.0 if fixed.l1 is None else fixed.l1) + strength * l1_ratio * unit.l1)
             result.penalty = Penalty(l2, l1, unit.positive)
         return result
+
+    def doubts(self, scores: PathScores) -> list[str]:
+        """Return the causes for which the choice of a complete path may be wrong."""
+        found, (ratio, best), n = [], scores.best(), scores.shape[2]
+        if doubtful := [fit.doubt for fit in scores.fits if fit.doubt]:
+            found.append(f"{len(doubtful)} of {len(scores.fits)} fits of the path may be inexact. {doubtful[0]}")
+        losses, has_features = (
+            scores.table("loss")[:, ratio].sum(axis=0),
+            scores.table("n_nonzero")[:, ratio, best].any(),
+        )
+        can_go_on = n > 1 and best in (0, n - 1) and has_features and scores.strengths[ratio, best] > 0.0
+        if can_go_on and losses[best] < (1.0 - STILL_FALLING) * losses[1 if best == 0 else -2]:
+            value, further = self.shown(scores.strengths)[ratio, best], "weaker" if best else "stronger"
+            found.append(
+                f"The best {self.name}, {value:.3g}, is at the end of the path, and the held-out loss still falls "
+                f"there. Try {further} penalties, or standardize."
+            )
+        return found
+
+    def summary(self, scores: PathScores | None) -> dict[str, Any]:
+        """Return the table ``path`` in the record of a run or a fit. A number that is not finite is None in it."""
+        about: dict[str, Any] = {"parameter": self.name, "l1_ratios": list(self.l1_ratios), "criterion": self.criterion}
+        n = self.strengths if isinstance(self.strengths, int) else len(self.strengths)
+        n_fits, n_scored = self.folds.n_folds * len(self.l1_ratios) * n, 0 if scores is None else len(scores.fits)
+        about |= {"fits": n_fits, "scored": n_scored, "best": None, "chosen": None}
+        if scores is None:
+            return about
+        tables = {"values": self.shown(scores.strengths), "losses": scores.table("loss")}
+        tables |= {"scores": scores.table("score"), "nonzero": scores.table("n_nonzero")}
+        about |= {name: np.ma.masked_invalid(one).tolist() for name, one in tables.items()}
+        if scores.is_complete:
+            about |= {"best": list(scores.best()), "chosen": float(tables["values"][scores.best()])}
+        return about
 
 
 @dataclass(frozen=True, eq=False)
@@ -104,14 +144,12 @@ class PathScores:
     strengths : ndarray of shape (n_ratios, n)
     shares : ndarray of shape (n_folds,)
         The part of the whole weight on which each fold is trained.
-    criterion : str
     fits : tuple of ScoredFit
     """
 
     l1_ratios: tuple[float, ...]
     strengths: Array
     shares: Array
-    criterion: str
     fits: tuple[ScoredFit, ...] = ()
 
     @property
@@ -127,7 +165,8 @@ class PathScores:
     def place(self, number: int) -> tuple[int, int, int]:
         """Return the fold, the ratio and the strength of a fit, by their numbers."""
         fold, rest = divmod(number, self.strengths.size)
-        return fold, *divmod(rest, self.strengths.shape[1])
+        ratio, place = divmod(rest, self.strengths.shape[1])
+        return fold, ratio, place
 
     def table(self, name: str) -> Array:
         """Return a number of all fits, in `shape`. It is NaN for those that are not scored yet."""
@@ -144,26 +183,3 @@ class PathScores:
         """Return the best strength, and its ratio."""
         ratio, number = self.best()
         return float(self.strengths[ratio, number]), self.l1_ratios[ratio]
-
-    def doubts(self) -> list[str]:
-        """Return the causes for which the choice may be wrong."""
-        found = []
-        if doubtful := [fit.doubt for fit in self.fits if fit.doubt]:
-            found.append(f"{len(doubtful)} of {len(self.fits)} fits of the path may be inexact. {doubtful[0]}")
-        return found
-
-    def summary(self) -> dict[str, Any]:
-        """Return the table that the record of a run or a fit has. A number that is not finite is None in it."""
-
-        def plain(table: Array) -> Any:
-            return np.where(np.isfinite(table), table.astype(object), None).tolist()
-
-        return {
-            "l1_ratios": list(self.l1_ratios),
-            "strengths": self.strengths.tolist(),
-            "criterion": self.criterion,
-            "losses": plain(self.table("loss")),
-            "scores": plain(self.table("score")),
-            "nonzero": plain(self.table("n_nonzero")),
-            "best": list(self.best()) if self.is_complete else None,
-        }

@@ -7,9 +7,8 @@ All folds read the same rows: a held-out row has the weight 0. Each fit begins w
 from __future__ import annotations
 
 import functools
-import math
-from collections.abc import Callable
 from dataclasses import dataclass, replace
+from typing import cast
 
 import numpy as np
 
@@ -102,11 +101,13 @@ def choose_penalty(
         state = state.with_solver(solver)
         return watch.observe(state)
 
-    if (scores := state.scores) is None:
+    if state.scores is None:
         ends, shares = yield from _measure_folds(problem, plan)
-        scores = PathScores(plan.l1_ratios, (yield from strengths_of(problem, plan)), shares, plan.criterion)
-        state = replace(state, ends=ends, scores=scores)
+        state = replace(
+            state, ends=ends, scores=PathScores(plan.l1_ratios, (yield from strengths_of(problem, plan)), shares)
+        )
         yield Reached(watch.observe(state))
+    scores = cast("PathScores", state.scores)
     of_fold = functools.lru_cache(1)(functools.partial(_divided, problem, plan, state.ends))
 
     def training(number: int) -> Problem:
@@ -121,7 +122,8 @@ def choose_penalty(
         fit = yield from _scored(of_fold(scores.place(number)[0])[1], plan, solution)
         scores = replace(scores, fits=(*scores.fits, fit))
         best = solution.params if scores.place(number) == (len(scores.shares) - 1, *scores.best()) else state.best
-        solver, previous = Start(np.zeros_like(solution.params)), None
+        solver: SolverState = Start(np.zeros_like(solution.params))
+        previous = None
         if scores.is_complete:
             solver, best = Start(solution.params if best is None else best), None
         elif scores.place(number + 1)[2]:
