@@ -47,6 +47,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         Size of each file in bytes.
     checksums : dict of str to int
         Of the files that are always read completely.
+    has_offsets : bool
+        Only written if it is true. A version that would ignore the offsets then refuses the store.
     """
 
     schema_version: int
@@ -64,6 +66,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     words: tuple[str, ...] | None = None
     feature_names: tuple[str, ...] | None = None
     first_feature: int = 1
+    has_offsets: bool = False
 
     @property
     def n_train(self) -> int:
@@ -85,6 +88,8 @@ def write_manifest(directory: Path, manifest: Manifest) -> None:
         If it cannot be written.
     """
     content = msgspec.to_builtins(manifest)
+    if not manifest.has_offsets:
+        del content["has_offsets"]
     import json  # each rank imports this module, but only one reads or writes a manifest
 
     (directory / MANIFEST).write_text(json.dumps({**content, "checksum": _checksum(content)}, indent=1) + "\n")

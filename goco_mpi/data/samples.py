@@ -43,7 +43,7 @@ class Samples:
     objective : Objective
     total_weight : float
         Of the training rows; their number if they have no weights.
-    weights : ndarray of shape (n_samples,) or None
+    weights, offsets : ndarray of shape (n_samples,) or None
     """
 
     config: RunConfig
@@ -53,6 +53,7 @@ class Samples:
     objective: Objective
     total_weight: float
     weights: Array | None
+    offsets: Array | None = None
 
     def read(self, parts: Sequence[Rows], last_use: bool = False) -> WeightedRows:
         """Read several selections of rows, one after the other, with their weights in F. They are not scaled yet.
@@ -71,9 +72,10 @@ class Samples:
             )
         weights = np.full(len(targets), 1.0 / self.split.n_train)
         if self.weights is not None:
-            own = np.concatenate([np.empty(0), *(self.weights[rows] for rows in parts)])
-            weights *= own * (self.split.n_train / self.total_weight)
-        return WeightedRows(features, targets if self.labels is None else self.labels.encode(targets), weights)
+            weights *= _selected(self.weights, parts) * (self.split.n_train / self.total_weight)
+        targets = targets if self.labels is None else self.labels.encode(targets)
+        offsets = None if self.offsets is None else _selected(self.offsets, parts)
+        return WeightedRows(features, targets, weights, offsets=offsets)
 
     def places(self, shards: Sequence[int]) -> dict[int, slice]:
         """Return where the rows of each shard are, if these are read one after the other."""
@@ -111,6 +113,7 @@ class Samples:
             first_feature=np.array(source.first_feature),
             encoding=source.stored_encoding,
         )
+        prepared = self.with_lacking_outcomes(prepared, train, owned, group)
         if not self.config.data.standardize:
             return prepared
         scaling = source.scaling
@@ -120,6 +123,33 @@ class Samples:
         for features in (train.features, test.features):
             standardize.apply(scaling, features)
         return replace(prepared, shift=scaling.shift, scale=scaling.scale)
+
+    def with_lacking_outcomes(
+        self, prepared: Preparation, train: WeightedRows, owned: Mapping[int, Rows], group: ReaderGroup
+    ) -> Preparation:
+        """Return the preparation for values without events, if the penalty is too weak for them. Collective."""
+        model, objective = self.config.model, self.objective
+        strength = self.total_weight * (float(objective.strengths[0]) + model.l1)
+        if objective.quadratic or strength >= 1.0:  # most runs need not import more
+            return prepared
+        from goco_mpi.core.without_events import is_unbounded, value_counts
+
+        if not is_unbounded(objective, strength, is_table=prepared.encoding is not None):
+            return prepared
+        from goco_mpi.data.lacking_outcomes import examined
+
+        is_owned = np.zeros(train.n_rows)
+        for rows in owned.values():
+            is_owned[rows] = 1.0
+        counts = value_counts(objective, replace(train, weights=is_owned), self.source.n_features)
+        places, total = np.flatnonzero(counts), np.zeros(counts.size)
+        for others, values in group.gather((places, counts.reshape(-1)[places])):
+            total[others] += values
+        return examined(prepared, total.reshape(counts.shape), self.config.data.intercept)
+
+
+def _selected(values: Array, parts: Sequence[Rows]) -> Array:
+    return np.concatenate([np.empty(0), *(values[rows] for rows in parts)])
 
 
 def prepare(config: RunConfig, source: Source, group: ReaderGroup) -> Samples:
@@ -166,7 +196,18 @@ def prepare(config: RunConfig, source: Source, group: ReaderGroup) -> Samples:
     l2 = default_l2(kind, total_weight) if model.l2 is None else model.l2
     loss = objectives.LinearLoss(kind, l2, model.l1, model.positive, n_classes, model.options)
     objective = loss.objective(source.n_features, config.data.intercept, hardware.block_bytes(hardware.cache_bytes(2)))
-    return Samples(config, source, rows, found, objective, total_weight, weights)
+    if (offsets := source.offsets(group)) is not None:
+        _check_offsets(objective, source)
+    return Samples(config, source, rows, found, objective, total_weight, weights, offsets)
+
+
+def _check_offsets(objective: Objective, source: Source) -> None:
+    from goco_mpi.core.objectives.offsets import offset_error
+    from goco_mpi.data.tables.encoding import Encoding
+
+    assert source.stored_encoding is not None  # only tables have offsets
+    if error := offset_error(objective, Encoding.from_array(source.stored_encoding).exposure is not None, "data."):
+        raise InputError(error)
 
 
 def default_l2(kind: str, n_train: float) -> float:

@@ -10,6 +10,7 @@
 ``chunks.npy``       one entry of type `CHUNK` for each chunk
 ``encoding.npy``     of a table: `goco_mpi.core.preparation.Preparation.encoding`
 ``weights.npy``      with ``data.weights``: float64, shape (n_samples,)
+``offsets.npy``      with ``data.offset`` or ``data.exposure``: `Source.offsets`, shape (n_samples,)
 ``manifest.json``    `goco_mpi.config.store_manifest`
 ===================  =================================================================================
 
@@ -31,7 +32,7 @@ DATA, INDICES, INDPTR = "data.npy", "indices.npy", "indptr.npy"
 TARGETS = "targets.npy"
 SCALING = "scaling.npy"
 CHUNKS = "chunks.npy"
-ENCODING, WEIGHTS = "encoding.npy", "weights.npy"
+ENCODING, WEIGHTS, OFFSETS = "encoding.npy", "weights.npy", "offsets.npy"
 
 CHUNK_BYTES = 4 << 20
 """Features in a chunk: large for a parallel file system, but still in the processor's cache when it is verified."""

@@ -190,13 +190,15 @@ class _Writer:
         small = {store_format.CHUNKS: chunks, store_format.SCALING: scaling}
         if source.stored_encoding is not None:
             small[store_format.ENCODING] = source.stored_encoding
-        if (weights := source.weights(ReaderGroup())) is not None:
-            small[store_format.WEIGHTS] = weights[np.argsort(self._owners, kind="stable")]
+        for name, read in ((store_format.WEIGHTS, source.weights), (store_format.OFFSETS, source.offsets)):
+            if (values := read(ReaderGroup())) is not None:
+                small[name] = values[np.argsort(self._owners, kind="stable")]
         for name, array in small.items():
             np.save(self._directory / name, array)
         return msgspec.structs.replace(
             manifest,
             labels=labels,
+            has_offsets=store_format.OFFSETS in small,
             files={path.name: path.stat().st_size for path in sorted(self._directory.iterdir())},
             checksums={name: store_format.checksum(array) for name, array in small.items()},
         )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from functools import cache
 from itertools import zip_longest
 from pathlib import Path
@@ -17,11 +17,13 @@ from sklearn.utils.validation import check_is_fitted, validate_data
 
 from goco_mpi.core import vectors
 from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.sums import Computation, Sum, Sums
 from goco_mpi.core.vectors import Array
 from goco_mpi.data.labels import Labels
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators import checks, table_input
+from goco_mpi.estimators.row_offsets import NO_OFFSETS, Roles, RowOffsets, named_roles, without_unexposed
 from goco_mpi.estimators.same_rows import check_same
 from goco_mpi.estimators.training_rows import announce_missing_kernels, fit_sums, pieces_of_parts, rows_of_piece
 from goco_mpi.mpi.standby.job_sums import JobSums
@@ -43,11 +45,20 @@ class FitInput:
         Returns a piece that this rank holds. Classes are numbered as by `Labels`.
     dtype : dtype
         The type of the results: float32 if the features of all ranks have it.
+    offsets : dict
+        The `Roles` of the offsets of the rows.
+    standardize : bool
+        Whether the keys of a source ask for it.
+    preparation : Preparation
+        That of a linear model, for its directory.
     """
 
     sums: JobSums
     piece: Callable[[int], WeightedRows]
     dtype: np.dtype[Any]
+    offsets: Roles = field(default_factory=dict)
+    standardize: bool = False
+    preparation: Preparation = field(default_factory=Preparation)
 
     @property
     def first(self) -> WeightedRows:
@@ -72,7 +83,13 @@ class FitInput:
 
 
 def fit_input(
-    model: Any, x: Any, y: Any, weights: Any, kind: Targets, check_range: Callable[[Array], None] | None = None
+    model: Any,
+    x: Any,
+    y: Any,
+    weights: Any,
+    kind: Targets,
+    check_range: Callable[[Array], None] | None = None,
+    offsets: RowOffsets = NO_OFFSETS,
 ) -> FitInput:
     """Return the rows for a fit, and store the columns and classes in the model. Collective.
 
@@ -86,18 +103,21 @@ def fit_input(
     checks.check_switches(model.get_params())
     sums = fit_sums(model)
     if table_input.is_source(x):
-        return _of_source(model, sums, x, y, weights, kind, check_range)
+        return _of_source(model, sums, x, y, weights, kind, check_range, offsets)
     is_divided = model.distributed and sums.holders.n_ranks > 1
     if is_divided:
-        x, y = _like_others(sums, x, None if kind == "none" else y)
+        x, y, offsets = _like_others(sums, x, None if kind == "none" else y, offsets)
     names = [str(name) for name in getattr(x, "column_names", getattr(x, "columns", ()))]
     names = names if hasattr(x, "shape") and len(names) == x.shape[-1] else []
     if is_divided:
-        _check_alike(sums, [f"{name!r} as column {place}" for place, name in enumerate(names)], "no such column")
+        places = [f"{name!r} as column {place}" for place, name in enumerate(names)]
+        _check_alike(sums, [offsets.description(), *places], "no such column")
+    frame, x = x, offsets.without_columns(x)
     if kind == "none":
         vars(model).pop("encoding_", None)
     else:
         table_input.learn_encoding(model, sums, x)
+        table_input.name_offsets(model, sums, x, offsets.names)
 
     def check() -> tuple[WeightedRows, Any]:
         features = _features(model, x, reset=True, ensure_all_finite=False, ensure_min_samples=int(not is_divided))
@@ -107,7 +127,9 @@ def fit_input(
             targets = checks.finite_numbers(targets)
         if check_range is not None and n_rows:
             vectors.each(check_range, targets)
-        rows = WeightedRows(features, targets, checks.checked_weights(weights, n_rows))
+        own_weights, total = checks.checked_weights(weights, n_rows), offsets.total(frame, n_rows, model)
+        own_weights, total = without_unexposed(targets, own_weights, total)
+        rows = WeightedRows(features, targets, own_weights, offsets=total)
         return rows, checks.classes_in(targets) if kind == "classes" else np.empty(0)
 
     rows, classes = sums.on_all_ranks(check) if is_divided else check()
@@ -130,13 +152,14 @@ def fit_input(
         return prepared(part.start, part.stop)
 
     if is_divided:
-        return FitInput(sums, pieces_of_parts(sums, prepared(0, rows.n_rows)).__getitem__, dtype)
+        return FitInput(sums, pieces_of_parts(sums, prepared(0, rows.n_rows)).__getitem__, dtype, offsets.roles)
     if sums.holders.n_ranks > 1:
         # The means in an encoding may be rounded differently, too.
-        settings, encoding = (facts, names, classes.tolist()), getattr(model, "encoding_", None)
+        settings, encoding = (facts, names, classes.tolist(), offsets.roles), getattr(model, "encoding_", None)
         if (encoding := check_same(sums, rows_in, rows.features, settings, encoding)) is not None:
             model.encoding_ = encoding
-    return FitInput(sums, lambda piece: rows_in(rows_of_piece(rows.n_rows, piece, sums.holders.n_pieces)), dtype)
+    n_pieces = sums.holders.n_pieces
+    return FitInput(sums, lambda piece: rows_in(rows_of_piece(rows.n_rows, piece, n_pieces)), dtype, offsets.roles)
 
 
 def new_features(model: Any, x: Any) -> Any:
@@ -174,17 +197,27 @@ def _numbered(rows: WeightedRows, classes: NDArray[Any]) -> WeightedRows:
 
 
 def _of_source(
-    model: Any, sums: JobSums, x: Any, y: Any, weights: Any, kind: Targets, check_range: Callable[[Array], None] | None
+    model: Any,
+    sums: JobSums,
+    x: Any,
+    y: Any,
+    weights: Any,
+    kind: Targets,
+    check_range: Callable[[Array], None] | None,
+    offsets: RowOffsets,
 ) -> FitInput:
     if weights is not None or model.distributed:
         other = "distributed = True" if model.distributed else "sample_weight"
         raise ArgumentError(f"{other} does not go with the path of a file. Leave it out, or pass arrays.")
     if not (y is None or isinstance(y, str | Path)):
         raise ArgumentError("y must be the name of the target column if X is the path of a file, such as 'price'.")
-    pieces, words = table_input.read_source(model, sums, x, str(y) if y is not None else "" if kind == "none" else None)
+    keys, target = x if isinstance(x, dict) else {}, str(y) if y is not None else "" if kind == "none" else None
+    if kind == "none" and "standardize" in keys:
+        raise ArgumentError("The key standardize is only for linear models and goco run. Leave it out.")
+    pieces, words = table_input.read_source(model, sums, x, target, **offsets.as_keys(keys))
     own = [pieces[piece] for piece in sums.holders.own(sums.rank)]
     _check_alike(sums, _facts(model, own[0]), "other ones")
-    data = FitInput(sums, pieces.__getitem__, own[0].features.dtype)
+    data = FitInput(sums, pieces.__getitem__, own[0].features.dtype, named_roles(model), bool(keys.get("standardize")))
     announce_missing_kernels(sums, own[0].features.size * sums.holders.n_pieces)
     if kind == "classes":
         values = sums.on_all_ranks(lambda: np.concatenate([checks.classes_in(rows.targets) for rows in own]))
@@ -204,16 +237,17 @@ def _of_source(
     return data
 
 
-def _like_others(sums: JobSums, x: Any, y: Any) -> tuple[Any, Any]:
+def _like_others(sums: JobSums, x: Any, y: Any, offsets: RowOffsets) -> tuple[Any, Any, RowOffsets]:
     """Give a rank without rows the columns and types of the first rank that has some."""
     empty = sums.gather(is_empty(x) and (y is None or is_empty(y)))
     if all(empty):
         raise ArgumentError("X must have rows on at least one rank. Got 0 samples on all.")
     if not any(empty):
-        return x, y
+        return x, y, offsets
     first = empty.index(False)
-    found = sums.gather(sums.on_all_ranks(lambda: (_no_rows(x), _no_rows(y)) if sums.rank == first else (None, None)))
-    return found[first] if empty[sums.rank] else (x, y)
+    none = RowOffsets(**{role: 1.0 if name is None else name for role, name in offsets.roles.items()})
+    found = sums.gather(sums.on_all_ranks(lambda: (_no_rows(x), _no_rows(y), none) if sums.rank == first else None))
+    return cast("tuple[Any, Any, RowOffsets]", found[first]) if empty[sums.rank] else (x, y, offsets)
 
 
 def _no_rows(table: Any) -> Any:

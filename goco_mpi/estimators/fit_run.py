@@ -56,15 +56,16 @@ class FitRun(FitProgress):
     def __init__(self, model: Any, data: FitInput, losses: Sequence[LinearLoss], max_rounds: int) -> None:
         sums, n_ranks = data.sums, data.sums.holders.n_ranks
         super().__init__(sums, bool(model.verbose))
-        self._out, self._preparation = Path(model.out), _preparation(model)
+        self._out, self._preparation = Path(model.out), data.preparation
         self._claim = Claim(self._out, "out =")
         n_rows, checksum, pattern = data.total(
             "checksum", lambda rows, piece: [rows.n_rows, fingerprint(rows, piece), checksums.of_pattern(rows.features)]
         )
         row_sums, squared_rounding = data.total("sketch", sketch)
+        settings = settings_of(model) | {"standardize": repr(losses[0].scales is not None)}  # a source may ask for it
         self._record = FitRecord(
             estimator=type(model).__name__,
-            parameters={name: text for name, text in settings_of(model).items() if name not in CHANGEABLE},
+            parameters={name: text for name, text in settings.items() if name not in CHANGEABLE},
             n_ranks=n_ranks,
             n_rows=round(n_rows),
             n_features=int(data.first.features.shape[1]),
@@ -243,13 +244,3 @@ def _continued(state: Any, has_same_bits: bool) -> Any:
     if isinstance(state, dict):
         return Start(state["table"].flatten(), n_passes=state["n_rounds"])
     return Start(state.params(), n_passes=state.n_passes)
-
-
-def _preparation(model: Any) -> Preparation:
-    """Return the classes and columns of a model as arrays that need no pickle."""
-    labels, names = (
-        np.array(getattr(model, name).tolist()) if hasattr(model, name) else None
-        for name in ("classes_", "feature_names_in_")
-    )
-    encoding = model.encoding_.to_array() if hasattr(model, "encoding_") else None
-    return Preparation(labels=labels, feature_names=names, encoding=encoding)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from numbers import Real
 from typing import Any, Self
 
@@ -12,16 +12,19 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from goco_mpi.core.objectives import LeastSquares, LinearLoss, Objective
+from goco_mpi.core.objectives.offsets import best_intercept
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators import checks
 from goco_mpi.estimators.fit_input import fit_input
 from goco_mpi.estimators.linear_regression import LinearRegression, LinearRegressor, total_weight
+from goco_mpi.estimators.row_offsets import RowOffsets, without_unexposed
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
 class _LinkedRegressor(LinearRegressor, ABC):
     alpha: float = 1.0
+    l1_ratio: float = 0.0
     solver: str = "lbfgs"
 
     @abstractmethod
@@ -46,27 +49,54 @@ class _LinkedRegressor(LinearRegressor, ABC):
         if (error := self._loss().target_error(targets)) is not None:
             raise ArgumentError(f"y {error}")
 
-    def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803
+    def fit(
+        self,
+        X: Any,  # noqa: N803
+        y: Any = None,
+        sample_weight: ArrayLike | None = None,
+        *,
+        offset: Any = None,
+        exposure: Any = None,
+    ) -> Self:
         """Fit the model, with the arguments of `LogisticRegression.fit`."""
         self._check_parameters()
         self._loss()
-        alpha = checks.checked_strength(self.alpha)
-        data = fit_input(self, X, y, sample_weight, "number", self._check_range)
-        self.n_iter_ = self._solve(data, [self._penalised_loss(alpha * total_weight(data))])[0].n_rounds
+        alpha, ratio = checks.checked_strength(self.alpha), checks.checked_ratio(self.l1_ratio)
+        data = fit_input(self, X, y, sample_weight, "number", self._check_range, RowOffsets(offset, exposure))
+        strength = alpha * total_weight(data)
+        loss = replace(self._penalised_loss(strength * (1.0 - ratio)), l1=strength * ratio)
+        self.n_iter_ = self._fit(data, [loss])[0].n_rounds
         return self
 
-    def predict(self, X: Any) -> Array:  # noqa: N803
-        """Return the expected target of each sample."""
-        return self._loss().inverse_link(self._outputs(X))
+    def predict(self, X: Any, *, offset: Any = None, exposure: Any = None) -> Array:  # noqa: N803
+        """Return the expected target of each sample. A model needs ``offset`` and ``exposure`` if its fit had them."""
+        return self._loss().inverse_link(self._outputs(X, offset, exposure))
 
-    def score(self, X: Any, y: Any, sample_weight: ArrayLike | None = None) -> float:  # noqa: N803
-        """Return D2, the part of the deviance that the model explains."""
-        loss, outputs = self._loss(), checks.as_floats(self._outputs(X))
+    def score(
+        self,
+        X: Any,  # noqa: N803
+        y: Any,
+        sample_weight: ArrayLike | None = None,
+        *,
+        offset: Any = None,
+        exposure: Any = None,
+    ) -> float:
+        """Return D2, the part of the deviance that the model explains. With an exposure, its baseline is one rate."""
+        outputs, offsets = self._outputs_and_offsets(X, offset, exposure)
+        loss, outputs = self._loss(), checks.as_floats(outputs)
         targets = checks.finite_numbers(checks.checked_targets(y, len(outputs), several=False))
         self._check_range(targets)
         weights = checks.checked_weights(sample_weight, len(targets))
-        constant = np.full(len(targets), loss.first_intercept(float(np.average(targets, weights=weights))))
+        weights, offsets = without_unexposed(targets, weights, offsets)
+        if offsets is None:
+            constant = np.full(len(targets), loss.first_intercept(float(np.average(targets, weights=weights))))
+        else:
+            constant = offsets + best_intercept(loss, targets, weights, offsets)
+            outputs = np.where(weights > 0.0, outputs, constant)
         return float(1.0 - (weights @ loss.losses(outputs, targets)) / (weights @ loss.losses(constant, targets)))
+
+    def _loss_parameters(self) -> dict[str, Any]:
+        return {name: value for name, value in super()._loss_parameters().items() if name != "l1_ratio"}
 
     def _new_counterpart(self) -> Any:
         model = super()._new_counterpart()
@@ -79,7 +109,9 @@ class PoissonRegressor(_LinkedRegressor):
     Parameters
     ----------
     alpha : float
-        Strength of the L2 penalty, beside half the mean deviance.
+        Strength of both penalties together, beside half the mean deviance.
+    l1_ratio : float
+        The part of the L1 penalty, which makes coefficients exactly 0. The rest is L2.
     solver
         Not used.
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import copy
 import warnings
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -20,17 +20,24 @@ from sklearn.utils.extmath import safe_sparse_dot
 from sklearn.utils.validation import check_is_fitted
 
 from goco_mpi.core.objectives import LinearLoss
+from goco_mpi.core.objectives.offsets import offset_error
+from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.vectors import Array
+from goco_mpi.data.named_warnings import explained
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import check_positive
 from goco_mpi.estimators.comm_parameter import WithComm
-from goco_mpi.estimators.fit_input import FitInput, new_features
+from goco_mpi.estimators.fit_input import FitInput, is_empty, new_features
+from goco_mpi.estimators.fit_preparation import deviations, preparation_of, with_lacking_outcomes
 from goco_mpi.estimators.fit_progress import FitProgress
 from goco_mpi.estimators.linear_solver import TargetFit, solve
+from goco_mpi.estimators.row_offsets import NO_OFFSETS, RowOffsets, take_roles
 from goco_mpi.estimators.table_input import with_encoding
 
 TOLERANCE = 1e-9
 MAX_ITERATIONS = 1000
+LARGE_COEFFICIENT = 10.0
+"""Size of a coefficient from which arrays are searched for values without events."""
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -60,11 +67,15 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
     solver : str or None
         ``'goco'``: exact GOCO, for up to 1,000 parameters without an L1 penalty. Its iterations are rounds of gossip.
         Any other value: L-BFGS with exact sums, which always takes the same steps.
+    standardize : bool
+        Whether the penalty is that of features with the standard deviation 1. ``coef_`` stays in the units of the data.
 
     Attributes
     ----------
     coef_, intercept_, n_iter_, n_features_in_, feature_names_in_
         As in scikit-learn.
+    offsets_ : dict
+        Only after a fit with ``offset`` or ``exposure``: for each of them the name of its column, or None.
     """
 
     fit_intercept: bool = True
@@ -77,6 +88,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
     verbose: int = 0
     random_state: int | None = None
     solver: str | None = None
+    standardize: bool = False
 
     _counterpart: ClassVar[str]
     """The name of the same model in `sklearn.linear_model`."""
@@ -97,10 +109,36 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         if not isinstance(self.out, str | Path | None) or self.out == "":
             raise ArgumentError(f"out must be the path of a directory, or None. Got {self.out!r}.")
 
+    def _fit(self, data: FitInput, losses: Sequence[LinearLoss], **options: Any) -> list[TargetFit]:
+        """Fit the model to the rows, with one loss for each target, and set its attributes."""
+        if data.offsets and (error := offset_error(losses[0].objective(1, False), "exposure" in data.offsets)):
+            raise ArgumentError(error)
+        if self.standardize or data.standardize:
+            scales = deviations(data)
+            losses = [replace(loss, scales=scales) for loss in losses]
+        intercept, plain = bool(self.fit_intercept), preparation_of(self, data)
+        prepared = plain if plain.encoding is None else with_lacking_outcomes(plain, data, losses[0], intercept)
+        found = self._solve(replace(data, preparation=prepared), losses, **options)
+        table, loss = np.hstack([fit.table for fit in found]), self._chosen_loss(losses[0])
+        is_suspect = plain.encoding is None and not found[0].warning and np.abs(table).max() > LARGE_COEFFICIENT
+        if is_suspect or (plain.encoding is not None and loss is not losses[0]):
+            prepared = with_lacking_outcomes(plain, data, loss, intercept)
+        if prepared.encoding is not plain.encoding:
+            self.encoding_: Any = self.encoding_.from_array(prepared.encoding)
+        self._take_params(prepared.final_table(table, intercept)[: len(table)], data.dtype, data.first.targets.ndim)
+        take_roles(self, data.offsets)
+        for doubt in _doubts(found, prepared):
+            warnings.warn(doubt, ConvergenceWarning, stacklevel=3)
+        return found
+
+    def _chosen_loss(self, given: LinearLoss) -> LinearLoss:
+        """Return the loss whose optimum `_solve` has returned. A model that chooses its penalty has another one."""
+        return given
+
     def _solve(
         self, data: FitInput, losses: Sequence[LinearLoss], with_singular_values: bool = False
     ) -> list[TargetFit]:
-        """Fit the model to the rows, with one loss for each target."""
+        """Return the optimum of each loss for these rows."""
         n_classes, intercept = losses[0].n_classes or 0, bool(self.fit_intercept)
         start = self._start(n_classes if n_classes > 2 else len(losses), data.first.features.shape[1])
         max_rounds = MAX_ITERATIONS if self.max_iter is None else self.max_iter
@@ -121,12 +159,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
                 with_singular_values=with_singular_values,
                 by_gossip=self.solver == "goco",
             )
-            table = np.hstack([fit.table for fit in found])
-            doubts = list(dict.fromkeys(fit.warning for fit in found if fit.warning))
-            self._take_params(table, data.dtype, data.first.targets.ndim)
-            progress.finish(table, doubts)
-        for doubt in doubts:
-            warnings.warn(doubt, ConvergenceWarning, stacklevel=3)
+            progress.finish(np.hstack([fit.table for fit in found]), _doubts(found, data.preparation))
         return found
 
     def _start(self, n_outputs: int, n_features: int) -> Array | None:
@@ -137,7 +170,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         if table.shape != (n_outputs, n_features):
             warnings.warn(
                 f"warm_start needs coef_ of shape {(n_outputs, n_features)}. Got {table.shape}. The fit starts at 0.",
-                stacklevel=4,
+                stacklevel=5,
             )
             return None
         intercepts = [np.broadcast_to(getattr(self, "intercept_", 0.0), n_outputs)] if self.fit_intercept else []
@@ -149,10 +182,21 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         self.coef_: Any = np.array(table[:n_features].T, dtype, order="C")
         self.intercept_: Any = table[n_features:].sum(axis=0).astype(dtype)
 
-    def _outputs(self, features: Any) -> Array:
-        outputs: Array = safe_sparse_dot(new_features(self, features), self.coef_.T, dense_output=True)
+    def _outputs(self, x: Any, offset: Any = None, exposure: Any = None) -> Array:
+        return self._outputs_and_offsets(x, offset, exposure)[0]
+
+    def _outputs_and_offsets(self, x: Any, offset: Any, exposure: Any) -> tuple[Array, Array | None]:
+        """Return the outputs of new rows, and the offsets in them."""
+        check_is_fitted(self)
+        given = NO_OFFSETS
+        if not (self.distributed and is_empty(x)):
+            given = RowOffsets(offset, exposure).for_model(getattr(self, "offsets_", {}), x)
+        features = new_features(self, given.without_columns(x, getattr(self, "feature_names_in_", ())))
+        outputs: Array = safe_sparse_dot(features, self.coef_.T, dense_output=True)
         outputs += self.intercept_
-        return outputs
+        if (offsets := given.total(x, len(outputs), self)) is not None:
+            outputs += offsets if outputs.ndim == 1 else offsets[:, None]
+        return outputs, offsets
 
     def _loss_parameters(self) -> dict[str, Any]:
         """Return the parameters with which scikit-learn's class minimises the same function."""
@@ -173,3 +217,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
 
         kind = getattr(sklearn.linear_model, self._counterpart)
         return kind(fit_intercept=self.fit_intercept, **self._loss_parameters())
+
+
+def _doubts(found: Sequence[TargetFit], prepared: Preparation) -> list[str]:
+    return list(dict.fromkeys(filter(None, (explained(fit.warning, prepared) for fit in found))))

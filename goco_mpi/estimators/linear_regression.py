@@ -10,16 +10,18 @@ import numpy as np
 import scipy.sparse as sp
 from numpy.typing import ArrayLike
 from sklearn.base import MultiOutputMixin, RegressorMixin
+from sklearn.metrics import r2_score
 from sklearn.utils.metadata_routing import UNUSED
 
 from goco_mpi.core import vectors
 from goco_mpi.core.objectives import LeastSquares, LinearLoss
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
-from goco_mpi.estimators.checks import checked_ratio, checked_strength
+from goco_mpi.estimators.checks import checked_ratio, checked_strength, checked_targets, finite_numbers
 from goco_mpi.estimators.fit_input import FitInput, fit_input
 from goco_mpi.estimators.linear_model import TOLERANCE, LinearModel
 from goco_mpi.estimators.linear_solver import TargetFit
+from goco_mpi.estimators.row_offsets import RowOffsets
 
 
 class LinearRegressor(RegressorMixin, LinearModel):  # type: ignore[misc]
@@ -39,9 +41,26 @@ class LinearRegressor(RegressorMixin, LinearModel):  # type: ignore[misc]
         elif target_ndim == 1:
             self.intercept_ = table[-1, 0] if self._has_float_intercept else self.intercept_[0]
 
-    def predict(self, X: Any) -> Array:  # noqa: N803
-        """Return the prediction for each sample."""
-        return self._outputs(X)
+    def predict(self, X: Any, *, offset: Any = None, exposure: Any = None) -> Array:  # noqa: N803
+        """Return the prediction for each sample. A model needs ``offset`` and ``exposure`` if its fit had them."""
+        return self._outputs(X, offset, exposure)
+
+    def score(
+        self,
+        X: Any,  # noqa: N803
+        y: Any,
+        sample_weight: ArrayLike | None = None,
+        *,
+        offset: Any = None,
+        exposure: Any = None,
+    ) -> float:
+        """Return R2. With offsets, its baseline is a constant plus the offset."""
+        if offset is None and exposure is None and not hasattr(self, "offsets_"):
+            return float(super().score(X, y, sample_weight))
+        outputs, offsets = self._outputs_and_offsets(X, offset, exposure)
+        targets = finite_numbers(checked_targets(y, len(outputs), several=True))
+        known = 0.0 if offsets is None else offsets
+        return float(r2_score(*((own.T - known).T for own in (targets, outputs)), sample_weight=sample_weight))
 
 
 def total_weight(data: FitInput) -> float:
@@ -54,10 +73,12 @@ class _LeastSquares(MultiOutputMixin, LinearRegressor):  # type: ignore[misc]
     positive: bool = False
     copy_X: bool = True  # noqa: N815
 
-    def _input(self, features: Any, targets: Any, weights: ArrayLike | None) -> tuple[FitInput, int]:
+    def _input(
+        self, features: Any, targets: Any, weights: ArrayLike | None, offsets: RowOffsets
+    ) -> tuple[FitInput, int]:
         """Return the rows and the number of targets."""
         self._check_parameters()
-        data = fit_input(self, features, targets, weights, "numbers")
+        data = fit_input(self, features, targets, weights, "numbers", offsets=offsets)
         return data, int(np.prod(data.first.targets.shape[1:]))
 
     def _loss(self, **fields: Any) -> LinearLoss:
@@ -99,11 +120,19 @@ class LinearRegression(_LeastSquares):
     _counterpart = "LinearRegression"
     _keeps_one_column = _has_float_intercept = True
 
-    def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803
+    def fit(
+        self,
+        X: Any,  # noqa: N803
+        y: Any = None,
+        sample_weight: ArrayLike | None = None,
+        *,
+        offset: Any = None,
+        exposure: Any = None,
+    ) -> Self:
         """Fit one target or several, with the arguments of `LogisticRegression.fit`."""
-        data, n_targets = self._input(X, y, sample_weight)
+        data, n_targets = self._input(X, y, sample_weight, RowOffsets(offset, exposure))
         is_dense = not sp.issparse(data.first.features)
-        fits = self._solve(data, [self._loss()] * n_targets, with_singular_values=is_dense)
+        fits = self._fit(data, [self._loss()] * n_targets, with_singular_values=is_dense)
         self.n_iter_ = _per_target(fits, "n_rounds")
         for name in ("rank_", "singular_"):
             self.__dict__.pop(name, None)
@@ -146,13 +175,21 @@ class Ridge(_LeastSquares):
     _counterpart = "Ridge"
     _has_float_intercept = True
 
-    def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803
+    def fit(
+        self,
+        X: Any,  # noqa: N803
+        y: Any = None,
+        sample_weight: ArrayLike | None = None,
+        *,
+        offset: Any = None,
+        exposure: Any = None,
+    ) -> Self:
         """Fit one target or several, with the arguments of `LogisticRegression.fit`."""
         losses = [self._loss(l2=checked_strength(alpha)) for alpha in np.ravel(self.alpha).tolist()]
-        data, n_targets = self._input(X, y, sample_weight)
+        data, n_targets = self._input(X, y, sample_weight, RowOffsets(offset, exposure))
         if len(losses) not in (1, n_targets):
             raise ArgumentError(f"alpha must be one number, or one for each of {n_targets} targets. Got {len(losses)}.")
-        self.n_iter_ = _per_target(self._solve(data, losses * (n_targets // len(losses))), "n_rounds")
+        self.n_iter_ = _per_target(self._fit(data, losses * (n_targets // len(losses))), "n_rounds")
         self.solver_ = "goco" if self.solver == "goco" else "lbfgs"
         return self
 
@@ -187,13 +224,22 @@ class ElasticNet(_LeastSquares):
     _counterpart = "ElasticNet"
     __metadata_request__fit = {"check_input": UNUSED}  # noqa: RUF012
 
-    def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None, check_input: bool = True) -> Self:  # noqa: N803
+    def fit(
+        self,
+        X: Any,  # noqa: N803
+        y: Any = None,
+        sample_weight: ArrayLike | None = None,
+        check_input: bool = True,
+        *,
+        offset: Any = None,
+        exposure: Any = None,
+    ) -> Self:
         """Fit one target or several, with the arguments of `LogisticRegression.fit`. The input is always checked."""
         alpha, ratio = checked_strength(self.alpha), checked_ratio(self.l1_ratio)
-        data, n_targets = self._input(X, y, sample_weight)
+        data, n_targets = self._input(X, y, sample_weight, RowOffsets(offset, exposure))
         weight = total_weight(data)
         loss = self._loss(l2=weight * alpha * (1.0 - ratio), l1=weight * alpha * ratio)
-        fits = self._solve(data, [loss] * n_targets)
+        fits = self._fit(data, [loss] * n_targets)
         self.n_iter_ = np.asarray(_per_target(fits, "n_rounds")).tolist()
         self.dual_gap_ = _per_target(fits, "gap") / weight
         return self

@@ -11,6 +11,7 @@ import scipy.sparse as sp
 from numpy.typing import ArrayLike, NDArray
 from scipy import special
 from sklearn.base import ClassifierMixin
+from sklearn.metrics import accuracy_score
 from sklearn.utils import compute_class_weight
 from sklearn.utils.validation import check_is_fitted
 
@@ -21,6 +22,7 @@ from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import check_positive, checked_ratio
 from goco_mpi.estimators.fit_input import FitInput, fit_input
 from goco_mpi.estimators.linear_model import LinearModel
+from goco_mpi.estimators.row_offsets import RowOffsets
 
 
 @dataclass(eq=False, repr=False)
@@ -69,7 +71,15 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
 
     _counterpart = "LogisticRegression"
 
-    def fit(self, X: Any, y: Any = None, sample_weight: ArrayLike | None = None) -> Self:  # noqa: N803
+    def fit(
+        self,
+        X: Any,  # noqa: N803
+        y: Any = None,
+        sample_weight: ArrayLike | None = None,
+        *,
+        offset: Any = None,
+        exposure: Any = None,
+    ) -> Self:
         """Fit the model. Collective: every rank calls it.
 
         Parameters
@@ -79,6 +89,11 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         y : array_like or str
             Targets, or for a file the name of their column, as ``data.target``.
         sample_weight : array_like, optional
+        offset : array_like, float or str, optional
+            Added to the output of each sample; here to the log odds of the second of two classes. For a frame or a
+            file it may be the name of a column, which is then no feature. New samples need it too.
+        exposure : like ``offset``
+            Only for a regression with a log link: the expected target is proportional to it.
 
         Raises
         ------
@@ -89,7 +104,7 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         inverse, ratio = self._penalty()
         if self.penalty == "l1" and 0.0 < (self.l1_ratio or 0.0) < 1.0:
             warnings.warn(f"penalty = 'l1' overrides l1_ratio = {self.l1_ratio}. Leave out one of them.", stacklevel=2)
-        data = fit_input(self, X, y, sample_weight, "classes")
+        data = fit_input(self, X, y, sample_weight, "classes", offsets=RowOffsets(offset, exposure))
         n_classes = len(self.classes_)
         if n_classes < 2:
             raise ArgumentError(f"y must have at least two classes. Got one class: {self.classes_.tolist()}.")
@@ -104,7 +119,7 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         elif self.solver == "liblinear" and self.fit_intercept:
             check_positive("intercept_scaling", self.intercept_scaling)
             loss = replace(loss, intercept_scaling=self.intercept_scaling)
-        (fit,) = self._solve(data if self.class_weight is None else self._weighted(data), [loss])
+        (fit,) = self._fit(data if self.class_weight is None else self._weighted(data), [loss])
         self.n_iter_ = np.array([fit.n_rounds], dtype=np.int32)
         return self
 
@@ -142,28 +157,37 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         """Keep the difference of a softmax of two classes, as scikit-learn does."""
         super()._take_params(np.diff(table) if table.shape[1] == 2 else table, dtype, target_ndim)
 
-    def decision_function(self, X: Any) -> Array:  # noqa: N803
+    def decision_function(self, X: Any, *, offset: Any = None) -> Array:  # noqa: N803
         """Return the output for each class; with two classes only that of the second one."""
-        outputs = self._outputs(X)
+        outputs = self._outputs(X, offset)
         return outputs[:, 0] if outputs.ndim == 2 and outputs.shape[1] == 1 else outputs
 
-    def predict(self, X: Any) -> NDArray[Any]:  # noqa: N803
+    def _decisions(self, x: Any, offset: Any) -> Array:
+        """Call `decision_function`, which a subclass may have without the argument ``offset``."""
+        return self.decision_function(x) if offset is None else self.decision_function(x, offset=offset)
+
+    def predict(self, X: Any, *, offset: Any = None) -> NDArray[Any]:  # noqa: N803
         """Return the most probable class of each sample."""
-        outputs = self.decision_function(X)
+        outputs = self._decisions(X, offset)
         numbers = (outputs > 0).astype(np.intp) if outputs.ndim == 1 else outputs.argmax(axis=1)
         found: NDArray[Any] = self.classes_[numbers]
         return found
 
-    def predict_proba(self, X: Any) -> Array:  # noqa: N803
+    def predict_proba(self, X: Any, *, offset: Any = None) -> Array:  # noqa: N803
         """Return the probability of each class, shape (n_samples, n_classes)."""
-        return self._per_class(X, special.expit, special.softmax)
+        return self._per_class(X, offset, special.expit, special.softmax)
 
-    def predict_log_proba(self, X: Any) -> Array:  # noqa: N803
+    def predict_log_proba(self, X: Any, *, offset: Any = None) -> Array:  # noqa: N803
         """Return the logarithm of the probability of each class, which does not underflow."""
-        return self._per_class(X, special.log_expit, special.log_softmax)
+        return self._per_class(X, offset, special.log_expit, special.log_softmax)
 
-    def _per_class(self, features: Any, of_two: Any, of_many: Any) -> Array:
-        outputs = self.decision_function(features)
+    def score(self, X: Any, y: Any, sample_weight: ArrayLike | None = None, *, offset: Any = None) -> float:  # noqa: N803
+        """Return the accuracy."""
+        predicted = self.predict(X) if offset is None else self.predict(X, offset=offset)  # a subclass may lack it
+        return float(accuracy_score(y, predicted, sample_weight=sample_weight))
+
+    def _per_class(self, features: Any, offset: Any, of_two: Any, of_many: Any) -> Array:
+        outputs = self._decisions(features, offset)
         return np.asarray(of_two(np.column_stack([-outputs, outputs])) if outputs.ndim == 1 else of_many(outputs, 1))
 
     def sparsify(self) -> Self:

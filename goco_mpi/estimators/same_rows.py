@@ -115,7 +115,7 @@ def _summary(rows: WeightedRows, settings: object, length: int | None = None) ->
     if length is not None:
         of_features = np.array([np.bincount(np.arange(len(own)) % length, own, length) for own in of_features])
     checksum = np.array([[checksums.of_arrays(structure, settings)], [0.0]])
-    return np.hstack([checksum, _projection(rows.targets), _projection(rows.weights), of_features])
+    return np.hstack([checksum, *map(_projection, checksums.per_row(rows)), of_features])
 
 
 def sketch(rows: WeightedRows, piece: int) -> Array:
@@ -123,7 +123,7 @@ def sketch(rows: WeightedRows, piece: int) -> Array:
     x = rows.features
     values = _projection(x if isinstance(x, np.ndarray) else x.data)
     found = np.zeros((2, 2 + min(x.shape[1], MAX_SKETCH_LENGTH)))
-    for first, part in enumerate((_projection(rows.targets), _projection(rows.weights), values)):
+    for first, part in enumerate((*map(_projection, checksums.per_row(rows)), values)):
         np.add.at(found.T, (first + np.arange(part.shape[1])) % found.shape[1], part.T)
     return np.array([found[0] * _random_factors(found.dtype)[piece % MAX_BLOCK_ROWS], np.square(found[1])])
 
@@ -163,4 +163,4 @@ def fingerprint(rows: WeightedRows, settings: object) -> int:
     """Return a number below 2^32 that depends on all bits, and on the order of the rows and of the columns."""
     x = rows.features
     features = [x] if isinstance(x, np.ndarray) else [x.data, x.indices, x.indptr]
-    return checksums.of_arrays([rows.targets, rows.weights, *features], (settings, x.shape))
+    return checksums.of_arrays([*checksums.per_row(rows), *features], (settings, x.shape))

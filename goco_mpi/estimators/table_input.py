@@ -18,9 +18,10 @@ from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import keys_of_source, open_source
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import ArgumentError, InputError
+from goco_mpi.estimators.row_offsets import with_offset_features
 from goco_mpi.mpi.standby.job_sums import JobSums
 
-KEYS_OF_RUNS = ("partition", "shards", "standardize", "intercept", "test_fraction")
+KEYS_OF_RUNS = ("partition", "shards", "intercept", "test_fraction")
 
 
 def is_source(features: Any) -> bool:
@@ -29,12 +30,12 @@ def is_source(features: Any) -> bool:
 
 
 def read_source(
-    model: Any, sums: JobSums, source: str | Path | Mapping[str, Any], target: str | None
+    model: Any, sums: JobSums, source: str | Path | Mapping[str, Any], target: str | None, **keys: str
 ) -> tuple[dict[int, WeightedRows], NDArray[np.str_] | None]:
     """Read the pieces that this rank holds from files or a shard store, and describe the model's columns. Collective.
 
     A table is read as ``goco init`` would choose. The test rows of a shard store are left out.
-    With an empty ``target`` the source needs none.
+    With an empty ``target`` the source needs none. ``keys`` are further ones of ``[data]``.
 
     Returns
     -------
@@ -48,9 +49,10 @@ def read_source(
         If the source cannot be read; on all ranks.
     """
     group, n_pieces = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather), sums.holders.n_pieces
-    config = group.from_root(lambda: _keys(source, NO_TARGET if target == "" else target))
+    config = group.from_root(lambda: _keys(source, NO_TARGET if target == "" else target, keys))
     with open_source(config, 0, group, is_guess=not isinstance(source, Mapping)) as samples:
         weights = samples.weights(ReaderGroup() if samples.on_root else group)
+        offsets = samples.offsets(ReaderGroup() if samples.on_root else group)
         read: dict[int, WeightedRows] = {}
 
         def read_pieces() -> Any:
@@ -60,8 +62,9 @@ def read_source(
             for piece in range(n_pieces) if samples.on_root else sums.holders.held(sums.rank):
                 part = slice(n_rows * piece // n_pieces, n_rows * (piece + 1) // n_pieces)
                 features, targets = read_features(samples, [part], False, last_use=True), read_targets(samples, [part])
+                own = np.ones(len(targets)) if weights is None else weights[part].copy()
                 read[piece] = WeightedRows(
-                    features, targets, np.ones(len(targets)) if weights is None else weights[part].copy()
+                    features, targets, own, offsets=None if offsets is None else offsets[part].copy()
                 )
             return (
                 None
@@ -74,14 +77,14 @@ def read_source(
         return sums.send_copies(read) if samples.on_root else read, words
 
 
-def _keys(source: str | Path | Mapping[str, Any], target: str | None) -> DataConfig:
+def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapping[str, str]) -> DataConfig:
     from goco_mpi.data.first_look import without_identifiers
 
     if isinstance(source, Mapping):
         if other := [key for key in KEYS_OF_RUNS if key in source]:
             raise ArgumentError(f"The key {other[0]} is only for goco run. Leave it out.")
-        return keys_of_source("", target, **{**source, "source": str(source["source"])})
-    config = without_identifiers(keys_of_source(str(source), target), keep_numbers=True)
+        return keys_of_source("", target, **{**source, **keys, "source": str(source["source"])})
+    config = without_identifiers(keys_of_source(str(source), target, **keys), keep_numbers=True)
     if config.ignore:
         notify(f"not used as features: {', '.join(map(repr, config.ignore))}.")
     return config
@@ -123,6 +126,22 @@ def learn_encoding(model: Any, sums: JobSums, features: Any) -> None:
         describe_columns(model, 0, [column.name for column in encoding.columns], encoding.to_array())
 
 
+def name_offsets(model: Any, sums: JobSums, features: Any, names: Mapping[str, str]) -> None:
+    """Note the columns of offsets and exposures in the encoding of a frame, which it then always has. Collective."""
+    if not names:
+        return
+    from msgspec.structs import replace
+
+    from goco_mpi.data.tables.frames import encoding_of
+
+    group = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather) if model.distributed else ReaderGroup()
+    try:
+        encoding = replace(getattr(model, "encoding_", None) or encoding_of(features, group), **names)
+    except InputError as error:
+        raise ArgumentError(str(error)) from None
+    describe_columns(model, 0, [column.name for column in encoding.columns], encoding.to_array())
+
+
 def encoded(model: Any, features: Any) -> Any | None:
     """Return the features that the model's encoding gives for a frame or an array; None if it needs no encoding."""
     encoding = getattr(model, "encoding_", None)
@@ -144,13 +163,18 @@ def encoded(model: Any, features: Any) -> Any | None:
 
 def with_encoding(plain: Any) -> Any:
     """Return a scikit-learn model that has got the attributes of ours, behind the encoding of its columns if any."""
-    encoding = vars(plain).pop("encoding_", None)
-    if encoding is None or encoding.is_plain:
+    encoding, roles = vars(plain).pop("encoding_", None), vars(plain).pop("offsets_", {})
+    if arrays := [role for role, name in roles.items() if name is None]:
+        raise ArgumentError(
+            f"scikit-learn's models have no argument {arrays[0]}. Fit a frame with the name of a column as "
+            f"{arrays[0]}, or use coef_ and intercept_."
+        )
+    if encoding is None or (encoding.is_plain and not roles):
         return plain
     from goco_mpi.estimators.table_pipeline import pipeline
 
     describe_columns(plain, encoding.n_features, None, None)
-    return pipeline(encoding, plain)
+    return with_offset_features(pipeline(encoding, plain), roles) if roles else pipeline(encoding, plain)
 
 
 def _is_frame(features: Any) -> bool:

@@ -15,6 +15,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.estimators.generalized_linear import regressor_for
 from goco_mpi.estimators.linear_regression import LinearRegressor
 from goco_mpi.estimators.logistic_regression import LogisticRegression
+from goco_mpi.estimators.row_offsets import named_roles, take_roles
 from goco_mpi.estimators.table_input import classes_of, describe_columns
 from goco_mpi.record import fit_directory
 from goco_mpi.record.run_directory import PREPARATION, read_params, read_run
@@ -69,13 +70,12 @@ def fitted(kind: str, params: NDArray[np.float64], preparation: Preparation, int
     labels = preparation.labels
     n_outputs = len(labels) if kind == "softmax" and labels is not None else 1
     table = params if params.ndim == 2 else params.reshape(-1, n_outputs)
-    table = table.copy() if intercept else np.pad(table, ((0, 1), (0, 0)))
-    if preparation.scale is not None and preparation.shift is not None:
-        table[:-1] /= preparation.scale[:, None]
-        table[-1] -= preparation.shift @ table[:-1]
+    table = preparation.final_table(table, intercept)
     model = regressor_for(kind, **options) if labels is None else LogisticRegression()
     model._take_params(table, np.float64, target_ndim=min(table.shape[1], 2))
     describe_columns(model, len(table) - 1, preparation.feature_names, preparation.encoding)
+    arrays = [] if preparation.offset_arrays is None else preparation.offset_arrays.tolist()
+    take_roles(model, named_roles(model) | dict.fromkeys(arrays))
     if labels is not None:
         model.classes_ = classes_of(model, labels)
     return model

@@ -28,6 +28,8 @@ from goco_mpi.record.run_directory import PREPARATION
 
 FILE, CHECKPOINT, MODEL = "fit.json", "checkpoint.npz", "model.npz"
 SCHEMA_VERSION = 1
+ADDED_PARAMETERS = {"standardize": "False", "l1_ratio": "0.0"}
+"""The values that a fit has had if its directory is older than the parameter."""
 _DAMAGE = OSError, ValueError, KeyError, EOFError, zipfile.BadZipFile, msgspec.DecodeError
 
 
@@ -120,6 +122,9 @@ def _check_same(out: Path, earlier: FitRecord, now: FitRecord, rounding: NDArray
     is_alike = len(earlier.sketch) == len(now.sketch) and earlier.pattern in (None, now.pattern)
     if is_alike and (np.abs(np.subtract(earlier.sketch, now.sketch)) <= rounding).all():
         now = replace(now, checksum=earlier.checksum)
+
+    added = {name: text for name, text in ADDED_PARAMETERS.items() if name in now.parameters}
+    earlier = replace(earlier, parameters=added | earlier.parameters)
 
     def facts(record: FitRecord) -> list[str]:
         return [

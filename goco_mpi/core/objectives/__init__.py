@@ -65,6 +65,8 @@ class LinearLoss:
         Strengths of the penalties (l2 / 2) ||coefficients||^2 + l1 |coefficients|, beside the weighted losses.
     intercept_scaling : float
         The intercept, divided by this number, has the penalties of a coefficient.
+    scales : ndarray of shape (n_features,) or None
+        The penalties are those of features that are divided by these numbers.
     """
 
     kind: str
@@ -74,10 +76,12 @@ class LinearLoss:
     n_classes: int | None = None
     options: dict[str, Any] = field(default_factory=dict)
     intercept_scaling: float = np.inf
+    scales: Array | None = None
 
     def objective(self, n_features: int, intercept: bool, block_bytes: int | None = None) -> Objective:
         """Return the objective for so many features, and perhaps a last column for the intercept."""
         factors = np.ones(n_features + intercept)
+        factors[:n_features] = 1.0 if self.scales is None else self.scales
         factors[n_features:] = 1.0 / self.intercept_scaling
         l2, l1 = self.l2 * factors**2, self.l1 * factors if self.l1 else 0.0
         positive = self.positive and np.arange(len(l2)) < n_features

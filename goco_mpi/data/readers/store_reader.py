@@ -32,7 +32,7 @@ class StoreIndex:
     manifest : Manifest
     chunks : ndarray of `goco_mpi.data.store_format.CHUNK`
     scaling : ndarray of shape (2, n_features)
-    encoding, weights : ndarray or None
+    encoding, weights, offsets : ndarray or None
     """
 
     manifest: Manifest
@@ -40,6 +40,7 @@ class StoreIndex:
     scaling: NDArray[np.float64]
     encoding: NDArray[np.uint8] | None = None
     weights: NDArray[np.float64] | None = None
+    offsets: NDArray[np.float64] | None = None
 
 
 def open_store(config: DataConfig, group: ReaderGroup) -> ShardStore:
@@ -73,7 +74,8 @@ def read_index(config: DataConfig) -> StoreIndex:
         if found != size:
             raise damaged(directory, f"{name} has {found} bytes instead of {size}")
     arrays: list[Any] = []
-    for name in (store_format.CHUNKS, store_format.SCALING, store_format.ENCODING, store_format.WEIGHTS):
+    optional = store_format.ENCODING, store_format.WEIGHTS, store_format.OFFSETS
+    for name in (store_format.CHUNKS, store_format.SCALING, *optional):
         if name not in manifest.checksums:
             arrays.append(None)
             continue
@@ -142,6 +144,10 @@ class ShardStore(BlockSource):
     def weights(self, group: ReaderGroup) -> NDArray[np.float64] | None:
         """See `Source`."""
         return self._index.weights
+
+    def offsets(self, group: ReaderGroup) -> NDArray[np.float64] | None:
+        """See `Source`."""
+        return self._index.offsets
 
     def _read(self, name: str, start: int, stop: int) -> NDArray[Any]:
         """Read some rows of an array. The numbers are the end of the file, so that its header need not be read."""

@@ -115,6 +115,11 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         return [int(start) for start in np.cumsum([len(self.numeric) + len(self._gaps), *widths])]
 
     @property
+    def starts(self) -> list[int]:
+        """The first feature of each categorical column, and the number of features."""
+        return self._starts
+
+    @property
     def n_features(self) -> int:
         """Number of features."""
         return self._starts[-1]

@@ -1,0 +1,46 @@
+"""The steps of a linear model around its solver: the scales of the penalty, and the values without events."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from goco_mpi.core.objectives import LinearLoss
+from goco_mpi.core.preparation import Preparation
+from goco_mpi.core.sums import Computation
+from goco_mpi.core.vectors import Array
+from goco_mpi.core.without_events import is_unbounded, value_counts
+from goco_mpi.data.lacking_outcomes import examined
+from goco_mpi.data.standardize import from_moments
+from goco_mpi.estimators.column_moments import column_moments, without_duplicates
+from goco_mpi.estimators.fit_input import FitInput
+
+
+def deviations(data: FitInput) -> Array:
+    """Return the standard deviation of each feature, or 1. Rows with a weight above 0 count alike. Collective."""
+    rows = data.changed(lambda own: without_duplicates(replace(own, weights=np.sign(own.weights))))
+    found = data.sums.run(Computation("deviations", lambda: column_moments(rows, allow_nan=False)))
+    return from_moments(found.means, found.variances).scale
+
+
+def preparation_of(model: Any, data: FitInput) -> Preparation:
+    """Return the classes and columns of a model as arrays that need no pickle."""
+    labels, names = (
+        np.array(getattr(model, name).tolist()) if hasattr(model, name) else None
+        for name in ("classes_", "feature_names_in_")
+    )
+    encoding = model.encoding_.to_array() if hasattr(model, "encoding_") else None
+    arrays = [role for role, name in data.offsets.items() if name is None]
+    prepared = Preparation(labels=labels, feature_names=names, encoding=encoding)
+    return replace(prepared, offset_arrays=np.array(arrays)) if arrays else prepared
+
+
+def with_lacking_outcomes(prepared: Preparation, data: FitInput, loss: LinearLoss, intercept: bool) -> Preparation:
+    """Return the preparation for values without events, if the penalty is too weak for them. Collective."""
+    n_features, objective = data.first.features.shape[1], replace(loss, scales=None).objective(1, intercept=False)
+    if not is_unbounded(objective, loss.l1 + loss.l2, is_table=prepared.encoding is not None):
+        return prepared
+    counts = data.total("outcomes", lambda rows, _: value_counts(objective, rows, n_features))
+    return examined(prepared, counts, intercept)
