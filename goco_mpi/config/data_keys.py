@@ -76,7 +76,7 @@ class DataConfig(Table, frozen=True):
     """Number of shards. A shard is the unit that ranks hold, replicate and encode. Default: 2 for each rank,
     at least 16; with ``method.kind = 'lbfgs'`` up to 7 for each rank."""
     standardize: bool = False
-    """Scale each feature to mean 0 and standard deviation 1. Sparse features are only divided by their size."""
+    """Scale each feature to mean 0 and standard deviation 1. Mostly empty columns of sparse data are not centred."""
     intercept: bool = True
     """Add a constant term to the model."""
     test_fraction: Annotated[Number, msgspec.Meta(ge=0.0, lt=1.0)] = 0.2

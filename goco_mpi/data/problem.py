@@ -22,6 +22,7 @@ from goco_mpi.data.readers import open_source
 from goco_mpi.data.samples import Samples, prepare
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import are_close, parts_of_test
+from goco_mpi.data.standardize import Scaling
 
 if TYPE_CHECKING:
     from goco_mpi.config.layout import Layout
@@ -214,8 +215,10 @@ def problem_of(config: RunConfig, source: Source) -> PooledProblem:
     return PooledProblem(samples.objective, train, test, shards, preparation)
 
 
-def load_problem(config: RunConfig) -> PooledProblem:
+def load_problem(config: RunConfig, recorded: Scaling | None = None) -> PooledProblem:
     """Read the data that ``config`` names, divide them into shards and scale them.
+
+    Sparse features get the ``recorded`` scaling of a run, as earlier versions have measured another one.
 
     Raises
     ------
@@ -223,4 +226,6 @@ def load_problem(config: RunConfig) -> PooledProblem:
         If the data cannot be read, or do not fit the objective or the number of shards.
     """
     with open_source(config.data, config.seed) as source:
+        if recorded is not None and source.sparse and len(recorded.scale) == source.n_features:
+            source.scaling, source.keeps_first_scaling = recorded, True
         return problem_of(config, source)

@@ -116,10 +116,13 @@ class Samples:
         prepared = self.with_lacking_outcomes(prepared, train, owned, group)
         if not self.config.data.standardize:
             return prepared
-        scaling = source.scaling
-        if scaling is None:
-            n_shards, n_train = len(self.split.shards), self.split.n_train
-            scaling = standardize.measure(train.features, owned, source.n_features, n_shards, n_train, group)
+        of_all = len(self.split.shards), self.split.n_train, group
+        scaling = source.scaling or standardize.measure(train.features, owned, source.n_features, *of_all)
+        if source.sparse and not source.keeps_first_scaling:
+            is_table, intercept = prepared.encoding is not None, self.config.data.intercept
+            scaling = standardize.by_deviation(
+                scaling, train.features, owned, *of_all, is_table=is_table, intercept=intercept
+            )
         for features in (train.features, test.features):
             standardize.apply(scaling, features)
         return replace(prepared, shift=scaling.shift, scale=scaling.scale)

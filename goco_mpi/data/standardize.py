@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.data.reader_group import ReaderGroup
-from goco_mpi.data.split import Rows
+from goco_mpi.data.split import Rows, count
 
 Array = NDArray[np.float64]
 
@@ -35,10 +35,10 @@ class Scaling:
     Attributes
     ----------
     shift : ndarray of shape (n_features,)
-        Mean of each column; 0 for CSR features.
+        Mean of each column. For CSR features it is 0, but for the columns that `by_deviation` centres.
     scale : ndarray of shape (n_features,)
-        Standard deviation of each column, 1 for constant columns. For CSR features the root mean square, 1 for empty
-        columns.
+        Standard deviation of each column, 1 for constant columns. For CSR features `measure` gives the root mean
+        square instead, 1 for empty columns.
     """
 
     shift: Array
@@ -62,14 +62,14 @@ def apply(scaling: Scaling, features: Any) -> None:
     """
     n_features = len(scaling.scale)
     if not isinstance(features, np.ndarray):
-        factors = np.ones(features.shape[1])
+        factors, shifts = np.ones(features.shape[1]), np.pad(scaling.shift, (0, features.shape[1] - n_features))
         factors[:n_features] /= scaling.scale
+        if (is_shifted := shifts.any()) and features.shape[0]:
+            _store_zeros(features, np.flatnonzero(shifts))
         step = BLOCK_BYTES // 8
         for start in range(0, len(features.data), step):
-            part = slice(start, start + step)
-            np.multiply(
-                features.data[part], factors[features.indices[part]], out=features.data[part], casting="same_kind"
-            )
+            data, indices = features.data[start : start + step], features.indices[start : start + step]
+            np.multiply(data - shifts[indices] if is_shifted else data, factors[indices], out=data, casting="same_kind")
         return
     n_rows = _block_rows(n_features)
     for start in range(0, len(features), n_rows):
@@ -107,6 +107,37 @@ def measure(
     return from_moments(mean, _add_shards(squares, n_features, n_shards, group) / n_samples)
 
 
+def by_deviation(
+    first: Scaling,
+    features: Any,
+    owned: Mapping[int, Rows],
+    n_shards: int,
+    n_samples: int,
+    group: ReaderGroup,
+    *,
+    is_table: bool,
+    intercept: bool,
+) -> Scaling:
+    """Return the scaling of CSR features, given the ``first`` one of `measure`, which has the other arguments.
+
+    A column whose mean exceeds its deviation, such as a year, is divided by that deviation. With an ``intercept`` it is
+    also centred: it would shorten every gradient step, and more than half of its entries are stored anyway. All columns
+    of a table get their deviation, as its user has not chosen sparse features. Collective.
+    """
+    n_features = len(first.scale)
+
+    def moment(centre: Array, power: int) -> Array:
+        parts = {shard: _sparse_moment(features, rows, centre, power) for shard, rows in owned.items()}
+        return _add_shards(parts, n_features, n_shards, group) / n_samples
+
+    mean = moment(np.zeros(n_features), 1)
+    is_full = 2.0 * mean**2 > first.scale**2
+    if not (is_table or is_full.any()):
+        return first
+    deviation = from_moments(mean, moment(mean, 2)).scale
+    return Scaling(np.where(is_full & intercept, mean, 0.0), np.where(is_full | is_table, deviation, first.scale))
+
+
 def _moment(features: Any, rows: Rows, centre: Array, power: int) -> Array:
     """Return the column sums of (features - centre) ** power over one shard."""
     total = np.zeros(len(centre))
@@ -123,6 +154,24 @@ def _moment(features: Any, rows: Rows, centre: Array, power: int) -> Array:
 def _sparse_squares(features: Any, rows: Rows, n_features: int) -> Array:
     """Return the column sums of the squares over one shard."""
     total = np.zeros(n_features)
+    for indices, data in _entries(features, rows):
+        total += np.bincount(indices, weights=data * data, minlength=n_features)[:n_features]
+    return total
+
+
+def _sparse_moment(features: Any, rows: Rows, centre: Array, power: int) -> Array:
+    """Return the `_moment` of CSR features. With the power 1 the centre must be 0."""
+    total, n_stored = np.zeros((2, features.shape[1]))
+    centres = np.pad(centre, (0, len(total) - len(centre)))
+    for indices, data in _entries(features, rows):
+        np.add.at(total, indices, data if power == 1 else (data - centres[indices]) ** 2)
+        if power == 2:
+            np.add.at(n_stored, indices, 1.0)
+    return np.asarray(total + (count(rows) - n_stored) * centres**2)[: len(centre)]
+
+
+def _entries(features: Any, rows: Rows) -> Iterator[tuple[NDArray[Any], Array]]:
+    """Yield the columns and the values of the entries of CSR rows, in blocks."""
     for part in _pieces(rows, SPARSE_ROWS):
         if isinstance(part, slice):
             ends = features.indptr
@@ -131,9 +180,31 @@ def _sparse_squares(features: Any, rows: Rows, n_features: int) -> Array:
         else:
             block = features[part]
             indices, data = block.indices, block.data
-        data = data.astype(np.float64)
-        total += np.bincount(indices, weights=data * data, minlength=n_features)[:n_features]
-    return total
+        yield indices, data.astype(np.float64)
+
+
+def _store_zeros(features: Any, columns: NDArray[np.intp]) -> None:
+    """Give each row of CSR features an entry in these columns, in place."""
+    (n_rows, width), ends = features.shape, features.indptr
+    features.sort_indices()
+    found = []
+    for part in _pieces(slice(0, n_rows), SPARSE_ROWS):
+        assert isinstance(part, slice)
+        firsts = np.arange(part.start, part.stop, dtype=np.int64) * width
+        stored = np.repeat(firsts, np.diff(ends[part.start : part.stop + 1]))
+        stored += features.indices[ends[part.start] : ends[part.stop]]
+        wanted = (firsts[:, None] + columns).reshape(-1)
+        places = np.searchsorted(stored, wanted)
+        is_missing = np.append(stored, -1)[places] != wanted
+        found.append((wanted[is_missing], ends[part.start] + places[is_missing]))
+    missing, places = map(np.concatenate, zip(*found, strict=True))
+    if not len(missing):
+        return
+    rows, added = np.divmod(missing, width)
+    dtype = ends.dtype if len(features.data) + len(rows) < 2**31 else np.int64
+    features.data = np.insert(features.data, places, 0.0)
+    features.indices = np.insert(features.indices, places, added).astype(dtype, copy=False)
+    features.indptr = (ends + np.searchsorted(rows, np.arange(n_rows + 1))).astype(dtype)
 
 
 def _pieces(rows: Rows, n_rows: int) -> Iterator[Rows]:

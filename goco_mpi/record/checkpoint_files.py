@@ -34,6 +34,8 @@ from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity
 
 SCHEMA_VERSION = 2
+BY_DEVIATION = "by_deviation"
+"""A key of ``complete.json``. A run without it has divided all sparse features by their root mean square."""
 STOPPED_EARLY = ("signal", "stop_file", "scheduler", "time_limit_s")
 """Values of ``stopped_by`` after which a run is expected to be resumed."""
 MAY_CHANGE = ("rounds", "stop", "checkpoint", "record")
@@ -111,6 +113,7 @@ class CheckpointFiles:
         keep: int = 2,
         data: DataIdentity | None = None,
         claim: Claim | None = None,
+        keeps_first_scaling: bool = False,
     ) -> None:
         self.directory = directory
         self._document = {
@@ -120,6 +123,8 @@ class CheckpointFiles:
             "config": to_dict(config),
             **data_identity.entry(data),
         }
+        if config.data.standardize and not keeps_first_scaling:
+            self._document[BY_DEVIATION] = True
         if claim is not None:
             self._document["job"] = claim.token
         self._claim = claim

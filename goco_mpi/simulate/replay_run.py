@@ -7,6 +7,7 @@ from the config and the data. If the parameters agree, the asynchronous run foll
 from __future__ import annotations
 
 import dataclasses
+import zipfile
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -22,10 +23,19 @@ from goco_mpi.core.problem import Problem
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data.problem import PooledProblem, load_problem
+from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record.checkpoint_files import DamagedError, read_rank
 from goco_mpi.record.events import Events
-from goco_mpi.record.run_directory import START, RunRecord, events_checksum, read_first_params, read_params, read_tables
+from goco_mpi.record.run_directory import (
+    PREPARATION,
+    START,
+    RunRecord,
+    events_checksum,
+    read_first_params,
+    read_params,
+    read_tables,
+)
 from goco_mpi.simulate.preconditioner_set_up import PreconditionerSetUp
 from goco_mpi.simulate.replay_events import Start, replay_allreduce, replay_gossip
 from goco_mpi.simulate.standby_rounds import replay_sums
@@ -110,7 +120,7 @@ def replay(run: RunRecord) -> Replay:
         raise RunError(f"{str(run.path)!r} has events of {len(tables)} ranks, but parameters of {len(recorded)}.")
     result = run.run["result"]
     schedule = _recorded_schedule(config, result["step_size"])
-    problem = load_problem(config)
+    problem = load_problem(config, _recorded_scaling(run))
     shape = len(tables), problem.objective.n_params
     if recorded.shape != shape:
         raise RunError(
@@ -123,6 +133,14 @@ def replay(run: RunRecord) -> Replay:
     differences = np.abs(found - recorded).max(axis=1) / scale
     grown = float((np.abs(found - disturbed).max(axis=1) / scale).max())
     return Replay(differences, sum(len(table) - 1 for table in tables), grown)
+
+
+def _recorded_scaling(run: RunRecord) -> Scaling | None:
+    try:
+        with np.load(run.path / PREPARATION, allow_pickle=False) as arrays:
+            return Scaling(arrays["shift"], arrays["scale"])
+    except (OSError, KeyError, ValueError, EOFError, zipfile.BadZipFile):  # it is then measured again
+        return None
 
 
 def _has_this_solver(run: RunRecord) -> bool:

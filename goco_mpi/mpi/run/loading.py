@@ -63,7 +63,9 @@ class Loading:
         return 0 if self.source is None else self.source.bytes_read
 
 
-def load(session: Session, layout: Layout, stack: ExitStack) -> tuple[RowObjective, Loading]:
+def load(
+    session: Session, layout: Layout, stack: ExitStack, keeps_first_scaling: bool = False
+) -> tuple[RowObjective, Loading]:
     """Load the shards of this rank. Collective.
 
     If the copies of other ranks' shards are only needed when these ranks are late, they are read then. ``stack`` closes
@@ -79,6 +81,7 @@ def load(session: Session, layout: Layout, stack: ExitStack) -> tuple[RowObjecti
     try:
         with ExitStack() as opened:
             source = opened.enter_context(open_source(config.data, config.seed, group))
+            source.keeps_first_scaling = keeps_first_scaling
             problem: PooledProblem | None = None
             local: RowObjective
             late: frozenset[int] = frozenset()

@@ -86,7 +86,7 @@ def _load(
 ) -> tuple[Layout, RowObjective, Loading, ResumePoint | None]:
     layout = session.on_all_ranks(lambda: lay_out(config, session.size))
     session.check_identical("the layout", layout.fingerprint())
-    local, loading = load(session, layout, stack)
+    local, loading = load(session, layout, stack, point is not None and point.keeps_first_scaling)
     if point is not None and config.data.source not in NO_PATHS:  # the experiment alone determines built-in data
         from goco_mpi.mpi.run import same_data
 

@@ -57,9 +57,22 @@ class ResumePoint:
         """The metadata of the newest checkpoint, such as the first step size; empty if there is none."""
         return dict(self.checkpoints[0].document["metadata"]) if self.checkpoints else {}
 
+    @property
+    def keeps_first_scaling(self) -> bool:
+        """Whether the run began in a version that scaled sparse features in another way."""
+        return bool(self.checkpoints) and checkpoint_files.BY_DEVIATION not in self.checkpoints[0].document
+
     def files(self, config: RunConfig, n_ranks: int, metadata: dict[str, Any]) -> CheckpointFiles:
         """Return the files for the run's new checkpoints; `checkpoints` are not deleted."""
-        files = CheckpointFiles(self.directory, config, n_ranks, metadata, data=self.data, claim=self.claim)
+        files = CheckpointFiles(
+            self.directory,
+            config,
+            n_ranks,
+            metadata,
+            data=self.data,
+            claim=self.claim,
+            keeps_first_scaling=self.keeps_first_scaling,
+        )
         files.protect(*self.checkpoints)
         return files
 
