@@ -31,7 +31,7 @@ def print_result(out: Path) -> None:
     """Print the result in a run directory in one line, and how to go on."""
     from goco_mpi.record.checkpoint_files import STOPPED_EARLY, directory_of, newest_number
     from goco_mpi.record.outcome import needs_more_rounds
-    from goco_mpi.record.run_directory import read_run, score_text
+    from goco_mpi.record.run_directory import read_run, score_number, score_text
 
     run = read_run(out)
     config, result, round_ = run.run["config"], run.run["result"], int(run.history["round"][-1])
@@ -42,7 +42,9 @@ def print_result(out: Path) -> None:
         amount = f"about {100 * estimate:.2g}" if estimate >= LEAST_ESTIMATE else f"under {100 * LEAST_ESTIMATE:g}"
         facts.append(f"{amount} % of the initial error left")
     if (score := score_text(config, result["test_score"])) is not None:
-        facts.append(f"{score} on the test data")
+        baseline = score_number(config, result.get("test_baseline"))
+        constant = "a constant rate" if config["data"].get("exposure") else "a constant"
+        facts.append(f"{score} on the test data" + (f" (baseline of {constant}: {baseline})" if baseline else ""))
     seconds = "" if result["wall_s"] is None else f" in {result['wall_s']:.3g} s"
     print(f"{_ending(config, result, round_).format(rounds=f'{round_} rounds{seconds}')}: {', '.join(facts)}")
     if advice := _advice(config, result):

@@ -55,11 +55,12 @@ def parser() -> argparse.ArgumentParser:
     _add_check(add("check", help="check an experiment without MPI, and print what a run would do"))
     _add_run(add("run", help="train on all ranks of an MPI job: mpiexec -n 8 goco run EXPERIMENT.toml"))
     _add_predict(add("predict", help="print the predictions of a trained model for new samples"))
+    _add_score(add("score", help="judge a trained model on samples with targets, beside the baseline of a constant"))
     _add_simulate(add("simulate", help="simulate an experiment in one process, without MPI"))
     _add_shard(add("shard", help="convert data to a shard store, from which each rank reads only its part"))
     _add_sweep(add("sweep", help="run many experiments and collect the results in one table; resumes if interrupted"))
     _add_replay(add("replay", help="recompute finished runs from their events and check that the result is the same"))
-    _add_report(add("report", help="compare finished runs, or the variants of a sweep, in tables and figures"))
+    _add_report(add("report", help="show the coefficients of a model, or compare runs in tables and figures"))
     _add_watch(add("watch", help="show the progress of a running job: speed, time left, loss, slow ranks"))
     _add_plan(add("plan", help="recommend method, replication, graph and deadlines, by simulating candidates"))
     add("bench", help="measure how fast ranks exchange vectors, compared with raw MPI: mpiexec -n 8 goco bench")
@@ -124,6 +125,14 @@ def _add_predict(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--raw", action="store_true", help="put no ' before text that a spreadsheet takes for a formula"
     )
+    parser.add_argument("--quiet", action="store_true", help="print no notices")
+    _add_data_keys(parser)
+
+
+def _add_score(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("run", type=Path, metavar="RUN_DIR", help="directory of the run or fit with the trained model")
+    parser.add_argument("data", metavar="DATA", help="file with samples and their targets")
+    parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument("--quiet", action="store_true", help="print no notices")
     _add_data_keys(parser)
 
@@ -201,7 +210,21 @@ def _add_replay(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_report(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("runs", nargs="+", type=Path, metavar="DIR", help="run directory, or directory of a sweep")
+    parser.add_argument("runs", nargs="+", type=Path, metavar="DIR", help="directory of a run, a fit or a sweep")
+    parser.add_argument(
+        "--coefficients", type=Path, metavar="FILE", help="write all coefficients by name to a .csv or .parquet file"
+    )
+    parser.add_argument(
+        "--base",
+        action="append",
+        default=[],
+        metavar="COLUMN=VALUE",
+        help="show the coefficients of a column relative to this category",
+    )
+    parser.add_argument("--force", action="store_true", help="with --coefficients: replace an existing file")
+    parser.add_argument(
+        "--raw", action="store_true", help="with --coefficients: put no ' before names that a spreadsheet converts"
+    )
     parser.add_argument(
         "--round",
         type=int,

@@ -1,4 +1,4 @@
-"""The output of ``goco predict``: CSV text or a Parquet file."""
+"""The output of ``goco predict`` and of ``goco report --coefficients``: CSV text or a Parquet file."""
 
 from __future__ import annotations
 
@@ -18,6 +18,9 @@ from goco_mpi.record.atomic_files import atomic_file
 
 _FORMULA = re.compile(r"(?!\s*[-+][0-9.]*([0-9][eE][-+]?[0-9]+)?\Z)(\s*[-+=@]|[\t\r])")
 """The beginning of text that a spreadsheet evaluates. A number with a sign is no formula."""
+_MONTH = r"jan|feb|m[aä]r|apr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz]"
+_CONVERTED = re.compile(rf"(?is)[\W\d].*|true|false|n/?a|nan|none|null|inf(inity)?|({_MONTH})[a-z]*[-/., ]*\d[-/.,: \d]*")
+"""Text that a spreadsheet or pandas may take for a formula, a number, a date, a boolean or a gap, or begins with '."""
 _SPECIAL = re.compile(r'[,;"\t\r\n]')
 
 
@@ -32,10 +35,14 @@ class Output:
         Of the columns.
     raw : bool
         Whether CSV text is written unchanged, also if it looks like a formula.
+    of_coefficients : bool
+        Whether the text consists of names. These also get a ' if they look like a number or a date, or begin with a '.
     """
 
-    def __init__(self, path: Path | None, names: Sequence[str], raw: bool) -> None:
+    def __init__(self, path: Path | None, names: Sequence[str], raw: bool, of_coefficients: bool = False) -> None:
         self._path, self._names, self._raw = path, list(names), raw
+        self._option, self._content = ("--coefficients", "coefficients") if of_coefficients else ("--out", "predictions")
+        self._needs_mark = _CONVERTED.fullmatch if of_coefficients else _FORMULA.match
         self.is_parquet = path is not None and path.suffix.lower() == ".parquet"
 
     def check(self, force: bool, inputs: Sequence[str]) -> None:
@@ -44,13 +51,14 @@ class Output:
             raise InputError(f"--key must not repeat a column of the output. Got {self._names[:10]}.")
         if (path := self._path) is None:
             return
-        with as_input_error(f"--out {str(path)!r} cannot be used"):
+        option = self._option
+        with as_input_error(f"{option} {str(path)!r} cannot be used"):
             if path.suffix.lower() not in (".csv", ".parquet") or not path.parent.is_dir() or path.is_dir():
-                raise InputError(f"--out must be a .csv or .parquet file in an existing directory. Got {str(path)!r}.")
+                raise InputError(f"{option} must be a .csv or .parquet file in an existing directory. Got {str(path)!r}.")
             if path.exists() and any(map(path.samefile, inputs)):
-                raise InputError(f"--out {str(path)!r} is part of the input. Choose another --out.")
+                raise InputError(f"{option} {str(path)!r} is part of the input. Choose another {option}.")
             if path.exists() and not force:
-                raise InputError(f"The file {str(path)!r} exists. Choose another --out, or replace it with --force.")
+                raise InputError(f"The file {str(path)!r} exists. Choose another {option}, or replace it with --force.")
 
     def rows(self, columns: Sequence[Any]) -> Any:
         """Return numpy or Arrow columns as rows to write, which can be sliced: lines or an Arrow table."""
@@ -67,7 +75,7 @@ class Output:
         return [cells[word] for word in words]
 
     def _cell(self, text: str) -> str:
-        if not self._raw and _FORMULA.match(text):
+        if not self._raw and self._needs_mark(text):
             text = "'" + text
         return '"' + text.replace('"', '""') + '"' if _SPECIAL.search(text) else text
 
@@ -102,7 +110,7 @@ class Output:
         except BrokenPipeError:
             raise
         except OSError as error:
-            raise RunError(f"The predictions cannot be written: {error.strerror or error}.") from None
+            raise RunError(f"The {self._content} cannot be written: {error.strerror or error}.") from None
 
 
 def _widened(column: Any) -> Any:

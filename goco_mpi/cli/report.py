@@ -12,7 +12,7 @@ def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     from goco_mpi.record import fit_directory, loop_directory
     from goco_mpi.record.run_directory import read_run
-    from goco_mpi.report import fit_table, loop_table, round_table, run_report, run_table, timeline
+    from goco_mpi.report import coefficients, fit_table, loop_table, round_table, run_report, run_table, timeline
     from goco_mpi.report.console import split_code
     from goco_mpi.report.curves import resolution
     from goco_mpi.report.headline import headline
@@ -24,16 +24,30 @@ def run(options: argparse.Namespace) -> int:
             f"{options.gap:g}."
         )
     needs_times = options.reference or options.timeline
+    has_other_tables = options.scaling or options.targets or options.figure or options.best or options.round is not None
+    if options.base and (has_other_tables or (len(options.runs) > 1 and not options.html)):
+        raise InputError("--base is for the coefficients of one run or fit, or for a page. Run goco report twice.")
+    if options.coefficients:
+        if has_other_tables or needs_times or len(options.runs) > 1:
+            raise InputError("--coefficients needs one run or fit, and goes with --html only. Run goco report twice.")
+        _write_coefficients(options)
+        if not options.html:
+            return 0
     if options.scaling:
         if needs_times or options.html or options.targets or options.best or options.floor or options.round is not None:
             raise InputError("--scaling goes with --figure, --title and --gap only. Run goco report twice.")
         return _compare_sizes(options)
     needs_runs = needs_times or options.html or options.targets or options.figure or options.best
     if fits := [path for path in options.runs if fit_directory.is_fit(path)]:
-        if fits != options.runs or needs_runs or options.round is not None:
-            raise InputError(f"{str(fits[0])!r} is the record of a fit. Run goco report on it alone, without options.")
+        if fits != options.runs or needs_times or has_other_tables or (options.html and len(fits) > 1):
+            raise InputError(
+                f"{str(fits[0])!r} is the record of a fit. Run goco report on it alone, with no other options than "
+                "--html, --coefficients and --base."
+            )
+        if options.html:
+            _write_page(options, is_fit=True)
         for path in fits:
-            fit_table.print_fit(path)
+            fit_table.print_fit(path, options.base)
         return 0
     if loops := [path for path in options.runs if loop_directory.is_loop(path)]:
         if loops != options.runs or needs_runs:
@@ -63,6 +77,7 @@ def run(options: argparse.Namespace) -> int:
         for one in runs:
             round_table.print_round(one, options.round)
         return 0
+    shown = coefficients.shown_of(options.runs[0], options.base) if len(runs) == 1 else None
     if options.html:
         _write_page(options)
         if not needs_times and any(run.run["result"]["wall_s"] is None for run in runs):
@@ -72,6 +87,7 @@ def run(options: argparse.Namespace) -> int:
     if note := resolution(run.history for run in runs if run.run["result"]["suboptimality"] is not None):
         print(note)
     print("".join(split_code(headline([run_report.read(path) for path in options.runs], options.gap))))
+    coefficients.print_shown(shown)
     if options.timeline:
         timeline.write(runs[0], options.timeline)
         print(f"timeline in {options.timeline}: open it with https://ui.perfetto.dev or chrome://tracing")
@@ -90,10 +106,28 @@ def _compare_sizes(options: argparse.Namespace) -> int:
     return 0
 
 
-def _write_page(options: argparse.Namespace) -> None:
+def _write_coefficients(options: argparse.Namespace) -> None:
+    from goco_mpi.cli.prediction_files import Output
+    from goco_mpi.report import coefficients
+
+    (directory,) = options.runs
+    found = coefficients.read(directory).relative_to(options.base)
+    output = Output(options.coefficients, found.titles, options.raw, of_coefficients=True)
+    output.check(options.force, [str(path) for path in directory.glob("*.csv")])
+    with output.opened() as write:
+        for part in found.parts():
+            write(output.rows(part))
+    print(f"coefficients in {options.coefficients}")
+
+
+def _write_page(options: argparse.Namespace, is_fit: bool = False) -> None:
     from goco_mpi.report import page, run_report
 
-    page.write(page.build([run_report.read(path) for path in options.runs], options.gap), options.html)
+    if is_fit:
+        text = page.build_of_fit(options.runs[0], options.base)
+    else:
+        text = page.build([run_report.read(path) for path in options.runs], options.gap, options.base)
+    page.write(text, options.html)
     print(f"page in {options.html}")
 
 

@@ -88,6 +88,8 @@ class Outcome:
     converged : bool, optional
         Whether that estimate is within the tolerance.
     data : DataIdentity, optional
+    test_baseline : float, optional
+        The test score of the best constant.
     """
 
     history: TableRows
@@ -111,6 +113,7 @@ class Outcome:
     remaining_error: float | None = None
     converged: bool | None = None
     data: DataIdentity | None = None
+    test_baseline: float | None = None
 
     @property
     def first_loss(self) -> float:

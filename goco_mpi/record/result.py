@@ -73,6 +73,8 @@ class Result:
     converged : bool or None
         For gossip with a built-in model: whether the estimated remaining error is within ``method.tolerance``, or
         without that key below about 0.1 %.
+    test_score, test_baseline : float or None
+        Accuracy, R2 or D2 of ``x`` on the test data, and that of the best constant. Rows count by their weights.
     """
 
     x: NDArray[np.float64]
@@ -89,6 +91,8 @@ class Result:
     stacked_params: NDArray[np.float64] | None = None
     record: dict[str, Any] | None = None
     converged: bool | None = None
+    test_score: float | None = None
+    test_baseline: float | None = None
 
 
 def result_of(config: RunConfig, outcome: Outcome) -> Result:
@@ -105,7 +109,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         message += f" The goal in {'method.tolerance' if has_tolerance else '[stop]'} was not reached."
     if outcome.lost is not None:
         message += f" Lost data: {outcome.lost}."
-    loss = outcome.history[-1]["loss"]
+    loss, score = outcome.history[-1]["loss"], outcome.history[-1].get("test_score")
     return Result(
         x=outcome.stacked_params.mean(axis=0),
         fun=loss,
@@ -121,6 +125,8 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         history=list(outcome.history),
         ranks=list(outcome.ranks),
         converged=outcome.converged,
+        test_score=score,
+        test_baseline=None if score is None else outcome.test_baseline,
     )
 
 

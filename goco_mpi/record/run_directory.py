@@ -151,6 +151,7 @@ def write_run(
     resumed = outcome.resumed_from
     result = {
         **{name: history[-1][name] for name in ("loss", "suboptimality", "consensus_distance", "test_score")},
+        "test_baseline": None if history[-1]["test_score"] is None else outcome.test_baseline,
         "loss_start": loss_start,
         "loss_optimum": outcome.loss_optimum,
         "rounds": [row["rounds"] for row in outcome.ranks],
@@ -214,8 +215,14 @@ def score_text(config: Mapping[str, Any], score: float | None) -> str | None:
     """
     if score is None:
         return None
-    kind = config["model"]["kind"]
-    return f"{score_name(kind)} {score:.3f}" if is_regression(kind) else f"accuracy {100 * score:.1f} %"
+    return f"{score_name(config['model']['kind'])} {score_number(config, score)}"
+
+
+def score_number(config: Mapping[str, Any], score: float | None) -> str | None:
+    """Return a test score or its baseline as in `score_text`, without its name."""
+    if score is None:
+        return None
+    return f"{score:.3f}" if is_regression(config["model"]["kind"]) else f"{100 * score:.1f} %"
 
 
 def _with_failed_ranks(outcome: Outcome) -> TableRows:
@@ -299,6 +306,7 @@ def read_outcome(run: RunRecord) -> Outcome:
         converged=result.get("converged"),
         lost=result.get("lost"),
         loss_start=result["loss_start"],
+        test_baseline=result.get("test_baseline"),
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -29,3 +30,19 @@ def table_console(width: int = 120) -> Console:
     from rich.console import Console
 
     return Console(markup=False, width=None if sys.stdout.isatty() else width)
+
+
+def print_table(titles: Sequence[str], rows: Sequence[Sequence[object]], n_texts: int = 0) -> None:
+    """Print a table if it has rows. Its first ``n_texts`` columns are aligned to the left."""
+    from rich.table import Column, Table
+    from rich.text import Text
+
+    columns = (
+        Column(Text(title), justify="left" if place < n_texts else "right", overflow="fold")
+        for place, title in enumerate(titles)
+    )
+    table = Table(*columns, header_style="bold")
+    for row in rows:
+        table.add_row(*(Text(str(cell)) for cell in row))
+    if rows:
+        table_console().print(table)

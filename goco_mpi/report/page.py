@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 from goco_mpi import __version__
 from goco_mpi.errors import InputError
+from goco_mpi.record import fit_directory
 from goco_mpi.record.atomic_files import atomic_file
-from goco_mpi.record.run_directory import ASKED_TO_STOP, score_text
-from goco_mpi.report import sections
+from goco_mpi.record.run_directory import ASKED_TO_STOP, score_number, score_text
+from goco_mpi.report import coefficients, fit_table, sections
 from goco_mpi.report.console import split_code
 from goco_mpi.report.curves import cost_to, percent
 from goco_mpi.report.figures import line_style
@@ -20,6 +21,7 @@ from goco_mpi.report.headline import headline
 from goco_mpi.report.run_report import RunReport, changed_keys
 
 if TYPE_CHECKING:
+    from jinja2 import Template
     from markupsafe import Markup
 
 UNKNOWN = "-"
@@ -27,7 +29,7 @@ LABELS = {"goco_mpi": "goco_mpi", "n_ranks": "ranks", "mpi_library": "MPI librar
 """Names for entries of the environment, where these are not the key with spaces for underscores."""
 
 
-def build(runs: Sequence[RunReport], gap: float) -> str:
+def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> str:
     """Return the page about some runs.
 
     Parameters
@@ -35,26 +37,15 @@ def build(runs: Sequence[RunReport], gap: float) -> str:
     runs : sequence of RunReport
     gap : float
         Remaining error, as a fraction of the initial one, to which the page shows the time.
+    bases : sequence of str
+        Categories to which the coefficients of their columns are relative.
 
     Raises
     ------
     InputError
         If matplotlib or jinja2 is missing.
     """
-    try:
-        import matplotlib  # noqa: F401
-        from jinja2 import Environment, PackageLoader, StrictUndefined
-    except ImportError:
-        raise InputError("--html needs matplotlib and jinja2: pip install matplotlib jinja2.") from None
-    templates = Environment(
-        loader=PackageLoader("goco_mpi.report", "templates"),
-        autoescape=True,
-        undefined=StrictUndefined,
-        trim_blocks=True,
-        lstrip_blocks=True,
-    )
-    templates.filters["code"] = _code
-    return templates.get_template("page.html").render(
+    return _template("page.html").render(
         title=", ".join(run.name for run in runs),
         version=__version__,
         headline=headline(runs, gap),
@@ -66,6 +57,7 @@ def build(runs: Sequence[RunReport], gap: float) -> str:
                 "path": str(run.path),
                 "description": _description(run),
                 "summary": _summary(run, gap),
+                "coefficients": coefficients.shown_of(run.path, bases),
                 "resources": _resources(run),
                 "findings": find(run.facts()),
                 "ranks": _ranks(run),
@@ -80,6 +72,37 @@ def build(runs: Sequence[RunReport], gap: float) -> str:
         keys=_keys(runs),
         environment=_environment(runs),
     )
+
+
+def build_of_fit(out: Path, bases: Sequence[str] = ()) -> str:
+    """Return the page about the directory of a fit; see `build`."""
+    fit = fit_directory.read(out)
+    return _template("fit.html").render(
+        title=out.resolve().name,
+        version=__version__,
+        headline=fit_table.description(fit),
+        coefficients=coefficients.shown_of(out, bases),
+        iterations=fit_table.iterations(fit),
+        work=fit_table.work(fit),
+        slow=fit_table.slow_ranks(fit),
+    )
+
+
+def _template(name: str) -> Template:
+    try:
+        import matplotlib  # noqa: F401
+        from jinja2 import Environment, PackageLoader, StrictUndefined
+    except ImportError:
+        raise InputError("--html needs matplotlib and jinja2: pip install matplotlib jinja2.") from None
+    templates = Environment(
+        loader=PackageLoader("goco_mpi.report", "templates"),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+    templates.filters["code"] = _code
+    return templates.get_template(name)
 
 
 def write(text: str, path: Path) -> None:
@@ -150,6 +173,7 @@ def _summary(run: RunReport, gap: float) -> list[str]:
         _to_target(seconds, "{:.3g} s") if known else UNKNOWN,
         _number(result.get("consensus_distance"), "{:.2g}"),
         score_text(run.record.run["config"], result.get("test_score")) or UNKNOWN,
+        score_number(run.record.run["config"], result.get("test_baseline")) or UNKNOWN,
         _number(100 * facts.waiting, "{:.0f} %"),
         _number(1.0 / facts.seconds_per_round if facts.seconds_per_round > 0.0 else None, "{:.3g}"),
     ]

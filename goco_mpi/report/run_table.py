@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 
 from goco_mpi.errors import InputError
-from goco_mpi.record.run_directory import RunRecord, score_text
+from goco_mpi.record.run_directory import RunRecord, score_number, score_text
 from goco_mpi.report.comparison import Variant, best, measure_variants, median_cost
 from goco_mpi.report.console import table_console
 from goco_mpi.report.curves import COSTS, LABELS, cost_to, has_cost, percent
@@ -38,7 +38,7 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
         if run.run["result"]["wall_s"] is None:
             raise InputError(
                 f"{str(run.path)!r} was simulated without time. Simulate with --time, or compare rounds with --targets "
-                "or --figure."
+                "or --figure. For its coefficients, add --html or --coefficients."
             )
     table = Table(header_style="bold", row_styles=["bold"] + [""] * len(runs))
     table.add_column("run", no_wrap=True)
@@ -78,6 +78,11 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
             "--set record.optimum=true.",
             soft_wrap=True,
         )
+    baselines = [score_number(run.run["config"], run.run["result"].get("test_baseline")) for run in runs]
+    if any(baselines):
+        each = [f"{text} for {run.name}" for run, text in zip(runs, baselines, strict=True) if text]
+        found = baselines[0] if len(set(baselines)) == 1 else ", ".join(each)
+        console.print(f"Baseline of a constant on the test data: {found}.", soft_wrap=True)
     if reference is not None:
         rate, full = median_rate(runs[0], "rounds"), median_rate(reference, "rounds")
         console.print(

@@ -132,6 +132,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         preparation=problem.local.preparation,
         lost=shards_text(survivors.lost_shards, problem.loading.sizes) if survivors is not None and lost else None,
         first_params=problem.start if problem.start.any() else None,
+        test_baseline=local.objective.test_baseline if isinstance(local, RowObjective) else None,
     )
     from goco_mpi.record.convergence import judged  # the other ranks do not need it
 

@@ -1,0 +1,182 @@
+"""Apply a trained model to all rows of a file, for ``goco predict`` and ``goco score``.
+
+The ranks take the blocks of the input in turn, and rank 0 receives their results in the order of the file.
+"""
+
+from __future__ import annotations
+
+import argparse
+import functools
+import itertools
+from collections import Counter
+from collections.abc import Callable, Generator, Iterable
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+
+from goco_mpi.data.tasks import Progress, in_order, notify
+from goco_mpi.errors import InputError
+from goco_mpi.mpi import launcher
+
+if TYPE_CHECKING:
+    from goco_mpi.data.new_samples import NewRows
+    from goco_mpi.mpi.session import Session
+
+T = TypeVar("T")
+
+
+class Command(Protocol):
+    """A command that has checked its input."""
+
+    def run(self, session: Session | None) -> None:
+        """Do the work. Collective."""
+
+
+class Work(Protocol):
+    """The work of one pass."""
+
+    def begin(self) -> None:
+        """Prepare for the first row. It is called again if the file must be divided in another way."""
+
+    def compute(self, rows: NewRows) -> Any:
+        """Return the result for a block with some rows, on any rank and in any thread."""
+
+    def take(self, result: Any) -> None:
+        """Receive the next result on rank 0."""
+
+
+def run_command(create: Callable[[], Command]) -> int:
+    """Create and run a command in one process or on all ranks; return its exit code."""
+    launch = launcher.inspect()
+    launcher.limit_threads(launch)
+    if launch.n_ranks in (None, 1):  # one process needs no MPI
+        create().run(None)
+        return 0
+    from goco_mpi.mpi.session import Session
+
+    with Session() as session:
+        session.on_all_ranks(create).run(session)
+    return 0
+
+
+def from_root(session: Session | None, action: Callable[[], T]) -> T:
+    """Do as `Session.from_root`, also without MPI."""
+    return action() if session is None else session.from_root(action)
+
+
+class _Block(NamedTuple):
+    """The result of a block, or an error, and the counts of its rows."""
+
+    file: int
+    result: Any
+    n_rows: int = 0
+    n_skipped: int = 0
+    n_unlabelled: int = 0
+    unseen: dict[str, int] | None = None
+
+
+class ModelPass:
+    """A trained model and a file of samples, from the options of a command.
+
+    Attributes
+    ----------
+    model : TrainedModel
+    paths : list of str
+        The files of the input.
+    """
+
+    def __init__(self, options: argparse.Namespace, step: str, labelled: bool = False) -> None:
+        from goco_mpi.config.reading import data_keys
+        from goco_mpi.data.new_samples import NewSamples
+        from goco_mpi.data.readers import keys_of_source
+        from goco_mpi.data.readers.formats import find_files
+        from goco_mpi.estimators.trained_model import read_model
+
+        self.model = model = read_model(options.run)
+        given = data_keys(options.set, options.command)
+        if not model.labels and model.estimator.coef_.ndim > 1:
+            raise InputError(f"goco {options.command} needs a model of one target. Use load_model in Python.")
+        config = keys_of_source(options.data, **given)
+        self.paths = [file.path for file in find_files(config)[1]]
+        n_features, keys = model.estimator.coef_.shape[-1], getattr(options, "key", ())
+        self._samples = NewSamples(config, model.preparation, n_features, keys, labelled, options.run)
+        self._source, self._progress = options.data, Progress(step, 0)
+        self._reset()
+
+    def _reset(self) -> None:
+        self._lines: Counter[int] = Counter()
+        self._unseen: Counter[str] = Counter()
+        self._n_rows = self._n_unlabelled = 0
+
+    def run(self, session: Session | None, work: Work) -> None:
+        """Do some work for all rows. Collective."""
+        rank, size = (session.rank, session.size) if session else (0, 1)
+        state = "again"
+        while state != "done":
+            if state == "again":
+                blocks = self._blocks(rank, size, work)
+                self._reset()
+                work.begin()
+            parts = [next(blocks, None)]
+            if session is not None:
+                from goco_mpi.mpi.large_messages import one_by_one
+
+                session.barrier()
+                parts = list(one_by_one(session.comm, parts[0]))
+            state = from_root(session, functools.partial(self._take, parts, work))
+            if state == "again" and self._samples.content:
+                blocks.close()
+                self._samples.content.from_beginning = True
+
+    def notify(self) -> None:
+        """Print the notices about the rows of the last pass, on rank 0."""
+        from goco_mpi.data.tables.encoding import unseen_notice
+
+        left_out = f"rows without a target are left out: {self._n_unlabelled}." if self._n_unlabelled else None
+        for text in filter(None, [*self._samples.notices, left_out, unseen_notice(self._unseen)]):
+            notify(text)
+
+    def _blocks(self, rank: int, size: int, work: Work) -> Generator[_Block, None, None]:
+        """Yield the results of the blocks of this rank."""
+        own = itertools.islice(self._samples.blocks(), rank, None, size)
+        try:
+            yield from in_order(functools.partial(_computed, work, file, start()) for file, start in own)
+        except InputError as error:
+            yield _Block(0, error)
+
+    def _take(self, blocks: Iterable[_Block | None], work: Work) -> str:
+        """Pass on the next result of each rank; return ``more``, ``done``, or ``again`` after a wrong cut."""
+        from goco_mpi.data.files.block_files import WrongCutError
+        from goco_mpi.data.parsed_source import CellError
+
+        for block in blocks:
+            if block is None:
+                if not self._n_rows:
+                    which = " with a target and a weight above 0" if self._lines.total() else ""
+                    raise InputError(f"data.source {self._source!r} is empty: it has no rows{which}.")
+                return "done"
+            if isinstance(block.result, WrongCutError):
+                return "again"
+            if isinstance(block.result, CellError) and self._samples.content:
+                raise block.result.located(self._samples.content.subject(block.file), self._lines[block.file])
+            if isinstance(block.result, Exception):
+                raise block.result
+            self._lines[block.file] += block.n_rows + block.n_skipped
+            self._unseen.update(block.unseen)
+            self._n_rows += block.n_rows
+            self._n_unlabelled += block.n_unlabelled
+            if block.n_rows:
+                work.take(block.result)
+        self._progress.show(f"{self._n_rows} rows")
+        return "more"
+
+
+def _computed(work: Work, file: int, read: Callable[[], NewRows]) -> _Block:
+    from goco_mpi.data.files.block_files import WrongCutError
+    from goco_mpi.data.parsed_source import CellError
+
+    try:
+        rows = read()
+        n_rows = rows.features.shape[0]
+        result = work.compute(rows) if n_rows else None
+    except (CellError, WrongCutError, InputError) as error:
+        return _Block(file, error)
+    return _Block(file, result, n_rows, rows.n_skipped, rows.n_unlabelled, rows.unseen)

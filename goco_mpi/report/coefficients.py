@@ -1,0 +1,236 @@
+"""The coefficients of a trained model by name, in the units of the data."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.errors import InputError, shell_word
+from goco_mpi.record.run_directory import PREPARATION
+from goco_mpi.report.console import print_table
+
+MAX_SHOWN = 25
+"""Rows of a table for people."""
+MAX_SIDE_BY_SIDE = 6
+"""Classes that get a column each in that table."""
+ROWS_PER_PART = 1 << 16
+
+
+@dataclass(frozen=True)
+class Shown:
+    """A short table of coefficients with the sentences that explain it. The first ``n_texts`` columns hold names."""
+
+    titles: list[str]
+    rows: list[list[str]]
+    n_texts: int
+    notes: list[str]
+
+
+@dataclass(frozen=True, eq=False)
+class Coefficients:
+    """The coefficients of a model, with a row for the intercept, if there is one, and for each feature.
+
+    Attributes
+    ----------
+    directory : Path
+    table : ndarray of shape (n_rows, n_outputs)
+    names, columns, values : ndarray of str, shape (n_rows,)
+        The name of each row, its column of the data, and its category. The last two may be empty.
+    outputs : list of str
+        The name of each class or target, if there are several outputs.
+    output_title : {'class', 'target'}
+    has_intercept : bool
+    is_category : ndarray of bool, shape (n_rows,)
+    deviations : ndarray of shape (n_rows,) or None
+        The scale of each feature in training.
+    notes : list of str
+    bases : tuple of str
+        The categories that `relative_to` has set to 0.
+    """
+
+    directory: Path
+    table: NDArray[np.float64]
+    names: NDArray[np.object_]
+    columns: NDArray[np.object_]
+    values: NDArray[np.object_]
+    outputs: list[str]
+    output_title: str
+    has_intercept: bool
+    is_category: NDArray[np.bool_]
+    deviations: NDArray[np.float64] | None
+    notes: list[str]
+    bases: tuple[str, ...] = ()
+
+    def relative_to(self, bases: Sequence[str]) -> Coefficients:
+        """Return the same model, in which these categories, such as ``city=Rome``, have the coefficient 0."""
+        table, moved = self.table.copy() if bases else self.table, set[str]()
+        for base in bases:
+            places = np.flatnonzero((self.names == base) & self.is_category)
+            if len(places) != 1 or not self.has_intercept or self.columns[places[0]] in moved:
+                example = "".join(f", such as {name!r}" for name in self.names[self.is_category][:1])
+                raise InputError(
+                    f"--base needs a model with an intercept, and at most one category of each column{example}. "
+                    f"Got {base!r}."
+                )
+            moved.add(column := self.columns[places[0]])
+            level = table[places[0]].copy()
+            table[(self.columns == column) & self.is_category] -= level
+            table[0] += level
+        return replace(self, table=table, bases=tuple(bases))
+
+    @property
+    def titles(self) -> list[str]:
+        """The titles of the columns of `parts`."""
+        return ["name", "column", "value", *[self.output_title] * bool(self.outputs), "coefficient"]
+
+    def parts(self) -> Iterator[list[NDArray[Any]]]:
+        """Yield all coefficients as columns with a row for each, in parts of a bounded size."""
+        outputs = np.array(self.outputs, object)
+        for start in range(0, self.table.size, ROWS_PER_PART):
+            places = np.arange(start, min(start + ROWS_PER_PART, self.table.size))
+            rows, output = np.divmod(places, self.table.shape[1])
+            texts = [self.names[rows], self.columns[rows], self.values[rows]]
+            yield [*texts, *([outputs[output]] if self.outputs else []), self.table[rows, output]]
+
+    def shown(self) -> Shown:
+        """Return all coefficients if they are few, and otherwise the largest."""
+        table, first, notes = self.table, int(self.has_intercept), [*self.notes, *self._references()]
+        sizes = np.abs(table[first:])
+        if self.deviations is not None:
+            sizes *= self.deviations[first:, None]
+        if table.shape[1] <= MAX_SIDE_BY_SIDE:
+            chosen = np.arange(len(sizes)) if len(sizes) <= MAX_SHOWN else _largest(sizes.max(axis=1))
+            rows = [[_printable(self.names[row]), *map(_number, table[row])] for row in [*range(first), *chosen + first]]
+            titles, n_texts = ["name", *(map(_printable, self.outputs or ["coefficient"]))], 1
+        else:
+            places = zip(*np.divmod(_largest(sizes.ravel()) + first * table.shape[1], table.shape[1]), strict=True)
+            rows = [[*map(_printable, (self.names[i], self.outputs[k])), _number(table[i, k])] for i, k in places]
+            titles, n_texts = ["name", self.output_title, "coefficient"], 2
+        if n_zeros := sizes.size - np.count_nonzero(table[first:]):
+            notes.append(f"Exactly 0: {n_zeros:,} of {sizes.size:,} coefficients.")
+        if len(rows) * (len(titles) - n_texts) < table.size:
+            unit = "in absolute value" if self.deviations is None else "per standard deviation of their feature"
+            notes.append(
+                f"These are the largest {unit}. For all {table.size:,} numbers: "
+                f"goco report {shell_word(self.directory)} --coefficients FILE.csv"
+            )
+        return Shown(titles, rows, n_texts, notes)
+
+    def _references(self) -> list[str]:
+        """Return what the coefficients of categories are relative to."""
+        based = self.columns[np.isin(self.names, np.array(self.bases, object))] if self.bases else []
+        notes = [f"The other categories of their columns are relative to {', '.join(map(_printable, self.bases))}."]
+        notes *= bool(self.bases)
+        if set(self.columns[self.is_category]) - set(based):
+            notes.append(
+                f"{'Further columns have' if self.bases else 'Columns of words have'} no base category: only the "
+                "differences within a column have a meaning. To choose one, add --base COLUMN=VALUE."
+            )
+        return notes
+
+
+def shown_of(directory: Path, bases: Sequence[str] = ()) -> Shown | None:
+    """Return the table of a run or a fit for a report: None without a built-in model, and a note if it is damaged."""
+    if bases:
+        return read(directory).relative_to(bases).shown()
+    if not (directory / PREPARATION).exists():
+        return None
+    try:
+        return read(directory).shown()
+    except InputError as error:
+        return Shown([], [], 0, [f"The coefficients cannot be read: {error}"])
+
+
+def read(directory: Path) -> Coefficients:
+    """Read the coefficients of a run or a fit.
+
+    Raises
+    ------
+    InputError
+        If the directory has no built-in model.
+    """
+    from goco_mpi.estimators.trained_model import read_model
+
+    trained = read_model(directory)
+    model, prepared, first = trained.estimator, trained.preparation, int(trained.has_intercept)
+    table = np.vstack([np.atleast_1d(model.intercept_)] * first + [np.atleast_2d(model.coef_).T])
+    n_features, notes = len(table) - first, [_meaning(trained.labels, trained.loss.has_log_link)]
+    if hasattr(model, "encoding_"):
+        names, (columns, values, n_numbers) = model.encoding_.feature_names(), _origins(model.encoding_)
+        if any(column.kind in ("date", "duration") for column in model.encoding_.numeric):
+            notes.append("Dates are days since 1970, and durations are days.")
+        if any(column.n_hashes for column in model.encoding_.categorical):
+            notes.append("A name with # stands for all values that are hashed to this number.")
+    else:
+        if prepared.feature_names is None:
+            start = 0 if prepared.first_feature is None else int(prepared.first_feature)
+            names = [f"feature {number}" for number in range(start, start + n_features)]
+            notes.append(f"The features have no names, and are numbered from {start}.")
+        else:
+            names = prepared.feature_names.tolist()
+        columns, values, n_numbers = names, [""] * n_features, n_features
+    outputs = trained.labels or [str(number) for number in range(table.shape[1])]
+    return Coefficients(
+        directory,
+        table,
+        names=np.array(["intercept"] * first + names, object),
+        columns=np.array([""] * first + columns, object),
+        values=np.array([""] * first + values, object),
+        outputs=outputs if table.shape[1] > 1 else [],
+        output_title="class" if trained.labels else "target",
+        has_intercept=trained.has_intercept,
+        is_category=np.arange(len(table)) >= first + n_numbers,
+        deviations=None if prepared.scale is None else np.append(np.ones(first), prepared.scale),
+        notes=notes,
+    )
+
+
+def _origins(encoding: Any) -> tuple[list[str], list[str], int]:
+    """Return the column and the category of each feature of a table, and the number of features before categories."""
+    columns = [column.name for column in encoding.numeric]
+    columns += [column.name for column in encoding.numeric if column.has_gaps]
+    values, n_numbers = [""] * len(columns), len(columns)
+    for column in encoding.categorical:
+        values += [*column.words, *[""] * column.n_hashes]
+        columns += [column.name] * (len(values) - len(columns))
+    return columns, values, n_numbers
+
+
+def _meaning(labels: list[str], has_log_link: bool) -> str:
+    start = "A coefficient is the change of"
+    if len(labels) > 2:
+        return "The difference of the coefficients of two classes is the change of their log odds per unit of the data."
+    if labels:
+        return f"{start} the log odds of {labels[1][:60]!r} against {labels[0][:60]!r} per unit of the data."
+    if has_log_link:
+        return f"{start} the logarithm of the prediction per unit of the data: 0.1 is a factor of 1.105."
+    return f"{start} the prediction per unit of the data."
+
+
+def _largest(sizes: NDArray[np.float64]) -> NDArray[np.intp]:
+    """Return the places of the largest sizes above 0, in descending order."""
+    places = np.argpartition(sizes, max(len(sizes) - MAX_SHOWN, 0))[-MAX_SHOWN:]
+    places = np.sort(places[sizes[places] > 0.0])
+    return places[np.argsort(-sizes[places], kind="stable")]
+
+
+def _number(value: float) -> str:
+    return f"{value + 0.0:.6g}"
+
+
+def _printable(name: str) -> str:
+    """Return a name in one short line, without characters that control a terminal."""
+    text = name if name.isprintable() else repr(name)[1:-1]
+    return text if len(text) <= 80 else f"{text[:50]}...{text[-27:]}"
+
+
+def print_shown(shown: Shown | None) -> None:
+    """Print a table of coefficients and its notes, if there is one."""
+    if shown is not None:
+        print_table(shown.titles, shown.rows, shown.n_texts)
+        print(*shown.notes, sep="\n")
