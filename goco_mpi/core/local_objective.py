@@ -121,8 +121,8 @@ class LocalObjective(ABC):
         difference = self.gradient(params + step * direction) - self.gradient(params - step * direction)
         return difference / (2.0 * step)
 
-    def test_scores(self, params: Array) -> tuple[float, int] | None:
-        """Return the sum of the scores of this worker's test samples, and their number; None if there are no scores.
+    def test_scores(self, params: Array) -> tuple[float, float] | None:
+        """Return the weighted sum of the scores of this worker's test samples, and their weight; None without scores.
 
         The mean over all workers is the accuracy of a classification, or R2 of a regression.
         """
@@ -187,10 +187,6 @@ class RowObjective(LocalObjective):
     def term(self, params: Array, shard: int, out: Array) -> float:
         """Return one shard's part of the loss, and write its gradient into ``out``."""
         return self.objective.loss_and_gradient(params, self.rows_of(shard), out)
-
-    def _scores(self, params: Array, test: WeightedRows) -> tuple[float, int] | None:
-        scores = self.objective.scores(params, test.features, test.targets, test.offsets)
-        return None if scores is None else (float(scores.sum()), test.n_rows)
 
 
 class ModelObjective(RowObjective):
@@ -345,9 +341,9 @@ class ModelObjective(RowObjective):
         self._need(range(self.n_shards))
         return self.objective.hessian_product(params, self.coded, direction)
 
-    def test_scores(self, params: Array) -> tuple[float, int] | None:
-        """Return the sum of the scores of this worker's test samples, and their number."""
-        return self._scores(params, self.test)
+    def test_scores(self, params: Array) -> tuple[float, float] | None:
+        """Return the weighted sum of the scores of this worker's test samples, and their weight."""
+        return self.objective.score_sums(params, self.test)
 
 
 def problem_of_shards(

@@ -79,6 +79,6 @@ class PieceObjective(RowObjective):
             gradient += part
         return loss, gradient
 
-    def test_scores(self, params: Array) -> tuple[float, int] | None:
+    def test_scores(self, params: Array) -> tuple[float, float] | None:
         """See `LocalObjective`."""
-        return None if self.test is None else self._scores(params, self.test)
+        return None if self.test is None else self.objective.score_sums(params, self.test)

@@ -125,7 +125,7 @@ def read_share(
     group.gather_or_raise(read)
     source.forget()
     test, train = parts
-    samples.objective.prepare_scores(test.targets, group.gather)
+    _prepare_scores(samples, test, group)
     preparation = samples.standardize(train, test, {shard: places[shard] for shard in own}, group)
 
     def rows(shard: int) -> WeightedRows:
@@ -138,6 +138,11 @@ def read_share(
         local = model_objective(samples.objective, layout, worker, train, split.sizes, test)
     local.preparation = preparation
     return local
+
+
+def _prepare_scores(samples: Samples, test: WeightedRows, group: ReaderGroup) -> None:
+    weights = None if samples.weights is None else test.weights
+    samples.objective.prepare_scores(test.targets, group.gather, weights, test.offsets)
 
 
 @dataclass(frozen=True, eq=False)
@@ -208,7 +213,7 @@ def problem_of(config: RunConfig, source: Source) -> PooledProblem:
     """
     samples = prepare(config, source, ReaderGroup())
     test, train = samples.read([samples.split.test]), samples.read([samples.split.train], last_use=True)
-    samples.objective.prepare_scores(test.targets, ReaderGroup().gather)
+    _prepare_scores(samples, test, ReaderGroup())
     preparation = samples.standardize(train, test, dict(enumerate(samples.split.shards)), ReaderGroup())
     shards = [np.r_[positions] for positions in samples.split.shards]
     return PooledProblem(samples.objective, train, test, shards, preparation)

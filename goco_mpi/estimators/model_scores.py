@@ -14,7 +14,8 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core import metrics
+from goco_mpi.core import spread
+from goco_mpi.core.objectives.offsets import best_intercept
 from goco_mpi.core.ranking import Points, Quantiles, Ranking
 from goco_mpi.core.vectors import Array
 from goco_mpi.data.new_samples import NewRows
@@ -99,7 +100,7 @@ class RegressionScores(_Sums):
     def begin(self) -> None:
         """Forget all rows."""
         super().begin()
-        self._spread = metrics.Spread()
+        self._spread = spread.Spread()
 
     def _sums(self, outputs: Array, targets: Array, weights: Array, offsets: Array | None) -> tuple[Any, ...]:
         loss = self._model.loss
@@ -107,20 +108,20 @@ class RegressionScores(_Sums):
             raise InputError(f"The targets of a model of the kind '{loss.name}' {error} Leave out these samples.")
         with np.errstate(over="ignore", invalid="ignore"):
             total = float((weights * loss.losses(outputs, targets)).sum())
-        return len(targets), float(weights.sum()), total, metrics.spread_of(loss, targets, weights, offsets)
+        return len(targets), float(weights.sum()), total, spread.spread_of(loss, targets, weights, offsets)
 
     def _add(self, *sums: Any) -> None:
-        self._spread = metrics.joined(self._model.loss, [self._spread, *sums])
+        self._spread = spread.joined(self._model.loss, [self._spread, *sums])
 
     def scores(self) -> Scores:
         """Return the scores of all rows."""
         loss, notices = self._model.loss, []
-        name, constant = loss.score_name.lower(), metrics.loss_of_constant(loss, self._spread)
+        name, constant = loss.score_name.lower(), spread.loss_of_constant(loss, self._spread)
         explained = 1.0 - self._loss / constant if constant > 0.0 else math.nan
         if not math.isfinite(self._loss):
             notices.append("the deviance is not finite: some predictions are too large, or out of the targets' range.")
         elif math.isnan(explained):
-            reason = "this loss has no baseline with offsets" if math.isnan(constant) else "a constant fits all rows"
+            reason = "goco score has no baseline for this loss" if math.isnan(constant) else "a constant fits all rows"
             notices.append(f"{loss.score_name} is not defined, as {reason}.")
         baseline = "the mean of these rows"
         if self._has_offsets:
@@ -199,7 +200,7 @@ class ClassScores(_Sums):
         ranking, loss = self._offsets.ranking(), self._model.loss
         classes, offsets, weights = ranking.points
         signs = 2.0 * classes - 1.0
-        outputs = offsets + metrics.best_log_odds(signs, weights, offsets, lambda own: [own])
+        outputs = offsets + best_intercept(loss, signs, weights, offsets)
         return {
             "log_loss": float(np.average(loss.losses(outputs, signs), weights=weights)),
             "auc": ranking.auc_of_two(),

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
+from scipy import special
 
 from goco_mpi.config.reading import parse_config
+from goco_mpi.core import objectives
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.errors import InputError
 from goco_mpi.estimators.generalized_linear import regressor_for
@@ -20,6 +24,9 @@ from goco_mpi.record import fit_directory
 from goco_mpi.record.run_directory import PREPARATION, read_params, read_run
 
 Model = LogisticRegression | LinearRegressor
+
+MAX_OUTPUTS = 1 << 21
+"""Rows times classes that a model computes at a time."""
 
 
 def load_model(run: str | Path) -> Model:
@@ -43,12 +50,87 @@ def load_model(run: str | Path) -> Model:
     InputError
         If there is no run directory, or no built-in model in it.
     """
-    directory = Path(run)
+    return read_model(Path(run)).estimator
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class TrainedModel:
+    """The model of a run or fit directory, for rows that are encoded already.
+
+    Attributes
+    ----------
+    estimator : Model
+        As `load_model` returns it.
+    preparation : Preparation
+    has_intercept : bool
+    loss : Objective
+        The loss of a regression; for classes the logistic one.
+    labels : list of str
+        The classes as the training data wrote them; none for a regression.
+    """
+
+    estimator: Any
+    preparation: Preparation
+    has_intercept: bool
+    loss: objectives.Objective
+    labels: list[str]
+
+    @property
+    def rows_at_a_time(self) -> int:
+        """Number of rows of each part of `outputs`."""
+        return max(1, MAX_OUTPUTS // max(1, len(self.labels)))
+
+    @functools.cached_property
+    def _table(self) -> NDArray[np.float64]:
+        """The coefficients: a vector, or a column for each of more than two classes."""
+        coefficients = self.estimator.coef_
+        return np.ascontiguousarray(coefficients.T if len(self.labels) > 2 else coefficients.reshape(-1))
+
+    def outputs(
+        self, features: Any, offsets: NDArray[np.float64] | None, keep_ties: bool = False
+    ) -> Iterator[tuple[slice, NDArray[np.float64]]]:
+        """Yield parts of some rows with their linear outputs, which have a column for each of more than two classes.
+
+        With ``keep_ties`` equal rows get equal outputs, whereas BLAS rounds a row according to its place.
+        """
+        for start in range(0, features.shape[0], self.rows_at_a_time):
+            part = slice(start, start + self.rows_at_a_time)
+            with np.errstate(over="ignore", invalid="ignore"):
+                if keep_ties and isinstance(features, np.ndarray) and self._table.ndim == 1:
+                    outputs = np.einsum("ij,j->i", np.ascontiguousarray(features[part], np.float64), self._table)
+                else:
+                    outputs = features[part] @ self._table
+                outputs += self.estimator.intercept_
+            if not np.isfinite(outputs).all():
+                raise InputError("The output of the model is not finite for a row. Correct its features, or remove it.")
+            yield part, outputs if offsets is None else outputs + offsets[part]
+
+    def classes(self, outputs: NDArray[np.float64]) -> NDArray[np.intp]:
+        """Return the position of the most probable class of each row."""
+        return (outputs > 0.0).astype(np.intp) if outputs.ndim == 1 else outputs.argmax(axis=1)
+
+    def probabilities(self, outputs: NDArray[np.float64]) -> NDArray[np.float64]:
+        """Return the probability of each class, shape (n_rows, n_classes)."""
+        if outputs.ndim == 1:
+            return np.asarray(special.expit(np.column_stack([-outputs, outputs])))
+        return np.asarray(special.softmax(outputs, axis=1))
+
+
+def read_model(directory: Path) -> TrainedModel:
+    """Return the model of a run or fit directory; see `load_model`."""
     if fit_directory.is_fit(directory):
-        fit, table = fit_directory.read(directory), fit_directory.read_table(directory)
-        return fitted(fit.kind, table, read_preparation(directory), fit.intercept, **fit.options)
-    config, params = parse_config(read_run(directory).run["config"]), read_params(directory).mean(axis=0)
-    return fitted(config.model.kind, params, read_preparation(directory), config.data.intercept, **config.model.options)
+        fit, params = fit_directory.read(directory), fit_directory.read_table(directory)
+        kind, options, intercept = fit.kind, fit.options, fit.intercept
+    else:
+        config, params = parse_config(read_run(directory).run["config"]), read_params(directory).mean(axis=0)
+        kind, options, intercept = config.model.kind, config.model.options, config.data.intercept
+    preparation = read_preparation(directory)
+    model: Any = fitted(kind, params, preparation, intercept, **options)
+    if preparation.labels is None:
+        return TrainedModel(model, preparation, intercept, objectives.build(kind, 1, 0.0, None, **options), [])
+    spellings = dict(model.encoding_.spellings) if hasattr(model, "encoding_") else {}
+    labels = [spellings.get(label, str(label)) for label in model.classes_.tolist()]
+    return TrainedModel(model, preparation, intercept, objectives.Logistic(1, 0.0), labels)
 
 
 def read_preparation(directory: Path) -> Preparation:

@@ -121,11 +121,11 @@ class Simulation:
     def evaluate(self, stacked_params: Array) -> dict[str, float | None]:
         """Return loss, consensus distance and test score of parameters of shape (n_workers, n_params)."""
         problem, mean = self.problem, stacked_params.mean(axis=0)
-        scores = problem.objective.scores(mean, problem.test.features, problem.test.targets, problem.test.offsets)
+        scores, weight = problem.objective.score_sums(mean, problem.test) or (0.0, 0.0)
         return {
             "loss": problem.objective.loss(mean, self._pooled),
             "consensus_distance": metrics.consensus_distance(stacked_params),
-            "test_score": None if scores is None or not scores.size else float(scores.mean()),
+            "test_score": scores / weight if weight else None,
         }
 
     def has_settled(self, round_: int, stacked_params: Array) -> bool:
@@ -289,6 +289,7 @@ def simulate_experiment(
         stopped_by=simulation.end_reason or ("tolerance" if has_settled else "rounds"),
         gradient_dissimilarity=simulation.gradient_dissimilarity(),
         preparation=simulation.problem.preparation,
+        test_baseline=simulation.problem.objective.test_baseline,
         warning=simulation.warning,
     )
     return simulation.judged(outcome)

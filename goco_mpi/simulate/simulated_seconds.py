@@ -152,6 +152,7 @@ def simulate_in_time(
         stopped_by=reason,
         gradient_dissimilarity=simulation.gradient_dissimilarity(),
         preparation=simulation.problem.preparation,
+        test_baseline=simulation.problem.objective.test_baseline,
         warning=run.warning,
     )
     return TimedOutcome(simulation.judged(outcome) if judged else outcome, run.n_events)

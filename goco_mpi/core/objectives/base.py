@@ -57,6 +57,9 @@ class Objective(ABC):
     """The name of the mean of the `scores`."""
     test_variance: float | None = None
     """Twice the mean loss of a constant prediction on all test rows. For least squares that is the variance."""
+    test_baseline: float | None = None
+    """The score of that constant."""
+    _has_test_weights = False
 
     def __init__(self, n_features: int, l2: float | Array) -> None:
         self.n_features = n_features
@@ -144,15 +147,56 @@ class Objective(ABC):
         self.residuals(np.array(outputs, dtype=np.float64), targets, losses)
         return losses
 
-    def prepare_scores(self, targets: Array, gather: Callable[[Any], list[Any]]) -> None:
-        """Set ``test_variance`` from this rank's test targets. ``gather`` returns the values of all ranks."""
-        if not self.is_regression:
-            return
-        own = len(targets), targets.sum(), targets.min(initial=np.inf), targets.max(initial=-np.inf)
+    def prepare_scores(
+        self,
+        targets: Array,
+        gather: Callable[[Any], list[Any]],
+        weights: Array | None = None,
+        offsets: Array | None = None,
+    ) -> None:
+        """Set ``test_variance`` and ``test_baseline`` from this rank's test rows.
+
+        ``gather`` returns the values of all ranks. Without ``weights``, each row counts once in `score_sums`.
+        """
+        self._has_test_weights = weights is not None
+        weights = np.ones(len(targets)) if weights is None else weights
+        counts = weights > 0.0
+        targets, weights, offsets = targets[counts], weights[counts], None if offsets is None else offsets[counts]
+
+        def total(own: Any) -> Any:
+            return np.sum(gather(own), axis=0)
+
+        own = weights.sum(), weights @ targets, targets.min(initial=np.inf), targets.max(initial=-np.inf)
         sizes, sums, lowest, highest = np.array(gather(own)).T
-        if lowest.min() < highest.max():
-            outputs = np.full(len(targets), self.first_intercept(sums.sum() / sizes.sum()))
-            self.test_variance = float(2.0 * sum(gather(self.losses(outputs, targets).sum())) / sizes.sum())
+        if not (weight := float(sizes.sum())):
+            return
+        is_constant = lowest.min() == highest.max()
+        if not self.is_regression and (offsets is None or is_constant):
+            classes = np.maximum(targets, 0.0).astype(np.intp)
+            self.test_baseline = float(total(np.bincount(classes, weights, max(self.n_outputs, 2))).max()) / weight
+            return
+        if offsets is None:
+            outputs = np.full(len(targets), self.first_intercept(sums.sum() / weight))
+        else:
+            from goco_mpi.core.objectives.offsets import best_intercept
+
+            outputs = offsets + best_intercept(self, targets, weights, offsets, total)
+        if not self.is_regression:
+            self.test_baseline = float(total(weights @ np.asarray(self._scores(outputs, targets)))) / weight
+        elif not is_constant or (offsets is not None and highest.max()):
+            self.test_variance = float(2.0 * total(weights @ self.losses(outputs, targets))) / weight
+            self.test_baseline = 0.0
+
+    def score_sums(self, params: Array, rows: WeightedRows) -> tuple[float, float] | None:
+        """Return the weighted sum of the `scores` of some test rows, and their weight; None if there are no scores."""
+        with np.errstate(over="ignore", invalid="ignore"):  # rows of weight 0 may have fill values
+            scores = self.scores(params, rows.features, rows.targets, rows.offsets)
+        if scores is None:
+            return None
+        if not self._has_test_weights:
+            return float(scores.sum()), rows.n_rows
+        counts = rows.weights > 0.0
+        return float(rows.weights[counts] @ scores[counts]), float(rows.weights.sum())
 
     def _scores(self, outputs: Array, targets: Array) -> Array | None:
         """See `scores`. A classification has its own."""
