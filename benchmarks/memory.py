@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from benchmarks.measuring import Row, Setup, figure, light_experiment
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
-from goco_mpi.mpi.memory import peak_mib
 from goco_mpi.protocol.observer import CallAfterRound
+from goco_mpi.record.memory import peak_mib
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
@@ -25,7 +25,7 @@ def measure(setup: Setup) -> Iterator[Row]:
     """Yield a row for growth and one for the peak; each sample comes from processes of its own."""
     grown = [setup.call(growth, rank=3, factor=10.0, first=200, rounds=2000) for _ in range(setup.repeats)]
     yield figure("growth from round 200 to 2000, rank 3 ten times slower", grown, "MiB", at_most=2.0)
-    bare = [sys.executable, "-c", "from goco_mpi.mpi.memory import peak_mib; print(peak_mib())"]
+    bare = [sys.executable, "-c", "from goco_mpi.record.memory import peak_mib; print(peak_mib())"]
     beyond = [
         setup.call(beyond_data, n_samples=32_000, n_features=500, rounds=20) - float(setup.output(bare))
         for _ in range(setup.repeats)

@@ -82,6 +82,21 @@ def divergence_advice(step_size: float | None, keys: LearningRate | None = None)
     return f"The learning rate {step_size:g} is too large. Set method.{way}. The default method, lbfgs, needs none."
 
 
+def out_of_memory(error: MemoryError) -> RunError:
+    """Return the error for the user if an allocation has failed.
+
+    Examples
+    --------
+    >>> str(out_of_memory(MemoryError("Unable to allocate 8.00 GiB for an array")))[:48]
+    'There is not enough memory for another 8.00 GiB.'
+    """
+    words = str(error).split()
+    size = f" for another {words[3]} {words[4]}" if words[:3] == ["Unable", "to", "allocate"] and words[4:] else ""
+    return RunError(
+        f"There is not enough memory{size}. Use fewer rows, features or classes, or more nodes, or allow more memory."
+    )
+
+
 def shell_word(path: object) -> str:
     """Return a path as one word of a suggested command.
 

@@ -123,7 +123,7 @@ def train_from_store(goco: Sequence[str], directory: Path, n_samples: int, n_fea
     )
     bare = float(
         subprocess.run(
-            [sys.executable, "-c", "from goco_mpi.mpi.memory import peak_mib; print(peak_mib())"],
+            [sys.executable, "-c", "from goco_mpi.record.memory import peak_mib; print(peak_mib())"],
             check=True,
             capture_output=True,
             text=True,

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from goco_mpi.mpi.memory import node_bytes
+from goco_mpi.record.memory import node_bytes
 
 GIB = 1 << 30
 

@@ -156,7 +156,7 @@ def test_three_ranks_print_the_scores_of_one_process(goco, mpiexec):
     Path("parts").mkdir()
     for part in range(5):
         table(40, part, "softmax").to_csv(f"parts/{part}.csv", index=False)
-    command = [mpiexec, "-n", "3", sys.executable, "-m", "goco_mpi", "score", "runs/e", "parts", "--json"]
+    command = [*mpiexec, "-n", "3", sys.executable, "-m", "goco_mpi", "score", "runs/e", "parts", "--json"]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=100, check=True)
     assert ended.stdout == goco("score runs/e parts --json")
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from goco_mpi import __version__
 from goco_mpi.data import tasks
-from goco_mpi.errors import GocoError
+from goco_mpi.errors import GocoError, out_of_memory
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -30,6 +30,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if not error.silent:
             print(f"goco: {error}", file=sys.stderr, flush=True)
         return error.exit_code
+    except MemoryError as error:
+        print(f"goco: {out_of_memory(error)}", file=sys.stderr, flush=True)
+        return 1
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:

@@ -19,7 +19,9 @@ from goco_mpi.record.atomic_files import atomic_file
 _FORMULA = re.compile(r"(?!\s*[-+][0-9.]*([0-9][eE][-+]?[0-9]+)?\Z)(\s*[-+=@]|[\t\r])")
 """The beginning of text that a spreadsheet evaluates. A number with a sign is no formula."""
 _MONTH = r"jan|feb|m[aä]r|apr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz]"
-_CONVERTED = re.compile(rf"(?is)[\W\d].*|true|false|n/?a|nan|none|null|inf(inity)?|({_MONTH})[a-z]*[-/., ]*\d[-/.,: \d]*")
+_CONVERTED = re.compile(
+    rf"(?is)[\W\d].*|true|false|n/?a|nan|none|null|inf(inity)?|({_MONTH})[a-z]*[-/., ]*\d[-/.,: \d]*"
+)
 """Text that a spreadsheet or pandas may take for a formula, a number, a date, a boolean or a gap, or begins with '."""
 _SPECIAL = re.compile(r'[,;"\t\r\n]')
 
@@ -41,7 +43,9 @@ class Output:
 
     def __init__(self, path: Path | None, names: Sequence[str], raw: bool, of_coefficients: bool = False) -> None:
         self._path, self._names, self._raw = path, list(names), raw
-        self._option, self._content = ("--coefficients", "coefficients") if of_coefficients else ("--out", "predictions")
+        self._option, self._content = (
+            ("--coefficients", "coefficients") if of_coefficients else ("--out", "predictions")
+        )
         self._needs_mark = _CONVERTED.fullmatch if of_coefficients else _FORMULA.match
         self.is_parquet = path is not None and path.suffix.lower() == ".parquet"
 
@@ -54,7 +58,9 @@ class Output:
         option = self._option
         with as_input_error(f"{option} {str(path)!r} cannot be used"):
             if path.suffix.lower() not in (".csv", ".parquet") or not path.parent.is_dir() or path.is_dir():
-                raise InputError(f"{option} must be a .csv or .parquet file in an existing directory. Got {str(path)!r}.")
+                raise InputError(
+                    f"{option} must be a .csv or .parquet file in an existing directory. Got {str(path)!r}."
+                )
             if path.exists() and any(map(path.samefile, inputs)):
                 raise InputError(f"{option} {str(path)!r} is part of the input. Choose another {option}.")
             if path.exists() and not force:

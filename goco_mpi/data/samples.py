@@ -22,7 +22,7 @@ from goco_mpi.data.source import Source
 from goco_mpi.data.split import PARTITIONS_BY_TARGET, Rows, Split, split
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError
-from goco_mpi.record import hardware
+from goco_mpi.record import hardware, memory
 
 Array = NDArray[np.float64]
 
@@ -163,6 +163,8 @@ def prepare(config: RunConfig, source: Source, group: ReaderGroup) -> Samples:
             f"{source.n_features} features. Choose another target, or use fewer features."
         )
     model, n_classes = config.model, None if found is None else len(found.values)
+    n_outputs = n_classes if n_classes and kind == objectives.Softmax.name else 1
+    memory.check_model(source.n_features, n_outputs, memory.VECTORS_OF_RUN, group.gather)
     l2 = default_l2(kind, total_weight) if model.l2 is None else model.l2
     loss = objectives.LinearLoss(kind, l2, model.l1, model.positive, n_classes, model.options)
     objective = loss.objective(source.n_features, config.data.intercept, hardware.block_bytes(hardware.cache_bytes(2)))

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from goco_mpi.mpi import cgroups
+from goco_mpi.record import cgroups
 
 # The processes that start the ranks of a node, as Linux names them.
 _LAUNCHER_NAMES = ("hydra_pmi_proxy", "mpiexec", "mpirun", "orted", "orterun", "prte")

@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from goco_mpi.core import threads
-from goco_mpi.errors import GocoError, InputError, RunError
+from goco_mpi.errors import GocoError, InputError, RunError, out_of_memory
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.cores import cores_of
 
@@ -31,8 +31,8 @@ try:
 
     from goco_mpi.mpi import job_end, process_failures, rank_process
     from goco_mpi.mpi.large_messages import broadcast
-    from goco_mpi.mpi.memory import node_bytes
     from goco_mpi.mpi.polling import wait
+    from goco_mpi.record.memory import node_bytes
 except (ImportError, RuntimeError) as error:
     reason = str(error).splitlines()[0]
     raise InputError(
@@ -146,6 +146,11 @@ class Session:
             self.close()
         elif isinstance(error, GocoError):
             self.abort(f"{self.prefix} {error}")
+        elif isinstance(error, MemoryError) and self.size == 1:
+            self.close()
+        elif isinstance(error, MemoryError):
+            time.sleep(ROOT_ERROR_GRACE_S * (not self.root))  # often all ranks have this error, and one prints it
+            self.abort(f"{self.prefix} {out_of_memory(error)}")
         elif isinstance(error, KeyboardInterrupt):
             self.abort(f"{self.prefix} interrupted")
         elif (

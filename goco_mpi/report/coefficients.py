@@ -105,7 +105,9 @@ class Coefficients:
             sizes *= self.deviations[first:, None]
         if table.shape[1] <= MAX_SIDE_BY_SIDE:
             chosen = np.arange(len(sizes)) if len(sizes) <= MAX_SHOWN else _largest(sizes.max(axis=1))
-            rows = [[_printable(self.names[row]), *map(_number, table[row])] for row in [*range(first), *chosen + first]]
+            rows = [
+                [_printable(self.names[row]), *map(_number, table[row])] for row in [*range(first), *chosen + first]
+            ]
             titles, n_texts = ["name", *(map(_printable, self.outputs or ["coefficient"]))], 1
         else:
             places = zip(*np.divmod(_largest(sizes.ravel()) + first * table.shape[1], table.shape[1]), strict=True)

@@ -37,7 +37,9 @@ def description(fit: FitRecord) -> str:
         f"{fit.estimator} on {fit.n_rows:,} rows of {fit.n_features:,} features {state} after "
         f"{len(fit.history)} iterations and {fit.wall_s:.3g} s."
     )
-    return " ".join([first, *(fit.warnings if fit.ranks else ["If it was stopped, run its program again to continue."])])
+    return " ".join(
+        [first, *(fit.warnings if fit.ranks else ["If it was stopped, run its program again to continue."])]
+    )
 
 
 def iterations(fit: FitRecord) -> Table:

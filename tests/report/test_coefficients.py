@@ -32,7 +32,9 @@ def run(goco):
     rng = np.random.default_rng(0)
     frame = pd.DataFrame({"year": rng.integers(2000, 2020, 90), "zip": rng.choice(["007", "=A1", "x"], 90)})
     frame.assign(y=5 + 0.25 * frame.year + 3 * (frame.zip == "007") - (frame.zip == "x")).to_csv("t.csv", index=False)
-    Path("e.toml").write_text('[data]\nsource = "t.csv"\ntarget = "y"\nstandardize = true\n[model]\nkind = "least_squares"\n')
+    Path("e.toml").write_text(
+        '[data]\nsource = "t.csv"\ntarget = "y"\nstandardize = true\n[model]\nkind = "least_squares"\n'
+    )
     goco("simulate e.toml --ranks 2 --time")
     return "runs/e"
 

@@ -26,7 +26,7 @@ import numpy as np
 
 from goco_mpi.core import threads
 from goco_mpi.core.objectives.features import BLOCK_BYTES, Array, Buffers, Features
-from goco_mpi.core.objectives.passes import GradientPass
+from goco_mpi.core.objectives.passes import GradientPass, class_groups
 from goco_mpi.core.objectives.penalties import Penalty
 from goco_mpi.core.objectives.weighted_rows import WeightedRows
 
@@ -212,7 +212,7 @@ class Objective(ABC):
         matrix, scores = rows.matrix, np.empty(len(targets))
 
         def score(task: slice) -> bool:
-            for block in matrix.blocks(task, self.block_bytes):
+            for block in matrix.blocks(task, matrix.bytes_for_outputs(self.block_bytes, self.n_outputs)):
                 outputs = matrix.block_times(matrix.block(block), params.reshape(self.n_features, -1))
                 part = self._scores(self.shaped(rows.add_offsets(outputs, block)), targets[block])
                 if part is None:
@@ -239,6 +239,9 @@ class Objective(ABC):
         total = 0.0
         for block in rows.blocks(self.block_bytes):
             weights, losses = rows.weights[block], np.empty(len(rows.weights[block]))
+            if self.n_outputs > 1:  # all classes are equally probable
+                total += float(weights @ np.log(np.full(len(weights), float(self.n_outputs))))
+                continue
             outputs = rows.add_offsets(np.zeros((len(losses), self.n_outputs)), block)
             self.residuals(self.shaped(outputs), rows.targets[block], losses)
             total += float(weights @ losses)
@@ -283,6 +286,10 @@ class Objective(ABC):
     def hessian_product(self, params: Array, rows: WeightedRows, direction: Array) -> Array:
         """Return the Hessian of F at ``params`` times ``direction``, shape (n_params,)."""
         matrix, result = rows.matrix, self.penalty.gradient(direction, rows.l2_weight, np.empty(self.n_params))
+        if self.n_outputs > 1 and (groups := class_groups(params.reshape(self.n_features, -1)[matrix.columns], rows)):
+            product = groups.measured().hessian_product(direction.reshape(self.n_features, -1)[matrix.columns])
+            result.reshape(self.n_features, -1)[matrix.columns] += product
+            return result
         changes = matrix.times(direction.reshape(self.n_features, -1)[matrix.columns])
         constant = self.quadratic or not params.any()
         outputs = (

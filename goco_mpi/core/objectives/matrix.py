@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 CACHED_BYTES = 3 << 17
 """Size of a block of rows that stays in the cache beside a copy of it."""
+BLOCK_OUTPUTS = 1 << 18
+"""Rows times classes of a block, unless the model has more parameters."""
 MIN_TILED_COLUMNS, MIN_TILED_ENTRIES = 1 << 11, 1 << 16
 """Size from which sparse rows are multiplied as `Tiles`."""
 ALWAYS_TILED_COLUMNS = 1 << 14
@@ -113,6 +115,13 @@ class Matrix:
     def block_length(self, block_bytes: int) -> int:
         """Return the number of rows in about ``block_bytes`` of features."""
         return max(1, int(block_bytes / max(1.0, self._n_bytes / max(self.n_rows, 1))))
+
+    def bytes_for_outputs(self, block_bytes: int, n_outputs: int) -> int:
+        """Return a smaller size of a block if the outputs of its rows would take too much memory."""
+        n_rows = max(BLOCK_OUTPUTS // n_outputs, self.n_features)
+        if n_outputs == 1 or self.block_length(block_bytes) <= n_rows:
+            return block_bytes
+        return max(1, n_rows * self._n_bytes // max(self.n_rows, 1))
 
     def blocks(self, rows: slice, block_bytes: int = CACHED_BYTES) -> Iterator[slice]:
         """Divide rows into blocks."""

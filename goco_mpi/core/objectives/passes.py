@@ -7,7 +7,7 @@ in the cache, so that each row is read from memory once. Wide sparse rows are re
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from operator import call
 from typing import TYPE_CHECKING
@@ -17,16 +17,21 @@ import numpy as np
 from goco_mpi.core import threads, vectors
 from goco_mpi.core.abandoning import optional
 from goco_mpi.core.objectives import kernels
-from goco_mpi.core.objectives.features import Array, Buffers
+from goco_mpi.core.objectives.features import Array, Buffers, nbytes
 from goco_mpi.core.objectives.matrix import CACHED_BYTES
 from goco_mpi.core.objectives.weighted_rows import WeightedRows
 
 if TYPE_CHECKING:
     from goco_mpi.core.objectives.base import Objective
+    from goco_mpi.core.objectives.class_groups import ClassGroups
     from goco_mpi.core.objectives.tiles import Tiles, Wave
 
 BLOCKS_PER_STEP = 8
 """Blocks of each thread between two looks for messages, if there are several threads to wake."""
+MAX_OUTPUTS = 1 << 21
+"""Rows times classes that are stored at a time, unless the rows or their parameters take about as much memory."""
+MIN_GROUP = 10
+"""Classes that are always taken together."""
 
 _buffers = Buffers()
 
@@ -89,8 +94,9 @@ class GradientPass:
             add = partial(kernels.add, kernels.KINDS[objective.name], self._params, rows)
             # A sparse row takes longer with each output. Smaller blocks keep the time between two blocks the same.
             block_bytes = kernels.BLOCK_FACTOR * block_bytes // (1 if matrix.is_dense else objective.n_outputs)
-        elif matrix.is_dense:
-            block_bytes = min(block_bytes, CACHED_BYTES)
+        else:
+            block_bytes = min(block_bytes, CACHED_BYTES) if matrix.is_dense else block_bytes
+            block_bytes = matrix.bytes_for_outputs(block_bytes, objective.n_outputs)
         tasks = matrix.tasks(0 if out is None else out.nbytes)
         sums, losses = {0: out}, [0.0] * len(tasks)
         longest = max(-(-matrix.n_rows // len(tasks)), 1)
@@ -146,6 +152,20 @@ class GradientPass:
         out = whole
         if len(table) != matrix.n_columns or not out.flags.c_contiguous:
             table, out = table.take(matrix.columns, axis=0), np.zeros((matrix.n_columns, n_outputs))
+        groups = class_groups(table, self._rows)
+        yield from self._of_all_classes(tiles, table, out, in_steps) if groups is None else self._of_groups(groups, out)
+        if out is not whole:
+            whole[matrix.columns] += out
+
+    def _of_groups(self, groups: ClassGroups, out: Array) -> Iterator[Wave]:
+        def add(group: slice) -> None:
+            self._loss += groups.add_gradient(group, out)
+
+        yield from groups.measuring()
+        yield from ([partial(add, group)] for group in groups.groups)
+
+    def _of_all_classes(self, tiles: Tiles, table: Array, out: Array, in_steps: bool) -> Iterator[Wave]:
+        matrix, n_outputs = self._rows.matrix, self._objective.n_outputs
         outputs = vectors.empty(matrix.n_rows, n_outputs)
         sums: dict[int, tuple[float, Array]] = {}
         intercepts = table[-1] if matrix.intercept else np.zeros(n_outputs)
@@ -159,8 +179,43 @@ class GradientPass:
             self._loss += sums[start][0]
             if matrix.intercept:
                 out[-1] += sums[start][1]
-        if out is not whole:
-            whole[matrix.columns] += out
+
+
+def class_groups(table: Array, rows: WeightedRows) -> ClassGroups | None:
+    """Return the classes of a table of parameters in groups; None if the outputs of all can be stored together."""
+    if table.shape[1] == 1:
+        return None
+    width = max(MAX_OUTPUTS, table.size, nbytes(rows.features) // 2) // max(rows.n_rows, 1)
+    if table.shape[1] <= max(width, MIN_GROUP):
+        return None
+    from goco_mpi.core.objectives.class_groups import ClassGroups
+
+    return ClassGroups(table, rows, max(width, MIN_GROUP))
+
+
+def curvature_groups(
+    objective: Objective,
+    table: Array,
+    rows: WeightedRows,
+    column: int | None = None,
+    damping: float = 0.0,
+    wanted: Iterable[int] | None = None,
+) -> Iterator[tuple[slice, Array]]:
+    """Yield groups of outputs in order with their `row_curvatures`, in bounded memory; at least the ``wanted`` ones."""
+    if (groups := class_groups(table, rows)) is None:
+        yield slice(0, objective.n_outputs), row_curvatures(objective, table, rows, column, damping)
+        return
+    groups, width = groups.measured(), groups.groups[0].stop
+    for number in range(len(groups.groups)) if wanted is None else sorted({output // width for output in wanted}):
+        yield groups.groups[number], groups.curvatures(groups.groups[number], column, damping)
+
+
+def curvature_columns(groups: Iterable[tuple[slice, Array]], wanted: Iterable[int]) -> Iterator[tuple[int, Array]]:
+    """Yield the ``wanted`` outputs of `curvature_groups` in order, each with the curvatures of all rows."""
+    outputs = np.array(sorted(wanted))
+    for group, curvatures in groups:
+        for output in outputs[slice(*np.searchsorted(outputs, (group.start, group.stop)))].tolist():
+            yield output, curvatures[:, output - group.start]
 
 
 def row_curvatures(
@@ -181,7 +236,7 @@ def row_curvatures(
         if column is None:
             own[...] = objective.curvatures(own, targets)
         else:
-            own[...] = objective.curvature_products(own, targets, np.eye(n_outputs)[column])
+            own[...] = objective.curvature_products(own, targets, np.eye(1, n_outputs, column)[0])
         if damping:
             outputs[part] += damping * added
         outputs[part] *= rows.weights[part, None]
@@ -196,7 +251,8 @@ def moments(objective: Objective, table: Array, rows: WeightedRows, powers: tupl
     The result has shape (n_powers, n_columns, n_outputs).
     """
     if not (rows.matrix.is_dense and objective.name in kernels.MOMENTS and kernels.supports(objective.name, rows)):
-        return rows.matrix.pull_back(row_curvatures(objective, table, rows), powers)
+        parts = [rows.matrix.pull_back(own, powers) for _, own in curvature_groups(objective, table, rows)]
+        return parts[0] if len(parts) == 1 else np.concatenate(parts, axis=2)
 
     def compute(task: slice) -> Array:
         out = np.zeros(2 * len(table))

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core import threads, vectors
 from goco_mpi.core.objectives.gram import gram, lower_matrix, packed_triangle, product_passes, symmetric
-from goco_mpi.core.objectives.passes import row_curvatures
+from goco_mpi.core.objectives.passes import curvature_columns, curvature_groups
 from goco_mpi.core.problem import Columns, Piece, Problem
 from goco_mpi.core.random_streams import many_uniforms
 from goco_mpi.core.solvers.hessian_plan import HessianPlan
@@ -53,7 +54,7 @@ def preconditioner(
     fraction : float
         Below 1, only this sample of each piece is read. There is no P if its columns depend on each other.
     damping : float
-        See `row_curvatures`; 0 at the point 0.
+        See `goco_mpi.core.objectives.passes.row_curvatures`; 0 at the point 0.
     """
     slices, table_of = problem.slices, (yield from problem.at_point(point))
     are_blocks_equal = problem.objective.n_outputs > 1 and not (yield from slices.any(point))
@@ -139,14 +140,16 @@ class _Hessian:
         block = product_passes(columns.n_entries / columns.n_rows, len(self.plan.head), n_outputs)
         return self.fraction * (1.5 + self.n_sent * block * (self.plan.fraction if self.is_sampled else 1.0))
 
-    def curvatures(self, piece: int) -> tuple[Piece, Array]:
-        """Return a piece, and the weighted second derivatives of its rows."""
+    def curvatures(self, piece: int, outputs: Collection[int]) -> tuple[Piece, Iterator[tuple[int, Array]]]:
+        """Return a piece, and some outputs in order with the weighted second derivatives of its rows."""
         found = self.problem.piece(piece, self.columns, self.fraction)
-        return found, row_curvatures(self.problem.objective, self.table_of(found), found.rows, damping=self.damping)
+        groups = curvature_groups(self.problem.objective, self.table_of(found), found.rows, None, self.damping, outputs)
+        return found, curvature_columns(groups, outputs)
 
     def term(self, piece: int) -> Term:
-        found, curvatures = self.curvatures(piece)
+        found = self.problem.piece(piece, self.columns, self.fraction)
         matrix = found.rows.matrix
+        groups = partial(curvature_groups, self.problem.objective, self.table_of(found), found.rows)
         n_outputs, head = self.problem.objective.n_outputs, self.columns.used[self.plan.head]
         choose, n_entries = self._sampler(found, piece), len(head) * (len(head) + 1) // 2
         n_moments, n_blocks = 2 * matrix.n_columns * n_outputs * self.needs_moments, self.n_sent
@@ -156,25 +159,29 @@ class _Hessian:
         def block(number: int, weights: Array) -> None:
             gram(matrix, head, *choose(weights), self.is_single, out=blocks[number])
 
-        if self.are_blocks_equal and len(head):
-            block(0, curvatures[:, 0] / (n_outputs - 1 if self.plan.is_joint else 1))
-        elif self.plan.is_joint:
-            # The blocks of a class add up to 0, so that those between different classes give all.
-            table = self.table_of(found)
-            for k in range(1, n_outputs):
-                between = -row_curvatures(self.problem.objective, table, found.rows, k, self.damping)[:, :k]
-                for other, weights in enumerate(between.T):
-                    block(k * (k - 1) // 2 + other, weights)
-        elif len(head) and self.is_sampled:
-            threads.each(lambda k: block(k, curvatures[:, k]), range(n_outputs))
-        elif len(head):
-            for k, weights in enumerate(curvatures.T):
-                block(k, weights)
-        if not self.needs_moments:
-            return vector
-        sums, by_column = matrix.pull_back(curvatures, (1, 2)), vector[:n_moments].reshape(-1, 2 * n_outputs)
-        vectors.each(lambda out, *parts: np.concatenate(parts, axis=1, out=out), by_column, *sums)
-        return found.term(vector, 2 * n_outputs, self.problem.slices)
+        def blocks_of_group(first: int, curvatures: Array) -> None:
+            if self.are_blocks_equal:
+                block(0, curvatures[:, 0] / (n_outputs - 1 if self.plan.is_joint else 1))
+            elif self.is_sampled:
+                threads.each(lambda k: block(first + k, curvatures[:, k]), range(curvatures.shape[1]))
+            else:
+                for k, weights in enumerate(curvatures.T, first):
+                    block(k, weights)
+
+        is_between = self.plan.is_joint and not self.are_blocks_equal
+        # The blocks of a class add up to 0, so that those between different classes give all.
+        for k in range(1, n_outputs) if is_between else ():
+            for other, weights in curvature_columns(groups(k, self.damping, range(k)), range(k)):
+                block(k * (k - 1) // 2 + other, -weights)
+        n_own = 0 if is_between or not len(head) else n_blocks
+        by_column = vector[:n_moments].reshape(-1, 2, n_outputs)
+        for group, curvatures in groups(None, self.damping, None if self.needs_moments else range(n_own)):
+            if group.start < n_own:
+                blocks_of_group(group.start, curvatures)
+            if self.needs_moments:
+                sums = matrix.pull_back(curvatures, (1, 2))
+                vectors.each(lambda out, *parts: np.stack(parts, axis=1, out=out), by_column[:, :, group], *sums)
+        return found.term(vector, 2 * n_outputs, self.problem.slices) if self.needs_moments else vector
 
     def _sampler(self, found: Piece, piece: int) -> Callable[[Array], tuple[NDArray[np.intp], Array]]:
         """Return a function that draws rows by their part of the Hessian, and gives them weights that undo that."""

@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.objectives.gram import gram, row_cost, symmetric
-from goco_mpi.core.objectives.passes import row_curvatures
+from goco_mpi.core.objectives.passes import curvature_columns, curvature_groups
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.solvers.l1_faces import Mask, minimize_quadratic
 from goco_mpi.core.solvers.l1_working_set import WorkingSet
@@ -63,10 +63,12 @@ def newton_steps(problem: Problem, working: WorkingSet, chosen: Mask, point: Arr
     def term(piece: int) -> Array:
         found = problem.piece(piece, working.every)
         table, rows, parts = found.own(whole), found.rows, []
-        for k, own in itertools.groupby(blocks, lambda block: block.output):
-            weights = np.abs(row_curvatures(problem.objective, table, rows, k if working.n_outputs > 1 else None))
-            for block in own:
-                entries = gram(rows.matrix, block.columns, np.arange(rows.n_rows), weights[:, block.other].copy())
+        for k, of_output in itertools.groupby(blocks, lambda block: block.output):
+            own = {block.other: block for block in of_output}
+            groups = curvature_groups(problem.objective, table, rows, k if working.n_outputs > 1 else None, wanted=own)
+            for other, weights in curvature_columns(groups, own):
+                block = own[other]
+                entries = gram(rows.matrix, block.columns, np.arange(rows.n_rows), np.abs(weights))
                 parts.append(entries if block.entries is None else entries.take(block.entries.ravel()))
         return parts[0] if len(parts) == 1 else concatenated(parts)
 
@@ -94,12 +96,12 @@ def _blocks(columns: NDArray[np.intp], outputs: NDArray[np.intp]) -> list[_Block
     """Return the blocks on and below the diagonal, for parameters with these columns and outputs."""
     blocks, of_outputs = [], {k: columns[outputs == k] for k in np.unique(outputs).tolist()}
     for k, own in of_outputs.items():
-        blocks.append(_Block(k, k, own))
         for other in (other for other in of_outputs if other < k):
             both, index = np.unique(np.append(own, of_outputs[other]), return_inverse=True)
             pair = index[: len(own), None], index[len(own) :]
             row = np.maximum(*pair)
             blocks.append(_Block(k, other, both, row * (row + 1) // 2 + np.minimum(*pair)))
+        blocks.append(_Block(k, k, own))
     return blocks
 
 

@@ -9,7 +9,7 @@ Steps are kept orthogonal to that null space. This gives the solution of smalles
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 
 import numpy as np
@@ -34,7 +34,7 @@ def measure_weak_directions(
     products: dict[int, Array],
     columns: Columns,
     head: NDArray[np.intp],
-    curvatures: Callable[[int], tuple[Piece, Array]],
+    curvatures: Callable[[int, Collection[int]], tuple[Piece, Iterator[tuple[int, Array]]]],
     work: float,
 ) -> Sums[dict[int, WeakDirections]]:
     """Return the directions of some outputs, given the ``products`` X' X of the ``head`` columns for each.
@@ -43,11 +43,9 @@ def measure_weak_directions(
     """
 
     def term(directions: dict[int, Array], piece: int) -> Array:
-        found, weights = curvatures(piece)
-        matrix = found.rows.matrix
-        return np.concatenate(
-            [products_along(matrix, head, own, weights[:, k]).ravel() for k, own in directions.items()]
-        )
+        found, weights = curvatures(piece, directions)
+        parts = {k: products_along(found.rows.matrix, head, directions[k], own).ravel() for k, own in weights}
+        return np.concatenate([parts[k] for k in directions])
 
     weak = yield from agreed({k: WeakDirections(own, columns.resolution) for k, own in products.items()})
     for _ in range(MAX_SUMS):

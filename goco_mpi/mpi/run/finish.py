@@ -16,12 +16,12 @@ from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
 from goco_mpi.errors import RunError, divergence
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
-from goco_mpi.mpi.memory import peak_mib
 from goco_mpi.mpi.run import evaluate
 from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.run.stacked_params import stack
 from goco_mpi.mpi.session import Session
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
+from goco_mpi.record.memory import peak_mib
 from goco_mpi.record.outcome import Outcome, RankFailure, needs_more_rounds
 
 Array = NDArray[np.float64]
