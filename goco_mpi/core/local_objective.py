@@ -121,8 +121,8 @@ class LocalObjective(ABC):
         difference = self.gradient(params + step * direction) - self.gradient(params - step * direction)
         return difference / (2.0 * step)
 
-    def test_scores(self, params: Array) -> tuple[float, int] | None:
-        """Return the sum of the scores of this worker's test samples, and their number; None if there are no scores.
+    def test_scores(self, params: Array) -> tuple[float, float] | None:
+        """Return the weighted sum of the scores of this worker's test samples, and their weight; None without scores.
 
         The mean over all workers is the accuracy of a classification, or R2 of a regression.
         """
@@ -187,10 +187,6 @@ class RowObjective(LocalObjective):
     def term(self, params: Array, shard: int, out: Array) -> float:
         """Return one shard's part of the loss, and write its gradient into ``out``."""
         return self.objective.loss_and_gradient(params, self.rows_of(shard), out)
-
-    def _scores(self, params: Array, test: WeightedRows) -> tuple[float, int] | None:
-        scores = self.objective.scores(params, test.features, test.targets)
-        return None if scores is None else (float(scores.sum()), test.n_rows)
 
 
 class ModelObjective(RowObjective):
@@ -286,11 +282,9 @@ class ModelObjective(RowObjective):
         index = np.concatenate(
             [start + np.sort(rng.choice(size, drawn, replace=False, shuffle=False)) for size, drawn, start in pairs]
         )
-        rows = self.coded
+        rows = self.coded.chosen(index)
         scale = np.repeat([size / max(drawn, 1) for size, drawn, _ in pairs], sizes)
-        coded = WeightedRows(
-            rows.features[index], rows.targets[index], rows.weights[index] * scale, l2_weight=rows.l2_weight
-        )
+        coded = replace(rows, weights=rows.weights * scale)
         return ModelObjective(self.objective, coded, self.owned, sizes.tolist(), self.weights, self.test)
 
     def gradient_blocks(self, params: Array, out: Array, shard: int | None = None) -> Iterator[None]:
@@ -347,9 +341,9 @@ class ModelObjective(RowObjective):
         self._need(range(self.n_shards))
         return self.objective.hessian_product(params, self.coded, direction)
 
-    def test_scores(self, params: Array) -> tuple[float, int] | None:
-        """Return the sum of the scores of this worker's test samples, and their number."""
-        return self._scores(params, self.test)
+    def test_scores(self, params: Array) -> tuple[float, float] | None:
+        """Return the weighted sum of the scores of this worker's test samples, and their weight."""
+        return self.objective.score_sums(params, self.test)
 
 
 def problem_of_shards(

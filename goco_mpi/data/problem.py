@@ -22,6 +22,7 @@ from goco_mpi.data.readers import open_source
 from goco_mpi.data.samples import Samples, prepare
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import are_close, parts_of_test
+from goco_mpi.data.standardize import Scaling
 
 if TYPE_CHECKING:
     from goco_mpi.config.layout import Layout
@@ -125,7 +126,7 @@ def read_share(
     group.gather_or_raise(read)
     source.forget()
     test, train = parts
-    samples.objective.prepare_scores(test.targets, group.gather)
+    _prepare_scores(samples, test, group)
     preparation = samples.standardize(train, test, {shard: places[shard] for shard in own}, group)
 
     def rows(shard: int) -> WeightedRows:
@@ -138,6 +139,11 @@ def read_share(
         local = model_objective(samples.objective, layout, worker, train, split.sizes, test)
     local.preparation = preparation
     return local
+
+
+def _prepare_scores(samples: Samples, test: WeightedRows, group: ReaderGroup) -> None:
+    weights = None if samples.weights is None else test.weights
+    samples.objective.prepare_scores(test.targets, group.gather, weights, test.offsets)
 
 
 @dataclass(frozen=True, eq=False)
@@ -208,14 +214,16 @@ def problem_of(config: RunConfig, source: Source) -> PooledProblem:
     """
     samples = prepare(config, source, ReaderGroup())
     test, train = samples.read([samples.split.test]), samples.read([samples.split.train], last_use=True)
-    samples.objective.prepare_scores(test.targets, ReaderGroup().gather)
+    _prepare_scores(samples, test, ReaderGroup())
     preparation = samples.standardize(train, test, dict(enumerate(samples.split.shards)), ReaderGroup())
     shards = [np.r_[positions] for positions in samples.split.shards]
     return PooledProblem(samples.objective, train, test, shards, preparation)
 
 
-def load_problem(config: RunConfig) -> PooledProblem:
+def load_problem(config: RunConfig, recorded: Scaling | None = None) -> PooledProblem:
     """Read the data that ``config`` names, divide them into shards and scale them.
+
+    Sparse features get the ``recorded`` scaling of a run, as earlier versions have measured another one.
 
     Raises
     ------
@@ -223,4 +231,6 @@ def load_problem(config: RunConfig) -> PooledProblem:
         If the data cannot be read, or do not fit the objective or the number of shards.
     """
     with open_source(config.data, config.seed) as source:
+        if recorded is not None and source.sparse and len(recorded.scale) == source.n_features:
+            source.scaling, source.keeps_first_scaling = recorded, True
         return problem_of(config, source)

@@ -8,6 +8,8 @@ where `WeightedRows` contains the row weights c_s and the regularisation weight 
 has c_s = 1/n and c_reg = 1. The coded objective of a worker has its encoding weights in c_s, so that a coded gradient
 needs one weighted pass over the worker's rows.
 
+The output of a row is its product with x, plus its offset if it has one. So x = 0 does not mean outputs of 0.
+
 An intercept is the coefficient of a last column of ones, without a penalty as in scikit-learn. Values include the
 whole `Penalty`, and derivatives only its L2 part.
 
@@ -24,7 +26,7 @@ import numpy as np
 
 from goco_mpi.core import threads
 from goco_mpi.core.objectives.features import BLOCK_BYTES, Array, Buffers, Features
-from goco_mpi.core.objectives.passes import GradientPass
+from goco_mpi.core.objectives.passes import GradientPass, class_groups
 from goco_mpi.core.objectives.penalties import Penalty
 from goco_mpi.core.objectives.weighted_rows import WeightedRows
 
@@ -55,6 +57,9 @@ class Objective(ABC):
     """The name of the mean of the `scores`."""
     test_variance: float | None = None
     """Twice the mean loss of a constant prediction on all test rows. For least squares that is the variance."""
+    test_baseline: float | None = None
+    """The score of that constant."""
+    _has_test_weights = False
 
     def __init__(self, n_features: int, l2: float | Array) -> None:
         self.n_features = n_features
@@ -126,6 +131,12 @@ class Objective(ABC):
         """Return the predictions of a regression."""
         return outputs
 
+    @property
+    def has_log_link(self) -> bool:
+        """Whether the prediction is exp(output), so that the logarithm of an exposure can be an offset."""
+        outputs = np.array([0.5, 1.0, 2.0])
+        return self.is_regression and bool(np.allclose(self.inverse_link(outputs.copy()), np.exp(outputs)))
+
     def target_error(self, targets: Array) -> str | None:
         """Return the rule and a value if targets are out of range, such as 'must be above 0. Got -1.'."""
         return None
@@ -136,32 +147,74 @@ class Objective(ABC):
         self.residuals(np.array(outputs, dtype=np.float64), targets, losses)
         return losses
 
-    def prepare_scores(self, targets: Array, gather: Callable[[Any], list[Any]]) -> None:
-        """Set ``test_variance`` from this rank's test targets. ``gather`` returns the values of all ranks."""
-        if not self.is_regression:
-            return
-        own = len(targets), targets.sum(), targets.min(initial=np.inf), targets.max(initial=-np.inf)
+    def prepare_scores(
+        self,
+        targets: Array,
+        gather: Callable[[Any], list[Any]],
+        weights: Array | None = None,
+        offsets: Array | None = None,
+    ) -> None:
+        """Set ``test_variance`` and ``test_baseline`` from this rank's test rows.
+
+        ``gather`` returns the values of all ranks. Without ``weights``, each row counts once in `score_sums`.
+        """
+        self._has_test_weights = weights is not None
+        weights = np.ones(len(targets)) if weights is None else weights
+        counts = weights > 0.0
+        targets, weights, offsets = targets[counts], weights[counts], None if offsets is None else offsets[counts]
+
+        def total(own: Any) -> Any:
+            return np.sum(gather(own), axis=0)
+
+        own = weights.sum(), weights @ targets, targets.min(initial=np.inf), targets.max(initial=-np.inf)
         sizes, sums, lowest, highest = np.array(gather(own)).T
-        if lowest.min() < highest.max():
-            outputs = np.full(len(targets), self.first_intercept(sums.sum() / sizes.sum()))
-            self.test_variance = float(2.0 * sum(gather(self.losses(outputs, targets).sum())) / sizes.sum())
+        if not (weight := float(sizes.sum())):
+            return
+        is_constant = lowest.min() == highest.max()
+        if not self.is_regression and (offsets is None or is_constant):
+            classes = np.maximum(targets, 0.0).astype(np.intp)
+            self.test_baseline = float(total(np.bincount(classes, weights, max(self.n_outputs, 2))).max()) / weight
+            return
+        if offsets is None:
+            outputs = np.full(len(targets), self.first_intercept(sums.sum() / weight))
+        else:
+            from goco_mpi.core.objectives.offsets import best_intercept
+
+            outputs = offsets + best_intercept(self, targets, weights, offsets, total)
+        if not self.is_regression:
+            self.test_baseline = float(total(weights @ np.asarray(self._scores(outputs, targets)))) / weight
+        elif not is_constant or (offsets is not None and highest.max()):
+            self.test_variance = float(2.0 * total(weights @ self.losses(outputs, targets))) / weight
+            self.test_baseline = 0.0
+
+    def score_sums(self, params: Array, rows: WeightedRows) -> tuple[float, float] | None:
+        """Return the weighted sum of the `scores` of some test rows, and their weight; None if there are no scores."""
+        with np.errstate(over="ignore", invalid="ignore"):  # rows of weight 0 may have fill values
+            scores = self.scores(params, rows.features, rows.targets, rows.offsets)
+        if scores is None:
+            return None
+        if not self._has_test_weights:
+            return float(scores.sum()), rows.n_rows
+        counts = rows.weights > 0.0
+        return float(rows.weights[counts] @ scores[counts]), float(rows.weights.sum())
 
     def _scores(self, outputs: Array, targets: Array) -> Array | None:
         """See `scores`. A classification has its own."""
         return 1.0 - 2.0 * self.losses(outputs, targets) / self.test_variance if self.test_variance else None
 
-    def scores(self, params: Array, features: Features, targets: Array) -> Array | None:
+    def scores(self, params: Array, features: Features, targets: Array, offsets: Array | None = None) -> Array | None:
         """Return the score of each row; None if there is none.
 
         For a classification it is 1 or 0, and the mean of all test rows is the accuracy. For a regression the mean is
         the part of the loss that the features explain: R2 for least squares.
         """
-        matrix, scores = WeightedRows(features, targets, targets).matrix, np.empty(len(targets))
+        rows = WeightedRows(features, targets, targets, offsets=offsets)
+        matrix, scores = rows.matrix, np.empty(len(targets))
 
         def score(task: slice) -> bool:
-            for block in matrix.blocks(task, self.block_bytes):
+            for block in matrix.blocks(task, matrix.bytes_for_outputs(self.block_bytes, self.n_outputs)):
                 outputs = matrix.block_times(matrix.block(block), params.reshape(self.n_features, -1))
-                part = self._scores(self.shaped(outputs), targets[block])
+                part = self._scores(self.shaped(rows.add_offsets(outputs, block)), targets[block])
                 if part is None:
                     return False
                 scores[block] = part
@@ -186,7 +239,11 @@ class Objective(ABC):
         total = 0.0
         for block in rows.blocks(self.block_bytes):
             weights, losses = rows.weights[block], np.empty(len(rows.weights[block]))
-            self.residuals(self.shaped(np.zeros((len(losses), self.n_outputs))), rows.targets[block], losses)
+            if self.n_outputs > 1:  # all classes are equally probable
+                total += float(weights @ np.log(np.full(len(weights), float(self.n_outputs))))
+                continue
+            outputs = rows.add_offsets(np.zeros((len(losses), self.n_outputs)), block)
+            self.residuals(self.shaped(outputs), rows.targets[block], losses)
             total += float(weights @ losses)
         return total
 
@@ -229,6 +286,10 @@ class Objective(ABC):
     def hessian_product(self, params: Array, rows: WeightedRows, direction: Array) -> Array:
         """Return the Hessian of F at ``params`` times ``direction``, shape (n_params,)."""
         matrix, result = rows.matrix, self.penalty.gradient(direction, rows.l2_weight, np.empty(self.n_params))
+        if self.n_outputs > 1 and (groups := class_groups(params.reshape(self.n_features, -1)[matrix.columns], rows)):
+            product = groups.measured().hessian_product(direction.reshape(self.n_features, -1)[matrix.columns])
+            result.reshape(self.n_features, -1)[matrix.columns] += product
+            return result
         changes = matrix.times(direction.reshape(self.n_features, -1)[matrix.columns])
         constant = self.quadratic or not params.any()
         outputs = (
@@ -237,7 +298,8 @@ class Objective(ABC):
 
         def weigh(part: slice) -> None:
             own = self.shaped(changes[part])
-            own[...] = self.curvature_products(self.shaped(outputs[part]), rows.targets[part], own)
+            at = self.shaped(rows.add_offsets(outputs[part], part))
+            own[...] = self.curvature_products(at, rows.targets[part], own)
             changes[part] *= rows.weights[part, None]
 
         threads.each(weigh, matrix.tasks())

@@ -125,6 +125,11 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         return [int(start) for start in np.cumsum([len(self.numeric) + len(self._gaps), *widths])]
 
     @property
+    def starts(self) -> list[int]:
+        """The first feature of each categorical column, and the number of features."""
+        return self._starts
+
+    @property
     def n_features(self) -> int:
         """Number of features."""
         return self._starts[-1]
@@ -182,7 +187,8 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
 
     def has_features_of(self, other: Encoding) -> bool:
         """Return whether the features of another encoding mean the same."""
-        return self.feature_names() == other.feature_names() and self.numeric == other.numeric
+        means = [[(one.kind, one.has_gaps and one.mean) for one in side.numeric] for side in (self, other)]
+        return self.feature_names() == other.feature_names() and means[0] == means[1]
 
     def unseen(self, rows: TableRows) -> dict[str, int]:
         """Return for some columns how many values are of a kind that training has not seen: categories or gaps."""
