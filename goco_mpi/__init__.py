@@ -17,7 +17,16 @@ if TYPE_CHECKING:
     from goco_mpi.estimators.generalized_linear import GammaRegressor, PoissonRegressor, TweedieRegressor
     from goco_mpi.estimators.linear_regression import ElasticNet, Lasso, LinearRegression, Ridge
     from goco_mpi.estimators.logistic_regression import LogisticRegression
+    from goco_mpi.estimators.logistic_regression_cv import LogisticRegressionCV
     from goco_mpi.estimators.principal_components import PCA
+    from goco_mpi.estimators.regression_cv import (
+        ElasticNetCV,
+        GammaRegressorCV,
+        LassoCV,
+        PoissonRegressorCV,
+        RidgeCV,
+        TweedieRegressorCV,
+    )
     from goco_mpi.estimators.standard_scaler import StandardScaler
     from goco_mpi.estimators.trained_model import load_model
     from goco_mpi.record.result import Result
@@ -41,6 +50,13 @@ _MODULES = {
     "PoissonRegressor": "estimators.generalized_linear",
     "GammaRegressor": "estimators.generalized_linear",
     "TweedieRegressor": "estimators.generalized_linear",
+    "LogisticRegressionCV": "estimators.logistic_regression_cv",
+    "ElasticNetCV": "estimators.regression_cv",
+    "GammaRegressorCV": "estimators.regression_cv",
+    "LassoCV": "estimators.regression_cv",
+    "PoissonRegressorCV": "estimators.regression_cv",
+    "RidgeCV": "estimators.regression_cv",
+    "TweedieRegressorCV": "estimators.regression_cv",
     "StandardScaler": "estimators.standard_scaler",
     "PCA": "estimators.principal_components",
     "load_model": "estimators.trained_model",
@@ -55,19 +71,26 @@ _MODULES = {
 __all__ = [
     "PCA",
     "ElasticNet",
+    "ElasticNetCV",
     "GammaRegressor",
+    "GammaRegressorCV",
     "GocoError",
     "InputError",
     "Lasso",
+    "LassoCV",
     "LinearRegression",
     "LogisticRegression",
+    "LogisticRegressionCV",
     "PoissonRegressor",
+    "PoissonRegressorCV",
     "Result",
     "Ridge",
+    "RidgeCV",
     "RunConfig",
     "RunError",
     "StandardScaler",
     "TweedieRegressor",
+    "TweedieRegressorCV",
     "__version__",
     "load_model",
     "minimize",

@@ -30,8 +30,8 @@ from goco_mpi.mpi.standby.job_sums import JobSums
 
 Targets = Literal["none", "classes", "number", "numbers"]
 
-FREE_PARAMETERS = ("verbose", "n_jobs", "random_state", "copy", "copy_X", "precompute", "selection", "comm")
-"""Parameters that change no sum, and may differ between ranks."""
+FREE_PARAMETERS = ("verbose", "n_jobs", "random_state", "copy", "copy_X", "precompute", "selection", "comm", "cv")
+"""Parameters that may differ between ranks. They change no sum, or only that of the first rank counts."""
 
 
 @dataclass(frozen=True, eq=False)

@@ -8,7 +8,10 @@ from functools import partial
 from typing import Any, Self, TypeVar
 
 from goco_mpi.core import threads
-from goco_mpi.core.solvers.state import SolverState, Watch
+from goco_mpi.core.paths.plan import PathPlan, PathScores
+from goco_mpi.core.paths.search import PathState
+from goco_mpi.core.preparation import Preparation
+from goco_mpi.core.solvers.state import InterimResult, Watch
 from goco_mpi.core.sums import Computation, Sums
 from goco_mpi.core.vectors import Array
 from goco_mpi.mpi.standby.job_sums import JobSums
@@ -29,9 +32,12 @@ class FitProgress:
         For each target that has begun, the state of its solver, or at its end the fields of its model.
     history : list of tuple
         Target, iteration, seconds and loss of each iteration.
+    path : PathPlan or None
+        The penalties from which the fit chooses. Only the iterations of its last fit are in the history.
     """
 
-    def __init__(self, sums: JobSums, verbose: bool) -> None:
+    def __init__(self, sums: JobSums, verbose: bool, path: PathPlan | None = None) -> None:
+        self.path, self._n_printed = path, 0
         self.states: dict[int, Any] = {}
         self.history: list[Iteration] = []
         self._sums, self._prints = sums, verbose and sums.rank == 0
@@ -40,7 +46,8 @@ class FitProgress:
     def __enter__(self) -> Self:
         self._print(f"ranks: {self._sums.holders.n_ranks}, threads per rank: {threads.count()}")
         if self.states:
-            self._print(f"resumed after {len(self.history)} iterations")
+            self._print(f"resumed after {self.n_iterations} iterations")
+            self._n_printed = len(self.scores.fits) if self.scores else 0
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -50,6 +57,22 @@ class FitProgress:
     def seconds(self) -> float:
         """The duration of the fit so far."""
         return time.perf_counter() - self._begin_s
+
+    @property
+    def scores(self) -> PathScores | None:
+        """Those of the path so far."""
+        state = self.states.get(0)
+        return state.get("path") if isinstance(state, dict) else getattr(state, "scores", None)
+
+    @property
+    def n_iterations(self) -> int:
+        """The number of the iterations so far, with those of a path."""
+        state = self.states.get(0)
+        return state.n_passes if isinstance(state, PathState) else len(self.history) + self._n_of_path
+
+    @property
+    def _n_of_path(self) -> int:
+        return sum(fit.n_passes for fit in self.scores.fits) if self.scores else 0
 
     def run(self, algorithm: Callable[[FitState], Sums[T]]) -> T:
         """Return the result of an algorithm that continues from the present state. Collective."""
@@ -62,12 +85,18 @@ class FitProgress:
         """Return the interest in the states of the solver of a target."""
         return Watch(partial(self.observe, target))
 
-    def observe(self, target: int, solver: SolverState) -> FitState:
+    def observe(self, target: int, solver: InterimResult) -> FitState:
         """Note an iteration of a solver, and return the state of the fit."""
         self.states[target], loss = solver.for_restart(), solver.loss()
         if loss is not None and not (self.history and self.history[-1][:2] == (target, solver.n_passes)):
             self.history.append((target, int(solver.n_passes), self.seconds, float(loss)))
             self._print_iteration(self.history[-1])
+        if self._prints and self.path and (scores := self.scores):
+            for number in range(self._n_printed, len(scores.fits)):
+                fold, *place = scores.place(number)
+                penalty = f"{self.path.name} = {self.path.shown(scores.strengths)[*place]:.3g}"
+                self._print(f"fold {fold}, {penalty}: held-out loss {scores.fits[number].loss:.6g}")
+            self._n_printed = len(scores.fits)
         return self.states, self.history
 
     def count_work(self, compute_s: float, wait_s: float, n_pieces: int) -> None:
@@ -89,8 +118,8 @@ class FitProgress:
         prefix = f"target {target}, " if target else ""
         self._print(f"{prefix}iteration {number}: loss {loss:.12g} after {seconds:.3g} s")
 
-    def finish(self, table: Array, warnings: list[str]) -> None:
-        """Note the parameters at the end, and the doubts about them."""
+    def finish(self, table: Array, warnings: list[str], preparation: Preparation) -> None:
+        """Note the parameters at the end, the doubts about them, and all else that a prediction needs."""
         self._print(f"{'ended with a warning' if warnings else 'converged'} after {self.seconds:.3g} s")
 
     def _print(self, line: str) -> None:

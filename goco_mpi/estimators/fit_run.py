@@ -20,10 +20,12 @@ import numpy as np
 
 from goco_mpi.core import checksums, threads
 from goco_mpi.core.objectives import LinearLoss
+from goco_mpi.core.paths.plan import PathPlan
+from goco_mpi.core.paths.search import PathState
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.solvers.retired import Retired, start_of_fit
 from goco_mpi.core.solvers.solver import Start
-from goco_mpi.core.solvers.state import SolverState, Watch
+from goco_mpi.core.solvers.state import InterimResult, Watch
 from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.sums import Computation
 from goco_mpi.core.vectors import Array
@@ -53,9 +55,11 @@ class FitRun(FitProgress):
         On all ranks, if the directory cannot be written, has anything but this fit, or is in use by another job.
     """
 
-    def __init__(self, model: Any, data: FitInput, losses: Sequence[LinearLoss], max_rounds: int) -> None:
+    def __init__(
+        self, model: Any, data: FitInput, losses: Sequence[LinearLoss], max_rounds: int, path: PathPlan | None
+    ) -> None:
         sums, n_ranks = data.sums, data.sums.holders.n_ranks
-        super().__init__(sums, bool(model.verbose))
+        super().__init__(sums, bool(model.verbose), path)
         self._out, self._preparation = Path(model.out), data.preparation
         self._claim = Claim(self._out, "out =")
         n_rows, checksum, pattern = data.total(
@@ -63,6 +67,7 @@ class FitRun(FitProgress):
         )
         row_sums, squared_rounding = data.total("sketch", sketch)
         settings = settings_of(model) | {"standardize": repr(losses[0].scales is not None)}  # a source may ask for it
+        settings |= {} if path is None else {"cv": repr(path.folds)}
         self._record = FitRecord(
             estimator=type(model).__name__,
             parameters={name: text for name, text in settings.items() if name not in CHANGEABLE},
@@ -85,11 +90,12 @@ class FitRun(FitProgress):
             if saved:
                 has_same_bits = fit_directory.read(self._out).checksum == self._record.checksum
                 saved = {target: _continued(one, has_same_bits) for target, one in saved[0].items()}, *saved[1:]
+                self.states, self.history = saved[:2]
             job = {
                 "n_ranks": n_ranks,
                 "method": "goco_exact" if model.solver == "goco" else "lbfgs",
-                "rounds": max_rounds * len(losses),
-                "first_rounds": [len(saved[1]) if saved else 0] * n_ranks,
+                "rounds": max_rounds * (len(losses) + (0 if path is None else path.n_fits)),
+                "first_rounds": [self.n_iterations] * n_ranks,
                 "period_s": status_files.period_s(n_ranks),
             }
             status_files.begin(directory := status_files.directory_of(self._out), job)
@@ -147,13 +153,13 @@ class FitRun(FitProgress):
     def _is_due(self) -> bool:
         """Return whether the slices of a state are to be joined now. The time for that counts as time for writing."""
         self._asked_s = self.seconds
-        return bool(self.history) and self.seconds >= self._due_s
+        return bool(self.n_iterations) and self.seconds >= self._due_s
 
-    def observe(self, target: int, solver: SolverState) -> FitState:
+    def observe(self, target: int, solver: InterimResult) -> FitState:
         """See `FitProgress`."""
         state = super().observe(target, solver)
         self._status.update("running", **self._numbers())
-        if self.history and self.seconds >= self._due_s and solver.can_be_saved:
+        if self.n_iterations and self.seconds >= self._due_s and solver.can_be_saved:
             joining_s = 0.0 if self.states[target] is solver else self.seconds - self._asked_s
             if self._sums.rank == 0:
                 self._save(self._record, earlier_s=joining_s)
@@ -171,8 +177,9 @@ class FitRun(FitProgress):
         """Return the state with the solvers of unfinished targets. The rank that writes may have skipped their end."""
         return self.states, self.history
 
-    def finish(self, table: Array, warnings: list[str]) -> None:
+    def finish(self, table: Array, warnings: list[str], preparation: Preparation) -> None:
         """See `FitProgress`. The directory is complete when any rank returns."""
+        self._preparation = preparation
         self._status.update("ended", **self._numbers())
         self._status.close()
         ranks = self._sums.gather(self._work)
@@ -184,13 +191,14 @@ class FitRun(FitProgress):
         self._release()  # another rank may begin the next fit in this directory
         self._sums.gather(None)
         atomic_files.refresh(self._out)
-        super().finish(table, warnings)
+        super().finish(table, warnings, preparation)
 
     def _save(self, record: FitRecord, table: Array | None = None, earlier_s: float = 0.0) -> None:
         """Copy the state, and write it in a thread. A full disk does not end the fit."""
         self._await_writer()
         began_s, self._due_s = self.seconds, np.inf
         record = replace(record, history=list(self.history), wall_s=record.wall_s or began_s)
+        record = replace(record, path=None if self.path is None else self.path.summary(self.scores))
         state = flatten((self.states, self.history, record.wall_s))
         model = None if table is None else (table, self._preparation)
 
@@ -227,7 +235,7 @@ class FitRun(FitProgress):
         n_own, n_sums = len(holders.own(self._sums.rank)), 0 if self._computation is None else self._computation.n_sums
         work.wait_s = self._sums.wait_s - self._earlier_wait_s
         return {
-            "round": len(self.history),
+            "round": self.n_iterations,
             "gradients": (work.own_pieces + work.standby_pieces) / n_own,
             "late": max(n_sums - work.own_pieces // n_own, 0),
             "wait_s": round(work.wait_s, 3),
@@ -241,6 +249,13 @@ def _continued(state: Any, has_same_bits: bool) -> Any:
         return start_of_fit(state)
     if has_same_bits:
         return state
+    if isinstance(state, PathState):
+        return replace(state, solver=_continued(state.solver, has_same_bits), ending=None)
     if isinstance(state, dict):
-        return Start(state["table"].flatten(), n_passes=state["n_rounds"])
+        start = Start(state["table"].flatten(), n_passes=state["n_rounds"])
+        return (
+            start
+            if state.get("path") is None
+            else replace(PathState.first(start.params()), solver=start, scores=state["path"])
+        )
     return Start(state.params(), n_passes=state.n_passes)

@@ -21,6 +21,7 @@ from sklearn.utils.validation import check_is_fitted
 
 from goco_mpi.core.objectives import LinearLoss
 from goco_mpi.core.objectives.offsets import offset_error
+from goco_mpi.core.paths.plan import PathPlan
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.vectors import Array
 from goco_mpi.data.named_warnings import explained
@@ -127,7 +128,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
             self.encoding_: Any = self.encoding_.from_array(prepared.encoding)
         self._take_params(prepared.final_table(table, intercept)[: len(table)], data.dtype, data.first.targets.ndim)
         take_roles(self, data.offsets)
-        for doubt in _doubts(found, prepared):
+        for doubt in doubts(found, prepared):
             warnings.warn(doubt, ConvergenceWarning, stacklevel=3)
         return found
 
@@ -142,12 +143,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         n_classes, intercept = losses[0].n_classes or 0, bool(self.fit_intercept)
         start = self._start(n_classes if n_classes > 2 else len(losses), data.first.features.shape[1])
         max_rounds = MAX_ITERATIONS if self.max_iter is None else self.max_iter
-        progress = FitProgress(data.sums, bool(self.verbose))
-        if self.out is not None:
-            from goco_mpi.estimators.fit_run import FitRun
-
-            progress = FitRun(self, data, losses, max_rounds)
-        with progress:
+        with self._progress(data, losses, max_rounds) as progress:
             found = solve(
                 data,
                 losses,
@@ -159,8 +155,17 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
                 with_singular_values=with_singular_values,
                 by_gossip=self.solver == "goco",
             )
-            progress.finish(np.hstack([fit.table for fit in found]), _doubts(found, data.preparation))
+            progress.finish(np.hstack([fit.table for fit in found]), doubts(found, data.preparation), data.preparation)
         return found
+
+    def _progress(
+        self, data: FitInput, losses: Sequence[LinearLoss], max_rounds: int, path: PathPlan | None = None
+    ) -> FitProgress:
+        if self.out is None:
+            return FitProgress(data.sums, bool(self.verbose), path)
+        from goco_mpi.estimators.fit_run import FitRun
+
+        return FitRun(self, data, losses, max_rounds, path)
 
     def _start(self, n_outputs: int, n_features: int) -> Array | None:
         """Return the parameters of a warm start, as `_take_params` takes them."""
@@ -219,5 +224,6 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         return kind(fit_intercept=self.fit_intercept, **self._loss_parameters())
 
 
-def _doubts(found: Sequence[TargetFit], prepared: Preparation) -> list[str]:
+def doubts(found: Sequence[TargetFit], prepared: Preparation) -> list[str]:
+    """Return the different warnings about some fits, with the names of their columns."""
     return list(dict.fromkeys(filter(None, (explained(fit.warning, prepared) for fit in found))))

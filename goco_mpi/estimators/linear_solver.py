@@ -9,6 +9,8 @@ from functools import cache, partial
 import numpy as np
 
 from goco_mpi.core.objectives import LinearLoss, WeightedRows
+from goco_mpi.core.paths.plan import PathScores
+from goco_mpi.core.paths.search import PathState, choose_penalty
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.solvers.solver import Start, minimize
 from goco_mpi.core.solvers.state import Solution
@@ -34,6 +36,8 @@ class TargetFit:
         The cause if the model may not be the optimum.
     singular_values : ndarray or None
         Those of the weighted features, centred if there is an intercept. None if the solver has no exact Hessian.
+    path : PathScores or None
+        The scores by which the penalty was chosen.
     """
 
     table: Array
@@ -41,6 +45,7 @@ class TargetFit:
     gap: float
     warning: str | None
     singular_values: Array | None
+    path: PathScores | None = None
 
 
 def solve(
@@ -52,10 +57,12 @@ def solve(
     intercept: bool,
     tolerance: float,
     max_rounds: int,
-    with_singular_values: bool,
+    with_singular_values: bool = False,
     by_gossip: bool = False,
 ) -> list[TargetFit]:
     """Fit a linear model for each target, the same on all ranks. ``start`` has earlier tables side by side.
+
+    If ``progress`` follows a path, that chooses the penalty.
 
     Raises
     ------
@@ -84,20 +91,26 @@ def solve(
                 objective, pieces, holders.n_pieces, intercept, n_ranks=n_ranks, copies_may_differ=n_ranks > 1
             )
             if solver is None:
-                solver = Start(np.zeros(objective.n_params) if start is None else _part(start, len(losses), target))
+                params = np.zeros(objective.n_params) if start is None else _part(start, len(losses), target)
+                solver = Start(params) if progress.path is None else PathState.first(params)
             is_alike = len(losses) > 1 and loss.l2 == losses[target - 1].l2
             is_measured = with_singular_values and target == 0
             if isinstance(solver, Start):
                 solver = replace(
                     solver, needs_hessian=is_alike or is_measured, known_hessian=hessian if is_alike else None
                 )
-            if by_gossip:
+            scores, watch = None, progress.watch(target)
+            if progress.path is not None:
+                solution, scores = yield from choose_penalty(
+                    problem, progress.path, solver, tolerance, max_rounds, watch
+                )
+            elif by_gossip:
                 from goco_mpi.estimators.goco_solver import minimize_by_gossip
 
                 first = Start(solver.params(), n_passes=solver.n_passes)
                 solution = minimize_by_gossip(data.sums, problem, first, tolerance, max_rounds, progress, target)
             else:
-                solution = yield from minimize(problem, solver, tolerance, max_rounds, progress.watch(target))
+                solution = yield from minimize(problem, solver, tolerance, max_rounds, watch)
             hessian = solution.hessian
             fits.append(
                 TargetFit(
@@ -106,6 +119,7 @@ def solve(
                     gap=solution.gap,
                     warning=unfinished if solution.ending is None else solution.ending.warning,
                     singular_values=_singular_values(solution, n_features) if is_measured else None,
+                    path=scores,
                 )
             )
             if solution.ending is not None:  # otherwise a larger max_iter continues it

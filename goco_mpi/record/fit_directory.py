@@ -63,6 +63,8 @@ class FitRecord:
         Target, iteration, seconds and loss of each iteration.
     ranks : list of RankWork
         Empty until the fit has ended.
+    path : dict or None
+        The scores of the penalties so far, if the fit chooses one; see `goco_mpi.core.paths.plan`.
     """
 
     estimator: str
@@ -80,6 +82,7 @@ class FitRecord:
     history: list[tuple[int, int, float, float]] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     ranks: list[RankWork] = field(default_factory=list)
+    path: dict[str, Any] | None = None
     schema_version: int = SCHEMA_VERSION
 
 

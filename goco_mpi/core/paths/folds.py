@@ -9,6 +9,7 @@ from typing import Protocol
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core import checksums
 from goco_mpi.core.vectors import Array
 
 GOLDEN = 0x9E3779B97F4A7C15
@@ -61,7 +62,7 @@ class SpreadFolds:
         return (~is_held).astype(np.float64), is_held.astype(np.float64)
 
 
-@dataclass(frozen=True, eq=False)
+@dataclass(frozen=True, eq=False, repr=False)
 class ListedFolds:
     """Folds that list their rows, as the splitters of scikit-learn do.
 
@@ -72,6 +73,10 @@ class ListedFolds:
     """
 
     splits: Sequence[tuple[NDArray[np.intp], NDArray[np.intp]]]
+
+    def __repr__(self) -> str:
+        """Return a text that differs for other folds."""
+        return f"{self.n_folds} folds of checksum {checksums.of_arrays([one for both in self.splits for one in both])}"
 
     @property
     def n_folds(self) -> int:

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core.objectives import Objective, Penalty, WeightedRows
+from goco_mpi.core.objectives import Objective, Penalty
 from goco_mpi.core.paths.folds import Folds
 from goco_mpi.core.vectors import Array
 
@@ -43,8 +43,8 @@ class PathPlan:
         Whether the penalty stands beside the mean loss, so that it shrinks with the weight of a fold's training rows.
     keeps_params : bool
         Whether the scores keep the parameters of all fits.
-    scored : callable (WeightedRows) -> WeightedRows, optional
-        Gives held-out rows other weights than they have in training.
+    scored_weights : callable (piece) -> ndarray, optional
+        The weights of its rows in the scores, if they are not those of training.
     name : str
         The key or the parameter that is chosen.
     shown : callable (strengths) -> ndarray
@@ -61,9 +61,15 @@ class PathPlan:
     max_passes: float = 1000
     is_per_weight: bool = True
     keeps_params: bool = False
-    scored: Callable[[WeightedRows], WeightedRows] | None = None
+    scored_weights: Callable[[int], Array] | None = None
     name: str = "strength"
     shown: Callable[[Array], Array] = np.asarray
+
+    @property
+    def n_fits(self) -> int:
+        """The number of the fits on all folds."""
+        n = self.strengths if isinstance(self.strengths, int) else len(self.strengths)
+        return self.folds.n_folds * len(self.l1_ratios) * n
 
     def penalised(self, objective: Objective, strength: float, l1_ratio: float, share: float = 1.0) -> Objective:
         """Return an objective with one penalty of the path, for rows that have a ``share`` of the whole weight."""
@@ -98,9 +104,12 @@ class PathPlan:
     def summary(self, scores: PathScores | None) -> dict[str, Any]:
         """Return the table ``path`` in the record of a run or a fit. A number that is not finite is None in it."""
         about: dict[str, Any] = {"parameter": self.name, "l1_ratios": list(self.l1_ratios), "criterion": self.criterion}
-        n = self.strengths if isinstance(self.strengths, int) else len(self.strengths)
-        n_fits, n_scored = self.folds.n_folds * len(self.l1_ratios) * n, 0 if scores is None else len(scores.fits)
-        about |= {"fits": n_fits, "scored": n_scored, "best": None, "chosen": None}
+        about |= {
+            "fits": self.n_fits,
+            "scored": 0 if scores is None else len(scores.fits),
+            "best": None,
+            "chosen": None,
+        }
         if scores is None:
             return about
         tables = {"values": self.shown(scores.strengths), "losses": scores.table("loss")}

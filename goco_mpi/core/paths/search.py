@@ -180,9 +180,8 @@ def _divided(problem: Problem, plan: PathPlan, ends: tuple[int, ...], fold: int)
 
     def held_out(piece: int) -> WeightedRows:
         rows = problem.read(piece)
-        weights = rows.weights * counts(piece)[1]
-        chosen = replace(rows, weights=weights, l2_weight=0.0).chosen(np.flatnonzero(weights))
-        return chosen if plan.scored is None else plan.scored(chosen)
+        weights = (rows.weights if plan.scored_weights is None else plan.scored_weights(piece)) * counts(piece)[1]
+        return replace(rows, weights=weights, l2_weight=0.0).chosen(np.flatnonzero(weights))
 
     return problem.with_rows(functools.cache(trained)), problem.with_rows(functools.cache(held_out))
 
