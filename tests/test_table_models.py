@@ -13,7 +13,10 @@ from test_table_commands import NEW, TRAIN, expected, goco, train  # noqa: F401
 
 from goco_mpi import InputError, LogisticRegression, Ridge, load_model
 
+UNSEEN = pytest.mark.filterwarnings("ignore:X has values that training has not seen")
 
+
+@UNSEEN
 @pytest.mark.parametrize("origin", ["run", "file", "keys", "pandas", "polars"])
 def test_all_entrances_give_the_model_of_a_pipeline(goco, origin):  # noqa: F811
     train(goco, TRAIN)
@@ -25,7 +28,8 @@ def test_all_entrances_give_the_model_of_a_pipeline(goco, origin):  # noqa: F811
         "polars": (pl.from_pandas(frame), TRAIN.label),
     }
     model = load_model("runs/e") if origin == "run" else LogisticRegression().fit(*arguments[origin])
-    model.predict(NEW)
+    with pytest.warns(UserWarning, match=f"{(NEW.city == 'unseen').sum()} in 'city'"):
+        model.predict(NEW)
     exported = pickle.dumps(model.to_sklearn())
     assert b"goco" not in exported
     for one in map(pickle.loads, (pickle.dumps(model), exported)):
@@ -72,6 +76,7 @@ def test_categories_of_numbers_are_found_in_an_array(values):
         model.predict([[1.0, 0.0, 0.0]])
 
 
+@UNSEEN
 @pytest.mark.filterwarnings("ignore:X does not have valid feature names")
 def test_an_array_may_have_words_but_not_their_codes():
     model = LogisticRegression().fit(TRAIN[["age", "city", "w"]], TRAIN.label)

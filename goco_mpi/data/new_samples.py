@@ -221,7 +221,7 @@ class NewSamples:
             found.targets, found.weights = self._as_trained(rows.targets.values, rows.kept), rows.targets.weights
         if rows.unlabelled:
             found.n_unlabelled = rows.unlabelled.n_rows
-            if not (self._config.skip_unlabelled or encoding.keys.get("skip_unlabelled")):
+            if not (self._config.skip_unlabelled or dict(encoding.keys).get("skip_unlabelled")):
                 advice = ". To leave out rows without a target, set data.skip_unlabelled = true."
                 raise CellError(f": column {encoding.target or 'target'!r} has no value", rows.unlabelled.row, advice)
         return found

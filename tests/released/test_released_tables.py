@@ -51,6 +51,7 @@ def test_a_resumed_run_replays_or_names_the_solver(capsys):
     assert main(["replay", "resumed"]) == 0 or "another version of the solver" in capsys.readouterr().err
 
 
+@pytest.mark.filterwarnings("ignore:X has values that training has not seen")
 @pytest.mark.parametrize("name", ESTIMATORS)
 def test_a_pickled_model_of_a_table_predicts_the_same(name):
     model, (*_, columns, targets) = pickle.loads(Path(f"{name}.pickle").read_bytes()), ESTIMATORS[name]

@@ -78,7 +78,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         """Return the layout of new rows. The keys of the training hold as far as the columns are found with them."""
         given, known = self.config, [column.name for column in trained.columns]
         separator, skipped = (_inherited(trained, given, [key]) for key in ("separator", "skip_rows"))
-        has_header = not trained.unnamed and (trained.target is not None or "header" in trained.keys)
+        has_header = not trained.unnamed and (trained.target is not None or "header" in dict(trained.keys))
         headers = (
             [given.header] if given.header is not None else [True, False] if trained.unnamed else [has_header or None]
         )
@@ -271,7 +271,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
 
 def _inherited(trained: Encoding, given: DataConfig, keys: Sequence[str]) -> dict[str, Any]:
     """Return those of some keys of the training that the user has not set for the new rows."""
-    return {key: trained.keys[key] for key in keys if key in trained.keys and key not in reading_keys(asdict(given))}
+    return {key: value for key, value in trained.keys if key in keys and key not in dict(reading_keys(asdict(given)))}
 
 
 def _with_names(layout: Layout, trained: Encoding) -> Layout:

@@ -45,9 +45,9 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         If the training file had no header: the names of all its columns but the target.
     target, weights, offset, exposure : str or None
         The names of these columns in training, if it had them and they are known.
-    keys : dict
+    keys : tuple of (str, object)
         Those of `READING_KEYS` that were set in training, and the separator that it has found.
-    other_marks : dict of str to tuple of str
+    other_marks : tuple of (str, tuple of str)
         `Column.missing` of the columns that are no features.
     grouped : tuple of str or None
         The columns of numbers that had a point or a comma between thousands, if they are known.
@@ -62,8 +62,8 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     weights: str | None = None
     offset: str | None = None
     exposure: str | None = None
-    keys: dict[str, Any] = {}
-    other_marks: dict[str, tuple[str, ...]] = {}
+    keys: tuple[tuple[str, Any], ...] = ()
+    other_marks: tuple[tuple[str, tuple[str, ...]], ...] = ()
     grouped: tuple[str, ...] | None = None
 
     def __repr__(self) -> str:
@@ -102,7 +102,7 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
 
     def other_column(self, name: str, kind: str = "number") -> Column:
         """Return a column that is no feature, with its marks for missing values."""
-        return Column(name, kind, missing=self.other_marks.get(name, ()))
+        return Column(name, kind, missing=dict(self.other_marks).get(name, ()))
 
     @cached_property
     def numeric(self) -> list[Column]:
@@ -237,9 +237,9 @@ def unseen_notice(counts: Mapping[str, int]) -> str | None:
     return text if found else None
 
 
-def reading_keys(keys: Mapping[str, Any]) -> dict[str, Any]:
-    """Return those of `READING_KEYS` that do not have their default."""
-    return {key: keys[key] for key in READING_KEYS if key in keys and keys[key] != getattr(DataConfig(), key)}
+def reading_keys(keys: Mapping[str, Any]) -> tuple[tuple[str, Any], ...]:
+    """Return those of `READING_KEYS` that do not have their default, with their values."""
+    return tuple((key, keys[key]) for key in READING_KEYS if key in keys and keys[key] != getattr(DataConfig(), key))
 
 
 def other_spellings(column: Column) -> dict[str, str]:
@@ -250,13 +250,14 @@ def other_spellings(column: Column) -> dict[str, str]:
     >>> other_spellings(Column("code", "category", words=("007", "01", "1", "1.50", "TRUE")))
     {'7': '007', '1.5': '1.50', 'True': 'TRUE'}
     """
-    found, known = {}, set(column.words)
+    found: dict[str, list[str]] = {}
     for word in filter(_RESPELLED.fullmatch, column.words):
         if word in cells.TRUE or word in cells.FALSE:
-            found[word.capitalize()] = word
+            found[word.capitalize()] = [word]
         elif len(word) < 16:
-            found[str(float(word)).removesuffix(".0")] = word
-    return {other: word for other, word in found.items() if other not in known}
+            found.setdefault(str(float(word)).removesuffix(".0"), []).append(word)
+    known = set(column.words)  # 42 stands for neither 042 nor 0042 if there are both
+    return {other: words[0] for other, words in found.items() if other not in known and len(words) == 1}
 
 
 def n_digits_of(words: Sequence[str]) -> int:

@@ -39,7 +39,8 @@ _MONTHS = ("%Y-%m", "%Y/%m", "%m/%Y", "%b %Y", "%B %Y", "%b-%Y")
 _LIKE_DATE = r"^(\d+[-/ ]\w+[-/ ]\d\d|\d\d+\.\d\d\.\d\d|\d+\.\d+\.\d{4}|\w+ \d+, \d{4}|\d\d?[A-Za-z]{3}\d\d)"
 _LIKE_MONTH = r"^((19|20)\d\d[-/]\d\d|(\d\d/|[A-Za-z]+[- ])(19|20)\d\d)$"
 _LIKE_NUMBER = r"^[-+(]?\p{Sc}? ?\p{Nd}[\p{Nd}.,]*( ?[%\p{Sc}]|[-)]| [\pL°/]{1,4})?$"
-_SERIAL = re.compile(r"(?i:(.*[_ .])?(no|nr|number|key)\.?)|.*[a-z](No|Nr|Number|Key)|.*#")
+SERIAL = re.compile(r"(?i:(.*[_ .])?(no|nr|number|key)\.?)|.*[a-z](No|Nr|Number|Key)|.*#")
+"""Names of columns that may number the rows."""
 
 
 class Verdict(NamedTuple):
@@ -271,13 +272,14 @@ def is_identifier(column: Column, evidence: Evidence) -> bool:
     return n_different >= 0.95 * evidence.n_rows and (is_named or evidence.n_rows >= 10)
 
 
-def is_serial(name: str, evidence: Evidence) -> bool:
+def is_serial(name: str, evidence: Evidence, by_range: bool) -> bool:
     """Return whether whole numbers are all different, and have a name such as policy_no or too small a range for that.
 
-    Such a column may number the rows, but it may also be the year of a time series.
+    Such a column may number the rows, but it may also be the year of a time series. The range only counts ``by_range``.
     """
     words, counts = evidence.numbers.read()
     numbers = cells.read_numbers(words, ".").clip(-1e18, 1e18)
     if evidence.numbers.n_rows < 20 or counts.max() > 1 or (numbers % 1 > 0).any():
         return False
-    return bool(_SERIAL.fullmatch(name.strip()) or np.ptp(numbers) < evidence.numbers.n_rows * len(numbers) / 20)
+    is_dense = np.ptp(numbers) < evidence.numbers.n_rows * len(numbers) / 20
+    return bool(SERIAL.fullmatch(name.strip()) or (by_range and is_dense))

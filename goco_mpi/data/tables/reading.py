@@ -366,6 +366,9 @@ class Reading:
             if (place in places or column.name in self._named)
             and column.kind == "number"
             and column.name not in self._fixed
+            and (
+                self._identifiers != "keep" or column.name in self._named or kinds.SERIAL.fullmatch(column.name.strip())
+            )
         ]
 
     def encoding(self, summary: TableSummary) -> Encoding:
@@ -388,7 +391,11 @@ class Reading:
         unfilled = [column.name for column in self.plan.features if column.name not in used]
         if empty := [name for name in unfilled if not name.startswith("Unnamed: ")]:
             found.append(f"no values in {listed(empty)}, so that it is not used.")
-        serials = {name for name, evidence in self._serials.items() if kinds.is_serial(name, evidence)}
+        serials = {
+            name
+            for name, evidence in self._serials.items()
+            if kinds.is_serial(name, evidence, self._identifiers != "keep")
+        }
         if names := [
             name for name in self._features if name in used and (name in self._identifying or name in serials)
         ]:

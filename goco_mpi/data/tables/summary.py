@@ -140,5 +140,5 @@ class TableSummary:
                 columns.append(replace(column, mean=total / (count << _UNIT_BITS), has_gaps=count < self.n_rows))
         spellings = tuple(sorted(self._spellings.items())) if len(self._spellings) < MAX_SPELLINGS else ()
         names: dict[str, Any] = {role: one.name for role in ("target", *ROLES) if (one := getattr(plan, role))}
-        marks = {column.name: column.missing for column in plan.columns()[len(plan.features) :] if column.missing}
+        marks = tuple((one.name, one.missing) for one in plan.columns()[len(plan.features) :] if one.missing)
         return Encoding(tuple(columns), plan.decimal, plan.missing, spellings, other_marks=marks, **names)

@@ -154,9 +154,9 @@ def numbers_of(values: Any, column: Column, plan: Plan, text: Words | None = Non
 
 
 def marked_numbers(marks: tuple[str, ...], decimal: str) -> Array:
-    """Return the numbers among marks for missing values, also as float32 has rounded them."""
+    """Return the numbers among marks for missing values, with either decimal mark, also rounded to float32."""
     found = cells.read_numbers(texts(marks), decimal)
-    found = np.where(np.isnan(found), cells.read_numbers(texts(marks), "."), found)
+    found = np.where(np.isnan(found), cells.read_numbers(texts(marks), "," if decimal == "." else "."), found)
     with np.errstate(over="ignore"):
         rounded = found.astype(np.float32)
     return np.concatenate([found, rounded[np.isfinite(rounded) & (rounded != 0)]])
