@@ -104,17 +104,24 @@ def words_of(column: Any, missing: tuple[str, ...] = ()) -> Words:
 
 
 def marked(words: Any, marks: tuple[str, ...]) -> NDArray[np.bool_]:
-    """Return the same as `among`. For many words it is faster, as it first searches for characters of the marks."""
-    if len(words) < 1000:
-        return among(words, marks)
+    """Return the same as `among`. For many words it is faster, as it first compares their lengths and first bytes."""
     text, starts = text_of(words)
-    present = text.tobytes()
-    possible = tuple(mark for mark in marks if mark and (not mark.isascii() or ord(max(mark)) in present))
-    found = (starts[1:] == starts[:-1]) & ("" in marks)
-    if possible:
-        rows = np.flatnonzero(np.isin(np.diff(starts), [len(mark.encode(errors="replace")) for mark in possible]))
-        found[rows] |= among(take(words, rows), possible)
-    return np.asarray(found)
+    if len(words) < 1000 or not len(text):
+        return among(words, marks)
+    lengths = np.minimum(starts[1:] - starts[:-1], 255)
+    found: NDArray[np.bool_] = _beginnings(marks).take((lengths << 8) | text.take(starts[:-1], mode="clip"))
+    if len(rows := np.flatnonzero(found)):
+        found[rows] = among(take(words, rows), marks)
+    return found
+
+
+@functools.lru_cache(maxsize=64)
+def _beginnings(marks: tuple[str, ...]) -> NDArray[np.bool_]:
+    """Return for each length and first byte whether a mark has them."""
+    found = np.zeros((256, 256), bool)
+    for mark in (mark.encode(errors="replace") for mark in marks):
+        found[min(len(mark), 255), mark[0] if mark else slice(None)] = True
+    return found.ravel()
 
 
 def without(text: Words, missing: tuple[str, ...]) -> Words:
@@ -137,7 +144,7 @@ def categories_of(text: Words, missing: tuple[str, ...]) -> Words:
 
 def has_character(words: Any, character: str) -> bool:
     """Return whether any word has an ASCII character."""
-    return bool((text_of(words)[0] == ord(character)).any())
+    return ord(character) in text_of(words)[0].tobytes()
 
 
 def has_only_digits(words: Any) -> bool:

@@ -137,7 +137,8 @@ def similar(name: str, words: Iterable[str], what: str) -> list[str]:
     """Return a notice about two words of a column that hardly differ, if there are any."""
     seen: dict[str, str] = {}
     for word in filter(None, words):
-        if (other := seen.setdefault(folded(word).replace(" ", "").removesuffix("."), word)) != word:
+        plain = word.lower() if word.isascii() and word.isalnum() else folded(word).replace(" ", "").removesuffix(".")
+        if (other := seen.setdefault(plain, word)) != word:
             pair = listed([other, word])
             return [f"{pair} in column {name!r} are different {what}. If they mean the same, correct the table."]
     return []

@@ -171,10 +171,14 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         """See `TableFiles`."""
         text, starts = np.frombuffer(content, np.uint8), np.zeros(256, bool)
         starts[list(f'{self.separator}\r\n\t "'.encode())] = True
+        if self.separator and self.separator in "-./:0123456789":
+            return True
         for start in range(0, len(text), 1 << 18):
             part = text[start : start + (1 << 18) + 2]
             is_zero = (part[1:-1] == ord("0")) & (part[2:] - np.uint8(ord("0")) < 10)
-            if starts[part[np.flatnonzero(is_zero & (part[:-2] - np.uint8(ord("-")) > 13))]].any():
+            at = start + np.flatnonzero(is_zero & (part[:-2] - np.uint8(ord("-")) > ord(":") - ord("-")))
+            is_start = starts[text[at]] & ((text[at] != ord(" ")) | starts[text[at - 1]] | (self.separator == " ") | (at == 0))
+            if is_start.any():
                 return True
         return bool(re.match(rb"0\d", content))
 

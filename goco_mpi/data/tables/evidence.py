@@ -43,11 +43,12 @@ class WordSample:
         self.n_rows, self._limit, self._size = 0, _N_HASHES, 0
         self._parts: list[tuple[Any, NDArray[Any]]] = []
         self._signs: dict[int, str] = {}
+        self._sorted: tuple[Any, NDArray[np.int64]] | None = None
 
     @property
     def is_whole(self) -> bool:
         """Whether no word was left out."""
-        self._thin()
+        self.read()
         return self._limit == _N_HASHES
 
     def add(self, words: Any, counts: NDArray[Any]) -> None:
@@ -56,26 +57,29 @@ class WordSample:
             self.n_rows += int(counts.sum())
             self._parts.append((words, counts))
             self._size += len(words)
+            self._sorted = None
             if len(words) > MAX_WORDS:
-                self._thin()
+                self._thin(merge=False)
 
     def include(self, other: WordSample) -> None:
         """Include the words of other rows."""
         self.n_rows, self._limit = self.n_rows + other.n_rows, min(self._limit, other._limit)
         self._parts += other._parts
-        self._size += other._size
+        self._size, self._sorted = self._size + other._size, None
         self._keep_signs(other._signs.items())
         if self._size > 8 * MAX_WORDS or len(self._parts) > 64:
             self._thin()
 
     def read(self) -> tuple[Any, NDArray[np.int64]]:
         """Return the kept words in ascending order, and their numbers of rows."""
-        self._thin()
-        found = dict.fromkeys(self._signs.values(), 1)
-        for words, counts in self._parts:
-            found.update(zip(words.to_pylist(), counts.tolist(), strict=True))
-        ordered = sorted(found)
-        return texts(ordered), np.array([found[word] for word in ordered], np.int64)
+        if self._sorted is None:
+            self._thin()
+            words, counts = self._parts[0] if self._parts else (texts(()), np.empty(0, np.int64))
+            signs = sorted(set(self._signs.values()))
+            words, counts = pa.concat_arrays([words, texts(signs)]), np.append(counts, np.ones(len(signs), np.int64))
+            order = to_numpy(pc.array_sort_indices(words), np.uint64)
+            self._sorted = take(words, order), counts[order]
+        return self._sorted
 
     def n_different(self) -> float:
         """Return about the number of different words; exactly if they are few, or if none is repeated."""
@@ -85,24 +89,27 @@ class WordSample:
         by_hashes, by_rows = len(counts) * _N_HASHES / self._limit, len(counts) * self.n_rows / int(counts.sum())
         return by_rows if by_hashes > 0.85 * by_rows else by_hashes  # a frequent word may have been left out
 
-    def _thin(self) -> None:
+    def _thin(self, merge: bool = True) -> None:
         if not self._parts:
             return
         words = whole(pa.chunked_array([part for part, _ in self._parts]))
         counts = np.concatenate([part for _, part in self._parts])
         if len(words) > MAX_WORDS or self._limit < _N_HASHES:
             keys = hashes(words).view(np.uint32)
-            ordered = np.sort(keys)
+            low = keys[keys <= min(_N_HASHES - 1, 2 * MAX_WORDS * _N_HASHES // len(keys))]
+            ordered = np.sort(keys if merge or len(low) < 1.5 * MAX_WORDS else low)  # the lowest are mostly enough
             later = np.flatnonzero(ordered[1:] != ordered[:-1])
             if len(later) >= MAX_WORDS:
                 self._limit = min(self._limit, int(ordered[later[MAX_WORDS - 1] + 1]))
             is_kept = keys <= self._limit - 1
             if not is_kept.all():
                 self._keep_signs(_signs(words, ~is_kept))
-                words, counts = take(words, np.flatnonzero(is_kept)), counts[is_kept]
-        encoded = words.dictionary_encode()
-        counts = np.bincount(to_numpy(encoded.indices, np.int32), counts).astype(np.int64)
-        self._parts, self._size = [(encoded.dictionary, counts)] * bool(len(counts)), len(counts)
+                rows = np.flatnonzero(is_kept)
+                words, counts = take(words, rows), counts[rows]
+        if merge:
+            encoded = words.dictionary_encode()
+            words, counts = encoded.dictionary, np.bincount(to_numpy(encoded.indices, np.int32), counts).astype(np.int64)
+        self._parts, self._size = [(words, counts)] * bool(len(counts)), len(counts)
 
     def _keep_signs(self, signs: Iterable[tuple[int, str]]) -> None:
         for sign, word in signs:
@@ -110,7 +117,7 @@ class WordSample:
 
     def __getstate__(self) -> dict[str, Any]:
         self._thin()  # so that ranks send each word once
-        return vars(self)
+        return vars(self) | {"_sorted": None}
 
 
 def _signs(words: Any, among: NDArray[np.bool_]) -> Iterator[tuple[int, str]]:
@@ -163,7 +170,9 @@ class Evidence:
             for mark, row in zip(take(words, marked).to_pylist() if len(marked) else (), marked, strict=True):
                 found.marks[mark] += int(counts[row])
             is_used[marked] = False
-            found.words.add(words if is_used.all() else take(words, np.flatnonzero(is_used)), counts[is_used])
+            if not is_used.all():
+                words, counts = take(words, np.flatnonzero(is_used)), counts[is_used]
+            found.words.add(words, counts)
         elif kind == "number":
             array = whole(values)
             array = take(array, np.flatnonzero(~np.isnan(cells.typed_numbers(array))))

@@ -10,7 +10,7 @@ import numpy as np
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells
-from goco_mpi.data.tables.arrays import take, texts
+from goco_mpi.data.tables.arrays import take, text_of, texts
 from goco_mpi.data.tables.columns import IDENTIFIER, Column, listed
 from goco_mpi.data.tables.evidence import Evidence
 
@@ -98,7 +98,7 @@ def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
         return Verdict(Column(name, "boolean" if cells.among(words, cells.TRUE + cells.FALSE).any() else "number"))
     if not typed and (dates := _as_dates(name, words, rules)):
         return dates
-    is_like, n_typed = is_number | cells.matching(words, _LIKE_NUMBER), typed.total()
+    is_like, n_typed = is_number | cells.matching(words, _like_number(words)), typed.total()
     n_like, n_words = int(is_like.sum()) + len(evidence.numbers.read()[0]), int((~is_like).sum())
     one_mistake = counts[~is_number].sum() == 1 and (is_number.any() or n_typed)
     if one_mistake or (n_like > MAX_CODES and n_words <= max(MAX_MISTAKES, n_like // 20)):
@@ -111,6 +111,13 @@ def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
             "If that marks a missing number, name it in data.missing.",
         )
     return Verdict(Column(name, "category"))
+
+
+def _like_number(words: Any) -> str:
+    """Return the pattern of numbers with units. Classes of Unicode take a millisecond to compile."""
+    if text_of(words)[0].max(initial=0) > 127:
+        return _LIKE_NUMBER
+    return _LIKE_NUMBER.replace(r"\p{Sc}", r"\$").replace(r"\p{Nd}", r"\d").replace(r"\pL", "A-Za-z")
 
 
 def _of_digits(name: str, words: list[str], evidence: Evidence, rules: Rules) -> Verdict:

@@ -8,7 +8,7 @@ again until the plan is the one that follows from the evidence of all rows.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import Any, Literal
 
 import numpy as np
@@ -103,6 +103,8 @@ class Reading:
         self._examined: set[str] = set()
         self._may_be_codes: set[str] = set()
         self._grouped: set[str] = set()
+        self._verdicts: dict[str, kinds.Verdict] = {}
+        self.plan = Plan(())
 
     def of_first_rows(self, table: Mapping[str, Any]) -> dict[str, Evidence]:
         """Return the evidence of the first rows. Of typed values only the type counts."""
@@ -120,16 +122,19 @@ class Reading:
         if cells.typed_kind(values.type) != "number":
             words = evidence.words.read()[0]
             return cells.has_only_digits(words) and all(len(word) >= kinds.CODE_DIGITS for word in words.to_pylist())
+        least, marks = 10 ** (kinds.CODE_DIGITS - 1), self._marks(name)
+        if not marks and any(one is not None and (one < least or one % 1) for one in values.slice(0, 4).to_pylist()):
+            return False
         numbers = cells.typed_numbers(whole(values))
-        numbers = numbers[(numbers < 10 ** (kinds.CODE_DIGITS - 1)) | (numbers != np.floor(numbers))]
-        if marks := self._marks(name):
+        numbers = numbers[(numbers < least) | (numbers != np.floor(numbers))]
+        if marks:
             numbers = numbers[~np.isin(numbers, cells.read_numbers(texts(marks), "."))]
         return bool(np.isnan(numbers).all())
 
     def propose(self, evidence: Mapping[str, Evidence]) -> None:
-        """Set the plan from the evidence of the first rows."""
+        """Set the plan from new evidence of some columns."""
         self._evidence |= evidence
-        self._decide()
+        self._decide(evidence)
 
     def settle(self, convert_all: Callable[[], TableSummary], examine: Callable[[list[str]], Findings]) -> TableSummary:
         """Convert all rows by the plan that follows from all of them, and return their summary. Collective.
@@ -189,16 +194,17 @@ class Reading:
         return names + (self.voters if self._vote.has_commas and not is_unanimous else [])
 
     def _learn(self, evidence: Mapping[str, Evidence]) -> None:
-        self._evidence |= {name: one for name, one in evidence.items() if name not in self._known}
-        self._known.update(evidence)
-        self._decide()
+        new = {name: one for name, one in evidence.items() if name not in self._known}
+        self._known.update(new)
+        self.propose(new)
 
-    def _decide(self) -> None:
+    def _decide(self, changed: Container[str]) -> None:
         config, evidence = self._config, self._evidence
-        self._vote = vote = kinds.vote({name: evidence[name] for name in self.voters if name in evidence})
+        self._vote = vote = kinds.vote({name: one for name in self.voters if (one := evidence.get(name)) and one.n_rows})
         decimal = config.decimal or (vote.mark(".") if vote.has_commas else ".")
+        kept = self._verdicts if decimal == self.plan.decimal else {}
         self._verdicts = {
-            name: self._verdict(name, decimal) for name in (*self._features, self.target) if name in evidence
+            name: kept[name] if name in kept and name not in changed else self._verdict(name, decimal) for name in (*self._features, self.target) if name in evidence
         }
         features = [self._verdicts[name].column for name in self._features if name in evidence]
         self._identifying = {
