@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
+from typing import Any
 
 import numpy as np
 
@@ -81,7 +82,7 @@ def solve(
         progress.continue_from(state)
         fits, hessian = [], None
         for target, loss in enumerate(losses):
-            solver = progress.states.get(target)
+            solver: Any = progress.states.get(target)
             if isinstance(solver, dict):
                 fits.append(TargetFit(**solver))
                 continue
@@ -100,7 +101,8 @@ def solve(
                     solver, needs_hessian=is_alike or is_measured, known_hessian=hessian if is_alike else None
                 )
             scores, watch = None, progress.watch(target)
-            if progress.path is not None:
+            if isinstance(solver, PathState):
+                assert progress.path is not None
                 solution, scores = yield from choose_penalty(
                     problem, progress.path, solver, tolerance, max_rounds, watch
                 )

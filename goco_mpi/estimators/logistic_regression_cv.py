@@ -11,7 +11,6 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from goco_mpi.core.paths.plan import PathPlan, PathScores
-from goco_mpi.core.paths.strengths import L2_RANGE
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_input import FitInput
@@ -83,12 +82,12 @@ class LogisticRegressionCV(PenaltyChoice, LogisticRegression):
                 self.n_iter_ = self._n_passes
         finally:
             for name in ("_unweighted", "_n_passes"):
-                vars(self).pop(name, None)
+                self.__dict__.pop(name, None)
         return self
 
     def _values(self) -> Array:
         if isinstance(self.Cs, Integral) and int(self.Cs) > 0:
-            return np.logspace(*-np.log10(L2_RANGE), int(self.Cs))
+            return np.logspace(-4.0, 4.0, int(self.Cs))
         return checked_values("Cs", self.Cs, or_zero=False)
 
     def _ratios(self) -> tuple[float, ...]:
@@ -97,14 +96,14 @@ class LogisticRegressionCV(PenaltyChoice, LogisticRegression):
         return tuple(checked_values("l1_ratios", self.l1_ratios, at_most=1.0).tolist())
 
     def _weighted(self, data: FitInput) -> FitInput:
-        """The weights of the classes do not count in the scores."""
+        """Keep the rows without the weights of their classes, too, as these do not count in the scores."""
         self._unweighted = data
         return super()._weighted(data)
 
     def _plan(self, data: FitInput, first: partial[PathPlan]) -> PathPlan:
         if self.scoring == "roc_auc" and len(self.classes_) > 2:
             raise ArgumentError(f"scoring = 'roc_auc' needs two classes. Got {len(self.classes_)}. Use 'neg_log_loss'.")
-        strengths, (folds, unit), plain = falling(1.0 / self._values())[0], first.args, vars(self).get("_unweighted")
+        strengths, (folds, unit), plain = falling(1.0 / self._values())[0], first.args, self.__dict__.get("_unweighted")
         return first(
             self._ratios(),
             strengths,
@@ -119,29 +118,32 @@ class LogisticRegressionCV(PenaltyChoice, LogisticRegression):
     def _take_scores(self, plan: PathPlan, scores: PathScores) -> None:
         self.Cs_, self.l1_ratios_ = self._values(), np.array(plan.l1_ratios)
         places, (ratio, best) = falling(1.0 / self.Cs_)[1], scores.best()
-        tables = {"scores_": scores.table("score"), "_n_passes": scores.table("n_passes").astype(np.int32)}
-        vars(self).pop("coefs_paths_", None)
+        tables: dict[str, Any] = {
+            "scores_": scores.table("score"),
+            "_n_passes": scores.table("n_passes").astype(np.int32),
+        }
+        self.__dict__.pop("coefs_paths_", None)
         if plan.keeps_params:
             params = np.array([fit.params for fit in scores.fits])
             n_outputs = len(self.classes_) if len(self.classes_) > 2 else 1
             tables["coefs_paths_"] = params.reshape(*scores.shape, -1, n_outputs).swapaxes(-1, -2)
         tables = {name: table[:, :, places] for name, table in tables.items()}
         chosen = {"C_": float(self.Cs_[np.argmax(places == best)]), "l1_ratio_": plan.l1_ratios[ratio]}
-        vars(self).update(self._legacy(tables, chosen) if self.use_legacy_attributes else tables | chosen)
+        self.__dict__.update(self._legacy(tables, chosen) if self.use_legacy_attributes else tables | chosen)
 
     def _legacy(self, tables: dict[str, Any], chosen: dict[str, float]) -> dict[str, Any]:
         """Return the attributes by class. The ratios come after the values of C, if they were given."""
         labels = self.classes_[int(len(self.classes_) == 2) :].tolist()
         has_ratios = self.l1_ratios is not None and self.penalty != "l1"
         tables = {name: table.swapaxes(1, 2) if has_ratios else table[:, 0] for name, table in tables.items()}
-        found = {name: np.full(len(labels), value) for name, value in chosen.items()}
-        found |= {"scores_": dict.fromkeys(labels, tables["scores_"]), "_n_passes": tables["_n_passes"][None]}  # type: ignore[dict-item]
+        found: dict[str, Any] = {name: np.full(len(labels), value) for name, value in chosen.items()}
+        found |= {"scores_": dict.fromkeys(labels, tables["scores_"]), "_n_passes": tables["_n_passes"][None]}
         if "coefs_paths_" in tables:
-            found["coefs_paths_"] = dict(zip(labels, np.moveaxis(tables["coefs_paths_"], -2, 0), strict=True))  # type: ignore[assignment]
+            found["coefs_paths_"] = dict(zip(labels, np.moveaxis(tables["coefs_paths_"], -2, 0), strict=True))
         return found
 
     def _loss_parameters(self) -> dict[str, Any]:
-        chosen = {"C": float(np.ravel(vars(self)["C_"])[0]), "l1_ratio": float(np.ravel(vars(self)["l1_ratio_"])[0])}
+        chosen = {"C": float(np.ravel(self.__dict__["C_"])[0]), "l1_ratio": float(np.ravel(vars(self)["l1_ratio_"])[0])}
         names = ("class_weight", "solver", "intercept_scaling")
         plain = LogisticRegression(**chosen, **{name: getattr(self, name) for name in names})  # type: ignore[arg-type]
         plain.classes_ = self.classes_

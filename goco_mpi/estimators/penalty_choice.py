@@ -84,7 +84,7 @@ class PenaltyChoice(LinearModel, ABC):
             yield
         finally:
             for name in ("_arguments", "_chosen"):
-                vars(self).pop(name, None)
+                self.__dict__.pop(name, None)
 
     def _solve(
         self, data: FitInput, losses: Sequence[LinearLoss], with_singular_values: bool = False
@@ -101,14 +101,14 @@ class PenaltyChoice(LinearModel, ABC):
                 "max_rounds": max_rounds,
             }
             (fit,) = solve(data, [loss], None, progress, **options)
-            assert fit.path is not None
-            strength, ratio = fit.path.chosen()
+            scores = cast("PathScores", fit.path)
+            strength, ratio = scores.chosen()
             self._chosen = replace(loss, l2=strength * (1.0 - ratio), l1=strength * ratio)
             prepared = with_lacking_outcomes(data.preparation, data, self._chosen, intercept)
-            fit = replace(fit, warning=" ".join(filter(None, [fit.warning, *plan.doubts(fit.path)])) or None)
+            fit = replace(fit, warning=" ".join(filter(None, [fit.warning, *plan.doubts(scores)])) or None)
             progress.finish(fit.table, doubts([fit], prepared), prepared)
-        self.path_ = plan.summary(fit.path)
-        self._take_scores(plan, fit.path)
+        self.path_ = plan.summary(scores)
+        self._take_scores(plan, scores)
         return [fit]
 
     def _chosen_loss(self, given: LinearLoss) -> LinearLoss:

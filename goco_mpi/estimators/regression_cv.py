@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from abc import abstractmethod
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from numbers import Integral
@@ -26,16 +25,9 @@ CRITERIA = {"r2": "r2", "neg_mean_squared_error": "loss", None: "r2"}
 
 
 class _RegressionChoice(PenaltyChoice, LinearRegressor):
-    """A regression of one target."""
+    """A regression of one target. A subclass has the ``_penalised_loss`` of `PoissonRegressor` or of its own."""
 
     alpha_: float
-
-    @abstractmethod
-    def _penalised_loss(self, l2: float) -> LinearLoss:
-        """Return the function to minimise, with this penalty."""
-
-    def _check_range(self, targets: Array) -> None:
-        """Raise an error if the loss does not take these targets."""
 
     def fit(
         self,
@@ -50,7 +42,8 @@ class _RegressionChoice(PenaltyChoice, LinearRegressor):
         """Choose ``alpha`` and fit the model, with the arguments of `LogisticRegressionCV.fit`."""
         self._check_parameters()
         with self._splitting(X, y, groups):
-            data = fit_input(self, X, y, sample_weight, "number", self._check_range, RowOffsets(offset, exposure))
+            check_range = getattr(self, "_check_range", None)
+            data = fit_input(self, X, y, sample_weight, "number", check_range, RowOffsets(offset, exposure))
             self.n_iter_ = self._fit(data, [self._penalised_loss(1.0)])[0].n_rounds
         return self
 
@@ -170,7 +163,7 @@ class ElasticNetCV(_NetChoice):
 
     def _take_scores(self, plan: PathPlan, scores: PathScores) -> None:
         super()._take_scores(plan, scores)
-        self.mse_path_ = vars(self).pop("deviance_path_")
+        self.mse_path_ = self.__dict__.pop("deviance_path_")
 
     def _loss_parameters(self) -> dict[str, Any]:
         found = super()._loss_parameters()

@@ -11,6 +11,8 @@ import goco_mpi as goco
 
 ESTIMATORS = [goco.LogisticRegression(), goco.Ridge(), goco.LinearRegression(), goco.PCA()]
 ESTIMATORS += [goco.ElasticNet(), goco.PoissonRegressor(), goco.StandardScaler()]
+ESTIMATORS += [goco.LogisticRegressionCV(Cs=2, cv=2), goco.LassoCV(alphas=2, cv=2), goco.RidgeCV([1.0], cv=2)]
+ESTIMATORS += [goco.PoissonRegressorCV(alphas=2, cv=2)]
 
 
 @pytest.mark.filterwarnings("ignore")

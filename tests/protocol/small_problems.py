@@ -1,5 +1,6 @@
 """Small seeded problems for every algorithm on sums, each with a check of its result that uses only numpy and scipy."""
 
+from dataclasses import replace
 from functools import partial
 
 import numpy as np
@@ -10,10 +11,14 @@ from goco_mpi import PCA
 from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.methods.preconditioned import precondition
 from goco_mpi.core.objectives import LinearLoss, WeightedRows
+from goco_mpi.core.paths.folds import SpreadFolds
+from goco_mpi.core.paths.plan import PathPlan
+from goco_mpi.core.paths.search import PathState, choose_penalty
 from goco_mpi.core.placement import uncoded
 from goco_mpi.core.problem import CustomProblem, Problem
 from goco_mpi.core.solvers import l1_solver  # noqa: F401  (a later import would keep a patched limit)
 from goco_mpi.core.solvers.solver import Start, minimize
+from goco_mpi.core.solvers.state import Watch
 from goco_mpi.core.sums import Computation
 from goco_mpi.estimators.fit_input import FitInput
 
@@ -98,6 +103,31 @@ class Linear:
             np.testing.assert_allclose(w[3], w[1], rtol=1e-5, atol=1e-9)
 
 
+class Path(Linear):
+    """The choice among three penalties on two folds. The model is checked against the one that was chosen."""
+
+    def __init__(self, kind, seed, l1_ratio, criterion="loss", **options):
+        super().__init__(kind, seed, l2=0.0, **options)
+        unit = replace(self.loss, l2=1.0, l1=1.0).objective(self.x.shape[1], True).penalty
+        self.plan = PathPlan(
+            SpreadFolds(2), unit, (l1_ratio,), 3 if l1_ratio else np.array([9.0, 3.0, 1.0]), 0.2, criterion
+        )
+
+    def computation(self, n_pieces):
+        problem = self.problem(n_pieces)
+        search = partial(choose_penalty, problem, self.plan, tolerance=self.tolerance, max_passes=1000, watch=Watch())
+        return Computation("fit", search, PathState.first(np.zeros(problem.objective.n_params)))
+
+    def numbers(self, result):
+        return *super().numbers(result[0]), result[1].table("score"), result[1].strengths
+
+    def check(self, result):
+        (strength, ratio), scores = result[1].chosen(), result[1].table("score").mean(axis=0)
+        assert strength == result[1].strengths.flat[scores.argmax()]
+        self.loss = replace(self.loss, l2=strength * (1.0 - ratio), l1=strength * ratio)
+        super().check(result[0])
+
+
 class Custom(Linear):
     """The sum of cosh(x - row), as an objective of the user's own."""
 
@@ -180,6 +210,8 @@ PROBLEMS = {
     "lasso": partial(Linear, "least_squares", l2=0.0, l1=8.0),
     "l1, softmax": partial(Linear, "softmax", l2=0.5, l1=3.0),
     "l1, orthants": partial(Linear, "logistic", l2=0.1, l1=1.0, shape=(120, 14), limits=LARGE_SETS),
+    "path of l1": partial(Path, "logistic", l1_ratio=0.9, criterion="auc"),
+    "path in slices": partial(Path, "poisson", l1_ratio=0.0, shape=(120, 40), limits=SLICED),
     "custom": partial(Custom, "least_squares"),
     "pca": partial(Components, n_columns=7),
     "pca by search": partial(Components, n_columns=40, limits=SEARCH),

@@ -208,8 +208,11 @@ class Objective(ABC):
         For a classification it is 1 or 0, and the mean of all test rows is the accuracy. For a regression the mean is
         the part of the loss that the features explain: R2 for least squares.
         """
-        rows = WeightedRows(features, targets, targets, offsets=offsets)
-        matrix, scores = rows.matrix, np.empty(len(targets))
+        return self.row_scores(params, WeightedRows(features, targets, targets, offsets=offsets))
+
+    def row_scores(self, params: Array, rows: WeightedRows) -> Array | None:
+        """Return the `scores` of rows, whose weights are not used."""
+        matrix, targets, scores = rows.matrix, rows.targets, np.empty(rows.n_rows)
 
         def score(task: slice) -> bool:
             for block in matrix.blocks(task, matrix.bytes_for_outputs(self.block_bytes, self.n_outputs)):

@@ -76,7 +76,8 @@ class ListedFolds:
 
     def __repr__(self) -> str:
         """Return a text that differs for other folds."""
-        return f"{self.n_folds} folds of checksum {checksums.of_arrays([one for both in self.splits for one in both])}"
+        lists = [numbers for both in self.splits for numbers in both]
+        return f"{self.n_folds} folds of checksum {checksums.of_arrays(lists, list(map(len, lists))):x}"
 
     @property
     def n_folds(self) -> int:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 import numpy as np
+from numpy.typing import NDArray
 
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.problem import Problem
@@ -13,8 +15,9 @@ from goco_mpi.core.vectors import Array
 
 CRITERIA = ("loss", "accuracy", "r2", "auc")
 """Minus the mean loss; for classes the accuracy; for least squares R2; for two classes the AUC."""
-N_BINS, FINEST, REACH = 1 << 15, 1e-2, 1e6
+N_BINS, FINEST, REACH = 1 << 15, 0.1, 1e4
 """For the AUC: the number of bins, and the distances from the mean output between which they grow, in deviations."""
+N_REFINED, N_PARTS = 128, 256
 WORK = 0.2
 
 
@@ -30,7 +33,7 @@ def held_out_scores(held_out: Problem, params: Array, criterion: str) -> Sums[tu
         if criterion == "r2":
             return rows.targets if rows.offsets is None else rows.targets - rows.offsets
         if criterion == "accuracy":
-            return np.asarray(objective.scores(params, rows.features, rows.targets, rows.offsets))
+            return np.asarray(objective.row_scores(params, rows))
         return outputs(rows) if criterion == "auc" else np.zeros(rows.n_rows)
 
     def first_term(piece: int) -> Array:
@@ -41,12 +44,6 @@ def held_out_scores(held_out: Problem, params: Array, criterion: str) -> Sums[tu
         rows = held_out.read(piece)
         return np.array([rows.weights @ np.square(spread(rows) - mean)])
 
-    def histograms(piece: int) -> Array:
-        rows = held_out.read(piece)
-        places = np.arcsinh((outputs(rows) - mean) / (FINEST * math.sqrt(variance))) / math.asinh(REACH / FINEST)
-        bins = np.clip(np.nan_to_num(places + 1.0) * (N_BINS // 2), 0, N_BINS - 1).astype(np.intp)
-        return np.bincount(bins + N_BINS * (rows.targets > 0.0), rows.weights, 2 * N_BINS).astype(np.float64)
-
     total = yield Sum("held-out loss", first_term, WORK)
     loss, mean = yield from agreed((total[1:] / total[0]).tolist())
     if criterion in ("loss", "accuracy"):
@@ -54,5 +51,34 @@ def held_out_scores(held_out: Problem, params: Array, criterion: str) -> Sums[tu
     variance = yield from agreed(float((yield Sum("held-out variance", squares, WORK))[0] / total[0]))
     if criterion == "r2":
         return loss, 1.0 - 2.0 * loss / variance if variance > 0.0 else math.nan
-    negative, positive = (yield Sum("held-out ranks", histograms, WORK)).reshape(2, -1)
-    return loss, float(positive @ (negative.cumsum() - 0.5 * negative) / (positive.sum() * negative.sum()))
+
+    def places(rows: WeightedRows) -> Array:
+        own = np.arcsinh((outputs(rows) - mean) / (FINEST * math.sqrt(variance))) / math.asinh(REACH / FINEST)
+        return np.asarray(np.clip(np.nan_to_num(own + 1.0) * (N_BINS // 2), 0.0, N_BINS - 0.5))
+
+    return loss, (yield from _auc(held_out, places))
+
+
+def _auc(held_out: Problem, places: Callable[[WeightedRows], Array]) -> Sums[float]:
+    """Return the AUC from a histogram of each class, and finer ones of the bins with most pairs of both classes."""
+
+    def histograms(bins_of: Callable[[Array], NDArray[np.intp]], n_bins: int) -> Sums[Array]:
+        def term(piece: int) -> Array:
+            rows = held_out.read(piece)
+            bins = bins_of(places(rows))
+            found = np.bincount((bins + n_bins * (rows.targets > 0.0))[bins >= 0], rows.weights[bins >= 0], 2 * n_bins)
+            return found.astype(np.float64)
+
+        return np.reshape((yield Sum("held-out ranks", term, WORK)), (2, n_bins))
+
+    def lead(negative: Array, positive: Array) -> float:
+        """Return the weight of the pairs in the right order minus that in the wrong one, along the last axis."""
+        return float(np.sum(positive * (2.0 * negative.cumsum(axis=-1) - negative - negative.sum(axis=-1)[..., None])))
+
+    coarse = yield from histograms(lambda own: own.astype(np.intp), N_BINS)
+    firsts = np.full(N_BINS, -N_PARTS)
+    firsts[(yield from agreed(np.argsort(coarse.prod(axis=0))[-N_REFINED:]))] = N_PARTS * np.arange(N_REFINED)
+    fine = yield from histograms(
+        lambda own: firsts[own.astype(np.intp)] + (own % 1.0 * N_PARTS).astype(np.intp), N_REFINED * N_PARTS
+    )
+    return float(0.5 + 0.5 * (lead(*coarse) + lead(*fine.reshape(2, N_REFINED, -1))) / coarse.sum(axis=1).prod())

@@ -1,0 +1,160 @@
+"""The estimators that choose their penalty, beside scikit-learn's."""
+
+import pickle
+
+import numpy as np
+import pytest
+import scipy.sparse as sp
+from sklearn import linear_model, metrics
+from sklearn.exceptions import ConvergenceWarning
+from sklearn.model_selection import GroupKFold, KFold, ShuffleSplit
+
+import goco_mpi as goco
+from goco_mpi.core.paths.folds import SpreadFolds
+
+pytestmark = pytest.mark.filterwarnings("ignore::FutureWarning", "ignore:The best")
+N_ROWS = 240
+
+
+def rows(n_classes=0, seed=0):
+    rng = np.random.default_rng(seed)
+    x = rng.standard_normal((N_ROWS, 12)) + rng.uniform(-1, 1, 12)
+    outputs = x[:, :3] @ rng.standard_normal((3, max(n_classes, 1)))
+    if n_classes:
+        return x, (outputs + 1.5 * rng.gumbel(size=outputs.shape)).argmax(axis=1)
+    return x, outputs[:, 0] + 50.0 + 2.0 * rng.standard_normal(N_ROWS)
+
+
+def weights():
+    return np.random.default_rng(5).uniform(0.2, 3.0, N_ROWS)
+
+
+def spread(n_folds, held_out=0.2):
+    masks = [SpreadFolds(n_folds, held_out).counts(fold, range(N_ROWS)) for fold in range(n_folds)]
+    return [(np.flatnonzero(train), np.flatnonzero(test)) for train, test in masks]
+
+
+@pytest.mark.parametrize(
+    ("n_classes", "options"),
+    [
+        (2, {"scoring": "neg_log_loss"}),
+        (2, {"scoring": "roc_auc", "fit_intercept": False}),
+        (2, {"scoring": "accuracy", "class_weight": {0: 1.0, 1: 3.0}, "use_legacy_attributes": False}),
+        (3, {"scoring": "neg_log_loss", "class_weight": "balanced"}),
+        (3, {"scoring": None, "use_legacy_attributes": False, "cv": ShuffleSplit(2, random_state=0)}),
+        (2, {"scoring": "neg_log_loss", "l1_ratios": [1.0, 0.3], "solver": "saga", "Cs": [3.0, 0.2]}),
+    ],
+)
+def test_logistic_scores_and_model_are_those_of_scikit_learn(n_classes, options):
+    x, y = rows(n_classes)
+    options = {"Cs": [0.3, 0.01, 5.0, 0.05], "cv": 3, "tol": 1e-9, "max_iter": 5000, "solver": "newton-cg"} | options
+    ours = goco.LogisticRegressionCV(**options).fit(x, y, weights())
+    theirs = linear_model.LogisticRegressionCV(**options).fit(x, y, weights())
+    for name in ("scores_", "coefs_paths_", "C_", "Cs_", "coef_", "intercept_"):
+        own, other = getattr(ours, name), getattr(theirs, name)
+        if isinstance(other, dict):
+            assert list(own) == list(other)
+            own, other = list(own.values()), list(other.values())
+        assert np.shape(own) == np.shape(other), name
+        np.testing.assert_allclose(own, other, atol=1e-4 if options["scoring"] == "roc_auc" else 2e-5, err_msg=name)
+    assert ours.n_iter_.shape == theirs.n_iter_.shape
+    np.testing.assert_allclose(ours.to_sklearn().predict_proba(x), theirs.predict_proba(x), atol=1e-5)
+
+
+@pytest.mark.parametrize(
+    ("name", "options"),
+    [
+        ("LassoCV", {"alphas": 12}),
+        ("LassoCV", {"alphas": 5, "positive": True, "fit_intercept": False, "eps": 0.01}),
+        ("ElasticNetCV", {"alphas": 5, "l1_ratio": [0.2, 0.9]}),
+        ("ElasticNetCV", {"alphas": [0.1, 1.0, 0.01, 0.1]}),
+    ],
+)
+@pytest.mark.parametrize("layout", [np.asarray, sp.csr_array])
+def test_paths_of_least_squares_are_those_of_scikit_learn(name, options, layout):
+    (x, y), options = rows(), options | {"cv": 3, "tol": 1e-12, "max_iter": 100_000}
+    ours = getattr(goco, name)(**options).fit(layout(x), y, weights())
+    theirs = getattr(linear_model, name)(**options).fit(x, y, weights())
+    for attribute in ("alphas_", "mse_path_", "alpha_", "coef_", "intercept_"):
+        assert np.shape(getattr(ours, attribute)) == np.shape(getattr(theirs, attribute)), attribute
+        np.testing.assert_allclose(getattr(ours, attribute), getattr(theirs, attribute), rtol=1e-7, atol=1e-7)
+    np.testing.assert_allclose(pickle.loads(pickle.dumps(ours)).to_sklearn().predict(x), theirs.predict(x), rtol=1e-7)
+
+
+@pytest.mark.parametrize("scoring", [None, "neg_mean_squared_error"])
+def test_ridge_with_groups_is_that_of_scikit_learn(scoring):
+    (x, y), groups, alphas = rows(), np.arange(N_ROWS) % 7, [300.0, 0.0, 30.0, 3.0]
+    ours = goco.RidgeCV(alphas, scoring=scoring, cv=GroupKFold(3)).fit(x, y, groups=groups)
+    theirs = linear_model.RidgeCV(alphas, scoring=scoring, cv=list(GroupKFold(3).split(x, y, groups))).fit(x, y)
+    assert ours.alpha_ == theirs.alpha_
+    assert ours.best_score_ == pytest.approx(theirs.best_score_, rel=1e-9)
+    np.testing.assert_allclose(ours.coef_, theirs.coef_, atol=1e-9)
+
+
+def test_poisson_path_with_exposure_has_deviances_of_rates():
+    (x, _), exposure = rows(), weights()
+    y = np.random.default_rng(1).poisson(exposure * np.exp(0.3 * x[:, 0])).astype(float)
+    ours = goco.PoissonRegressorCV(alphas=[1.0, 0.1, 0.01], cv=3, tol=1e-9).fit(x, y, exposure=exposure)
+    for fold, (train, test) in enumerate(KFold(3).split(x)):
+        for place, alpha in enumerate(ours.alphas_):
+            # Rates with the exposures as weights have the same sum of losses.
+            rates = linear_model.PoissonRegressor(
+                alpha=alpha / exposure[train].mean(), tol=1e-12, solver="newton-cholesky"
+            )
+            rates.fit(x[train], y[train] / exposure[train], exposure[train])
+            deviance = metrics.mean_poisson_deviance(y[test], exposure[test] * rates.predict(x[test]))
+            assert ours.deviance_path_[place, fold] == pytest.approx(deviance, rel=1e-7)
+    plain = goco.PoissonRegressor(alpha=ours.alpha_).fit(x, y, exposure=exposure)
+    assert ours.alpha_ == ours.alphas_[ours.deviance_path_.mean(axis=1).argmin()]
+    np.testing.assert_allclose(ours.predict(x, exposure=exposure), plain.predict(x, exposure=exposure), rtol=1e-7)
+
+
+@pytest.mark.parametrize("name", ["PoissonRegressor", "GammaRegressor", "TweedieRegressor"])
+@pytest.mark.parametrize("standardize", [False, True])
+def test_l1_path_begins_where_the_first_feature_enters(name, standardize):
+    (x, y), exposure = rows(), weights()
+    x, options = x * np.geomspace(0.01, 100.0, 12), {"l1_ratio": 1.0, "standardize": standardize}
+    options |= {"power": 1.5} if name == "TweedieRegressor" else {}
+    first = getattr(goco, f"{name}CV")(alphas=2, cv=2, **options).fit(x, y, exposure=exposure).alphas_[0]
+    used = [
+        getattr(goco, name)(alpha=k * first, **options).fit(x, y, exposure=exposure).coef_.any() for k in (1.01, 0.99)
+    ]
+    assert used == [False, True]
+
+
+@pytest.mark.parametrize(("alphas", "advice"), [([1e4, 1e3], "weaker"), ([10.0, 0.1], "stronger")])
+def test_best_penalty_at_the_end_gives_a_warning(alphas, advice):
+    x, y = rows()
+    with pytest.warns(ConvergenceWarning, match=f"at the end of the path.*Try {advice}"):
+        goco.RidgeCV(alphas).fit(x[:30], y[:30]) if advice == "stronger" else goco.RidgeCV(alphas).fit(x, y)
+
+
+def test_class_that_a_fold_lacks_gives_a_warning():
+    x, y = rows(2)
+    with pytest.warns(ConvergenceWarning, match="fits of the path may be inexact"):
+        goco.LogisticRegressionCV(Cs=2, cv=KFold(2)).fit(x, np.where(np.arange(N_ROWS) == 0, 2, y))
+
+
+@pytest.mark.parametrize(
+    ("model", "message"),
+    [
+        (goco.LogisticRegressionCV(Cs=[1.0, 0.0]), "Cs must have numbers that are above 0"),
+        (goco.LogisticRegressionCV(scoring="f1"), "scoring must be one of"),
+        (goco.LogisticRegressionCV(scoring="roc_auc"), "needs two classes"),
+        (goco.LogisticRegressionCV(refit=False), "refit = False"),
+        (goco.LogisticRegressionCV(penalty="elasticnet"), "l1_ratios must have"),
+        (goco.LassoCV(cv=1), "cv must be from 2"),
+        (goco.LassoCV(cv=1000), "cv cannot divide the rows"),
+        (goco.LassoCV(cv=[]), "at least one split"),
+        (goco.LassoCV(cv=[([0, 1, 2], [])]), "needs rows to train on and rows to score"),
+        (goco.LassoCV(cv=KFold(3), distributed=True), "A splitter needs all rows"),
+        (goco.LassoCV(alphas=0), "alphas must be"),
+        (goco.LassoCV(alphas=[1.0, np.inf]), "must be finite"),
+        (goco.ElasticNetCV(l1_ratio=[0.5, 2.0]), "at most 1"),
+        (goco.RidgeCV(solver="goco"), "does not go with RidgeCV"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_invalid_choice_is_refused_with_its_cause(model, message):
+    with pytest.raises(ValueError, match=message):
+        model.fit(*rows(3))
