@@ -91,9 +91,13 @@ def out_of_memory(error: MemoryError) -> RunError:
     'There is not enough memory for another 8.00 GiB.'
     """
     words = str(error).split()
-    size = f" for another {words[3]} {words[4]}" if words[:3] == ["Unable", "to", "allocate"] and words[4:] else ""
+    size = (
+        f" for another {words[3].rstrip('.')} {words[4]}"
+        if words[:3] == ["Unable", "to", "allocate"] and words[4:]
+        else ""
+    )
     return RunError(
-        f"There is not enough memory{size}. Use fewer rows, features or classes, or more nodes, or allow more memory."
+        f"There is not enough memory{size}. Use fewer rows, features, classes or shards, or give the job more memory."
     )
 
 

@@ -94,6 +94,11 @@ class ModelPass:
         given = data_keys(options.set, options.command)
         if not model.labels and model.estimator.coef_.ndim > 1:
             raise InputError(f"goco {options.command} needs a model of one target. Use load_model in Python.")
+        if (arrays := model.preparation.offset_arrays) is not None:
+            raise InputError(
+                f"goco {options.command} needs the column of the {arrays[0]}, but {str(options.run)!r} was fitted "
+                "with an array. Fit with the name of a column, or use load_model in Python."
+            )
         config = keys_of_source(options.data, **given)
         self.paths = [file.path for file in find_files(config)[1]]
         n_features, keys = model.estimator.coef_.shape[-1], getattr(options, "key", ())

@@ -188,6 +188,11 @@ class RowObjective(LocalObjective):
         """Return one shard's part of the loss, and write its gradient into ``out``."""
         return self.objective.loss_and_gradient(params, self.rows_of(shard), out)
 
+    def test_scores(self, params: Array) -> tuple[float, float] | None:
+        """See `LocalObjective`."""
+        final = params if self.preparation is None else self.preparation.final_params(params)
+        return None if self.test is None else self.objective.score_sums(final, self.test)
+
 
 class ModelObjective(RowObjective):
     """Local objective of a built-in model whose shards are in one array, for one pass over all of them.
@@ -340,10 +345,6 @@ class ModelObjective(RowObjective):
         """Return the coded objective's Hessian at ``params`` times ``direction``."""
         self._need(range(self.n_shards))
         return self.objective.hessian_product(params, self.coded, direction)
-
-    def test_scores(self, params: Array) -> tuple[float, float] | None:
-        """Return the weighted sum of the scores of this worker's test samples, and their weight."""
-        return self.objective.score_sums(params, self.test)
 
 
 def problem_of_shards(

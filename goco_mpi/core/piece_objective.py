@@ -78,7 +78,3 @@ class PieceObjective(RowObjective):
             loss += self.term(params, place, part)
             gradient += part
         return loss, gradient
-
-    def test_scores(self, params: Array) -> tuple[float, float] | None:
-        """See `LocalObjective`."""
-        return None if self.test is None else self.objective.score_sums(params, self.test)

@@ -78,7 +78,8 @@ class Quantiles:
             step = below[-1] / self._n_kept
             own[:] = step * np.diff(np.rint(below / step), prepend=0.0)
             self._moved[number] += 0.5 * step
-        return Points(*(column[weights > 0.0] for column in points))  # type: ignore[arg-type]
+        kept = weights > 0.0
+        return Points(points.classes[kept], points.scores[kept], weights[kept])
 
 
 class Ranking:
@@ -116,5 +117,5 @@ class Ranking:
         >>> summary.ranking().auc_of_two()
         0.875
         """
-        _, scores, weights = (column[: self._ends[0]] for column in self.points)
+        scores, weights = self.points.scores[: self._ends[0]], self.points.weights[: self._ends[0]]
         return float(np.average(self.above(np.ones(1, np.intp), scores), weights=weights))

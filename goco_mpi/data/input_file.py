@@ -127,7 +127,7 @@ def as_input_error(subject: str, *passed: type[Exception]) -> Iterator[None]:
 
     For libraries that parse files: damaged bytes can make them raise exceptions of any type.
     """
-    passed += (InputError,)
+    passed += (InputError, MemoryError)
     try:
         yield
     except passed:

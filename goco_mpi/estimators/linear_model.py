@@ -33,6 +33,7 @@ from goco_mpi.estimators.fit_progress import FitProgress
 from goco_mpi.estimators.linear_solver import TargetFit, solve
 from goco_mpi.estimators.row_offsets import NO_OFFSETS, RowOffsets, take_roles
 from goco_mpi.estimators.table_input import with_encoding
+from goco_mpi.record import memory
 
 TOLERANCE = 1e-9
 MAX_ITERATIONS = 1000
@@ -111,6 +112,9 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
 
     def _fit(self, data: FitInput, losses: Sequence[LinearLoss], **options: Any) -> list[TargetFit]:
         """Fit the model to the rows, with one loss for each target, and set its attributes."""
+        n_classes = losses[0].n_classes or 0
+        n_outputs = n_classes if n_classes > 2 else len(losses)
+        memory.check_model(data.first.features.shape[1], n_outputs, memory.VECTORS_OF_FIT, data.sums.gather)
         if data.offsets and (error := offset_error(losses[0].objective(1, False), "exposure" in data.offsets)):
             raise ArgumentError(error)
         if self.standardize or data.standardize:

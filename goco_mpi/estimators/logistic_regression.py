@@ -13,14 +13,16 @@ from scipy import special
 from sklearn.base import ClassifierMixin
 from sklearn.metrics import accuracy_score
 from sklearn.utils import compute_class_weight
+from sklearn.utils.extmath import safe_sparse_dot
 from sklearn.utils.validation import check_is_fitted
 
 from goco_mpi.core import vectors
 from goco_mpi.core.objectives import LinearLoss, Logistic, Softmax
+from goco_mpi.core.objectives.passes import MAX_OUTPUTS, MIN_GROUP
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import check_positive, checked_ratio
-from goco_mpi.estimators.fit_input import FitInput, fit_input
+from goco_mpi.estimators.fit_input import FitInput, fit_input, new_features
 from goco_mpi.estimators.linear_model import LinearModel
 from goco_mpi.estimators.row_offsets import RowOffsets
 
@@ -168,10 +170,23 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
 
     def predict(self, X: Any, *, offset: Any = None) -> NDArray[Any]:  # noqa: N803
         """Return the most probable class of each sample."""
-        outputs = self._decisions(X, offset)
-        numbers = (outputs > 0).astype(np.intp) if outputs.ndim == 1 else outputs.argmax(axis=1)
+        has_own_outputs = type(self).decision_function is LogisticRegression.decision_function
+        if len(getattr(self, "classes_", ())) > MIN_GROUP and offset is None and has_own_outputs:
+            numbers = self._most_probable(new_features(self, X))
+        else:
+            outputs = self._decisions(X, offset)
+            numbers = (outputs > 0).astype(np.intp) if outputs.ndim == 1 else outputs.argmax(axis=1)
         found: NDArray[Any] = self.classes_[numbers]
         return found
+
+    def _most_probable(self, features: Any) -> NDArray[np.intp]:
+        """Return the number of each row's class, without an array of all rows times classes."""
+        numbers, length = np.empty(features.shape[0], np.intp), max(1, MAX_OUTPUTS // len(self.classes_))
+        table = self.coef_.T if sp.issparse(self.coef_) else np.ascontiguousarray(self.coef_.T)
+        for start in range(0, len(numbers), length):
+            outputs = safe_sparse_dot(features[start : start + length], table, dense_output=True)
+            numbers[start : start + length] = (outputs + self.intercept_).argmax(axis=1)
+        return numbers
 
     def predict_proba(self, X: Any, *, offset: Any = None) -> Array:  # noqa: N803
         """Return the probability of each class, shape (n_samples, n_classes)."""

@@ -14,6 +14,7 @@ from scipy import special
 
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core import objectives
+from goco_mpi.core.objectives.passes import MAX_OUTPUTS
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.errors import InputError
 from goco_mpi.estimators.generalized_linear import regressor_for
@@ -25,9 +26,6 @@ from goco_mpi.record import fit_directory
 from goco_mpi.record.run_directory import PREPARATION, read_params, read_run
 
 Model = LogisticRegression | LinearRegressor
-
-MAX_OUTPUTS = 1 << 21
-"""Rows times classes that a model computes at a time."""
 
 
 def load_model(run: str | Path) -> Model:
@@ -51,7 +49,8 @@ def load_model(run: str | Path) -> Model:
     InputError
         If there is no run directory, or no built-in model in it.
     """
-    return read_model(Path(run)).estimator
+    model: Model = read_model(Path(run)).estimator
+    return model
 
 
 @dataclasses.dataclass(frozen=True, eq=False)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from goco_mpi.errors import InputError
+from goco_mpi.errors import ArgumentError
 from goco_mpi.record import cgroups
 
 VECTORS_OF_RUN, VECTORS_OF_FIT = 8, 4
@@ -57,14 +57,14 @@ def process_bytes() -> int:
 
 
 def check_model(n_features: int, n_outputs: int, n_vectors: int, gather: Callable[[Any], list[Any]]) -> None:
-    """Raise an InputError on all ranks if one has no memory for so many copies of a model. Collective."""
+    """Raise an `ArgumentError` on all ranks if one has no memory for so many copies of a model. Collective."""
     if n_features * n_outputs < MIN_CHECKED_PARAMS:
         return
     needed, available = 8 * n_vectors * n_features * n_outputs, min(gather(process_bytes()))
     if needed > available:
         outputs = f"{n_outputs} classes and " * (n_outputs > 1)
-        raise InputError(
+        raise ArgumentError(
             f"A model of {outputs}{n_features} features needs at least {needed / 2**30:.3g} GiB of memory on each "
-            f"rank. Got {available / 2**30:.3g} GiB here. Use fewer features{' or classes' * (n_outputs > 1)}, or "
-            "allow more memory."
+            f"rank. Got {available / 2**30:.3g} GiB here. Use fewer features{' or classes' * (n_outputs > 1)}, or give "
+            "the job more memory."
         )

@@ -101,7 +101,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
 
     status, message = STATUS[outcome.stopped_by]
     has_tolerance = config.method.tolerance is not None
-    if (outcome.warning and (has_tolerance or outcome.converged is None)) or outcome.stopped_by == "no_progress":
+    if (outcome.warning and (has_tolerance or outcome.converged is not False)) or outcome.stopped_by == "no_progress":
         message += f" {outcome.warning or 'Compare the gradient with the loss.'}"
     has_goal = has_tolerance or config.stop.target_loss is not None or config.stop.gradient_norm is not None
     reached = outcome.stopped_by in ("target_loss", "gradient_norm", "callback", "tolerance")

@@ -151,7 +151,6 @@ def write_run(
     resumed = outcome.resumed_from
     result = {
         **{name: history[-1][name] for name in ("loss", "suboptimality", "consensus_distance", "test_score")},
-        "test_baseline": None if history[-1]["test_score"] is None else outcome.test_baseline,
         "loss_start": loss_start,
         "loss_optimum": outcome.loss_optimum,
         "rounds": [row["rounds"] for row in outcome.ranks],
@@ -166,6 +165,8 @@ def write_run(
         lowest = result["loss"] - outcome.remaining_error
         estimate = metrics.suboptimality(result["loss"], loss_start, lowest)
         result |= {"estimated_suboptimality": estimate, "converged": outcome.converged}
+    if outcome.test_baseline is not None:
+        result["test_baseline"] = outcome.test_baseline
     if outcome.warning:
         result["warning"] = outcome.warning
     if outcome.mixed_ranks:

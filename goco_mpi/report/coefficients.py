@@ -11,6 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.errors import InputError, shell_word
+from goco_mpi.record.fit_directory import is_fit
 from goco_mpi.record.run_directory import PREPARATION
 from goco_mpi.report.console import print_table
 
@@ -125,7 +126,7 @@ class Coefficients:
 
     def _references(self) -> list[str]:
         """Return what the coefficients of categories are relative to."""
-        based = self.columns[np.isin(self.names, np.array(self.bases, object))] if self.bases else []
+        based = [column for base in self.bases for column in self.columns[self.names == base]]
         notes = [f"The other categories of their columns are relative to {', '.join(map(_printable, self.bases))}."]
         notes *= bool(self.bases)
         if set(self.columns[self.is_category]) - set(based):
@@ -159,9 +160,15 @@ def read(directory: Path) -> Coefficients:
     from goco_mpi.estimators.trained_model import read_model
 
     trained = read_model(directory)
-    model, prepared, first = trained.estimator, trained.preparation, int(trained.has_intercept)
+    model, prepared = trained.estimator, trained.preparation
+    first = int(trained.has_intercept or np.any(model.intercept_))  # a shift of the features may give it one
     table = np.vstack([np.atleast_1d(model.intercept_)] * first + [np.atleast_2d(model.coef_).T])
     n_features, notes = len(table) - first, [_meaning(trained.labels, trained.loss.has_log_link)]
+    if first and (roles := getattr(model, "offsets_", {})):
+        neutral = (f"the {role} {int(role == 'exposure')}" for role in roles)
+        notes.append(f"The intercept is that of a row with {' and '.join(neutral)}.")
+    if prepared.warning is not None and not is_fit(directory):  # the report of a fit begins with it
+        notes.append(str(prepared.warning))
     if hasattr(model, "encoding_"):
         names, (columns, values, n_numbers) = model.encoding_.feature_names(), _origins(model.encoding_)
         if any(column.kind in ("date", "duration") for column in model.encoding_.numeric):
@@ -185,7 +192,7 @@ def read(directory: Path) -> Coefficients:
         values=np.array([""] * first + values, object),
         outputs=outputs if table.shape[1] > 1 else [],
         output_title="class" if trained.labels else "target",
-        has_intercept=trained.has_intercept,
+        has_intercept=bool(first),
         is_category=np.arange(len(table)) >= first + n_numbers,
         deviations=None if prepared.scale is None else np.append(np.ones(first), prepared.scale),
         notes=notes,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -27,6 +28,7 @@ from goco_mpi.core.problem import Problem
 from goco_mpi.core.remaining_error import LossChecks, lowest_loss
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.sums import computed_alone
+from goco_mpi.data.named_warnings import explained
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
@@ -123,7 +125,8 @@ class Simulation:
     def evaluate(self, stacked_params: Array) -> dict[str, float | None]:
         """Return loss, consensus distance and test score of parameters of shape (n_workers, n_params)."""
         problem, mean = self.problem, stacked_params.mean(axis=0)
-        scores, weight = problem.objective.score_sums(mean, problem.test) or (0.0, 0.0)
+        final = problem.preparation.final_params(mean)
+        scores, weight = problem.objective.score_sums(final, problem.test) or (0.0, 0.0)
         return {
             "loss": problem.objective.loss(mean, self._pooled),
             "consensus_distance": metrics.consensus_distance(stacked_params),
@@ -138,7 +141,11 @@ class Simulation:
         return self._checks.has_settled(round_, *losses)
 
     def judged(self, outcome: Outcome) -> Outcome:
-        """Return the outcome of gossip with an estimate of its remaining error."""
+        """Return the outcome with the warnings about its data, and for gossip an estimate of its remaining error."""
+        outcome = self._with_remaining_error(outcome)
+        return replace(outcome, warning=explained(outcome.warning, outcome.preparation))
+
+    def _with_remaining_error(self, outcome: Outcome) -> Outcome:
         if self.layout.method.exchange != "gossip":
             return outcome
         problem = Problem(self.problem.objective, lambda _: self._pooled, 1, self.config.data.intercept)

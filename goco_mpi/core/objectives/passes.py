@@ -162,7 +162,8 @@ class GradientPass:
             self._loss += groups.add_gradient(group, out)
 
         yield from groups.measuring()
-        yield from ([partial(add, group)] for group in groups.groups)
+        for group in groups.groups:
+            yield [partial(add, group)]
 
     def _of_all_classes(self, tiles: Tiles, table: Array, out: Array, in_steps: bool) -> Iterator[Wave]:
         matrix, n_outputs = self._rows.matrix, self._objective.n_outputs

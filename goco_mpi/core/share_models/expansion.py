@@ -27,6 +27,8 @@ from goco_mpi.core.vectors import Array
 KEEP = 0.25
 PART_BYTES, PART_PER_HESSIAN = 4 << 20, 8
 """Size of the rows that a thread takes between two looks for messages; at least so many times the size of H."""
+MAX_CURVATURES = 1 << 24
+"""Rows of a part times pairs of classes."""
 LEAP = 1.0
 """Rise of the loss of a classified row from which its curvature is taken half way back."""
 FAR = 1e200
@@ -67,11 +69,12 @@ class _Terms(NamedTuple):
 
 def first_expansion(objective: Objective, shards: Sequence[WeightedRows], has_intercept: bool) -> Steps[Expansion]:
     """Return the rows of a share in parts, expanded at the outputs that their targets suggest."""
-    n_columns = objective.n_features
-    part_bytes = max(PART_BYTES, PART_PER_HESSIAN * 4 * len(class_pairs(objective.n_outputs)) * n_columns**2)
+    n_columns, n_pairs = objective.n_features, len(class_pairs(objective.n_outputs))
+    part_bytes = max(PART_BYTES, PART_PER_HESSIAN * 4 * n_pairs * n_columns**2)
     parts = []
     for rows in shards:
-        length = math.ceil(rows.n_rows / max(math.ceil(nbytes(rows.features) / part_bytes), 1))
+        n_parts = max(nbytes(rows.features) / part_bytes, rows.n_rows * n_pairs / MAX_CURVATURES)
+        length = math.ceil(rows.n_rows / max(math.ceil(n_parts), 1))
         parts += [rows.part(slice(start, start + length)) for start in range(0, rows.n_rows, max(length, 1))]
     parts = [rows for rows in parts if rows.weights.any()]
     shift = (yield from _shift(parts, n_columns)) if has_intercept and parts else np.zeros(n_columns)

@@ -104,4 +104,5 @@ def gradient_dissimilarity(session: Session, local: ModelObjective, n_shards: in
 def _part(local: LocalObjective, mean: Array, deviation: Array, loss: float) -> tuple[float, float, float, float]:
     """Return this rank's part of the loss, its squared distance, and the sum and weight of its test scores."""
     loss = local.loss(mean) if np.isnan(loss) else loss
-    return (loss, float(deviation @ deviation), *(local.test_scores(mean) or (0.0, 0)))
+    scores, weight = local.test_scores(mean) or (0.0, 0.0)
+    return loss, float(deviation @ deviation), scores, weight

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -136,7 +137,12 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     )
     from goco_mpi.record.convergence import judged  # the other ranks do not need it
 
-    return judged(config, outcome, error)
+    outcome = judged(config, outcome, error)
+    if outcome.preparation is None or (outcome.warning is None and outcome.preparation.warning is None):
+        return outcome
+    from goco_mpi.data.named_warnings import explained
+
+    return replace(outcome, warning=explained(outcome.warning, outcome.preparation))
 
 
 def _remaining_error(session: Session, run: Run, best: _End, loss: float) -> float | None:
