@@ -16,9 +16,9 @@ from sklearn.pipeline import Pipeline, make_pipeline
 from sklearn.preprocessing import FunctionTransformer, OneHotEncoder
 
 from goco_mpi.data.tables import cells
-from goco_mpi.data.tables.arrays import texts
 from goco_mpi.data.tables.columns import Column
 from goco_mpi.data.tables.encoding import Encoding, other_spellings
+from goco_mpi.data.tables.table_rows import marked_days, marked_numbers
 from goco_mpi.errors import InputError
 
 try:
@@ -27,6 +27,7 @@ except ImportError:
     raise InputError("to_sklearn needs pandas for a model that encodes columns: pip install pandas.") from None
 
 Steps = list[Callable[[Any], Any]]
+CENTURY_DAYS = 36525
 
 
 def pipeline(encoding: Encoding, model: Any) -> Pipeline:
@@ -70,15 +71,21 @@ def _cleaned(marks: tuple[str, ...]) -> Steps:
 
 
 def _to_words(column: Column, encoding: Encoding) -> Steps:
-    steps = [*_cleaned(cells.NO_WORD + encoding.missing), *_on_text("normalize", "NFC")]
+    steps = [*_cleaned(encoding.plan.word_marks(column)), *_on_text("normalize", "NFC")]
     steps += _on_text("replace", cells.WHOLE_WITH_POINT, r"\1", regex=True)
+    if column.n_digits > 0:
+        for length in range(1, column.n_digits):
+            steps += _on_text(
+                "replace", rf"^([0-9]{{{length}}})$", "0" * (column.n_digits - length) + r"\1", regex=True
+            )
     if spellings := other_spellings(column):
         steps.append(methodcaller("replace", spellings))
     return [*steps, methodcaller("to_numpy", object)]
 
 
 def _to_numbers(column: Column, encoding: Encoding) -> Steps:
-    marks, days = cells.NO_NUMBER + encoding.missing, methodcaller("div", pd.Timedelta(days=1))
+    further = encoding.missing + column.missing
+    marks, days = cells.NO_NUMBER + further, methodcaller("div", pd.Timedelta(days=1))
     steps: Steps
     gaps = methodcaller("replace", _pattern(marks), np.nan, regex=True)
     if column.kind == "date":
@@ -89,14 +96,17 @@ def _to_numbers(column: Column, encoding: Encoding) -> Steps:
             methodcaller("sub", pd.Timestamp(0, unit="s", tz="UTC")),
             days,
         ]
+        if column.first_year != cells.FIRST_YEAR:  # pandas has its own century
+            first = (pd.Timestamp(column.first_year, 1, 1) - pd.Timestamp(0)).days
+            steps += [methodcaller("sub", first), methodcaller("mod", CENTURY_DAYS), methodcaller("add", first)]
+        for start, stop in marked_days(column, further):
+            steps += [methodcaller("mask", methodcaller("between", start, stop))]
     elif column.kind == "duration":
         steps = [pd.to_timedelta, days]
     elif column.kind == "boolean":
         steps = [*_cleaned(marks), *_on_text("lower"), methodcaller("replace", {"true": "1", "false": "0", "": None})]
     else:
         steps = [gaps, pd.to_numeric]
-        if encoding.missing:
-            steps.append(
-                methodcaller("replace", cells.read_numbers(texts(encoding.missing), encoding.decimal).tolist(), np.nan)
-            )
+        if further:
+            steps.append(methodcaller("mask", methodcaller("isin", marked_numbers(further, encoding.decimal).tolist())))
     return [*steps, methodcaller("astype", "Float64"), methodcaller("to_numpy", np.float64, na_value=np.nan)]
