@@ -20,7 +20,13 @@ MODELS = {
     "least_squares": "the target is a number",
     "logistic": "the target is one of two classes",
     "softmax": "the target is one of several classes",
+    "poisson": "the target is a count",
+    "gamma": "the target is an amount above 0",
+    "tweedie": "the target is an amount that may be 0",
 }
+PENALTY_OF_CLASSES = "# l2 = 0.001  # the L2 penalty; default: 1 / training rows, which is C = 1 in scikit-learn"
+PENALTY_OF_NUMBERS = "l2 = 0.0  # no L2 penalty, unlike alpha = 1 in scikit-learn's Ridge and PoissonRegressor"
+EXPOSURE = '# exposure = "COLUMN"  # if the counts are of different times or sizes, such as the years of a policy'
 REASONS = {
     "target": "to predict, from the other columns",
     "ignore": "no features, such as identifiers of rows",
@@ -117,9 +123,11 @@ def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> I
     if method.get("kind", "lbfgs") not in EXACT and "preconditioned" not in method:
         chosen["standardize"] = given.get("standardize", True)
     yield from _keys(chosen | given | chosen)
+    if found.model == "poisson" and found.encoding and not found.encoding.has_offsets:
+        yield EXPOSURE
     yield from ("", "[model]")
     yield f'kind = "{found.model}"' + (f"  # {MODELS[found.model]}" if found.model in MODELS else "")
-    yield "# l2 = 0.001  # strength of the regularisation; default: as in scikit-learn"
+    yield PENALTY_OF_NUMBERS if is_regression(found.model) else PENALTY_OF_CLASSES
     yield from ("", "[method]", *_keys(method)) if method else ()
     yield from ("", "[checkpoint]", "every = 10  # rounds; after a failure continue with goco run --resume")
 

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig, replace
 from goco_mpi.core.objectives import LeastSquares, Logistic, Softmax
+from goco_mpi.core.objectives.tweedie import Poisson, Tweedie
 from goco_mpi.data.parsed_source import ParsedSource
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.readers.formats import TABLES, find_files
@@ -24,6 +25,10 @@ TARGETS = ("target", "label", "class", "y", "outcome")
 """Names of columns that are taken for the target, in this order; otherwise the last column."""
 CLASS_NAME = re.compile(r"label|class|categor|type|kind|digit|species|group|cluster|code", re.IGNORECASE)
 QUANTITY_NAME = re.compile(r"(\b|_)(age|counts?|n|num|number|price|amount|years?|days|visits)(\b|_)", re.IGNORECASE)
+COUNT_NAME = re.compile(
+    r"(\b|_)(counts?|cnt|n|nb|num|claims|claimnb|visits|events|cases|deaths|accidents|defects|clicks|calls)(\b|_)",
+    re.IGNORECASE,
+)
 FEW_CLASSES, MANY_CLASSES = 10, 100
 """Whole numbers are taken for classes up to the first count, and up to the second if the name suggests no quantity."""
 SAMPLED_ROWS = 100_000
@@ -121,12 +126,9 @@ def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
             may_be = may_be and bool((values == np.round(values)).all())
             labels = tuple(spellings.get(value, f"{value:.0f}") for value in values.tolist()) if may_be else ()
             are_classes = may_be and _are_classes(values, samples.n_samples, config.target if encoding else None)
-            if model is None and len(labels) > 2 and (are_classes or len(labels) <= MANY_CLASSES) and files:
-                taken, other = ("classes", LeastSquares.name) if are_classes else ("a quantity", Softmax.name)
-                doubts.append(
-                    f"the target has {len(labels)} different whole numbers, which are taken as {taken}. "
-                    f"Or add --model {other}."
-                )
+            if model is None and files:
+                model, doubt = _model_of_numbers(values, len(labels), are_classes, config, encoding)
+                doubts += [doubt] * bool(doubt)
         if len(labels) == 1:
             doubts.append(
                 f"the target is {labels[0]!r} in all rows that were read. For another one, add --target NAME."
@@ -157,6 +159,29 @@ def _are_classes(values: NDArray[Any], n_rows: int, name: str | None) -> bool:
     is_numbering = values[0] in (0, 1) and values[-1] - values[0] == len(values) - 1
     is_neutral = name is None or name.lower() in TARGETS or name.startswith("column_")
     return len(values) <= (MANY_CLASSES if is_numbering and is_neutral else FEW_CLASSES)
+
+
+def _model_of_numbers(
+    values: NDArray[Any], n_labels: int, are_classes: bool, config: DataConfig, encoding: Encoding | None
+) -> tuple[str | None, str]:
+    """Return the model for targets that are counts or have an exposure, and the doubt about whole numbers, if any."""
+    name = "" if encoding is None else config.target or ""
+    may_count = values[0] >= 0 and bool((values == np.round(values)).all())
+    if encoding is not None and encoding.exposure is not None:
+        return Poisson.name if may_count else Tweedie.name, ""
+    if may_count and len(values) > 2 and COUNT_NAME.search(name) and not CLASS_NAME.search(name):
+        return Poisson.name, f"the target {name!r} is taken as counts. Or add --model {LeastSquares.name}."
+    offer = f" For counts, add --model {Poisson.name}" + ", and perhaps --set data.exposure=COLUMN" * bool(encoding)
+    offer = f"{offer}." if may_count else ""
+    if n_labels > 2 and (are_classes or n_labels <= MANY_CLASSES):
+        taken, other = ("classes", LeastSquares.name) if are_classes else ("a quantity", Softmax.name)
+        return None, (
+            f"the target has {n_labels} different whole numbers, which are taken as {taken}. Or add --model {other}."
+            + offer
+        )
+    if may_count and not are_classes and values[0] == 0:
+        return None, f"the target has whole numbers from 0 on, which are taken as a quantity.{offer}"
+    return None, ""
 
 
 def _coded_numbers(encoding: Encoding, config: DataConfig) -> list[str]:
