@@ -31,6 +31,8 @@ class Preparation:
         Names the values whose rows have no events, or lack a class, if the penalty is too weak for them.
     category_counts, category_starts : ndarray or None
         If such a value is a category: the arguments of `goco_mpi.core.without_events.with_usual_values`.
+    first_intercept : ndarray of shape (), or None
+        With offsets, for methods that only take gradient steps. Their step size follows from the curvature there.
     """
 
     labels: NDArray[Any] | None = None
@@ -43,6 +45,13 @@ class Preparation:
     warning: NDArray[np.str_] | None = None
     category_counts: NDArray[np.float64] | None = None
     category_starts: NDArray[np.int64] | None = None
+    first_intercept: NDArray[np.float64] | None = None
+
+    def first_params(self, n_params: int) -> NDArray[np.float64]:
+        """Return the parameters at which a run begins."""
+        params = np.zeros(n_params)
+        params[-1] = 0.0 if self.first_intercept is None else self.first_intercept
+        return params
 
     def final_table(self, table: NDArray[np.float64], intercept: bool) -> NDArray[np.float64]:
         """Return the model for a solver's parameters, which have a column per output and perhaps an ``intercept``.

@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import objectives
+from goco_mpi.core.methods import method_class
 from goco_mpi.core.objectives import Objective, WeightedRows
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.data import labels, standardize
@@ -113,7 +114,8 @@ class Samples:
             first_feature=np.array(source.first_feature),
             encoding=source.stored_encoding,
         )
-        prepared = self.with_lacking_outcomes(prepared, train, owned, group)
+        prepared = self._with_lacking_outcomes(prepared, train, owned, group)
+        prepared = replace(prepared, first_intercept=self._first_intercept(train, owned, group))
         if not self.config.data.standardize:
             return prepared
         of_all = len(self.split.shards), self.split.n_train, group
@@ -127,7 +129,20 @@ class Samples:
             standardize.apply(scaling, features)
         return replace(prepared, shift=scaling.shift, scale=scaling.scale)
 
-    def with_lacking_outcomes(
+    def _first_intercept(self, train: WeightedRows, owned: Mapping[int, Rows], group: ReaderGroup) -> Array | None:
+        """Return the best one for the offsets alone, unless the method finds it itself. Collective."""
+        options = self.config.method
+        if train.offsets is None or not self.config.data.intercept:
+            return None
+        if options.preconditioned or method_class(options.kind).has_standby_holders:
+            return None
+        from goco_mpi.core.objectives.offsets import best_intercept
+
+        weights = train.weights * _is_owned(train.n_rows, owned)
+        found = best_intercept(self.objective, train.targets, weights, train.offsets, lambda x: sum(group.gather(x)))
+        return np.array(float(f"{found:.9g}"))  # the same for any number of ranks
+
+    def _with_lacking_outcomes(
         self, prepared: Preparation, train: WeightedRows, owned: Mapping[int, Rows], group: ReaderGroup
     ) -> Preparation:
         """Return the preparation for values without events, if the penalty is too weak for them. Collective."""
@@ -141,14 +156,18 @@ class Samples:
             return prepared
         from goco_mpi.data.lacking_outcomes import examined
 
-        is_owned = np.zeros(train.n_rows)
-        for rows in owned.values():
-            is_owned[rows] = 1.0
-        counts = value_counts(objective, replace(train, weights=is_owned), self.source.n_features)
+        counts = value_counts(objective, replace(train, weights=_is_owned(train.n_rows, owned)), self.source.n_features)
         places, total = np.flatnonzero(counts), np.zeros(counts.size)
         for others, values in group.gather((places, counts.reshape(-1)[places])):
             total[others] += values
         return examined(prepared, total.reshape(counts.shape), self.config.data.intercept)
+
+
+def _is_owned(n_rows: int, owned: Mapping[int, Rows]) -> Array:
+    found = np.zeros(n_rows)
+    for rows in owned.values():
+        found[rows] = 1.0
+    return found
 
 
 def _selected(values: Array, parts: Sequence[Rows]) -> Array:

@@ -77,6 +77,7 @@ class Simulation:
         self.layout = lay_out(config, n_workers)
         self.config = config = self.layout.config
         self.problem = load_problem(config)
+        self.start = self.problem.preparation.first_params(self.problem.objective.n_params)
         self._synchronous = self.layout.method.exchange == "allreduce"
         self._sent_bytes: list[int] = []  # in each round of a method whose messages have different sizes
         self.end_reason: str | None = None
@@ -91,9 +92,7 @@ class Simulation:
             self.method, self.step_size = sums.method, sums.schedule
 
     def _curvature(self) -> float:
-        objective = self.problem.objective
-        start = np.zeros(objective.n_params)
-
+        objective, start = self.problem.objective, self.start
         if self.layout.method.exchange != "gossip":
             decoded = [self.layout.decoded(worker, local) for worker, local in enumerate(self.local_objectives)]
 
@@ -101,7 +100,7 @@ class Simulation:
                 return np.asarray(np.mean([local.hessian_product(start, v) for local in decoded], axis=0))
 
             return synchronous_curvature(self.config, mean, objective.n_params, objective.quadratic)
-        return float(StackedGradients(self.local_objectives).curvatures().max())
+        return float(StackedGradients(self.local_objectives).curvatures(at=start).max())
 
     def _weigh(self, worker: int, completion_rates: Array, own: float) -> Array:
         """Return (N/M) a_ik of a worker's shards for these completion rates, and its ``own`` rate over its rounds."""
@@ -201,7 +200,7 @@ class Simulation:
 
     def run_method(self, observe: Observe, count: Count = lambda n_shard_gradients: None) -> Array:
         """Simulate the rounds with the method itself, one worker after the other. It is slower, and works for all."""
-        start = np.zeros(self.problem.objective.n_params)
+        start = self.start.copy()
         if self.layout.method.exchange == "standby":
             stacked_params, self.end_reason = simulate_sums(
                 self.layout.method, self.contexts, self.config.rounds, start, observe, count, self._sent_bytes.append
@@ -228,7 +227,7 @@ class Simulation:
     def _matrix_form(self) -> StackedMethod | None:
         """Return the matrix form of the method, ready for round 0; None if it has no such form."""
         options = self.config.method
-        if matrix_form(options.kind) is None or options.preconditioned or options.average:
+        if matrix_form(options.kind) is None or options.preconditioned or options.average or self.start.any():
             return None
         matrix, stragglers = self.layout.mixing_matrix, self.layout.stragglers.scripted()
         method = stacked_method(self.local_objectives, matrix, stragglers, options)
@@ -293,5 +292,6 @@ def simulate_experiment(
         preparation=simulation.problem.preparation,
         test_baseline=simulation.problem.objective.test_baseline,
         warning=simulation.warning,
+        first_params=simulation.start if simulation.start.any() else None,
     )
     return simulation.judged(outcome)

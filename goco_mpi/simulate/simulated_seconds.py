@@ -113,7 +113,9 @@ def simulate_in_time(
     set_up_s = 0.0 if sums is None else sums.seconds(stragglers, cost)
 
     def row(round_: int, now: float, stacked_params: Array, spent: CumulativeCost) -> dict[str, Any]:
-        wall_s, params = (set_up_s + now, stacked_params) if round_ else (now, np.zeros_like(stacked_params))
+        wall_s, params = (
+            (set_up_s + now, stacked_params) if round_ else (now, np.tile(simulation.start, (len(stacked_params), 1)))
+        )
         return {"round": round_, "wall_s": wall_s, **simulation.evaluate(params), **spent._asdict()}
 
     def observe(round_: int, now: float, stacked_params: Array, spent: CumulativeCost) -> bool:
@@ -154,13 +156,14 @@ def simulate_in_time(
         preparation=simulation.problem.preparation,
         test_baseline=simulation.problem.objective.test_baseline,
         warning=run.warning,
+        first_params=simulation.start if simulation.start.any() else None,
     )
     return TimedOutcome(simulation.judged(outcome) if judged else outcome, run.n_events)
 
 
 def _run(simulation: Simulation, stragglers: StragglerModel, cost: CostModel, observe: Observe) -> TimedRun:
     config, method = simulation.config, simulation.method
-    start, every = np.zeros(simulation.problem.objective.n_params), config.record.every
+    start, every = simulation.start.copy(), config.record.every
     network = Network(
         method,
         simulation.contexts,

@@ -7,13 +7,13 @@ import dataclasses
 import time
 from pathlib import Path
 
-import numpy as np
 from mpi4py import MPI
 
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
+from goco_mpi.core.preparation import Preparation
 from goco_mpi.mpi.run import evaluate, late_loading
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
@@ -67,12 +67,14 @@ def train_experiment(
             assert isinstance(local, ModelObjective)  # only exact sums read shards later
             dissimilarity = evaluate.gradient_dissimilarity(session, local, layout.placement.n_shards)
         warm = None if warm_start is None else resume.warm_start(session, warm_start, local.n_params)
-        start = np.zeros(local.n_params) if warm is None else warm
+        start = (local.preparation or Preparation()).first_params(local.n_params) if warm is None else warm
         outcome = minimize_problem(session, RankInput(layout, local, start, loading), control)
     if outcome is None:
         return None
     data = None if point is None else point.data
-    return dataclasses.replace(outcome, first_params=warm, gradient_dissimilarity=dissimilarity, data=data)
+    return dataclasses.replace(
+        outcome, first_params=start if start.any() else warm, gradient_dissimilarity=dissimilarity, data=data
+    )
 
 
 def check_data(session: Session, config: RunConfig, point: ResumePoint) -> None:

@@ -127,23 +127,23 @@ class StackedGradients:
                     terms = (local.gradient(x[i], int(k)) for k in np.flatnonzero(parts[held]))
                     out[i] = sum(terms, start=np.zeros_like(x[i]))
 
-    def curvatures(self, iterations: int = 50) -> Array:
-        """Return the largest eigenvalue of every worker's Hessian at zero, shape (n_workers,).
+    def curvatures(self, iterations: int = 50, at: Array | None = None) -> Array:
+        """Return the largest eigenvalue of every worker's Hessian ``at`` a point or zero, shape (n_workers,).
 
         By power iteration, with the same results as `goco_mpi.core.objectives.curvature` for each worker.
         """
         n_params = self._local_objectives[0].n_params
-        values = np.zeros(len(self._local_objectives))
+        values, at = np.zeros(len(self._local_objectives)), np.zeros(n_params) if at is None else at
         start = stream(0, Purpose.CURVATURE).standard_normal(n_params)
         for stack in self._stacks:
             directions = np.tile(start, (stack.n_members, 1))
             for _ in range(iterations):
                 norms = np.linalg.norm(directions, axis=1, keepdims=True)
                 directions /= np.where(norms > 0.0, norms, 1.0)  # the Hessian of a worker without data is zero
-                directions = stack.hessian_products(np.zeros_like(directions), directions)
+                directions = stack.hessian_products(np.tile(at, (stack.n_members, 1)), directions)
             values[stack.rows] = np.linalg.norm(directions, axis=1)
         for i in self._single:
-            product = partial(self._local_objectives[i].hessian_product, np.zeros(n_params))
+            product = partial(self._local_objectives[i].hessian_product, at)
             values[i] = objectives.curvature(product, n_params, iterations)
         return values
 

@@ -85,7 +85,9 @@ class Planner:
         self._cost = cost or cost_model(config, self._rows_each)
         optimum = self._problem.optimum()
         pooled = self._problem.pooled_rows()
-        first = self._problem.objective.loss(np.zeros(self._problem.objective.n_params), pooled)
+        first = self._problem.objective.loss(
+            self._problem.preparation.first_params(self._problem.objective.n_params), pooled
+        )
         self._target = optimum + gap * (first - optimum)
         self._tried: dict[Choice, Candidate] = {}
 
