@@ -57,6 +57,9 @@ def run(options: argparse.Namespace) -> int:
         "failures": _failures(layout.placement),
         "memory": memory + (f"; rank 0 reads all data, {data_mib:.3g} MiB" if small and options.ranks > 1 else ""),
     }
+    if (path := config.path).penalty is not None:
+        where = f"{path.folds} folds" if path.folds > 1 else f"{100 * path.held_out:g} % of the training samples"
+        lines["model"] = f"{config.model.kind}, {path.penalty} chosen on {where}, in {path.n_fits} fits"
     if config.method.kind == "lbfgs":
         n_outputs = len(samples.labels.values) if samples.labels and config.model.kind == "softmax" else 1
         lines["nodes"] = _nodes(per_row * n_train, source.n_features, n_outputs, source.sparse)

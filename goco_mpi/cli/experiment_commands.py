@@ -45,6 +45,14 @@ def print_result(out: Path) -> None:
         baseline = score_number(config, result.get("test_baseline"))
         constant = "a constant rate" if config["data"].get("exposure") else "a constant"
         facts.append(f"{score} on the test data" + (f" (baseline of {constant}: {baseline})" if baseline else ""))
+    if "path" in result:
+        from goco_mpi.report.penalty_path import PenaltyPath
+
+        choice = PenaltyPath(result["path"], config["model"]["kind"]).sentence()
+        if result["path"]["chosen"] is None:
+            facts = [choice]
+        else:
+            print(choice)
     seconds = "" if result["wall_s"] is None else f" in {result['wall_s']:.3g} s"
     print(f"{_ending(config, result, round_).format(rounds=f'{round_} rounds{seconds}')}: {', '.join(facts)}")
     if advice := _advice(config, result):

@@ -38,6 +38,7 @@ class Progress(Observer):
         self._every_s = float("inf")
         self._last_s = 0.0
         self._first = 0, 0.0
+        self._path: dict[str, Any] | None = None
 
     def start(self, rank: RankRounds) -> None:
         """Begin, on rank 0."""
@@ -46,6 +47,8 @@ class Progress(Observer):
 
     def after_round(self, rank: RankRounds) -> None:
         """Show the round."""
+        if time.monotonic() - self._last_s >= self._every_s:
+            self._path = rank.path()
         self.show(rank.round)
 
     def begin(self, n_rounds: int, n_ranks: int, round_: int = 0) -> None:
@@ -63,7 +66,7 @@ class Progress(Observer):
             from rich.progress import Progress as RichProgress
 
             self._bar = RichProgress(
-                TextColumn("rounds"),
+                TextColumn("{task.description}"),
                 BarColumn(),
                 MofNCompleteColumn(),
                 TimeRemainingColumn(),
@@ -81,7 +84,12 @@ class Progress(Observer):
         if now - self._last_s < self._every_s:
             return
         self._last_s = now
-        if self._bar is not None:
+        if self._path is not None and self._bar is not None:
+            self._bar.update(self._task, description="fits", completed=self._path["scored"], total=self._path["fits"])
+            self._bar.refresh()
+        elif self._path is not None:
+            print(f"round {round_}: {self._path['scored']} of {self._path['fits']} fits", file=sys.stderr, flush=True)
+        elif self._bar is not None:
             self._bar.update(self._task, completed=round_, refresh=True)
         else:
             first, start_s = self._first
@@ -94,5 +102,6 @@ class Progress(Observer):
     def __exit__(self, *error: object) -> None:
         """Leave the terminal tidy."""
         if self._bar is not None:
-            self._bar.update(self._task, completed=self._round, refresh=True)
+            done = self._round if self._path is None else self._path["scored"]
+            self._bar.update(self._task, completed=done, refresh=True)
             self._bar.stop()

@@ -12,7 +12,16 @@ def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     from goco_mpi.record import fit_directory, loop_directory
     from goco_mpi.record.run_directory import read_run
-    from goco_mpi.report import coefficients, fit_table, loop_table, round_table, run_report, run_table, timeline
+    from goco_mpi.report import (
+        coefficients,
+        fit_table,
+        loop_table,
+        penalty_path,
+        round_table,
+        run_report,
+        run_table,
+        timeline,
+    )
     from goco_mpi.report.console import split_code
     from goco_mpi.report.curves import resolution
     from goco_mpi.report.headline import headline
@@ -87,6 +96,8 @@ def run(options: argparse.Namespace) -> int:
     if note := resolution(run.history for run in runs if run.run["result"]["suboptimality"] is not None):
         print(note)
     print("".join(split_code(headline([run_report.read(path) for path in options.runs], options.gap))))
+    for one in runs:
+        penalty_path.print_path(one.path)
     coefficients.print_shown(shown)
     if options.timeline:
         timeline.write(runs[0], options.timeline)
@@ -139,6 +150,8 @@ def _compare_variants(options: argparse.Namespace) -> int:
     targets = run_table.TARGETS if options.targets is None else _parse_targets(options.targets)
     variants = comparison.read_variants(options.runs)
     run_table.print_costs(variants, targets, options.best)
+    if options.best in ("model.l1", "model.l2"):
+        print(f"--best compares training losses, which favour the weakest penalty. Choose {options.best} with [path].")
     if note := curves.resolution(history for variant in variants for history in variant.histories):
         print(note)
     if len(options.runs) == 1 and any(variant.n_missing for variant in variants):

@@ -137,7 +137,7 @@ class ElasticNetCV(_NetChoice):
     l1_ratio : float or array_like
     alphas : int or array_like
         The values of ``alpha``, or their number. They then begin where all coefficients are 0; for ``l1_ratio = 0``
-        they go from 1e4 to 1e-4, divided by the number of rows.
+        they go from 1e4 to 1e-4, divided by the sum of the weights.
     eps : float or None
         The last of these values for an L1 penalty, relative to the first. None: at most 1e-3, and so small that most
         features can take part, whatever their units.

@@ -122,7 +122,13 @@ def read_model(directory: Path) -> TrainedModel:
         fit, params = fit_directory.read(directory), fit_directory.read_table(directory)
         kind, options, intercept = fit.kind, fit.options, fit.intercept
     else:
-        config, params = parse_config(read_run(directory).run["config"]), read_params(directory).mean(axis=0)
+        run = read_run(directory).run
+        if "path" in run["result"] and run["result"]["path"]["chosen"] is None:
+            raise InputError(
+                f"The run {str(directory)!r} has no model yet: it stopped before it chose its penalty. Continue it "
+                "with --resume."
+            )
+        config, params = parse_config(run["config"]), read_params(directory).mean(axis=0)
         kind, options, intercept = config.model.kind, config.model.options, config.data.intercept
     preparation = read_preparation(directory)
     model: Any = fitted(kind, params, preparation, intercept, **options)

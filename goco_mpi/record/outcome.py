@@ -90,6 +90,8 @@ class Outcome:
     data : DataIdentity, optional
     test_baseline : float, optional
         The test score of the best constant.
+    path : dict, optional
+        The scores by which the penalty is chosen; see `goco_mpi.core.paths.plan`.
     """
 
     history: TableRows
@@ -114,6 +116,7 @@ class Outcome:
     converged: bool | None = None
     data: DataIdentity | None = None
     test_baseline: float | None = None
+    path: dict[str, Any] | None = None
 
     @property
     def first_loss(self) -> float:

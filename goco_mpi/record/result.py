@@ -75,6 +75,8 @@ class Result:
         without that key below about 0.1 %.
     test_score, test_baseline : float or None
         Accuracy, R2 or D2 of ``x`` on the test data, and that of the best constant. Rows count by their weights.
+    path : dict or None
+        With ``[path]``: its scores as in ``run.json``. The penalty is ``path["chosen"]``.
     """
 
     x: NDArray[np.float64]
@@ -93,6 +95,7 @@ class Result:
     converged: bool | None = None
     test_score: float | None = None
     test_baseline: float | None = None
+    path: dict[str, Any] | None = None
 
 
 def result_of(config: RunConfig, outcome: Outcome) -> Result:
@@ -127,6 +130,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         converged=outcome.converged,
         test_score=score,
         test_baseline=None if score is None else outcome.test_baseline,
+        path=outcome.path,
     )
 
 

@@ -167,6 +167,8 @@ def write_run(
         result |= {"estimated_suboptimality": estimate, "converged": outcome.converged}
     if outcome.test_baseline is not None:
         result["test_baseline"] = outcome.test_baseline
+    if outcome.path is not None:
+        result["path"] = outcome.path
     if outcome.warning:
         result["warning"] = outcome.warning
     if outcome.mixed_ranks:
@@ -308,6 +310,7 @@ def read_outcome(run: RunRecord) -> Outcome:
         lost=result.get("lost"),
         loss_start=result["loss_start"],
         test_baseline=result.get("test_baseline"),
+        path=result.get("path"),
     )
 
 

@@ -8,7 +8,7 @@ from statistics import median
 
 from goco_mpi.record import fit_directory
 from goco_mpi.record.fit_directory import FitRecord
-from goco_mpi.report import coefficients
+from goco_mpi.report import coefficients, penalty_path
 from goco_mpi.report.console import print_table
 
 MAX_ITERATION_ROWS = 12
@@ -27,6 +27,7 @@ def print_fit(out: Path, bases: Sequence[str] = ()) -> None:
     print_table(*work(fit))
     if slow := slow_ranks(fit):
         print(slow)
+    penalty_path.print_path(out)
     coefficients.print_shown(shown)
 
 

@@ -12,7 +12,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.record import fit_directory
 from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.run_directory import ASKED_TO_STOP, score_number, score_text
-from goco_mpi.report import coefficients, fit_table, sections
+from goco_mpi.report import coefficients, fit_table, penalty_path, sections
 from goco_mpi.report.console import split_code
 from goco_mpi.report.curves import cost_to, percent
 from goco_mpi.report.figures import line_style
@@ -58,6 +58,7 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
                 "description": _description(run),
                 "summary": _summary(run, gap),
                 "coefficients": coefficients.shown_of(run.path, bases),
+                "penalty": penalty_path.read(run.path),
                 "resources": _resources(run),
                 "findings": find(run.facts()),
                 "ranks": _ranks(run),
@@ -82,6 +83,7 @@ def build_of_fit(out: Path, bases: Sequence[str] = ()) -> str:
         version=__version__,
         headline=fit_table.description(fit),
         coefficients=coefficients.shown_of(out, bases),
+        penalty=penalty_path.read(out),
         iterations=fit_table.iterations(fit),
         work=fit_table.work(fit),
         slow=fit_table.slow_ranks(fit),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import math
 from dataclasses import replace
 from typing import Any
@@ -35,8 +36,11 @@ class LbfgsPath(Lbfgs):
         self, tolerance: float, penalty: str, folds: Folds, strengths: Array | int, path_tolerance: float
     ) -> None:
         super().__init__(tolerance)
+        self._unpenalised: Objective | None = None
         ratios, unit = (float(penalty == "l1"),), Penalty(np.empty(0))
-        self._plan = PathPlan(folds, unit, ratios, strengths, tolerance=path_tolerance, name=f"model.{penalty}")
+        self._plan = PathPlan(
+            folds, unit, ratios, strengths, tolerance=path_tolerance, is_mean=True, name=f"model.{penalty}"
+        )
 
     def start(self, params: Array, context: WorkerContext) -> RoundState:
         """See `Lbfgs`."""
@@ -67,6 +71,8 @@ class LbfgsPath(Lbfgs):
         doubts = [] if scores is None or not scores.is_complete else self._plan.doubts(scores)
         return " ".join(filter(None, [super().warning(state), *doubts])) or None
 
-    def penalty(self, objective: Objective, intercept: bool, strength: float) -> Penalty:
-        """Return the whole penalty with a strength of the path."""
-        return self._plan_for(objective, intercept).penalised(objective, strength, self._plan.l1_ratios[0]).penalty
+    def penalise(self, objective: Objective, intercept: bool, strength: float) -> None:
+        """Give an objective a strength of the path. A second call changes nothing."""
+        self._unpenalised = self._unpenalised or copy.copy(objective)
+        plan = self._plan_for(objective, intercept)
+        objective.penalty = plan.penalised(self._unpenalised, strength, plan.l1_ratios[0]).penalty

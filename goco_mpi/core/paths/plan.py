@@ -41,6 +41,8 @@ class PathPlan:
         Of each fit on a fold.
     is_per_weight : bool
         Whether the penalty stands beside the mean loss, so that it shrinks with the weight of a fold's training rows.
+    is_mean : bool
+        Whether the weights of the problem add up to 1.
     keeps_params : bool
         Whether the scores keep the parameters of all fits.
     scored_weights : callable (piece) -> ndarray, optional
@@ -60,6 +62,7 @@ class PathPlan:
     tolerance: float = TOLERANCE
     max_passes: float = 1000
     is_per_weight: bool = True
+    is_mean: bool = False
     keeps_params: bool = False
     scored_weights: Callable[[int], Array] | None = None
     name: str = "strength"

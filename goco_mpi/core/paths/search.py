@@ -150,7 +150,7 @@ def _measure_folds(problem: Problem, plan: PathPlan) -> Sums[tuple[tuple[int, ..
     """Return the ends of the pieces, and the part of the whole weight on which each fold is trained."""
     n_pieces, folds = problem.n_pieces, plan.folds
     sizes = yield Sum("rows", lambda piece: (np.arange(n_pieces) == piece) * float(problem.read(piece).n_rows), 0.01)
-    ends = (0, *np.cumsum(sizes.astype(np.int64)).tolist())
+    ends = (0, *np.cumsum(np.rint(sizes).astype(np.int64)).tolist())
 
     def term(piece: int) -> Array:
         weights, rows = problem.read(piece).weights, range(ends[piece], ends[piece + 1])

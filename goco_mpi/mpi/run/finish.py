@@ -73,9 +73,12 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     equal = layout.method.has_standby_holders
     # A solver that has ended has the result, even if a rank that rounds differently has taken more rounds.
     newest = max(range(len(ends)), key=lambda place: (ends[place].merit, ends[place].round))
+    path = None
     if equal:
-        losses, params = broadcast(session.comm, (losses, rank.params), newest)
+        losses, params, path = broadcast(session.comm, (losses, rank.params, rank.path()), newest)
         rank.adopt(params)
+        if path is not None and path["chosen"] is not None:
+            _take_penalty(run, path["chosen"])
     stopped_by, last_round = _first_reason(ends, config.rounds)
     if layout.grid is not None and ends[newest].reason in SOLVER_ENDS:
         stopped_by, last_round = str(ends[newest].reason), ends[newest].round
@@ -132,6 +135,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         failures=[_failure(one, ranks, noticed) for one in failed],
         preparation=problem.local.preparation,
         lost=shards_text(survivors.lost_shards, problem.loading.sizes) if survivors is not None and lost else None,
+        path=path,
         first_params=problem.start if problem.start.any() else None,
         test_baseline=local.objective.test_baseline if isinstance(local, RowObjective) else None,
     )
@@ -143,6 +147,18 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     from goco_mpi.data.named_warnings import explained
 
     return replace(outcome, warning=explained(outcome.warning, outcome.preparation))
+
+
+def _take_penalty(run: Run, strength: float) -> None:
+    """Give the objective the penalty that a path has chosen. The data were prepared as if there were none."""
+    from goco_mpi.core.methods.lbfgs_path import LbfgsPath
+    from goco_mpi.core.without_events import WEAK_PENALTY
+
+    local, method = run.problem.local, run.problem.layout.method
+    assert isinstance(local, RowObjective) and isinstance(method, LbfgsPath)
+    method.penalise(local.objective, local.intercept, strength)
+    if local.preparation is not None and strength * sum(run.problem.loading.sizes or ()) >= WEAK_PENALTY:
+        local.preparation = replace(local.preparation, warning=None, category_counts=None, category_starts=None)
 
 
 def _remaining_error(session: Session, run: Run, best: _End, loss: float) -> float | None:

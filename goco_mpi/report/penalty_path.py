@@ -1,0 +1,139 @@
+"""Show how a run or a fit has chosen its penalty: as a sentence, a table and a curve."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.core.objectives import is_regression
+from goco_mpi.record import fit_directory
+from goco_mpi.record.run_directory import read_run
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+
+    from goco_mpi.report.sections import PageFigure
+
+Array = NDArray[np.float64]
+
+MAX_ROWS, BAR = 25, 20
+SCORE_NAMES = {"accuracy": "accuracy", "auc": "AUC", "r2": "R2"}
+
+
+@dataclass(frozen=True, eq=False)
+class PenaltyPath:
+    """The table ``path`` of a record, for a ``kind`` of model. See `goco_mpi.core.paths.plan.PathPlan.summary`."""
+
+    record: Mapping[str, Any]
+    kind: str
+
+    @property
+    def measure(self) -> str:
+        """The name of the numbers by which the penalty is chosen."""
+        loss = "mean squared error" if self.kind == "least_squares" else "deviance"
+        return SCORE_NAMES.get(self.record["criterion"], loss if is_regression(self.kind) else "log loss")
+
+    def _table(self, name: str) -> Array:
+        return np.array(self.record[name], np.float64)
+
+    def curve(self) -> tuple[Array, Array]:
+        """Return the mean of the folds for each ratio and value, and its standard error; NaN without enough folds."""
+        table = self._table("scores")
+        if self.record["criterion"] == "loss":
+            table = self._table("losses") * (2.0 if is_regression(self.kind) else 1.0)
+        if self.record["best"] is not None:  # a fold without a finite score then has an infinite loss
+            return table.mean(axis=0), table.std(axis=0) / np.sqrt(len(table) - 1 or np.nan)
+        return table[: max(self.record["scored"] // table[0].size, 1)].mean(axis=0), np.full(table.shape[1:], np.nan)
+
+    def sentence(self) -> str:
+        """Return the choice, or the progress towards it."""
+        name, record = self.record["parameter"], self.record
+        if record["best"] is None:
+            return f"{name} is not chosen yet: {record['scored']} of {record['fits']} fits are scored"
+        (ratio, place), n_folds = record["best"], len(record["losses"])
+        mixture = f" with l1_ratio = {record['l1_ratios'][ratio]:g}" * (len(record["l1_ratios"]) > 1)
+        return (
+            f"chose {name} = {record['chosen']:.4g}{mixture} among {record['fits'] // n_folds}: {self.measure} "
+            f"{self.curve()[0][ratio, place]:.5g} on {f'{n_folds} folds' if n_folds > 1 else 'the held-out rows'}"
+        )
+
+    def table(self) -> tuple[list[str], list[list[str]]]:
+        """Return the titles and some rows of the path of the best ratio. A bar shows the distance from the best row."""
+        if not self.record["scored"]:
+            return [], []
+        (ratio, best), n = self.record["best"] or (0, -1), len(self.record["values"][0])
+        means, errors = (table[ratio] for table in self.curve())
+        nonzero = np.fmax.reduce(self._table("nonzero")[:, ratio])
+        with warnings.catch_warnings(action="ignore"):  # there may be no number yet, or only equal ones
+            bars = np.abs(means - (np.nanmin if self.record["criterion"] == "loss" else np.nanmax)(means))
+            bars = np.nan_to_num(BAR * np.sqrt(bars / np.nanmax(bars)))
+        rows = [
+            [
+                f"{self.record['values'][ratio][place]:.4g}",
+                *(_text(numbers[place], form) for numbers, form in ((means, ".5g"), (errors, ".2g"), (nonzero, ".0f"))),
+                "best" if place == best else "*" * round(bars[place]),
+            ]
+            for place in range(n)
+            if place % -(-n // MAX_ROWS) == 0 or place in (best, n - 1)
+        ]
+        return [self.record["parameter"], f"held-out {self.measure}", "standard error", "not 0", "worse by"], rows
+
+    def draw(self, axes: Axes) -> None:
+        """Draw the curve of each ratio with its standard error, and mark the best value."""
+        from goco_mpi.report.figures import line_style
+
+        values, (means, errors), ratios = self._table("values"), self.curve(), self.record["l1_ratios"]
+        for number, (own, mean, error) in enumerate(zip(values, means, errors, strict=True)):
+            style = line_style(number)
+            axes.plot(own, mean, marker=".", linewidth=1.7, label=f"l1_ratio = {ratios[number]:g}", **style)
+            axes.fill_between(own, mean - error, mean + error, color=style["color"], alpha=0.18, linewidth=0)
+        if self.record["best"] is not None:
+            axes.plot(self.record["chosen"], means[*self.record["best"]], "o", color=line_style(len(ratios))["color"])
+        if (values > 0.0).all():
+            axes.set_xscale("log")
+        elif values.any():
+            axes.set_xscale("symlog", linthresh=values[values > 0.0].min())
+        axes.minorticks_off()
+        axes.set(xlabel=self.record["parameter"], ylabel=f"held-out {self.measure}")
+        if len(ratios) > 1:
+            axes.legend()
+
+    def figure(self, name: str) -> PageFigure:
+        """Return the curve for a page, in which no other figure has this name."""
+        from markupsafe import Markup
+
+        from goco_mpi.report.figures import inline_svg
+        from goco_mpi.report.sections import PageFigure
+
+        if not self.record["scored"]:
+            return PageFigure(None, "No fit is scored yet.")
+        caption = f"The held-out {self.measure} of each penalty. The band is the standard error of the folds' mean."
+        return PageFigure(Markup(inline_svg(name, self.draw)), caption, self.sentence())
+
+
+def read(directory: Path) -> PenaltyPath | None:
+    """Return the path of a run or a fit; None if its penalty was given."""
+    if fit_directory.is_fit(directory):
+        fit = fit_directory.read(directory)
+        return None if fit.path is None else PenaltyPath(fit.path, fit.kind)
+    run = read_run(directory).run
+    return PenaltyPath(run["result"]["path"], run["config"]["model"]["kind"]) if "path" in run["result"] else None
+
+
+def print_path(directory: Path) -> None:
+    """Print the sentence and the table of a run or a fit, if it has a path."""
+    from goco_mpi.report.console import print_table
+
+    if (path := read(directory)) is not None:
+        print(path.sentence())
+        print_table(*path.table())
+
+
+def _text(number: float, form: str) -> str:
+    return format(number, form) if np.isfinite(number) else "-"
