@@ -66,10 +66,13 @@ def examined(prepared: Preparation, counts: Array, intercept: bool) -> Preparati
     subject, result = ("have no events", "rate") if is_regression else ("lack a class", "probability")
     text = f"Some values {subject} in the training rows: {', '.join(named)}{more}. Their {result} tends to 0."
     if encoding is not None:
-        prepared = replace(prepared, encoding=_with_usual_gaps(encoding, is_lacking).to_array())
+        prepared = replace(
+            prepared, encoding=_with_usual_gaps(encoding, is_lacking & ~others.any(axis=1)[:, None]).to_array()
+        )
     if encoding is not None and intercept and is_lacking[n_dense:].any():
-        prepared = replace(prepared, category_counts=ones, category_starts=np.array(encoding.starts))
-        text += f" New values get a usual {result}."
+        known = _without_shared_hashes(ones, is_lacking[:, 1], encoding)
+        prepared = replace(prepared, category_counts=known, category_starts=np.array(encoding.starts))
+        text += f" New values{' and such hashes' * bool(known.sum() < ones.sum())} get a usual {result}."
     return replace(prepared, warning=np.array(f"{text} Use a stronger L2 penalty, or merge rare values."))
 
 
@@ -91,6 +94,15 @@ def _name(prepared: Preparation, encoding: Encoding | None, feature: int, value:
     return f"{repr(column.words[position][:60]) if column.words[position] else 'a gap'} in column {column.name!r}"
 
 
+def _without_shared_hashes(counts: Array, is_lacking: NDArray[np.bool_], encoding: Encoding) -> Array:
+    """Return counts in which the hashes that lack an outcome have no rows, as new values have these hashes too."""
+    counts = counts.copy()
+    for column, own in zip(encoding.categorical, map(slice, encoding.starts, encoding.starts[1:]), strict=True):
+        if column.n_hashes and counts[own][~is_lacking[own]].any():
+            counts[own][is_lacking[own]] = 0.0
+    return counts
+
+
 def _with_usual_gaps(encoding: Encoding, is_lacking: NDArray[np.bool_]) -> Encoding:
     """Return the encoding in which a new gap in a column of 0 and 1 gets the value that lacks no outcome."""
     from msgspec import structs
@@ -98,7 +110,7 @@ def _with_usual_gaps(encoding: Encoding, is_lacking: NDArray[np.bool_]) -> Encod
     usual = {
         column.name: float(own[0])
         for column, own in zip(encoding.numeric, is_lacking, strict=False)
-        if own[0] != own[1] and not (column.has_gaps or np.isnan(column.mean))
+        if own[0] != own[1] and not np.isnan(column.mean)
     }
     columns = (structs.replace(one, mean=usual[one.name]) if one.name in usual else one for one in encoding.columns)
     return structs.replace(encoding, columns=tuple(columns))

@@ -148,7 +148,7 @@ class Samples:
         """Return the preparation for values without events, if the penalty is too weak for them. Collective."""
         model, objective = self.config.model, self.objective
         strength = self.total_weight * (float(objective.strengths[0]) + model.l1)
-        if objective.quadratic or strength >= 1.0:  # most runs need not import more
+        if objective.quadratic or strength > 0.5:  # most runs need not import more
             return prepared
         from goco_mpi.core.without_events import is_unbounded, value_counts
 

@@ -5,13 +5,13 @@ import pickle
 import numpy as np
 import pytest
 import scipy.sparse as sp
+from newton_oracle import newton, sample, slopes_and_curvatures, with_ones
+from solving import solution_of
 
 from goco_mpi.core import checksums, objectives
 from goco_mpi.core.objectives import WeightedRows, kernels, passes
 from goco_mpi.core.objectives.offsets import best_intercept
 from goco_mpi.core.problem import Problem
-from tests.newton_oracle import newton, sample, slopes_and_curvatures, with_ones
-from tests.solving import solution_of
 
 KINDS = ["least_squares", "logistic", "poisson", "gamma", "tweedie"]
 

@@ -1,0 +1,101 @@
+"""A value whose rows have no events, or lack a class, gets a warning, and does not decide the rate of new values."""
+
+import re
+
+import numpy as np
+import pandas as pd
+import pytest
+from claim_tables import KEYS, claims, expected_counts, simulated
+from sklearn.exceptions import ConvergenceWarning
+
+from goco_mpi import LogisticRegression, PoissonRegressor, TweedieRegressor, load_model
+from goco_mpi.data.named_warnings import explained
+
+pytestmark = pytest.mark.filterwarnings("ignore:X has values that training has not seen")
+
+USUAL = claims()
+TABLE = pd.concat([USUAL, USUAL[:7].assign(region="Small", y=0), USUAL[:3].assign(region="Tiny", y=0)])
+X, NAMES = TABLE.drop(columns="y"), {"exposure": "years", "offset": "bonus"}
+NEW = pd.DataFrame({"region": [*"ABCD", "New", None, "Small"], "x": 0.0, "years": 1.0, "bonus": 0.0})
+NAMED = r"'Small' in column 'region' \(7 rows.*'Tiny' in column 'region' \(3 rows"
+
+
+def check(rates):
+    """Check that new values and gaps have the rate of a middle region, and that the small one has nearly none."""
+    assert rates[4] == rates[5]
+    assert np.sort(rates[:4])[1] * (1 - 1e-9) <= rates[4] <= np.sort(rates[:4])[2] * (1 + 1e-9)
+    assert rates[6] < 0.02 * rates[4]
+
+
+@pytest.mark.parametrize(
+    ("model", "kind"),
+    [
+        (PoissonRegressor(alpha=0.0), "poisson"),
+        (PoissonRegressor(alpha=1e-11), "poisson"),
+        (TweedieRegressor(alpha=0.0, power=1.5), "tweedie"),
+    ],
+)
+def test_fit_warns_and_gives_new_values_a_usual_rate(tmp_path, model, kind):
+    with pytest.warns(ConvergenceWarning, match=NAMED) as found:
+        model.set_params(out=tmp_path / "fit").fit(X, TABLE.y, **NAMES)
+    assert len(found) == 1
+    check(model.predict(NEW))
+    np.testing.assert_allclose(model.predict(USUAL), expected_counts(USUAL, kind), rtol=1e-6)
+    np.testing.assert_allclose(load_model(tmp_path / "fit").predict(NEW), model.predict(NEW))
+
+
+@pytest.mark.parametrize("n_classes", [2, 3])
+def test_a_value_that_lacks_a_class_is_named(n_classes):
+    with pytest.warns(ConvergenceWarning, match=NAMED + ", none of class 1"):
+        model = LogisticRegression(C=np.inf).fit(X[["region", "x"]], TABLE.y.clip(upper=n_classes - 1))
+    found = model.predict_proba(NEW)
+    assert (found[:4].min(axis=0) < found[4]).all()
+    assert (found[4] < found[:4].max(axis=0)).all()
+    assert found[6, 0] > 0.9999
+
+
+def test_a_usual_penalty_keeps_the_optimum_without_a_warning():
+    model = LogisticRegression().fit(X[["region", "x"]], TABLE.y > 0)
+    assert model.coef_[0, 1:].sum() == pytest.approx(0.0, abs=1e-7)
+
+
+@pytest.mark.parametrize("data", [{}, {"standardize": True}], ids=str)
+def test_a_run_warns_and_gives_new_values_a_usual_rate(tmp_path, data):
+    run, outcome = simulated(tmp_path, TABLE, KEYS | data, {"kind": "poisson"})
+    assert re.search(NAMED, outcome.warning)
+    check(load_model(run).predict(NEW))
+
+
+def test_no_new_value_gets_a_hash_without_events(tmp_path):
+    rare = USUAL[:40].assign(region=[f"rare {row}" for row in range(40)], y=0)
+    run, outcome = simulated(tmp_path, pd.concat([USUAL, rare]), KEYS | {"max_categories": 32}, {"kind": "poisson"})
+    assert re.search(r"those of hash \d+ in column 'region'", outcome.warning)
+    model, new = load_model(run), NEW.iloc[[0] * 200].assign(region=[f"new {row}" for row in range(200)])
+    assert set(model.predict(new).round(12)) <= set(model.predict(NEW[:4]).round(12))
+
+
+def test_the_test_rows_get_the_usual_rate_too(tmp_path):
+    unique = USUAL[:60].assign(region=[f"only {row}" for row in range(60)])
+    _, outcome = simulated(tmp_path, pd.concat([TABLE, unique]), KEYS | {"test_fraction": 0.3}, {"kind": "poisson"})
+    assert outcome.history[-1]["test_score"] > 0.1
+
+
+@pytest.mark.parametrize("bad", [False, True])
+def test_a_gap_gets_the_boolean_that_has_events(bad):
+    flags = np.append(np.full(len(USUAL), not bad), np.full(10, bad))
+    with pytest.warns(ConvergenceWarning, match=rf"{str(bad).lower()} in column 'flag' \(10 rows\)"):
+        model = PoissonRegressor(alpha=0.0).fit(X[["x", "years"]].assign(flag=flags), TABLE.y, exposure="years")
+    rates = model.predict(pd.DataFrame({"x": 0.0, "years": 1.0, "flag": [None, not bad]}))
+    assert rates[0] == pytest.approx(rates[1])
+
+
+def test_columns_of_ones_in_an_array_get_a_warning():
+    with pytest.warns(ConvergenceWarning, match="feature [45]"):
+        PoissonRegressor(alpha=0.0).fit(pd.get_dummies(TABLE.region).to_numpy(float), TABLE.y)
+
+
+def test_a_warning_of_the_solver_names_the_column():
+    rows = X[["x"]].assign(dose=np.where(TABLE.region == "Small", 2.5, 0.0))
+    with pytest.warns(ConvergenceWarning, match="coefficient of feature 'dose' does not settle"):
+        PoissonRegressor(alpha=0.0).fit(rows, TABLE.y)
+    assert explained("feature 1 does not settle", None) == "feature 1 does not settle"
