@@ -89,6 +89,11 @@ def test_a_gap_gets_the_boolean_that_has_events(bad):
     assert rates[0] == pytest.approx(rates[1])
 
 
+def test_a_table_without_any_event_gets_a_warning():
+    with pytest.warns(ConvergenceWarning, match="No training row has a target above 0"):
+        PoissonRegressor(alpha=0.0).fit(X, 0 * TABLE.y, **NAMES)
+
+
 def test_columns_of_ones_in_an_array_get_a_warning():
     with pytest.warns(ConvergenceWarning, match="feature [45]"):
         PoissonRegressor(alpha=0.0).fit(pd.get_dummies(TABLE.region).to_numpy(float), TABLE.y)

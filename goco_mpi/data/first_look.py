@@ -165,7 +165,8 @@ def _model_of_numbers(
     may_count = values[0] >= 0 and bool((values == np.round(values)).all())
     if encoding is not None and encoding.exposure is not None:
         return Poisson.name if may_count else Tweedie.name, ""
-    if may_count and len(values) > 2 and COUNT_NAME.search(name) and not CLASS_NAME.search(name):
+    is_count = may_count and bool(COUNT_NAME.search(name)) and not CLASS_NAME.search(name)
+    if is_count and n_labels > 2:  # few different ones
         return Poisson.name, f"the target {name!r} is taken as counts. Or add --model {LeastSquares.name}."
     offer = f" For counts, add --model {Poisson.name}" + ", and perhaps --set data.exposure=COLUMN" * bool(encoding)
     offer = f"{offer}." if may_count else ""
@@ -175,8 +176,8 @@ def _model_of_numbers(
             f"the target has {n_labels} different whole numbers, which are taken as {taken}. Or add --model {other}."
             + offer
         )
-    if may_count and not are_classes and values[0] == 0:
-        return None, f"the target has whole numbers from 0 on, which are taken as a quantity.{offer}"
+    if may_count and not are_classes and (values[0] == 0 or is_count):
+        return None, f"the target has whole numbers, which are taken as a quantity.{offer}"
     return None, ""
 
 

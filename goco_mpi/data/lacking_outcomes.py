@@ -33,7 +33,9 @@ def examined(prepared: Preparation, counts: Array, intercept: bool) -> Preparati
         Whether the model has one. Otherwise a new value has no usual output.
     """
     is_regression, seen = prepared.labels is None, counts[0, -1] > 0.0
-    if not seen[1] if is_regression else not seen.all():  # the solver warns of the intercept
+    if is_regression and not seen[1]:
+        return replace(prepared, warning=np.array("No training row has a target above 0, so that all rates tend to 0."))
+    if not (is_regression or seen.all()):  # the solver warns of a class without weight
         return prepared
     ones, others = counts[0, :-1], (counts[1] - counts[0])[:-1]
     by_value = np.stack([counts[1, -1] - counts[1, :-1], ones], axis=1)

@@ -54,6 +54,8 @@ class RowOffsets:
                 raise ArgumentError(f"X must be a frame with the column {name!r} as {role}. Or give numbers as {role}.")
         if not (dropped := [name for name in self.names.values() if name not in features]):
             return x
+        if set(column_names(x)) <= set(dropped):
+            raise ArgumentError(f"X must have a column of features beside {' and '.join(map(repr, dropped))}.")
         if hasattr(x, "iloc"):
             return x.drop(columns=dropped)
         return x.select([name for name in column_names(x) if name not in dropped])
