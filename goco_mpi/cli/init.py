@@ -103,7 +103,13 @@ def _tolerance(n_rows: float) -> dict[str, float]:
 def _keys(values: dict[str, Any]) -> Iterator[str]:
     reasons = GOSSIP_REASONS if "preconditioned" in values else REASONS
     for key, value in values.items():
-        yield f"{key} = {json.dumps(value, ensure_ascii=False)}" + (f"  # {reasons[key]}" if key in reasons else "")
+        yield f"{key} = {_toml(value)}" + (f"  # {reasons[key]}" if key in reasons else "")
+
+
+def _toml(value: Any) -> str:
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{_toml(key)} = {_toml(item)}" for key, item in value.items()) + "}"
+    return json.dumps(value, ensure_ascii=False)
 
 
 def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> Iterator[str]:

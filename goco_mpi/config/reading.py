@@ -393,5 +393,6 @@ def flat(tables: dict[str, Any], prefix: str = "") -> dict[str, Any]:
     """
     found: dict[str, Any] = {}
     for key, value in tables.items():
-        found |= flat(value, f"{prefix}{key}.") if isinstance(value, dict) else {f"{prefix}{key}": value}
+        is_table = isinstance(value, dict) and key != "missing"  # the keys within data.missing are columns
+        found |= flat(value, f"{prefix}{key}.") if is_table else {f"{prefix}{key}": value}
     return found

@@ -111,7 +111,7 @@ class TableSource(ParsedSource[Any]):
         self._is_settled, self._is_large = False, unpacked_bytes(self._table.files) > EXAMINED_BYTES
         self._reading.trusts_names_only = sample and self._is_large
         summary = self._reading.settle(self._convert_all, self._examine)
-        if self._table.left_out and not self._is_large and self._reading.confirm_unused(self._examine):
+        if self._table.left_out and not self._is_large and self._reading.confirm_identifiers(self._examine):
             summary = self._reading.settle(self._convert_all, self._examine)
         self._is_settled, self.n_unlabelled = True, summary.n_unlabelled
         self.unused_columns = tuple(self._reading.unused)

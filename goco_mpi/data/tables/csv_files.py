@@ -177,7 +177,9 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             part = text[start : start + (1 << 18) + 2]
             is_zero = (part[1:-1] == ord("0")) & (part[2:] - np.uint8(ord("0")) < 10)
             at = start + np.flatnonzero(is_zero & (part[:-2] - np.uint8(ord("-")) > ord(":") - ord("-")))
-            is_start = starts[text[at]] & ((text[at] != ord(" ")) | starts[text[at - 1]] | (self.separator == " ") | (at == 0))
+            is_start = starts[text[at]] & (
+                (text[at] != ord(" ")) | starts[text[at - 1]] | (self.separator == " ") | (at == 0)
+            )
             if is_start.any():
                 return True
         return bool(re.match(rb"0\d", content))
@@ -202,7 +204,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
     def stored_columns(self, block: Block, content: bytes, places: Mapping[int, bool]) -> tuple[int, list[Any]]:
         """See `TableFiles`. If pyarrow cannot read a number, all columns are text."""
         layout, table = self._layout(block.file), None
-        with as_input_error(f"{self.subject(block.file)} is not a CSV file"):
+        with as_input_error(f"{self.subject(block.file)} is not a CSV file", CellError):
             text = content if content.isascii() else decoded(content, self.config.encoding).encode()
             self._check_one_header(text, layout)
             if any(places.values()):

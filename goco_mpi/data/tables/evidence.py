@@ -108,7 +108,10 @@ class WordSample:
                 words, counts = take(words, rows), counts[rows]
         if merge:
             encoded = words.dictionary_encode()
-            words, counts = encoded.dictionary, np.bincount(to_numpy(encoded.indices, np.int32), counts).astype(np.int64)
+            words, counts = (
+                encoded.dictionary,
+                np.bincount(to_numpy(encoded.indices, np.int32), counts).astype(np.int64),
+            )
         self._parts, self._size = [(words, counts)] * bool(len(counts)), len(counts)
 
     def _keep_signs(self, signs: Iterable[tuple[int, str]]) -> None:

@@ -188,7 +188,8 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
     if "%y" in form and not first_year and is_date.any():
         first, last = int(np.nanargmin(days)), int(np.nanargmax(days))
         read = (f"{words[at].as_py()!r} as {np.datetime64(int(days[at] // 1), 'D')}" for at in sorted({first, last}))
-        is_refused = bool(days[last] - days[first] > MAX_YEARS * 365.25)
+        years = np.sort(days[is_date]) / 365.25  # other centuries may put them closer together
+        is_refused = bool(np.ptp(years) > min(MAX_YEARS, 100 - np.diff(years).max(initial=0)))
         doubt = f"has years of two digits, which {'would be' if is_refused else 'are'} read from 1969 to 2068: "
         advice = "Set data.first_year to the first of the hundred years that are meant."
         return Verdict(column, doubt + ", ".join(read), advice, is_refused)
@@ -264,8 +265,11 @@ def vote(evidence: Mapping[str, Evidence]) -> Vote:
     return Vote(n_points, n_commas, has_commas, {name: words for name, words in unclear.items() if words})
 
 
-def is_identifier(column: Column, evidence: Evidence) -> bool:
-    """Return whether a column only identifies the rows: by its name, or as words that hardly repeat."""
+def is_identifier(column: Column, evidence: Evidence, share: float = 0.95) -> bool:
+    """Return whether a column only identifies the rows: by its name, or as words that hardly repeat.
+
+    ``share`` is the least number of different values per row.
+    """
     is_named = bool(IDENTIFIER.fullmatch(column.name.strip()))
     if not evidence.n_rows or not (column.kind == "category" or (column.kind == "number" and is_named)):
         return False
@@ -276,7 +280,7 @@ def is_identifier(column: Column, evidence: Evidence) -> bool:
         if column.name == "Unnamed: 0":
             return True
     n_different = evidence.words.n_different() + evidence.numbers.n_different()
-    return n_different >= 0.95 * evidence.n_rows and (is_named or evidence.n_rows >= 10)
+    return n_different >= share * evidence.n_rows and (is_named or evidence.n_rows >= 10)
 
 
 def is_serial(name: str, evidence: Evidence, by_range: bool) -> bool:

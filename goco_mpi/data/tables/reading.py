@@ -163,9 +163,10 @@ class Reading:
             if not self._answer(found.doubts, examine) and self.plan == plan:
                 return summary
 
-    def confirm_unused(self, examine: Callable[[list[str]], Findings]) -> bool:
-        """Examine the columns that only a sample of blocks has shown as identifiers; return whether there are any."""
-        names = {name for name in self.unused if name in self._identifying} - self._examined
+    def confirm_identifiers(self, examine: Callable[[list[str]], Findings]) -> bool:
+        """Examine the columns that a sample of blocks suggests as identifiers, and return whether there are any."""
+        likely = [one.name for one in self.plan.features if kinds.is_identifier(one, self._counted(one.name), 0.5)]
+        names = {*likely, *self._identifying} - self._examined
         self._known -= names
         return self._answer(names, examine)
 
@@ -200,11 +201,15 @@ class Reading:
 
     def _decide(self, changed: Container[str]) -> None:
         config, evidence = self._config, self._evidence
-        self._vote = vote = kinds.vote({name: one for name in self.voters if (one := evidence.get(name)) and one.n_rows})
+        self._vote = vote = kinds.vote(
+            {name: one for name in self.voters if (one := evidence.get(name)) and one.n_rows}
+        )
         decimal = config.decimal or (vote.mark(".") if vote.has_commas else ".")
         kept = self._verdicts if decimal == self.plan.decimal else {}
         self._verdicts = {
-            name: kept[name] if name in kept and name not in changed else self._verdict(name, decimal) for name in (*self._features, self.target) if name in evidence
+            name: kept[name] if name in kept and name not in changed else self._verdict(name, decimal)
+            for name in (*self._features, self.target)
+            if name in evidence
         }
         features = [self._verdicts[name].column for name in self._features if name in evidence]
         self._identifying = {
