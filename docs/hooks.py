@@ -46,7 +46,7 @@ MADE = {
     "goco_mpi/cli/main.py": "reference/command-line.md",
 }
 """What a link to a source file leads to on the site: the page that is made from it."""
-WORDS = {int: "whole number", float: "number", str: "text", bool: "true or false", tuple: "list"}
+WORDS = {int: "whole number", float: "number", str: "text", bool: "true or false", tuple: "list", dict: "table"}
 
 
 @dataclass(frozen=True)

@@ -128,7 +128,8 @@ def learn_encoding(model: Any, sums: JobSums, features: Any) -> None:
         encoding = encoding_of(features, group)
     except InputError as error:
         raise ArgumentError(str(error)) from None
-    if any(column.kind not in ("number", "boolean") or column.has_gaps for column in encoding.columns):
+    are_numbers = all(column.kind == "number" and not column.has_gaps for column in encoding.columns)
+    if not are_numbers or encoding.decimal == "," or encoding.grouped or len(encoding.columns) < features.shape[1]:
         describe_columns(model, 0, [column.name for column in encoding.columns], encoding.to_array())
 
 

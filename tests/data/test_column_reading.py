@@ -59,6 +59,7 @@ ONE_ROW_DECIDES = {
     "decimal comma": ([f"1,{n}" for n in range(100, 400)] + ["2,5"], "number", 2.5),
     "thousands": ([f"1,{n}" for n in range(100, 400)] + ["1,000,000"], "number", 1e6),
     "code": ([*map(str, range(10000, 10300)), "01067"], "category", 1.0),
+    "long code": ([str(10**19 + n % 3) for n in range(1, 31)], "category", 1.0),
     "no code": ([f"{n:05}" for n in range(100, 400)] + ["7"], "number", 7.0),
     "value": ([""] * 300 + ["2024-03-14"], "date", days("2024-03-14")[0]),
 }
@@ -77,6 +78,7 @@ def test_one_row_decides_wherever_it_stands(name):
     [
         ("03/14/2024 10:00:00.500", "2024-03-14T10:00:00.500"),
         ("14.03.2024 10:00:00+01:00", "2024-03-14T09:00"),
+        ("03/14/2024 10:00:00.5000000", "2024-03-14T10:00:00.500"),
         ("14MAR2024", "2024-03-14"),
         ("14MAR2024:10:30:00", "2024-03-14T10:30"),
         ("2024-03", "2024-03-01"),
@@ -93,7 +95,7 @@ def test_seasons_are_not_months():
 
 def test_years_of_two_digits_need_their_century(capsys):
     cells = ["16/07/55", "29/02/00", "31/12/75"]
-    with pytest.raises(InputError, match=r"'16/07/55' as 2055-07-16\. Set data\.first_year"):
+    with pytest.raises(InputError, match=r"'16/07/55' as 2055-07-16, .*\. Set data\.first_year"):
         read(cells)
     read(cells[:1] * 2)
     assert "2055-07-16" in capsys.readouterr().err
@@ -166,15 +168,15 @@ def test_hashed_codes_get_their_zeros_back_or_are_refused():
         Ridge().fit({"source": "t.csv", "max_categories": 50}, "y").predict(pd.read_csv("t.csv"))
 
 
-def test_identifiers_follow_from_all_rows(goco, monkeypatch):  # noqa: F811
+def test_identifiers_follow_from_all_rows(goco, monkeypatch, capsys):  # noqa: F811
     monkeypatch.setattr(block_files, "UNSAMPLED_BYTES", 0)
     monkeypatch.setattr(evidence, "MAX_WORDS", 1024)
     rows = np.arange(1500)
     frame = pd.DataFrame({"sku": [f"p{n % 750}" for n in rows], "shop_id": rows % 750, "serial": 3 * rows + 7})
     frame.assign(ticket=[f"t{max(n, 20)}" for n in rows], y=rows / 7).to_csv("t.csv", index=False)
     assert tomllib.loads(goco("init t.csv"))["data"]["ignore"] == ["ticket"]
-    assert "'serial' is used as a feature" in goco.said
     assert Ridge().fit("t.csv", "y").feature_names_in_.tolist() == ["sku", "shop_id", "serial"]
+    assert "'serial' is used as a feature" in capsys.readouterr().err
     monkeypatch.setattr(tables, "EXAMINED_BYTES", 0)
     assert "sku" not in tomllib.loads(goco("init t.csv"))["data"].get("ignore", ())
 
@@ -193,6 +195,12 @@ def test_a_gap_among_only_numbers_gets_the_mean(library):
     model = LinearRegression().fit(frame, [1, 5, 2, 6])
     assert model.encoding_.columns[0].mean == 3
     np.testing.assert_allclose(model.predict(frame), [1, 5, 2, 6])
+
+
+def test_a_frame_keeps_the_encoding_that_it_needs():
+    for columns in ({"a": ["1,5", "2,5"]}, {"a": ["TRUE", "FALSE"]}, {"a": [1.0, 2.0], "b": [np.nan] * 2}):
+        frame = pd.DataFrame(columns)
+        np.testing.assert_allclose(LinearRegression().fit(frame, [3, 4]).predict(frame), [3, 4])
 
 
 def test_repeated_names_and_header_lines_name_their_cause():

@@ -117,7 +117,9 @@ class TableSource(ParsedSource[Any]):
         self.unused_columns = tuple(self._reading.unused)
         self._use_targets(summary)
         self._use_features(summary)
-        for text in self._reading.notices(self.encoding) + self._table.notices if group.rank == 0 else ():
+        for text in (
+            self._reading.notices(self.encoding, self.n_samples) + self._table.notices if group.rank == 0 else ()
+        ):
             notify(text)
 
     @property

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import datetime
 import functools
+import re
 import unicodedata
 from typing import Any, NamedTuple
 
@@ -39,6 +40,7 @@ FIRST_YEAR = 1969
 """Years of two digits are read as this one or one of the next 99, unless a key sets another."""
 EXACT = 2**53
 """Whole numbers from this one on may be rounded in float64."""
+EXACT_DIGITS = 15
 UNCLEAR = r"^[-+\x{2212}]?[1-9]\d?\d?[.,]\d{3}$"
 """Numbers whose size depends on the decimal mark."""
 
@@ -50,6 +52,7 @@ NUMBER = {
     r"([eE][-+]?\d+)?|(?i:inf(inity)?))$"
     for mark, gap in THOUSANDS.items()
 }
+_SECONDS = re.compile(r"(:\d\d:\d\d)(?![:\d])(?:(\.\d{1,6})\d*)?")
 _PER_SECOND = {"s": 1.0, "ms": 1e3, "us": 1e6, "ns": 1e9}
 _word_set = functools.lru_cache(maxsize=64)(texts)
 
@@ -207,11 +210,16 @@ def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR) -> Array:
             if is_iso[row] and not form.startswith("%Y-"):
                 time = datetime.datetime.fromisoformat(word.removesuffix(" UTC"))
             else:
-                time = datetime.datetime.strptime(word, form)
+                time = datetime.datetime.strptime(_SECONDS.sub(_with_fraction, word) if "%S.%f" in form else word, form)
                 if "%y" in form:
                     time = time.replace(year=first_year + (time.year - first_year) % 100)
             values[row] = time.replace(tzinfo=time.tzinfo or datetime.UTC).timestamp() / DAY_S
     return values
+
+
+def _with_fraction(seconds: re.Match[str]) -> str:
+    """Return seconds with one to six decimals, as ``%f`` needs them."""
+    return seconds[1] + (seconds[2] or ".0")
 
 
 def typed_kind(kind: Any) -> str | None:

@@ -161,7 +161,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 wanted, pairs = set(names), zip(layout.names, table, strict=True)
                 found = {name: one for name, one in pairs if name in wanted and cells.typed_kind(one.type) == "number"}
         has_padding = bool(found) and self.has_padding(text)
-        unsure = [name for name, one in found.items() if has_padding or (one.type == pa.int64() and _is_long(one))]
+        unsure = [name for name, one in found.items() if has_padding or _is_long(one)]
         for name, words in self._first_words([*(name for name in names if name not in found), *unsure]).items():
             if name not in found or cells.padded(whole(words)).any() or _is_long(found[name]):
                 found[name] = words
@@ -287,4 +287,6 @@ def _with_names(layout: Layout, trained: Encoding) -> Layout:
 
 
 def _is_long(numbers: Any) -> bool:
-    return bool((cells.typed_numbers(whole(numbers)[:1000]) >= cells.EXACT).any())
+    """Return whether the first number of a column may have lost digits."""
+    numbers = numbers.drop_null() if numbers.null_count else numbers
+    return bool(len(numbers) and numbers[0].as_py() >= 10**cells.EXACT_DIGITS)

@@ -79,10 +79,11 @@ def encoding_of(frame: Any, group: ReaderGroup) -> Encoding:
             )
     reading = Reading(config, Names("X", names[0]), is_typed=True, has_keys=False)
     reading.propose(Findings().include(*group.gather_or_raise(first_rows)).evidence)
-    encoding = reading.encoding(reading.settle(convert_all, examine))
+    summary = reading.settle(convert_all, examine)
+    encoding = reading.encoding(summary)
     if not encoding.columns:
         raise InputError("X is empty: no column has a value.")
-    for text in reading.notices(encoding) if group.rank == 0 else ():
+    for text in reading.notices(encoding, summary.n_rows) if group.rank == 0 else ():
         notify(text)
     return encoding
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from decimal import Decimal
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -135,15 +136,18 @@ def _of_digits(name: str, words: list[str], evidence: Evidence, rules: Rules) ->
         return Verdict(Column(name, "number"), f"{doubt} numbers", as_codes)
     if is_text:
         return Verdict(Column(name, "number"), f"has digits beside {listed(odd)}, and is read as numbers", as_codes)
-    if max(map(len, words)) > 15 and 2 * evidence.words.n_different() <= evidence.words.n_rows:
-        return Verdict(Column(name, "number"), "has more than 15 digits, and is read as rounded numbers", as_codes)
+    if min(map(len, words)) > cells.EXACT_DIGITS and 2 * evidence.words.n_different() <= evidence.words.n_rows:
+        doubt = f"has more than {cells.EXACT_DIGITS} digits, and is read as"
+        if len(set(map(float, words))) < len(words):
+            return Verdict(Column(name, "category"), f"{doubt} categories", as_numbers)
+        return Verdict(Column(name, "number"), f"{doubt} rounded numbers", as_codes)
     return Verdict(Column(name, "number"))
 
 
-def _merged(digits: list[str]) -> list[str]:
-    """Return two words that differ only in leading zeros, if there are any."""
-    seen: dict[str, str] = {}
-    return next(([other, word] for word in digits if (other := seen.setdefault(word.lstrip("0"), word)) != word), [])
+def _merged(words: list[str]) -> list[str]:
+    """Return two words that are the same number, such as 042 and 0042, if there are any."""
+    seen: dict[Decimal, str] = {}
+    return next(([other, word] for word in words if (other := seen.setdefault(Decimal(word), word)) != word), [])
 
 
 def _as_labels(name: str, evidence: Evidence, rules: Rules) -> Verdict | None:
@@ -156,12 +160,14 @@ def _as_labels(name: str, evidence: Evidence, rules: Rules) -> Verdict | None:
         named = marks.intersection(cells.NO_NUMBER).difference(cells.NO_LABEL, rules.config.marks_of_all)
         return Verdict(column) if len(named) > 1 and not +evidence.types else None  # such as "none" and "missing"
     words = sample.read()[0].to_pylist()
-    if not all(re.fullmatch(r"-?[0-9]{1,300}", word) for word in words):
+    if not all(re.fullmatch(r"(?!-0$)-?[0-9]+([eE][0-9]{1,3})?", word) for word in words):
         return None
     advice, padded = "Or name it in data.numbers.", [word for word in words if word[0] == "0" and len(word) > 1]
     if pair := _merged(words) or (padded[:1] if not sample.is_whole and len(set(map(len, words))) > 1 else []):
-        return Verdict(column, f"is read as words, as leading zeros distinguish labels such as {listed(pair)}", advice)
-    long = [word for word in words if abs(int(word)) >= cells.EXACT]
+        return Verdict(
+            column, f"is read as words, as numbers would not tell labels such as {listed(pair)} from others", advice
+        )
+    long = [word for word in words if abs(float(word)) >= cells.EXACT]
     if long and 2 * sample.n_different() <= sample.n_rows:
         return Verdict(column, f"is read as words, as labels such as {long[0][:60]} are too long for numbers", advice)
     return None

@@ -29,7 +29,9 @@ Identifiers = Literal["keep", "drop", "drop beside words"]
 """The use of columns that only identify rows or hold no single values. The last keeps them in a table of numbers."""
 COMPARED_WORDS = 2000
 """Categories of a column among which a notice names two that hardly differ."""
-MAX_SERIALS = 1000
+MIN_SERIAL_ROWS = 100
+"""Rows from which running numbers get a notice even if the user has chosen the columns."""
+MAX_SERIAL_COLUMNS = 1000
 """Columns of numbers among which running numbers are looked for."""
 
 _OF_TYPE = {kind: Evidence(types=Counter([kind])) for kind in ("number", "boolean", "date", "duration", "other")}
@@ -102,6 +104,7 @@ class Reading:
         self._known: set[str] = set()
         self._examined: set[str] = set()
         self._may_be_codes: set[str] = set()
+        self._long: set[str] = set()
         self._grouped: set[str] = set()
         self._verdicts: dict[str, kinds.Verdict] = {}
         self.plan = Plan(())
@@ -115,6 +118,8 @@ class Reading:
             found[name] = _OF_TYPE[str(kind)] if is_enough else Evidence.of(values, kind, self._marks(name))
             if not self._is_typed and name not in self._fixed and self._may_be_code(name, values, found[name]):
                 self._may_be_codes.add(name)
+                if any(len(word) > cells.EXACT_DIGITS for word in found[name].words.read()[0].to_pylist()):
+                    self._long.add(name)
         return found
 
     def _may_be_code(self, name: str, values: Any, evidence: Evidence) -> bool:
@@ -300,7 +305,8 @@ class Reading:
         """Return `Plan.wanted` with the columns for evidence, given whether a block may have leading zeros."""
         found = self.plan.wanted()
         watched = [name for name in self._may_be_codes if found.get(name) and name not in self._known]
-        observed = [name for name in self.unused if name in self._identifying and name not in self._known]
+        unused = self._identifying.intersection(self.unused)
+        observed = sorted((unused | self._long.intersection(found)) - self._known)
         return found | dict.fromkeys(observed + (watched if watched and has_padding() else []), False)
 
     def findings_of(self, table: Mapping[str, Any]) -> Findings:
@@ -358,28 +364,29 @@ class Reading:
             return True
         if (name == self.target or name in self._may_be_codes) and cells.padded(words).any():
             found.doubts.add(name)
-        return name in found.doubts or (name == self.target and len(words) <= MAX_WORDS)
+        return name in found.doubts or name in self._long or (name == self.target and len(words) <= MAX_WORDS)
 
     def _may_be_serial(self, rows: TableRows) -> list[Column]:
         """Return the columns of numbers that have the name of an identifier, or begin with different whole numbers."""
         if self._config.columns:
             return []
         numeric = [column for column in self.plan.features if column.kind != "category"]
-        first = np.sort(rows.numbers[:MAX_SERIALS, :64], axis=1)
+        first = np.sort(rows.numbers[:MAX_SERIAL_COLUMNS, :64], axis=1)
         is_exact = np.abs(first) < 2.0 ** np.finfo(first.dtype).nmant
         may_be = (first == np.floor(first)).all(axis=1) & ((first[:, 1:] != first[:, :-1]) | ~is_exact[:, 1:]).all(
             axis=1
         )
-        places = set(np.flatnonzero(may_be).tolist())
+        is_rising = (rows.numbers[:MAX_SERIAL_COLUMNS, :64] == first).all(axis=1)
+        places, rising = (set(np.flatnonzero(one).tolist()) for one in (may_be, may_be & is_rising))
         return [
             column
             for place, column in enumerate(numeric)
-            if (place in places or column.name in self._named)
-            and column.kind == "number"
-            and column.name not in self._fixed
-            and (
-                self._identifiers != "keep" or column.name in self._named or kinds.SERIAL.fullmatch(column.name.strip())
+            if column.name in self._named
+            or (
+                place in places
+                and (self._identifiers != "keep" or place in rising or kinds.SERIAL.fullmatch(column.name))
             )
+            if column.kind == "number" and column.name not in self._fixed
         ]
 
     def encoding(self, summary: TableSummary) -> Encoding:
@@ -394,7 +401,7 @@ class Reading:
             columns.append(column)
         return replace(encoding, columns=tuple(columns), grouped=tuple(sorted(self._grouped)))
 
-    def notices(self, encoding: Encoding) -> list[str]:
+    def notices(self, encoding: Encoding, n_rows: int) -> list[str]:
         """Return the doubts about the columns."""
         found = [self._text(name, one.doubt, one.advice) for name, one in self._verdicts.items() if one.doubt]
         found += self._decimal_notices()
@@ -402,11 +409,8 @@ class Reading:
         unfilled = [column.name for column in self.plan.features if column.name not in used]
         if empty := [name for name in unfilled if not name.startswith("Unnamed: ")]:
             found.append(f"no values in {listed(empty)}, so that it is not used.")
-        serials = {
-            name
-            for name, evidence in self._serials.items()
-            if kinds.is_serial(name, evidence, self._identifiers != "keep")
-        }
+        by_range = self._identifiers != "keep" or (self._has_keys and n_rows >= MIN_SERIAL_ROWS)
+        serials = {name for name, evidence in self._serials.items() if kinds.is_serial(name, evidence, by_range)}
         if names := [
             name for name in self._features if name in used and (name in self._identifying or name in serials)
         ]:
