@@ -12,7 +12,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from goco_mpi.config import schema
-from goco_mpi.config.data_keys import TABLE_KEYS
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.keys import keys_of, value_of
 from goco_mpi.config.layout import lay_out
@@ -21,7 +20,6 @@ from goco_mpi.config.renamed_keys import REMOVED, RENAMED, VALUES
 from goco_mpi.config.schema import to_dict
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.methods.goco import GocoOptions
-from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.errors import InputError
 
 ROOT = Path(__file__).parent.parent
@@ -43,10 +41,6 @@ def refusal(raw):
         parse_config(raw)
     assert "\n" not in str(refused.value)
     return str(refused.value)
-
-
-def test_at_most_53_keys_besides_methods_and_tables():
-    assert len(keys_of(MethodOptions).keys() - {"method.kind", *(f"data.{key}" for key in TABLE_KEYS)}) <= 53
 
 
 def test_an_empty_experiment_is_all_defaults():

@@ -233,8 +233,8 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
 
 
 def _with_path(config: RunConfig, penalty: str) -> Method[Any]:
-    from goco_mpi.core.methods.lbfgs_path import LbfgsPath
     from goco_mpi.core.paths.folds import SpreadFolds
+    from goco_mpi.core.paths.run_method import LbfgsPath
 
     path, tolerance = config.path, cast("float", config.method.tolerance)
     strengths = np.unique(path.values)[::-1].copy() if path.values else path.count

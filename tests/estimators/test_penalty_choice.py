@@ -10,7 +10,6 @@ from sklearn.exceptions import ConvergenceWarning
 from sklearn.model_selection import GroupKFold, KFold, ShuffleSplit
 
 import goco_mpi as goco
-from goco_mpi.core.paths.folds import SpreadFolds
 
 pytestmark = pytest.mark.filterwarnings("ignore::FutureWarning", "ignore:The best")
 N_ROWS = 240
@@ -27,11 +26,6 @@ def rows(n_classes=0, seed=0):
 
 def weights():
     return np.random.default_rng(5).uniform(0.2, 3.0, N_ROWS)
-
-
-def spread(n_folds, held_out=0.2):
-    masks = [SpreadFolds(n_folds, held_out).counts(fold, range(N_ROWS)) for fold in range(n_folds)]
-    return [(np.flatnonzero(train), np.flatnonzero(test)) for train, test in masks]
 
 
 @pytest.mark.parametrize(

@@ -50,7 +50,7 @@ def held_out_scores(held_out: Problem, params: Array, criterion: str) -> Sums[tu
         return loss, -loss if criterion == "loss" else mean
     variance = yield from agreed(float((yield Sum("held-out variance", squares, WORK))[0] / total[0]))
     if criterion == "r2":
-        return loss, 1.0 - 2.0 * loss / variance if variance > 0.0 else math.nan
+        return loss, 1.0 - 2.0 * loss / variance if variance > 0.0 else float(not loss)
 
     def places(rows: WeightedRows) -> Array:
         own = np.arcsinh((outputs(rows) - mean) / (FINEST * math.sqrt(variance))) / math.asinh(REACH / FINEST)

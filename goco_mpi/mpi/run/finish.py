@@ -151,7 +151,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
 
 def _take_penalty(run: Run, strength: float) -> None:
     """Give the objective the penalty that a path has chosen. The data were prepared as if there were none."""
-    from goco_mpi.core.methods.lbfgs_path import LbfgsPath
+    from goco_mpi.core.paths.run_method import LbfgsPath
     from goco_mpi.core.without_events import WEAK_PENALTY
 
     local, method = run.problem.local, run.problem.layout.method

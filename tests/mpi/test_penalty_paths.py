@@ -1,0 +1,111 @@
+"""Runs and fits on several ranks choose the penalty that scikit-learn chooses on the same folds."""
+
+import numpy as np
+import pandas as pd
+import pytest
+from sklearn import linear_model, metrics
+from sklearn.model_selection import KFold
+
+import goco_mpi as goco
+from goco_mpi.cli.main import main
+from goco_mpi.core.paths.folds import SpreadFolds
+from goco_mpi.data import readers
+from goco_mpi.record.run_directory import read_run
+from goco_mpi.simulate.replay_run import replay
+
+pytestmark = [pytest.mark.mpi(min_size=1), pytest.mark.filterwarnings("ignore::FutureWarning", "ignore:The best")]
+RNG, N_ROWS = np.random.default_rng(0), 240
+X = RNG.standard_normal((N_ROWS, 12)) + 1.0
+Y = X[:, :3].sum(axis=1) + 2.0 * RNG.standard_normal(N_ROWS)
+X, Y, WEIGHTS = X[np.argsort(Y)], np.sort(Y), RNG.uniform(0.5, 3.0, N_ROWS)
+
+
+def spread(n_folds, held_out=0.2):
+    folds = SpreadFolds(n_folds, held_out)
+    return [tuple(map(np.flatnonzero, folds.counts(fold, range(N_ROWS)))) for fold in range(n_folds)]
+
+
+@pytest.fixture
+def table(session, tmp_path, monkeypatch):
+    """The sorted rows as a file, of which each rank reads its part."""
+    path = session.comm.bcast(tmp_path) / "sorted.csv"
+    frame = pd.DataFrame(X).add_prefix("x").assign(price=Y, is_dear=np.where(Y > 3.0, "yes", "no"), weight=WEIGHTS)
+    session.from_root(lambda: frame.to_csv(path, index=False))
+    monkeypatch.setattr(readers, "SMALL_BYTES", 0)
+    return path
+
+
+def experiment(table, kind, **path):
+    target, other = ("is_dear", "price") if kind == "logistic" else ("price", "is_dear")
+    data = {"source": str(table), "target": target, "ignore": [other], "weights": "weight", "test_fraction": 0.0}
+    return {"data": data, "model": {"kind": kind}, "path": {"tolerance": 1e-8, **path}}
+
+
+@pytest.mark.parametrize(("cv", "splits"), [(3, spread(3)), (0.3, spread(1, 0.3))], ids=["folds", "held out"])
+def test_file_and_uneven_parts_have_the_same_folds(session, table, cv, splits):
+    theirs = linear_model.LassoCV(alphas=5, cv=splits, tol=1e-12, max_iter=10_000).fit(X, Y)
+    own = np.split(np.arange(N_ROWS), [30, 30, *[200] * session.size][: session.size - 1])[session.rank]
+    source = {"source": table, "ignore": ["is_dear", "weight"]}
+    of_file = goco.LassoCV(alphas=5, cv=cv, tol=1e-9).fit(source, "price")
+    of_parts = goco.LassoCV(alphas=5, cv=cv, tol=1e-9, distributed=True).fit(X[own], Y[own])
+    for ours in (of_file, of_parts):
+        np.testing.assert_allclose(ours.mse_path_.ravel(), theirs.mse_path_.ravel(), rtol=1e-7)
+        np.testing.assert_allclose(ours.coef_, theirs.coef_, atol=1e-7)
+
+
+def test_all_ranks_take_the_random_folds_of_one(session):
+    model = goco.RidgeCV(cv=KFold(3, shuffle=True, random_state=session.rank)).fit(X, Y)
+    theirs = linear_model.RidgeCV(cv=KFold(3, shuffle=True, random_state=0)).fit(X, Y)
+    assert model.best_score_ == pytest.approx(theirs.best_score_, rel=1e-9)
+
+
+def test_l1_path_of_a_run_is_that_of_lasso(session, table):
+    tables = experiment(table, "least_squares", penalty="l1", count=6, folds=3) | {"record": {"optimum": True}}
+    result = goco.train(tables, out=table.with_name("run"))
+    first = linear_model.LassoCV(alphas=2).fit(X, Y, WEIGHTS).alphas_[0]
+    theirs = linear_model.LassoCV(alphas=result.path["values"][0], cv=spread(3), tol=1e-12).fit(X, Y, WEIGHTS)
+    assert result.success and result.path["values"][0][0] == pytest.approx(first)
+    assert result.path["chosen"] == theirs.alpha_
+    np.testing.assert_allclose(2.0 * np.squeeze(result.path["losses"]).T, theirs.mse_path_, rtol=1e-7)
+    np.testing.assert_allclose(result.x, [*theirs.coef_, theirs.intercept_], atol=1e-6)
+    error = metrics.mean_squared_error(Y, theirs.predict(X), sample_weight=WEIGHTS)
+    assert result.fun == pytest.approx(0.5 * error + theirs.alpha_ * np.abs(theirs.coef_).sum())
+    if session.root:
+        assert result.record["loss_optimum"] == pytest.approx(result.fun)
+        assert replay(read_run(table.with_name("run"))).agrees
+
+
+def test_stopped_path_has_no_model_and_resumes(session, table, capsys):
+    values, out = [0.001, 1.0, 0.03], table.with_name("run")
+    tables = experiment(table, "logistic", penalty="l2", values=values, folds=1, held_out=0.3)
+    stopped = goco.train(tables | {"rounds": 20}, out=out)
+    assert not stopped.success and stopped.path["chosen"] is None and 0 < stopped.path["scored"] < 3
+    with pytest.raises(goco.InputError, match="no model yet"):
+        goco.load_model(out)
+    if session.root:
+        assert main(["report", str(out)]) == 0
+        assert "model.l2 is not chosen yet" in capsys.readouterr().out
+    session.barrier()
+    result, ((train, test),) = goco.train(tables, out=out, resume=True), spread(1, 0.3)
+    assert result.history[0]["round"] > 10 and result.path["losses"][0][0][0] == stopped.path["losses"][0][0][0]
+
+    def fitted(l2, rows):
+        model = linear_model.LogisticRegression(C=1.0 / (l2 * WEIGHTS[rows].sum()), solver="newton-cg", tol=1e-12)
+        return model.fit(X[rows], Y[rows] > 3.0, WEIGHTS[rows])
+
+    losses = {
+        l2: metrics.log_loss(Y[test] > 3.0, fitted(l2, train).predict_proba(X[test]), sample_weight=WEIGHTS[test])
+        for l2 in sorted(values, reverse=True)
+    }
+    np.testing.assert_allclose(result.path["losses"][0][0], list(losses.values()), rtol=1e-6)
+    np.testing.assert_allclose(
+        goco.load_model(out).coef_, fitted(min(losses, key=losses.get), slice(None)).coef_, atol=1e-6
+    )
+
+
+@pytest.mark.mpi(min_size=2)
+def test_others_score_the_rows_of_a_slow_rank(session, table):
+    tables = experiment(table, "least_squares", penalty="l2", values=[1.0, 0.01], folds=2)
+    slow = goco.train(tables | {"inject": {"kind": "slow", "ranks": [0], "work_s": 0.002, "factor": 500.0}})
+    np.testing.assert_allclose(slow.path["losses"], goco.train(tables).path["losses"], rtol=1e-12)
+    assert slow.ranks[0]["shard_gradients"] < slow.ranks[1]["shard_gradients"]

@@ -1,0 +1,32 @@
+"""The stored states of paths go on to the choice and the model of scikit-learn."""
+
+import tarfile
+
+import numpy as np
+import pytest
+from sklearn.datasets import load_diabetes
+from sklearn.linear_model import LassoCV
+from write_path_states import ALPHAS, ARCHIVE, EXPERIMENT, ROUNDS, fit
+
+from goco_mpi import train
+from goco_mpi.core.paths.folds import SpreadFolds
+from goco_mpi.record import fit_directory
+
+
+@pytest.mark.filterwarnings("ignore:The best alpha")
+def test_stored_paths_go_on_to_their_results(tmp_path):
+    with tarfile.open(ARCHIVE) as archive:
+        archive.extractall(tmp_path, filter="data")
+    x, y = load_diabetes(return_X_y=True)
+    spread = [tuple(map(np.flatnonzero, SpreadFolds(2).counts(fold, range(len(y))))) for fold in range(2)]
+    of_fit, of_run = (LassoCV(alphas=ALPHAS, cv=cv, tol=1e-12, max_iter=10**5).fit(x, y) for cv in (2, spread))
+
+    assert fit_directory.read(tmp_path / "fit").path["scored"] == 6
+    model = fit(tmp_path / "fit")
+    np.testing.assert_allclose(model.mse_path_, of_fit.mse_path_, rtol=1e-6)
+    np.testing.assert_allclose(model.coef_, of_fit.coef_, atol=1e-5)
+
+    result = train(EXPERIMENT, out=tmp_path / "run", resume=True)
+    assert result.history[0]["round"] == ROUNDS
+    np.testing.assert_allclose(2.0 * np.squeeze(result.path["losses"]).T, of_run.mse_path_, rtol=1e-6)
+    np.testing.assert_allclose(result.x[:-1], of_run.coef_, atol=1e-4)

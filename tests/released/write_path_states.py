@@ -1,0 +1,51 @@
+"""Write the checkpoints of a run and of a fit in the middle of their paths.
+
+Run it when the state of a path gets other fields, with a new name for the archive::
+
+    python tests/released/write_path_states.py
+"""
+
+import contextlib
+import os
+import shutil
+import tempfile
+from pathlib import Path
+from unittest import mock
+
+from sklearn.datasets import load_diabetes
+
+import goco_mpi
+from goco_mpi.estimators.fit_run import FitRun
+
+ARCHIVE = Path(__file__).resolve().with_name("files-path-1.tar.xz")
+ALPHAS, ROUNDS = [1.0, 0.3, 0.03, 0.003], 35
+EXPERIMENT = {
+    "data": {"source": "diabetes", "test_fraction": 0.0},
+    "model": {"kind": "least_squares"},
+    "path": {"penalty": "l1", "values": ALPHAS, "folds": 2},
+}
+
+
+def fit(out):
+    return goco_mpi.LassoCV(alphas=ALPHAS, cv=2, out=out).fit(*load_diabetes(return_X_y=True))
+
+
+def stop_in_last_fold(run, *arguments, observe=FitRun.observe):
+    run._await_writer()
+    run._due_s = 0.0
+    state = observe(run, *arguments)
+    if len(run.scores.fits) == 6:
+        raise KeyboardInterrupt
+    return state
+
+
+if __name__ == "__main__":
+    from write_files import pack
+
+    with tempfile.TemporaryDirectory() as scratch:
+        os.chdir(scratch)
+        goco_mpi.train({**EXPERIMENT, "rounds": ROUNDS}, out="run")
+        with mock.patch.object(FitRun, "observe", stop_in_last_fold), contextlib.suppress(KeyboardInterrupt):
+            fit("fit")
+        shutil.rmtree("run")
+        pack(ARCHIVE)
