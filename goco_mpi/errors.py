@@ -31,6 +31,10 @@ class RunError(GocoError):
     """A run that could not be finished, or whose result is not usable."""
 
 
+class OutOfMemoryError(RunError, MemoryError):
+    """An allocation that has failed; see `out_of_memory`."""
+
+
 class DivergenceError(RunError):
     """A run whose parameters grow without bound, with the round and the learning rate; see `divergence`."""
 
@@ -82,7 +86,7 @@ def divergence_advice(step_size: float | None, keys: LearningRate | None = None)
     return f"The learning rate {step_size:g} is too large. Set method.{way}. The default method, lbfgs, needs none."
 
 
-def out_of_memory(error: MemoryError) -> RunError:
+def out_of_memory(error: MemoryError) -> OutOfMemoryError:
     """Return the error for the user if an allocation has failed.
 
     Examples
@@ -90,13 +94,15 @@ def out_of_memory(error: MemoryError) -> RunError:
     >>> str(out_of_memory(MemoryError("Unable to allocate 8.00 GiB for an array")))[:48]
     'There is not enough memory for another 8.00 GiB.'
     """
+    if isinstance(error, OutOfMemoryError):
+        return error
     words = str(error).split()
     size = (
         f" for another {words[3].rstrip('.')} {words[4]}"
         if words[:3] == ["Unable", "to", "allocate"] and words[4:]
         else ""
     )
-    return RunError(
+    return OutOfMemoryError(
         f"There is not enough memory{size}. Use fewer rows, features, classes or shards, or give the job more memory."
     )
 

@@ -150,6 +150,26 @@ def test_scores_that_are_not_defined_are_named(goco):
         assert words in goco.said
 
 
+def test_long_quoted_cells_leave_the_scores_unchanged(goco, monkeypatch):
+    train(goco, "logistic")
+    table(30, 1, "logistic").assign(note=[""] * 25 + ["1,a,1,1,left,x\n" * 40] * 5).to_csv("new.csv", index=False)
+    whole = goco("score runs/e new.csv")
+    monkeypatch.setattr(text_files, "BLOCK_BYTES", 200)
+    monkeypatch.setattr(text_files, "WINDOW_BYTES", 20)
+    assert goco("score runs/e new.csv") == whole
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_probabilities_in_parts_stay_with_their_keys(goco):
+    train(goco, "softmax")
+    new = table(100, 1, "softmax").assign(id=range(100))
+    new.to_csv("new.csv", index=False)
+    goco("predict runs/e new.csv --probabilities --key id --out p.parquet")
+    found = pd.read_parquet("p.parquet")
+    assert found.id.astype(int).tolist() == list(range(100))
+    np.testing.assert_allclose(found.iloc[:, 2:], special.softmax(outputs(new), axis=1))
+
+
 @pytest.mark.slow
 def test_three_ranks_print_the_scores_of_one_process(goco, mpiexec):
     train(goco, "softmax")

@@ -25,7 +25,7 @@ from goco_mpi.core.paths.plan import PathPlan
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.vectors import Array
 from goco_mpi.data.named_warnings import explained
-from goco_mpi.errors import ArgumentError
+from goco_mpi.errors import ArgumentError, out_of_memory
 from goco_mpi.estimators.checks import check_positive
 from goco_mpi.estimators.comm_parameter import WithComm
 from goco_mpi.estimators.fit_input import FitInput, is_empty, new_features
@@ -123,7 +123,10 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
             losses = [replace(loss, scales=scales) for loss in losses]
         intercept, plain = bool(self.fit_intercept), preparation_of(self, data)
         prepared = plain if plain.encoding is None else with_lacking_outcomes(plain, data, losses[0], intercept)
-        found = self._solve(replace(data, preparation=prepared), losses, **options)
+        try:
+            found = self._solve(replace(data, preparation=prepared), losses, **options)
+        except MemoryError as failure:
+            raise out_of_memory(failure) from None
         table, loss = np.hstack([fit.table for fit in found]), self._chosen_loss(losses[0])
         is_suspect = plain.encoding is None and not found[0].warning and np.abs(table).max() > LARGE_COEFFICIENT
         if is_suspect or (plain.encoding is not None and loss is not losses[0]):

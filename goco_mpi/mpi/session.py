@@ -150,7 +150,9 @@ class Session:
             self.close()
         elif isinstance(error, MemoryError):
             time.sleep(ROOT_ERROR_GRACE_S * (not self.root))  # often all ranks have this error, and one prints it
-            self.abort(f"{self.prefix} {out_of_memory(error)}")
+            self.abort(f"{self.prefix} {(printed := out_of_memory(error))}")
+            printed.silent = True  # MPI may return from an abort
+            raise printed from None
         elif isinstance(error, KeyboardInterrupt):
             self.abort(f"{self.prefix} interrupted")
         elif (

@@ -14,7 +14,9 @@ from goco_mpi.record import cgroups
 
 VECTORS_OF_RUN, VECTORS_OF_FIT = 8, 4
 """Copies of the parameters that any method needs on a rank. The solver's own vectors come on top."""
-MIN_CHECKED_PARAMS = 1 << 20
+COLUMN_BYTES = 1600
+"""Memory that the reader of text needs for each column, even without rows."""
+MIN_CHECKED_PARAMS, MIN_CHECKED_BYTES = 1 << 20, 1 << 28
 
 
 def peak_mib() -> float:
@@ -45,26 +47,43 @@ def _limits(root: Path) -> Iterator[int]:
             yield int(limit)
 
 
-def process_bytes() -> int:
-    """Return the most that this process can allocate: `node_bytes`, or the rest of ``ulimit -v`` or ``ulimit -d``."""
-    status = dict(line.split()[:2] for line in cgroups.read(Path("/proc/self/status")).splitlines() if line[:2] == "Vm")
-    limits = {
-        "VmSize:": resource.getrlimit(resource.RLIMIT_AS)[0],
-        "VmData:": resource.getrlimit(resource.RLIMIT_DATA)[0],
-    }
-    left = [most - 1024 * int(status.get(used, 0)) for used, most in limits.items() if most != resource.RLIM_INFINITY]
+def process_bytes(is_further: bool = False) -> int:
+    """Return the most that this process may use: `node_bytes`, ``ulimit -v`` or ``ulimit -d``.
+
+    If the memory ``is_further`` to that in use, the last two count with the part that is left.
+    """
+    lines = cgroups.read(Path("/proc/self/status")).splitlines() if is_further else []
+    used = {line.split()[0]: 1024 * int(line.split()[1]) for line in lines if line.startswith("Vm")}
+    kinds = {"VmSize:": resource.RLIMIT_AS, "VmData:": resource.RLIMIT_DATA}
+    limits = {name: resource.getrlimit(kind)[0] for name, kind in kinds.items()}
+    left = [most - used.get(name, 0) for name, most in limits.items() if most != resource.RLIM_INFINITY]
     return max(0, min([node_bytes(), *left]))
 
 
 def check_model(n_features: int, n_outputs: int, n_vectors: int, gather: Callable[[Any], list[Any]]) -> None:
     """Raise an `ArgumentError` on all ranks if one has no memory for so many copies of a model. Collective."""
-    if n_features * n_outputs < MIN_CHECKED_PARAMS:
-        return
-    needed, available = 8 * n_vectors * n_features * n_outputs, min(gather(process_bytes()))
+    if n_features * n_outputs >= MIN_CHECKED_PARAMS:
+        subject = f"A model of {f'{n_outputs} classes and ' * (n_outputs > 1)}{n_features} features"
+        needed, available = 8 * n_vectors * n_features * n_outputs, min(gather(process_bytes(is_further=True)))
+        _check(subject, needed, available, "on each rank", f"Use fewer features{' or classes' * (n_outputs > 1)}")
+
+
+def check_rows(source: str, n_bytes: int, gather: Callable[[Any], list[Any]]) -> None:
+    """Raise an `ArgumentError` on all ranks if one copy of the features exceeds the memory of all. Collective."""
+    if n_bytes >= MIN_CHECKED_BYTES:
+        _check(f"data.source {source!r}", n_bytes, sum(gather(process_bytes())), "in the job", "Use fewer rows")
+
+
+def check_columns(subject: str, n_columns: int) -> None:
+    """Raise an `ArgumentError` if this process has no memory for the description of so many columns of text."""
+    if (needed := COLUMN_BYTES * n_columns) >= MIN_CHECKED_BYTES:
+        advice = "Store so many features as svmlight or arrays"
+        _check(f"{subject} with {n_columns} columns", needed, process_bytes(), "on each rank", advice)
+
+
+def _check(subject: str, needed: int, available: int, place: str, advice: str) -> None:
     if needed > available:
-        outputs = f"{n_outputs} classes and " * (n_outputs > 1)
         raise ArgumentError(
-            f"A model of {outputs}{n_features} features needs at least {needed / 2**30:.3g} GiB of memory on each "
-            f"rank. Got {available / 2**30:.3g} GiB here. Use fewer features{' or classes' * (n_outputs > 1)}, or give "
-            "the job more memory."
+            f"{subject} needs at least {needed / 2**30:.3g} GiB of memory {place}. Got {available / 2**30:.3g} GiB. "
+            f"{advice}, or give the job more memory."
         )

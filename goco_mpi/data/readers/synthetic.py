@@ -15,6 +15,8 @@ Array = NDArray[np.float64]
 def make_synthetic(config: DataConfig, seed: int) -> ArraySource:
     """Generate the samples that `synthetic_least_squares` describes."""
     given = config.synthetic
+    if 8 * given.n_samples * given.n_features > np.iinfo(np.intp).max:  # numpy would raise a ValueError
+        raise MemoryError
     features, targets = synthetic_least_squares(
         given.n_samples, given.n_features, config.n_shards, given.noise, given.heterogeneity, seed
     )
