@@ -20,6 +20,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.mpi import large_messages
 from goco_mpi.mpi.run import late_loading
 from goco_mpi.mpi.session import Session
+from goco_mpi.record.memory import check_rows
 
 MEMORY_FOR_DATA = 0.75
 """Part of a rank's memory that its shards and copies may take by default."""
@@ -81,6 +82,8 @@ def load(
     try:
         with ExitStack() as opened:
             source = opened.enter_context(open_source(config.data, config.seed, group))
+            if not source.on_root:  # sparse rows may take less than row_bytes
+                check_rows(config.data.source, source.row_bytes * source.n_samples // (1 + source.sparse), group.gather)
             source.keeps_first_scaling = keeps_first_scaling
             problem: PooledProblem | None = None
             local: RowObjective
