@@ -143,7 +143,7 @@ class NewSamples:
         plan = replace(plan, decimal=table.decimal)
         if not config.decimal:
             with as_input_error(f"{table.subject(0)} cannot be read"):
-                plan = with_decimal(plan, trained, table.first_rows, table.separator == ",")
+                plan = with_decimal(plan, trained, table.first_rows, table.separator)
         self._plan, table.decimal = plan, plan.decimal
 
     def _with_targets(self, plan: Plan, table: TableFiles) -> Plan:

@@ -96,7 +96,7 @@ def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapp
 
 def describe_columns(model: Any, n_features: int, names: Any, encoding: NDArray[np.uint8] | None) -> None:
     """Set ``n_features_in_``, ``feature_names_in_`` and ``encoding_`` of a model, or remove those that are None."""
-    for name in ("feature_names_in_", "encoding_"):
+    for name in ("feature_names_in_", "encoding_", "_column_means"):
         vars(model).pop(name, None)
     model.n_features_in_ = n_features if names is None else len(names)
     if names is not None:
@@ -115,12 +115,21 @@ def classes_of(model: Any, labels: NDArray[Any]) -> NDArray[Any]:
 
 
 def learn_encoding(model: Any, sums: JobSums, features: Any) -> None:
-    """Give a model the encoding of a frame with gaps or more than numbers, or none. Collective if it is distributed."""
-    vars(model).pop("encoding_", None)
+    """Give a model the encoding of a frame with gaps or more than numbers. Collective if it is distributed.
+
+    Of another frame only the means are kept, for gaps in new rows.
+    """
+    for name in ("encoding_", "_column_means"):
+        vars(model).pop(name, None)
     group = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather) if model.distributed else ReaderGroup()
-    if not any(
-        group.gather(_is_frame(features) and (not all(map(_holds_numbers, _types(features))) or _has_gaps(features)))
-    ):
+    has_words = _is_frame(features) and not all(map(_holds_numbers, _types(features)))
+    means = None if has_words else _means(features)
+    has_gaps = means is not None and bool(np.isnan(means).any())
+    parts = group.gather((has_words or has_gaps, means, 0 if means is None else features.shape[0]))
+    if not any(needs_encoding for needs_encoding, _, _ in parts):
+        n_rows = sum(n_own for _, _, n_own in parts)
+        if n_rows and len({None if own is None else len(own) for _, own, _ in parts}) == 1:
+            model._column_means = sum(own * (n_own / n_rows) for _, own, n_own in parts)
         return
     from goco_mpi.data.tables.frames import encoding_of
 
@@ -151,10 +160,11 @@ def name_offsets(model: Any, sums: JobSums, features: Any, names: Mapping[str, s
 
 def encoded(model: Any, features: Any) -> Any | None:
     """Return the features that the model's encoding gives for a frame or an array; None if it needs no encoding."""
-    encoding = getattr(model, "encoding_", None)
+    encoding = getattr(model, "encoding_", None) or _encoding_for_gaps(model, features)
     if encoding is None:
         return None
-    if encoding.is_plain and not (_is_frame(features) and all(isinstance(name, str) for name in features.columns)):
+    names = getattr(features, "column_names", features.columns) if _is_frame(features) else [None]
+    if encoding.is_plain and not all(isinstance(name, str) for name in names):
         return None
     from goco_mpi.data.tables.frames import features_of, features_of_array, has_names
 
@@ -166,6 +176,20 @@ def encoded(model: Any, features: Any) -> Any | None:
         return found
     except InputError as error:
         raise ArgumentError(str(error)) from None
+
+
+def _encoding_for_gaps(model: Any, features: Any) -> Any | None:
+    """Return an encoding that fills the gaps of a frame, if the model has been fitted on a frame without any."""
+    if not (hasattr(model, "_column_means") and hasattr(model, "feature_names_in_") and _is_frame(features)):
+        return None
+    means = _means(features) if all(map(_holds_numbers, _types(features))) else None
+    if means is None or not np.isnan(means).any():
+        return None
+    from goco_mpi.data.tables.columns import Column
+    from goco_mpi.data.tables.encoding import Encoding
+
+    pairs = zip(model.feature_names_in_, model._column_means.tolist(), strict=False)
+    return Encoding(tuple(Column(name, "number", mean=mean) for name, mean in pairs))
 
 
 def with_encoding(plain: Any) -> Any:
@@ -192,17 +216,17 @@ def _types(frame: Any) -> Any:
     return frame.dtypes if hasattr(frame, "dtypes") else frame.schema.types
 
 
-def _has_gaps(frame: Any) -> bool:
-    """Return whether a frame of numbers has a missing value. A sparse frame stays as it is."""
-    if any(str(kind).lower().startswith(("sparse", "complex")) for kind in _types(frame)):
-        return False
-    if hasattr(frame, "iloc"):
-        with np.errstate(all="ignore"):  # the sums need no array of the frame's size
-            return bool(frame.sum(skipna=False).isna().any() and frame.isna().any(axis=None))
-    return any(
-        (column.null_count() if callable(column.null_count) else column.null_count) or np.isnan(column.to_numpy()).any()
-        for column in (frame.columns if hasattr(frame, "column_names") else frame.iter_columns())
-    )
+def _means(frame: Any) -> NDArray[np.float64] | None:
+    """Return the mean of each column of a frame of numbers, NaN if it has a gap; None for sparse frames and arrays."""
+    if not _is_frame(frame) or any(str(kind).lower().startswith(("sparse", "complex")) for kind in _types(frame)):
+        return None
+    if not frame.shape[0]:
+        return np.zeros(frame.shape[1])
+    with np.errstate(all="ignore"):
+        if hasattr(frame, "iloc"):
+            return np.asarray(frame.mean(skipna=False).to_numpy(np.float64, na_value=np.nan))
+        columns = frame.columns if hasattr(frame, "column_names") else frame.iter_columns()
+        return np.array([np.asarray(column, np.float64).mean() for column in columns])
 
 
 def _holds_numbers(kind: Any) -> bool:

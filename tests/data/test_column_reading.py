@@ -129,6 +129,10 @@ def test_typed_values_match_marks_in_every_entrance():
         assert one.predict(table.to_pandas()).mean() == pytest.approx(-996.9 / 4)
 
 
+def test_a_long_mark_takes_no_neighbouring_number():
+    assert read([10**9, 999_999_999, 0], missing=("999999999",))[1].tolist() == [1e9, 5e8, 0]
+
+
 def test_a_list_of_marks_takes_no_class_unnoticed(goco):  # noqa: F811
     pd.DataFrame({"the age": [0, 30, 40, 50] * 9, "y": [0, 1, 2] * 12}).to_csv("t.csv", index=False)
     goco('init t.csv --set data.missing=["0"]', 2)
@@ -195,6 +199,9 @@ def test_a_gap_among_only_numbers_gets_the_mean(library):
     model = LinearRegression().fit(frame, [1, 5, 2, 6])
     assert model.encoding_.columns[0].mean == 3
     np.testing.assert_allclose(model.predict(frame), [1, 5, 2, 6])
+    model.fit(library({"a": [1.0, 3.0, 2.0, 6.0], "b": [True, False, False, True]}), [1, 3, 2, 6])
+    with pytest.warns(UserWarning, match="1 in 'a', 1 in 'b'"):
+        np.testing.assert_allclose(model.predict(library({"a": [None, 4.0], "b": [1, None]})), [3, 4])
 
 
 def test_a_frame_keeps_the_encoding_that_it_needs():
@@ -247,5 +254,5 @@ def test_new_rows_inherit_the_keys_that_fit_them(goco):  # noqa: F811
         {"source": "t.csv", "encoding": "cp1251", "separator": "space", "skip_rows": 1}, "y"
     )
     assert np.loadtxt(io.StringIO(goco("predict run t.csv")), skiprows=1).round(6).tolist() == [2, 4, 5]
-    Path("new.csv").write_bytes("x,город\n3,Псков\n".encode("cp1251"))  # noqa: RUF001
+    Path("new.csv").write_bytes("x,город\n3,Псков\n".encode("cp1251"))
     assert float(goco("predict run new.csv").split()[1]) == pytest.approx(6)

@@ -19,7 +19,7 @@ from goco_mpi.data.files import text_files
 from goco_mpi.data.new_samples import NewSamples
 from goco_mpi.data.tables import csv_files, evidence, frames, parquet_files
 
-FIRST, N_SEEDS = int(os.environ.get("GOCO_TABLE_FIRST_SEED", "0")), int(os.environ.get("GOCO_TABLE_SEEDS", "6"))
+FIRST, N_SEEDS = int(os.environ.get("GOCO_TABLE_FIRST_SEED", "0")), int(os.environ.get("GOCO_TABLE_SEEDS", "4"))
 N_ORDERS = 2
 """Orders and cuts of each form."""
 

@@ -47,7 +47,7 @@ class Column(msgspec.Struct, frozen=True, omit_defaults=True):
     first_year : int
         The first of the hundred years that two digits stand for.
     n_digits : int
-        Of hashed codes with leading zeros: their common length, or -1 if a number does not tell its code.
+        Of hashed codes with leading zeros: their common length, or -1 if their lengths differ.
     """
 
     name: str

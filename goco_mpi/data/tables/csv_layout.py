@@ -15,6 +15,7 @@ from goco_mpi.data.files.text_files import line_end
 from goco_mpi.data.tables.cells import FALSE, NO_NUMBER, TRUE
 from goco_mpi.data.tables.columns import MAX_COLUMNS, folded
 from goco_mpi.errors import InputError
+from goco_mpi.record.memory import check_columns
 
 SEPARATORS = "\t;,|"
 """If several fit, the first is taken: a comma beside a semicolon is a decimal comma."""
@@ -150,6 +151,7 @@ def _lines(subject: str, text: bytes, start: int, is_all: bool, separator: str, 
         line = decoded(text[start:stop], config.encoding).rstrip("\r\n")
         if line.count(separator) >= MAX_COLUMNS:
             raise InputError(f"{subject} must have at most {MAX_COLUMNS} columns. Got {line.count(separator) + 1}.")
+        check_columns(subject, line.count(separator) + 1)
         cells = line.split(separator)
         if config.quotes and '"' in line:
             pairs = _cell_pattern(separator).findall(line + separator)

@@ -42,12 +42,13 @@ def with_decimal(
     plan: Plan,
     trained: Encoding,
     first_rows: Callable[[Sequence[str]], Mapping[str, Any]],
-    is_comma_separated: bool = False,
+    separator: str | None = None,
 ) -> Plan:
     """Return a plan with the decimal mark that the first rows show, or else with that of the model.
 
     In the second case 52.125 may be a thousand times too large. Such a cell is therefore refused, unless training had
     this separator of thousands in its column. A later cell with another decimal mark is no number, and is refused too.
+    ``separator`` is that of a CSV file.
     """
     columns = {column.name: column for column in plan.columns() if column.kind == "number"}
     evidence = {
@@ -58,6 +59,8 @@ def with_decimal(
     found = vote(evidence)
     if found.n_points != found.n_commas:
         return replace(plan, decimal=found.mark(trained.decimal))
-    grouped = columns.keys() if trained.grouped is None else set(trained.grouped)
-    is_other_form = is_comma_separated and trained.decimal == ","
-    return replace(plan, ungrouped=frozenset(name for name in columns if is_other_form or name not in grouped))
+    grouped = set(columns if trained.grouped is None else trained.grouped)
+    has_new_commas = separator == "," and dict(trained.keys).get("separator") != ","
+    if trained.decimal == "," and (has_new_commas or (separator is None and trained.grouped is None)):
+        grouped.clear()  # these rows have probably another writer
+    return replace(plan, ungrouped=frozenset(columns.keys() - grouped))

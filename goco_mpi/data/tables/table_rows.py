@@ -154,12 +154,11 @@ def numbers_of(values: Any, column: Column, plan: Plan, text: Words | None = Non
 
 
 def marked_numbers(marks: tuple[str, ...], decimal: str) -> Array:
-    """Return the numbers among marks for missing values, with either decimal mark, also rounded to float32."""
+    """Return the numbers among marks for missing values, with either decimal mark. Fractions come as float32 too."""
     found = cells.read_numbers(texts(marks), decimal)
     found = np.where(np.isnan(found), cells.read_numbers(texts(marks), "," if decimal == "." else "."), found)
-    with np.errstate(over="ignore"):
-        rounded = found.astype(np.float32)
-    return np.concatenate([found, rounded[np.isfinite(rounded) & (rounded != 0)]])
+    fractions = found[(found != np.floor(found)) & (np.abs(found) > 1e-30)]
+    return np.concatenate([found, fractions.astype(np.float32)])
 
 
 def marked_days(column: Column, marks: tuple[str, ...]) -> list[tuple[float, float]]:
@@ -177,7 +176,7 @@ def _is_marked(numbers: Array, kind: Any, column: Column, plan: Plan) -> NDArray
     if column.kind == "number":
         marks = marked_numbers(plan.marks(column), plan.decimal)
         with np.errstate(over="ignore"):
-            return np.isin(numbers, marks.astype(np.float16) if kind == pa.float16() else marks)
+            return np.isin(numbers, marks.astype(f"f{kind.bit_width // 8}") if pa.types.is_floating(kind) else marks)
     found = np.zeros(len(numbers), bool)
     for first, last in marked_days(column, plan.marks(column)):
         found |= (first <= numbers) & (numbers <= last)
