@@ -123,7 +123,7 @@ class NewSamples:
             names = {role: recorded.get(role) for role in ("target", "weights")}
             trained = replace(trained, keys=reading_keys(recorded), **names)
         self.content = table = open_table(self._kind, config, files, trained)
-        self.notices = table.notices
+        self.notices, table.keeps_empty_lines = table.notices, True
         if trained is None:
             unused = (*table.index, *keys, *[config.target or "target", config.weights] * labelled)
             trained = _numbers([name for name in table.names().all if name not in unused])

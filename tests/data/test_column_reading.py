@@ -248,6 +248,12 @@ def test_each_new_row_gets_one_prediction(goco):  # noqa: F811
     assert predicted(goco, "0,1\n0,2\n") == [2, 4]
 
 
+def test_a_model_of_arrays_loses_no_empty_line(goco):  # noqa: F811
+    LinearRegression(out="run").fit([[1.0], [2.0]], [2.0, 4.0])
+    predicted(goco, "x\n1\n\n3\n", code=2)
+    assert "missing value in row 1 " in goco.said
+
+
 def test_new_rows_inherit_the_keys_that_fit_them(goco):  # noqa: F811
     Path("t.csv").write_bytes("1 2 3\nгород x y\nТверь 1 2\nПсков 1 4\nПсков 2 5\n".encode("cp1251"))  # noqa: RUF001
     LinearRegression(out="run").fit(

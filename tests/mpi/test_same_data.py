@@ -109,6 +109,17 @@ def test_a_finished_run_reads_only_files_that_changed(session, folder, monkeypat
     np.testing.assert_array_equal(resume(folder, data, 2).x, expected)
 
 
+def test_an_unchanged_table_under_other_rules_is_refused(session, folder, monkeypatch):
+    monkeypatch.setattr(same_data, "COARSEST_TIME_S", -1.0)
+    data = session.from_root(lambda: write("csv", folder))
+    with monkeypatch.context() as earlier:
+        earlier.setattr(same_data, "TABLE_RULES", 1)
+        earlier.setattr("goco_mpi.data.tables.cells.NO_NUMBER", ("", "8.0"))
+        resume(folder, data, 2)
+    with pytest.raises(InputError, match="earlier version"):
+        resume(folder, data, 4)
+
+
 def test_a_change_behind_a_link_in_hdf5_is_found(session, folder, monkeypatch):
     monkeypatch.setattr(same_data, "COARSEST_TIME_S", -1.0)
 

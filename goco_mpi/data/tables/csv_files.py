@@ -46,7 +46,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         super().__init__(files)
         if trained:
             config = replace(config, **_inherited(trained, config, ("encoding", "quotes")))
-        self.config, self.notices, self._has_new_rows = config, [], trained is not None
+        self.config, self.notices = config, []
         try:
             decoded(b"a", config.encoding)
         except (LookupError, ValueError):
@@ -262,7 +262,9 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 delimiter=layout.separator,
                 quote_char=self.config.quotes and '"',
                 newlines_in_values=True,
-                ignore_empty_lines=not (self._has_new_rows and width == 1 and text),  # polars writes a gap in this way
+                ignore_empty_lines=not (
+                    self.keeps_empty_lines and width == 1 and text
+                ),  # polars writes a gap in this way
                 invalid_row_handler=on_other_length,
             ),
             pyarrow.csv.ConvertOptions(

@@ -20,6 +20,7 @@ MAX_WORDS = 1024
 """Different words that are kept of a column."""
 
 _N_HASHES = 1 << 32
+_ODD = np.uint64(0x9E3779B97F4A7C15)
 _MAY_HAVE_SIGNS = re.compile(r"(?!\d{4}-)[-+\u2212]?[\d.,][-+\d.,/:'\s]*([AP]M)?")
 _SIGNS = (r"\D", r"^(1[3-9]|[23]\d)[-/]\d\d?[-/]", r"^\d\d?[-/](1[3-9]|[23]\d)[-/]")
 
@@ -52,7 +53,7 @@ class WordSample:
         return self._limit == _N_HASHES
 
     def add(self, words: Any, counts: NDArray[Any]) -> None:
-        """Include an Arrow array of words with their numbers of rows."""
+        """Include an Arrow array of words with their numbers of rows. A sample may instead get only int64."""
         if len(words):
             self.n_rows += int(counts.sum())
             self._parts.append((words, counts))
@@ -76,7 +77,10 @@ class WordSample:
             self._thin()
             words, counts = self._parts[0] if self._parts else (texts(()), np.empty(0, np.int64))
             signs = sorted(set(self._signs.values()))
-            words, counts = pa.concat_arrays([words, texts(signs)]), np.append(counts, np.ones(len(signs), np.int64))
+            words, counts = (
+                pa.concat_arrays([words.cast(pa.string()), texts(signs)]),
+                np.append(counts, np.ones(len(signs), np.int64)),
+            )
             order = to_numpy(pc.array_sort_indices(words), np.uint64)
             self._sorted = take(words, order), counts[order]
         return self._sorted
@@ -92,10 +96,12 @@ class WordSample:
     def _thin(self, merge: bool = True) -> None:
         if not self._parts:
             return
-        words = whole(pa.chunked_array([part for part, _ in self._parts]))
-        counts = np.concatenate([part for _, part in self._parts])
+        words, counts = self._parts[0]
+        if len(self._parts) > 1:
+            words = pa.concat_arrays([part for part, _ in self._parts])
+            counts = np.concatenate([part for _, part in self._parts])
         if len(words) > MAX_WORDS or self._limit < _N_HASHES:
-            keys = hashes(words).view(np.uint32)
+            keys = _keys(words)
             low = keys[keys <= min(_N_HASHES - 1, 2 * MAX_WORDS * _N_HASHES // len(keys))]
             ordered = np.sort(keys if merge or len(low) < 1.5 * MAX_WORDS else low)  # the lowest are mostly enough
             later = np.flatnonzero(ordered[1:] != ordered[:-1])
@@ -103,7 +109,7 @@ class WordSample:
                 self._limit = min(self._limit, int(ordered[later[MAX_WORDS - 1] + 1]))
             is_kept = keys <= self._limit - 1
             if not is_kept.all():
-                self._keep_signs(_signs(words, ~is_kept))
+                self._keep_signs(_signs(words, ~is_kept) if words.type == pa.string() else ())
                 rows = np.flatnonzero(is_kept)
                 words, counts = take(words, rows), counts[rows]
         if merge:
@@ -121,6 +127,16 @@ class WordSample:
     def __getstate__(self) -> dict[str, Any]:
         self._thin()  # so that ranks send each word once
         return vars(self) | {"_sorted": None}
+
+
+def _keys(words: Any) -> NDArray[np.uint32]:
+    """Return a hash of each word or whole number."""
+    if words.type == pa.string():
+        return hashes(words).view(np.uint32)
+    keys = to_numpy(words, np.int64).view(np.uint64) * _ODD
+    keys ^= keys >> np.uint64(32)
+    keys *= _ODD
+    return (keys >> np.uint64(32)).astype(np.uint32)
 
 
 def _signs(words: Any, among: NDArray[np.bool_]) -> Iterator[tuple[int, str]]:

@@ -8,7 +8,7 @@ again until the plan is the one that follows from the evidence of all rows.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
 import numpy as np
@@ -329,12 +329,17 @@ class Reading:
         values = rows.targets.values
         if isinstance(values, np.ndarray) and max(values.max(initial=0), -values.min(initial=0)) >= cells.EXACT:
             found.doubts.add(self.target)
-        for column in self._may_be_serial(rows):
-            numbers = numbers_of(table[column.name], column, self.plan, text.get(column.name))
-            is_whole = (numbers == np.floor(numbers)) & (np.abs(numbers) < 2.0**63)
-            if (is_whole | np.isnan(numbers)).all():
-                found.serials[column.name] = Evidence.of(of_numpy(numbers[is_whole].astype(np.int64)), "number", ())
-                found.serials[column.name].n_rows = found.n_rows
+        for place, column in self._may_be_serial(rows):
+            numbers = rows.numbers[place]
+            if rows.kept is not None or numbers.dtype != np.float64:
+                numbers = numbers_of(table[column.name], column, self.plan, text.get(column.name))
+            gaps = np.isnan(numbers)
+            numbers = numbers[~gaps] if gaps.any() else numbers
+            with np.errstate(invalid="ignore"):
+                rounded = numbers.astype(np.int64)
+            if (rounded == numbers).all():
+                found.serials[column.name] = serial = Evidence(found.n_rows)
+                serial.numbers.add(of_numpy(rounded), np.broadcast_to(1, len(rounded)))
         rows.findings = found
         return rows
 
@@ -343,14 +348,11 @@ class Reading:
     ) -> bool:
         """Return whether a block gives the evidence of a column, and note its doubts."""
         column = self._columns.get(name)
-        if column is None or column.kind in ("category", "empty") or (text is not None and column.kind != "number"):
-            is_other_type = column is not None and self._has_type(name) and column.kind not in ("category", "empty")
-            if is_other_type and values.null_count < len(values):
-                found.doubts.add(name)
-            return True
-        if text is None:
-            if kind != column.kind and values.null_count < len(values):
-                found.doubts.add(name)
+        if column is None or column.kind in ("category", "empty"):
+            return text is not None or name not in self._fixed
+        if self._has_type(name) and kind != column.kind and values.null_count < len(values):
+            found.doubts.add(name)  # other blocks may have the expected type, and give no evidence
+        if text is None or column.kind != "number":
             return kind != column.kind
         decimal, words = self.plan.decimal, text.words
         if cells.has_character(words, "," if decimal == "." else "."):
@@ -359,35 +361,25 @@ class Reading:
             if not (self._config.decimal or self._vote.n_points or self._vote.n_commas):
                 found.doubts.add(name)
         if self._has_type(name):
-            if values.null_count < len(values):
-                found.doubts.add(name)
             return True
         if (name == self.target or name in self._may_be_codes) and cells.padded(words).any():
             found.doubts.add(name)
         return name in found.doubts or name in self._long or (name == self.target and len(words) <= MAX_WORDS)
 
-    def _may_be_serial(self, rows: TableRows) -> list[Column]:
-        """Return the columns of numbers that have the name of an identifier, or begin with different whole numbers."""
-        if self._config.columns:
-            return []
-        numeric = [column for column in self.plan.features if column.kind != "category"]
-        first = np.sort(rows.numbers[:MAX_SERIAL_COLUMNS, :64], axis=1)
-        is_exact = np.abs(first) < 2.0 ** np.finfo(first.dtype).nmant
-        may_be = (first == np.floor(first)).all(axis=1) & ((first[:, 1:] != first[:, :-1]) | ~is_exact[:, 1:]).all(
-            axis=1
-        )
-        is_rising = (rows.numbers[:MAX_SERIAL_COLUMNS, :64] == first).all(axis=1)
-        places, rising = (set(np.flatnonzero(one).tolist()) for one in (may_be, may_be & is_rising))
-        return [
-            column
-            for place, column in enumerate(numeric)
-            if column.name in self._named
-            or (
-                place in places
-                and (self._identifiers != "keep" or place in rising or kinds.SERIAL.fullmatch(column.name))
+    def _may_be_serial(self, rows: TableRows) -> Iterator[tuple[int, Column]]:
+        """Yield the columns of numbers that may identify the rows, with their places among the numbers."""
+        first = rows.numbers[:MAX_SERIAL_COLUMNS, :64]
+        ordered = np.sort(first, axis=1)
+        is_rounded = np.abs(ordered[:, 1:]) >= 2.0 ** np.finfo(first.dtype).nmant
+        differ = ((ordered[:, 1:] != ordered[:, :-1]) | is_rounded).all(axis=1) & (first == np.floor(first)).all(axis=1)
+        different, rising = (set(np.flatnonzero(one).tolist()) for one in (differ, (first == ordered).all(axis=1)))
+        numeric = (column for column in self.plan.features if column.kind != "category")
+        for place, column in enumerate(() if self._config.columns else numeric):
+            is_likely = place in different and (
+                self._identifiers != "keep" or place in rising or kinds.SERIAL.fullmatch(column.name.strip())
             )
-            if column.kind == "number" and column.name not in self._fixed
-        ]
+            if (is_likely or column.name in self._named) and column.kind == "number" and column.name not in self._fixed:
+                yield place, column
 
     def encoding(self, summary: TableSummary) -> Encoding:
         """Return the encoding, given the result of `settle`."""

@@ -31,6 +31,8 @@ class TableFiles(BlockFiles):
     separator : str or None
     may_have_commas : bool
         Whether the first rows of text may have decimal commas. `first_rows` then returns text, unless it is wide.
+    keeps_empty_lines : bool
+        Whether an empty line is a row if there is only one column.
     notices : list of str
         Guesses about the form of the files that the user should know.
     """
@@ -41,7 +43,7 @@ class TableFiles(BlockFiles):
     index: Sequence[str] = ()
     decimal = "."
     separator: str | None = None
-    may_have_commas = False
+    may_have_commas = keeps_empty_lines = False
     notices: list[str]
 
     @abstractmethod
