@@ -56,7 +56,7 @@ def first_reading(table: TableFiles, identifiers: Identifiers = "keep") -> Readi
     for names in filter(None, (list(voters), [name for name in reading.used if name not in voters])):
         first = table.first_rows(names)
         with as_input_error(f"{table.subject(0)} cannot be read"):
-            reading.propose(reading.of_first_rows(first))
+            reading.propose(reading.of_first_rows(first, len(names) > MAX_VOTERS and not table.begins_padded))
         table.decimal = reading.plan.decimal
     return reading
 

@@ -160,8 +160,12 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 table = self._parse(decoded(text, self.config.encoding).encode(), layout, {}, [])
                 wanted, pairs = set(names), zip(layout.names, table, strict=True)
                 found = {name: one for name, one in pairs if name in wanted and cells.typed_kind(one.type) == "number"}
-        has_padding = bool(found) and self.has_padding(text)
-        unsure = [name for name, one in found.items() if has_padding or _is_long(one)]
+        self.begins_padded = bool(found) and self.has_padding(text)
+        unsure = (
+            list(found)
+            if self.begins_padded
+            else [name for name in names[:MAX_VOTERS] if name in found and _is_long(found[name])]
+        )
         for name, words in self._first_words([*(name for name in names if name not in found), *unsure]).items():
             if name not in found or cells.padded(whole(words)).any() or _is_long(found[name]):
                 found[name] = words

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from decimal import Decimal
 from typing import Any, NamedTuple
 
+import msgspec
 import numpy as np
 
 from goco_mpi.config.schema import DataConfig
@@ -44,7 +45,7 @@ SERIAL = re.compile(r"(?i:(.*[_ .])?(no|nr|number|key)\.?)|.*[a-z](No|Nr|Number|
 """Names of columns that may number the rows."""
 
 
-class Verdict(NamedTuple):
+class Verdict(msgspec.Struct, frozen=True, gc=False):
     """The reading of a column, with a doubt about it and the keys that settle the doubt."""
 
     column: Column

@@ -109,16 +109,25 @@ class Reading:
         self._verdicts: dict[str, kinds.Verdict] = {}
         self.plan = Plan(())
 
-    def of_first_rows(self, table: Mapping[str, Any]) -> dict[str, Evidence]:
-        """Return the evidence of the first rows. Of typed values only the type counts."""
+    def of_first_rows(self, table: Mapping[str, Any], watches_all: bool = False) -> dict[str, Evidence]:
+        """Return the evidence of the first rows. Of typed values only the type counts.
+
+        ``watches_all`` saves the time to find the columns in which a later leading zero would not matter.
+        """
         found = {}
         for name, values in table.items():
             kind = self._kind(name, values)
             is_enough = kind in _OF_TYPE and name not in self._named
             found[name] = _OF_TYPE[str(kind)] if is_enough else Evidence.of(values, kind, self._marks(name))
-            if not self._is_typed and name not in self._fixed and self._may_be_code(name, values, found[name]):
+            if self._is_typed or name in self._fixed:
+                continue
+            if is_enough and watches_all:
                 self._may_be_codes.add(name)
-                if any(len(word) > cells.EXACT_DIGITS for word in found[name].words.read()[0].to_pylist()):
+            elif self._may_be_code(name, values, found[name]):
+                self._may_be_codes.add(name)
+                if not is_enough and any(
+                    len(word) > cells.EXACT_DIGITS for word in found[name].words.read()[0].to_pylist()
+                ):
                     self._long.add(name)
         return found
 
@@ -242,11 +251,10 @@ class Reading:
 
     def _verdict(self, name: str, decimal: str) -> kinds.Verdict:
         is_target, evidence = name == self.target, self._evidence[name]
+        if not evidence.n_rows and evidence.types.get("number") and name not in self._fixed:  # quickly, for wide tables
+            return kinds.Verdict(self._marked(Column(name, "number")))
         rules = kinds.Rules(self._config, decimal, self._has_type(name), self._fixed.get(name), is_target)
-        if evidence.n_rows == 0 and evidence.types.total() == 1 and not rules.fixed:  # quickly, for wide tables
-            verdict = kinds.Verdict(Column(name, next(iter(+evidence.types))))
-        else:
-            verdict = kinds.infer(name, evidence, rules)
+        verdict = kinds.infer(name, evidence, rules)
         column = self._marked(verdict.column)
         if is_target and column.kind in ("date", "other"):
             doubt = f"must hold numbers or words. Got {'dates' if column.kind == 'date' else _OTHER}"
@@ -256,7 +264,7 @@ class Reading:
             return kinds.Verdict(column, doubt, "Name it in data.ignore.", is_refused=True)
         if column.kind == "category" and not is_target and (rules.is_typed or name in self._own_marks):
             column = replace(column, kept_marks=cells.NO_WORD[1:])
-        return verdict if column is verdict.column else verdict._replace(column=column)
+        return verdict if column is verdict.column else replace(verdict, column=column)
 
     def _counted(self, name: str) -> Evidence:
         """Return the evidence of the most rows about the different values of a column."""

@@ -31,6 +31,8 @@ class TableFiles(BlockFiles):
     separator : str or None
     may_have_commas : bool
         Whether the first rows of text may have decimal commas. `first_rows` then returns text, unless it is wide.
+    begins_padded : bool
+        Whether `first_rows` has found text that `has_padding`.
     keeps_empty_lines : bool
         Whether an empty line is a row if there is only one column.
     notices : list of str
@@ -43,7 +45,7 @@ class TableFiles(BlockFiles):
     index: Sequence[str] = ()
     decimal = "."
     separator: str | None = None
-    may_have_commas = keeps_empty_lines = False
+    may_have_commas = begins_padded = keeps_empty_lines = False
     notices: list[str]
 
     @abstractmethod
