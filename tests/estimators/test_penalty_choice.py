@@ -10,6 +10,7 @@ from sklearn.exceptions import ConvergenceWarning
 from sklearn.model_selection import GroupKFold, KFold, ShuffleSplit
 
 import goco_mpi as goco
+from goco_mpi.core.paths.condensed import Condensed
 
 pytestmark = pytest.mark.filterwarnings("ignore::FutureWarning", "ignore:The best")
 N_ROWS = 240
@@ -73,6 +74,27 @@ def test_paths_of_least_squares_are_those_of_scikit_learn(name, options, layout)
         assert np.shape(getattr(ours, attribute)) == np.shape(getattr(theirs, attribute)), attribute
         np.testing.assert_allclose(getattr(ours, attribute), getattr(theirs, attribute), rtol=1e-7, atol=1e-7)
     np.testing.assert_allclose(pickle.loads(pickle.dumps(ours)).to_sklearn().predict(x), theirs.predict(x), rtol=1e-7)
+
+
+@pytest.mark.parametrize("fit_intercept", [True, False])
+@pytest.mark.parametrize("layout", [np.asarray, sp.csr_array, np.float32])
+def test_many_rows_are_condensed_without_another_score(layout, fit_intercept, monkeypatch):
+    rng, n_rows = np.random.default_rng(2), 4000
+    numbers, groups = rng.standard_normal((n_rows, 3)), np.eye(3)[rng.integers(3, size=n_rows)]
+    x = np.c_[
+        numbers * [1e-3, 1.0, 50.0] + [0.0, 2020.0 * fit_intercept, 1.0], groups, np.zeros(n_rows), np.ones(n_rows)
+    ]
+    x, offset, weights = x.astype(np.float32).astype(float), 100.0 * rng.random(n_rows), rng.integers(3, size=n_rows)
+    y, sizes = numbers.sum(axis=1) + groups[:, 0] + rng.standard_normal(n_rows) + 30.0, []
+    problem = Condensed.problem
+    monkeypatch.setattr(
+        Condensed, "problem", lambda own, other: sizes.append(own.deviations.size) or problem(own, other)
+    )
+    options = {"alphas": [1.0, 0.1, 0.01], "l1_ratio": 0.6, "cv": 2, "tol": 1e-10, "fit_intercept": fit_intercept}
+    ours = goco.ElasticNetCV(**options).fit(layout(x), y + offset, weights, offset=offset)
+    theirs = linear_model.ElasticNetCV(max_iter=10**5, **options).fit(x, y, weights)
+    assert len(sizes) == 2
+    np.testing.assert_allclose(ours.mse_path_, theirs.mse_path_, rtol=1e-7)
 
 
 @pytest.mark.parametrize("scoring", [None, "neg_mean_squared_error"])

@@ -211,6 +211,7 @@ PROBLEMS = {
     "l1, softmax": partial(Linear, "softmax", l2=0.5, l1=3.0),
     "l1, orthants": partial(Linear, "logistic", l2=0.1, l1=1.0, shape=(120, 14), limits=LARGE_SETS),
     "path of l1": partial(Path, "logistic", l1_ratio=0.9, criterion="auc"),
+    "condensed path": partial(Path, "least_squares", l1_ratio=1.0, criterion="r2", shape=(240, 4)),
     "path in slices": partial(Path, "poisson", l1_ratio=0.0, shape=(120, 40), limits=SLICED),
     "custom": partial(Custom, "least_squares"),
     "pca": partial(Components, n_columns=7),

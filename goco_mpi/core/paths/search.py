@@ -13,6 +13,7 @@ from typing import cast
 import numpy as np
 
 from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.core.paths.condensed import Condensed, condensed
 from goco_mpi.core.paths.plan import PathPlan, PathScores, ScoredFit
 from goco_mpi.core.paths.scoring import held_out_scores
 from goco_mpi.core.paths.strengths import strengths_of
@@ -39,6 +40,8 @@ class PathState(InterimResult):
         None before the first sums.
     previous : ndarray or None
         The parameters of the last scored fit, if it has the same fold and ratio.
+    few_rows : Condensed or None
+        They stand for the training rows of this fold.
     best : ndarray or None
         Those of the best penalty so far, in the last fold.
     """
@@ -48,6 +51,7 @@ class PathState(InterimResult):
     ends: tuple[int, ...] = ()
     scores: PathScores | None = None
     previous: Array | None = None
+    few_rows: Condensed | None = None
     best: Array | None = None
 
     @classmethod
@@ -108,32 +112,36 @@ def choose_penalty(
         )
         yield Reached(watch.observe(state))
     scores = cast("PathScores", state.scores)
-    of_fold = functools.lru_cache(1)(functools.partial(_divided, problem, plan, state.ends))
 
-    def training(number: int) -> Problem:
+    def penalised(rows: Problem, number: int) -> Problem:
         fold, ratio, place = scores.place(number)
         penalty = scores.strengths[ratio, place], scores.l1_ratios[ratio], scores.shares[fold]
-        return of_fold(fold)[0].with_objective(plan.penalised(problem.objective, *penalty))
+        return rows.with_objective(plan.penalised(problem.objective, *penalty))
 
     on_folds = replace(watch, observe=observe, needs_params=False)
-    while not scores.is_complete:
-        number = len(scores.fits)
-        solution = yield from minimize(training(number), state.solver, plan.tolerance, plan.max_passes, on_folds)
-        fit = yield from _scored(of_fold(scores.place(number)[0])[1], plan, solution)
-        scores = replace(scores, fits=(*scores.fits, fit))
-        best = solution.params if scores.place(number) == (len(scores.shares) - 1, *scores.best()) else state.best
-        solver: SolverState = Start(np.zeros_like(solution.params))
-        previous = None
-        if scores.is_complete:
-            solver, best = Start(solution.params if best is None else best), None
-        elif scores.place(number + 1)[2]:
-            guess = yield from agreed(_extrapolated(scores, solution.params, state.previous))
-            solver = (yield from state.solver.with_penalty(training(number + 1), guess)) or Start(guess)
-            previous = solution.params
-        state = replace(state, solver=solver, scores=scores, previous=previous, best=best)
-        yield Reached(watch.observe(state))
+    for fold in range(scores.place(len(scores.fits))[0], plan.folds.n_folds):
+        training, held_out = _divided(problem, plan, state.ends, fold)
+        if isinstance(state.solver, Start) and not len(scores.fits) % scores.strengths.size:
+            state = replace(state, few_rows=(yield from condensed(penalised(training, len(scores.fits)))))
+        training = training if state.few_rows is None else state.few_rows.problem(training)
 
-    of_fold.cache_clear()
+        for number in range(len(scores.fits), (fold + 1) * scores.strengths.size):
+            fitted = penalised(training, number)
+            solution = yield from minimize(fitted, state.solver, plan.tolerance, plan.max_passes, on_folds)
+            scores = replace(scores, fits=(*scores.fits, (yield from _scored(held_out, plan, solution))))
+            if scores.place(number) == (plan.folds.n_folds - 1, *scores.best()):
+                state = replace(state, best=solution.params)
+            if scores.place(number + 1)[2]:
+                guess = yield from agreed(_extrapolated(scores, solution.params, state.previous))
+                solver = yield from state.solver.with_penalty(penalised(training, number + 1), guess)
+                state = replace(state, solver=solver or Start(guess), scores=scores, previous=solution.params)
+            else:
+                first = state.best if scores.is_complete and state.best is not None else np.zeros_like(solution.params)
+                state = replace(state, solver=Start(first), scores=scores, previous=None)
+            yield Reached(watch.observe(state))
+        del training, held_out, fitted
+
+    state = replace(state, few_rows=None, best=None)
     if not np.isfinite(scores.table("score").sum(axis=0)).any():
         raise ArgumentError(NO_SCORE)
     whole = problem.with_objective(plan.penalised(problem.objective, *scores.chosen()))
