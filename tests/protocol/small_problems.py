@@ -104,13 +104,18 @@ class Linear:
 
 
 class Path(Linear):
-    """The choice among three penalties on two folds. The model is checked against the one that was chosen."""
+    """The choice among three penalties. The model is checked against the one that was chosen."""
 
     def __init__(self, kind, seed, l1_ratio, criterion="loss", **options):
         super().__init__(kind, seed, l2=0.0, **options)
         unit = replace(self.loss, l2=1.0, l1=1.0).objective(self.x.shape[1], True).penalty
         self.plan = PathPlan(
-            SpreadFolds(2), unit, (l1_ratio,), 3 if l1_ratio else np.array([9.0, 3.0, 1.0]), 0.2, criterion
+            SpreadFolds(2 if l1_ratio else 1),
+            unit,
+            (l1_ratio,),
+            3 if l1_ratio else np.array([300.0, 100.0, 30.0]),
+            0.2,
+            criterion,
         )
 
     def computation(self, n_pieces):
