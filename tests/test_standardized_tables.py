@@ -47,7 +47,7 @@ def test_gradient_steps_stay_long_beside_a_year(tmp_path):
 def test_a_year_in_a_sparse_file_gets_its_deviation(tmp_path):
     dump_svmlight_file(ENCODED, Y, path := str(tmp_path / "t.svm"))
     _, outcome = simulated(tmp_path, None, KEYS | {"source": path}, LASSO)
-    expected = np.append(ENCODED[:, :2].std(axis=0), np.sqrt(ENCODED[:, 2:].mean(axis=0)))
+    expected = np.append(X.year.std(ddof=0), np.sqrt((ENCODED[:, 1:] ** 2).mean(axis=0)))
     np.testing.assert_allclose(outcome.preparation.scale, expected)
 
 

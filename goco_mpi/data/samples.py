@@ -138,8 +138,11 @@ class Samples:
             return None
         from goco_mpi.core.objectives.offsets import best_intercept
 
+        def total(own: Array) -> Array:
+            return np.asarray(np.sum(group.gather(own), axis=0))
+
         weights = train.weights * _is_owned(train.n_rows, owned)
-        found = best_intercept(self.objective, train.targets, weights, train.offsets, lambda x: sum(group.gather(x)))
+        found = best_intercept(self.objective, train.targets, weights, train.offsets, total)
         return np.array(float(f"{found:.9g}"))  # the same for any number of ranks
 
     def _with_lacking_outcomes(

@@ -26,6 +26,8 @@ GATHERED_BYTES = 1 << 20
 """Size of the sums that ranks exchange at a time."""
 CONSTANT = 1e-12
 """A column whose deviation is at most this part of its mean is constant: the rest is rounding."""
+FAR_FROM_ZERO = 4.0
+"""Ratio of mean to deviation from which the root mean square of a sparse column says nothing about its spread."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -120,9 +122,9 @@ def by_deviation(
 ) -> Scaling:
     """Return the scaling of CSR features, given the ``first`` one of `measure`, which has the other arguments.
 
-    A column whose mean exceeds its deviation, such as a year, is divided by that deviation. With an ``intercept`` it is
-    also centred: it would shorten every gradient step, and more than half of its entries are stored anyway. All columns
-    of a table get their deviation, as its user has not chosen sparse features. Collective.
+    All columns of a table are divided by their deviation, as its user has not chosen sparse features. In other data,
+    only those that are `FAR_FROM_ZERO` are, such as a year. With an ``intercept``, such a column is also centred if its
+    mean exceeds its deviation: it would shorten every gradient step, and most of its entries are stored. Collective.
     """
     n_features = len(first.scale)
 
@@ -131,7 +133,7 @@ def by_deviation(
         return _add_shards(parts, n_features, n_shards, group) / n_samples
 
     mean = moment(np.zeros(n_features), 1)
-    is_full = 2.0 * mean**2 > first.scale**2
+    is_full = mean**2 * (1.0 + (1.0 if is_table else FAR_FROM_ZERO**-2)) > first.scale**2
     if not (is_table or is_full.any()):
         return first
     deviation = from_moments(mean, moment(mean, 2)).scale

@@ -11,7 +11,7 @@ import scipy.sparse as sp
 
 from goco_mpi import train
 from goco_mpi.cli.main import main
-from goco_mpi.data import readers
+from goco_mpi.data import readers, standardize
 from goco_mpi.data.files import text_files
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.run import late_loading, same_data, training
@@ -142,10 +142,17 @@ def test_a_killed_run_on_new_rows_resumes_beside_a_result(session, folder):
 @pytest.mark.parametrize(
     ("kind", "stored"), [("csv", "d6ad03080ac9124c"), ("npz", "d3ffd76b1f8f128d"), ("store", "886b70cf65950699")]
 )
-def test_stored_checksums_stay_valid(kind, stored, tmp_path):
+def test_stored_checksums_stay_valid(kind, stored, tmp_path, monkeypatch):
     """Other values would make the directories of users refuse their own data."""
     from mpi4py import MPI
 
     data = write(kind, tmp_path) | {"standardize": True}
-    train({"rounds": 1, "data": data, "model": {"kind": "logistic"}}, out=tmp_path / "run", comm=MPI.COMM_SELF)
-    assert json.loads((tmp_path / "run" / "run.json").read_text())["data"]["checksum"] == stored
+    experiment, run = {"rounds": 1, "data": data, "model": {"kind": "logistic"}}, tmp_path / "run"
+    with monkeypatch.context() as earlier_version:  # it divided the columns of a sparse table by their size
+        earlier_version.setattr(standardize, "by_deviation", lambda first, *_, **__: first)
+        train(experiment, out=run, comm=MPI.COMM_SELF)
+    record = (run / "run.json").read_text()
+    assert json.loads(record)["data"]["checksum"] == stored
+    monkeypatch.setattr(same_data, "stamp_of_files", lambda config: None)
+    train(experiment, out=run, comm=MPI.COMM_SELF, resume=True)
+    assert (run / "run.json").read_text() == record

@@ -14,6 +14,7 @@ from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.core.preparation import Preparation
+from goco_mpi.errors import InputError
 from goco_mpi.mpi.run import evaluate, late_loading
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
@@ -79,8 +80,14 @@ def train_experiment(
 
 def check_data(session: Session, config: RunConfig, point: ResumePoint) -> None:
     """Raise an InputError on all ranks if a finished run was made with other rows. Collective."""
-    with contextlib.ExitStack() as stack:
-        _load(session, config, point, stack)
+    try:
+        with contextlib.ExitStack() as stack:
+            _load(session, config, point, stack)
+    except InputError:
+        if not config.data.standardize:
+            raise
+        with contextlib.ExitStack() as stack:  # an earlier version may have made the run
+            _load(session, config, dataclasses.replace(point, keeps_first_scaling=True), stack)
 
 
 def _load(

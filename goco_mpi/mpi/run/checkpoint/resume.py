@@ -42,6 +42,8 @@ class ResumePoint:
     is_finished : bool
         Whether the run directory has the final result.
     claim : Claim, optional
+    keeps_first_scaling : bool
+        Whether the run began in a version that divided all sparse features by their root mean square.
     """
 
     directory: Path
@@ -51,16 +53,12 @@ class ResumePoint:
     stamp: str | None = None
     is_finished: bool = False
     claim: Claim | None = None
+    keeps_first_scaling: bool = False
 
     @property
     def metadata(self) -> dict[str, Any]:
         """The metadata of the newest checkpoint, such as the first step size; empty if there is none."""
         return dict(self.checkpoints[0].document["metadata"]) if self.checkpoints else {}
-
-    @property
-    def keeps_first_scaling(self) -> bool:
-        """Whether the run began in a version that scaled sparse features in another way."""
-        return bool(self.checkpoints) and checkpoint_files.BY_DEVIATION not in self.checkpoints[0].document
 
     def files(self, config: RunConfig, n_ranks: int, metadata: dict[str, Any]) -> CheckpointFiles:
         """Return the files for the run's new checkpoints; `checkpoints` are not deleted."""
@@ -189,7 +187,8 @@ def find_resume_point(out: Path, config: RunConfig, n_ranks: int, resume: bool, 
     if newest_id and not checkpoints:
         _print(f"no checkpoint in {str(directory)!r} is complete: the run starts from the beginning")
     data = identity_in(checkpoints[0].document) if checkpoints else None
-    return ResumePoint(directory, tuple(checkpoints), newest_id, data)
+    is_older = bool(checkpoints) and checkpoint_files.BY_DEVIATION not in checkpoints[0].document
+    return ResumePoint(directory, tuple(checkpoints), newest_id, data, keeps_first_scaling=is_older)
 
 
 def read(session: Session, resume_point: ResumePoint, like: State) -> tuple[CompleteCheckpoint, dict[str, Any]]:
