@@ -161,7 +161,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 wanted, pairs = set(names), zip(layout.names, table, strict=True)
                 found = {name: one for name, one in pairs if name in wanted and cells.typed_kind(one.type) == "number"}
         has_padding = bool(found) and self.has_padding(text)
-        unsure = [name for name, one in found.items() if has_padding or (one.type == pa.int64() and _is_long(one))]
+        unsure = [name for name, one in found.items() if has_padding or _is_long(one)]
         for name, words in self._first_words([*(name for name in names if name not in found), *unsure]).items():
             if name not in found or cells.padded(whole(words)).any() or _is_long(found[name]):
                 found[name] = words
@@ -171,10 +171,16 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         """See `TableFiles`."""
         text, starts = np.frombuffer(content, np.uint8), np.zeros(256, bool)
         starts[list(f'{self.separator}\r\n\t "'.encode())] = True
+        if self.separator and self.separator in "-./:0123456789":
+            return True
         for start in range(0, len(text), 1 << 18):
             part = text[start : start + (1 << 18) + 2]
             is_zero = (part[1:-1] == ord("0")) & (part[2:] - np.uint8(ord("0")) < 10)
-            if starts[part[np.flatnonzero(is_zero & (part[:-2] - np.uint8(ord("-")) > 13))]].any():
+            at = start + np.flatnonzero(is_zero & (part[:-2] - np.uint8(ord("-")) > ord(":") - ord("-")))
+            is_start = starts[text[at]] & (
+                (text[at] != ord(" ")) | starts[text[at - 1]] | (self.separator == " ") | (at == 0)
+            )
+            if is_start.any():
                 return True
         return bool(re.match(rb"0\d", content))
 
@@ -198,7 +204,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
     def stored_columns(self, block: Block, content: bytes, places: Mapping[int, bool]) -> tuple[int, list[Any]]:
         """See `TableFiles`. If pyarrow cannot read a number, all columns are text."""
         layout, table = self._layout(block.file), None
-        with as_input_error(f"{self.subject(block.file)} is not a CSV file"):
+        with as_input_error(f"{self.subject(block.file)} is not a CSV file", CellError):
             text = content if content.isascii() else decoded(content, self.config.encoding).encode()
             self._check_one_header(text, layout)
             if any(places.values()):
@@ -281,4 +287,6 @@ def _with_names(layout: Layout, trained: Encoding) -> Layout:
 
 
 def _is_long(numbers: Any) -> bool:
-    return bool((cells.typed_numbers(whole(numbers)[:1000]) >= cells.EXACT).any())
+    """Return whether the first number of a column may have lost digits."""
+    numbers = numbers.drop_null() if numbers.null_count else numbers
+    return bool(len(numbers) and numbers[0].as_py() >= 10**cells.EXACT_DIGITS)
