@@ -143,7 +143,7 @@ class NewSamples:
         plan = replace(plan, decimal=table.decimal)
         if not config.decimal:
             with as_input_error(f"{table.subject(0)} cannot be read"):
-                plan = with_decimal(plan, trained, table.first_rows, table.separator == ",")
+                plan = with_decimal(plan, trained, table.first_rows, table.separator)
         self._plan, table.decimal = plan, plan.decimal
 
     def _with_targets(self, plan: Plan, table: TableFiles) -> Plan:
@@ -221,7 +221,7 @@ class NewSamples:
             found.targets, found.weights = self._as_trained(rows.targets.values, rows.kept), rows.targets.weights
         if rows.unlabelled:
             found.n_unlabelled = rows.unlabelled.n_rows
-            if not (self._config.skip_unlabelled or encoding.keys.get("skip_unlabelled")):
+            if not (self._config.skip_unlabelled or dict(encoding.keys).get("skip_unlabelled")):
                 advice = ". To leave out rows without a target, set data.skip_unlabelled = true."
                 raise CellError(f": column {encoding.target or 'target'!r} has no value", rows.unlabelled.row, advice)
         return found

@@ -138,8 +138,11 @@ class Samples:
             return None
         from goco_mpi.core.objectives.offsets import best_intercept
 
+        def total(own: Array) -> Array:
+            return np.asarray(np.sum(group.gather(own), axis=0))
+
         weights = train.weights * _is_owned(train.n_rows, owned)
-        found = best_intercept(self.objective, train.targets, weights, train.offsets, lambda x: sum(group.gather(x)))
+        found = best_intercept(self.objective, train.targets, weights, train.offsets, total)
         return np.array(float(f"{found:.9g}"))  # the same for any number of ranks
 
     def _with_lacking_outcomes(
@@ -148,7 +151,7 @@ class Samples:
         """Return the preparation for values without events, if the penalty is too weak for them. Collective."""
         model, objective = self.config.model, self.objective
         strength = self.total_weight * (float(objective.strengths[0]) + model.l1)
-        if objective.quadratic or strength >= 1.0:  # most runs need not import more
+        if objective.quadratic or strength > 0.5:  # most runs need not import more
             return prepared
         from goco_mpi.core.without_events import is_unbounded, value_counts
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import datetime
 import functools
+import re
 import unicodedata
 from typing import Any, NamedTuple
 
@@ -39,6 +40,7 @@ FIRST_YEAR = 1969
 """Years of two digits are read as this one or one of the next 99, unless a key sets another."""
 EXACT = 2**53
 """Whole numbers from this one on may be rounded in float64."""
+EXACT_DIGITS = 15
 UNCLEAR = r"^[-+\x{2212}]?[1-9]\d?\d?[.,]\d{3}$"
 """Numbers whose size depends on the decimal mark."""
 
@@ -50,6 +52,7 @@ NUMBER = {
     r"([eE][-+]?\d+)?|(?i:inf(inity)?))$"
     for mark, gap in THOUSANDS.items()
 }
+_SECONDS = re.compile(r"(:\d\d:\d\d)(?![:\d])(?:(\.\d{1,6})\d*)?")
 _PER_SECOND = {"s": 1.0, "ms": 1e3, "us": 1e6, "ns": 1e9}
 _word_set = functools.lru_cache(maxsize=64)(texts)
 
@@ -104,17 +107,24 @@ def words_of(column: Any, missing: tuple[str, ...] = ()) -> Words:
 
 
 def marked(words: Any, marks: tuple[str, ...]) -> NDArray[np.bool_]:
-    """Return the same as `among`. For many words it is faster, as it first searches for characters of the marks."""
-    if len(words) < 1000:
-        return among(words, marks)
+    """Return the same as `among`. For many words it is faster, as it first compares their lengths and first bytes."""
     text, starts = text_of(words)
-    present = text.tobytes()
-    possible = tuple(mark for mark in marks if mark and (not mark.isascii() or ord(max(mark)) in present))
-    found = (starts[1:] == starts[:-1]) & ("" in marks)
-    if possible:
-        rows = np.flatnonzero(np.isin(np.diff(starts), [len(mark.encode(errors="replace")) for mark in possible]))
-        found[rows] |= among(take(words, rows), possible)
-    return np.asarray(found)
+    if len(words) < 1000 or not len(text):
+        return among(words, marks)
+    lengths = np.minimum(starts[1:] - starts[:-1], 255)
+    found: NDArray[np.bool_] = _beginnings(marks).take((lengths << 8) | text.take(starts[:-1], mode="clip"))
+    if len(rows := np.flatnonzero(found)):
+        found[rows] = among(take(words, rows), marks)
+    return found
+
+
+@functools.lru_cache(maxsize=64)
+def _beginnings(marks: tuple[str, ...]) -> NDArray[np.bool_]:
+    """Return for each length and first byte whether a mark has them."""
+    found = np.zeros((256, 256), bool)
+    for mark in (mark.encode(errors="replace") for mark in marks):
+        found[min(len(mark), 255), mark[0] if mark else slice(None)] = True
+    return found.ravel()
 
 
 def without(text: Words, missing: tuple[str, ...]) -> Words:
@@ -137,7 +147,7 @@ def categories_of(text: Words, missing: tuple[str, ...]) -> Words:
 
 def has_character(words: Any, character: str) -> bool:
     """Return whether any word has an ASCII character."""
-    return bool((text_of(words)[0] == ord(character)).any())
+    return ord(character) in text_of(words)[0].tobytes()
 
 
 def has_only_digits(words: Any) -> bool:
@@ -200,11 +210,16 @@ def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR) -> Array:
             if is_iso[row] and not form.startswith("%Y-"):
                 time = datetime.datetime.fromisoformat(word.removesuffix(" UTC"))
             else:
-                time = datetime.datetime.strptime(word, form)
+                time = datetime.datetime.strptime(_SECONDS.sub(_with_fraction, word) if "%S.%f" in form else word, form)
                 if "%y" in form:
                     time = time.replace(year=first_year + (time.year - first_year) % 100)
             values[row] = time.replace(tzinfo=time.tzinfo or datetime.UTC).timestamp() / DAY_S
     return values
+
+
+def _with_fraction(seconds: re.Match[str]) -> str:
+    """Return seconds with one to six decimals, as ``%f`` needs them."""
+    return seconds[1] + (seconds[2] or ".0")
 
 
 def typed_kind(kind: Any) -> str | None:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from decimal import Decimal
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells
-from goco_mpi.data.tables.arrays import take, texts
+from goco_mpi.data.tables.arrays import take, text_of, texts
 from goco_mpi.data.tables.columns import IDENTIFIER, Column, listed
 from goco_mpi.data.tables.evidence import Evidence
 
@@ -39,7 +40,8 @@ _MONTHS = ("%Y-%m", "%Y/%m", "%m/%Y", "%b %Y", "%B %Y", "%b-%Y")
 _LIKE_DATE = r"^(\d+[-/ ]\w+[-/ ]\d\d|\d\d+\.\d\d\.\d\d|\d+\.\d+\.\d{4}|\w+ \d+, \d{4}|\d\d?[A-Za-z]{3}\d\d)"
 _LIKE_MONTH = r"^((19|20)\d\d[-/]\d\d|(\d\d/|[A-Za-z]+[- ])(19|20)\d\d)$"
 _LIKE_NUMBER = r"^[-+(]?\p{Sc}? ?\p{Nd}[\p{Nd}.,]*( ?[%\p{Sc}]|[-)]| [\pL°/]{1,4})?$"
-_SERIAL = re.compile(r"(?i:(.*[_ .])?(no|nr|number|key)\.?)|.*[a-z](No|Nr|Number|Key)|.*#")
+SERIAL = re.compile(r"(?i:(.*[_ .])?(no|nr|number|key)\.?)|.*[a-z](No|Nr|Number|Key)|.*#")
+"""Names of columns that may number the rows."""
 
 
 class Verdict(NamedTuple):
@@ -97,7 +99,7 @@ def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
         return Verdict(Column(name, "boolean" if cells.among(words, cells.TRUE + cells.FALSE).any() else "number"))
     if not typed and (dates := _as_dates(name, words, rules)):
         return dates
-    is_like, n_typed = is_number | cells.matching(words, _LIKE_NUMBER), typed.total()
+    is_like, n_typed = is_number | cells.matching(words, _like_number(words)), typed.total()
     n_like, n_words = int(is_like.sum()) + len(evidence.numbers.read()[0]), int((~is_like).sum())
     one_mistake = counts[~is_number].sum() == 1 and (is_number.any() or n_typed)
     if one_mistake or (n_like > MAX_CODES and n_words <= max(MAX_MISTAKES, n_like // 20)):
@@ -110,6 +112,13 @@ def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
             "If that marks a missing number, name it in data.missing.",
         )
     return Verdict(Column(name, "category"))
+
+
+def _like_number(words: Any) -> str:
+    """Return the pattern of numbers with units. Classes of Unicode take a millisecond to compile."""
+    if text_of(words)[0].max(initial=0) > 127:
+        return _LIKE_NUMBER
+    return _LIKE_NUMBER.replace(r"\p{Sc}", r"\$").replace(r"\p{Nd}", r"\d").replace(r"\pL", "A-Za-z")
 
 
 def _of_digits(name: str, words: list[str], evidence: Evidence, rules: Rules) -> Verdict:
@@ -127,15 +136,18 @@ def _of_digits(name: str, words: list[str], evidence: Evidence, rules: Rules) ->
         return Verdict(Column(name, "number"), f"{doubt} numbers", as_codes)
     if is_text:
         return Verdict(Column(name, "number"), f"has digits beside {listed(odd)}, and is read as numbers", as_codes)
-    if max(map(len, words)) > 15 and 2 * evidence.words.n_different() <= evidence.words.n_rows:
-        return Verdict(Column(name, "number"), "has more than 15 digits, and is read as rounded numbers", as_codes)
+    if min(map(len, words)) > cells.EXACT_DIGITS and 2 * evidence.words.n_different() <= evidence.words.n_rows:
+        doubt = f"has more than {cells.EXACT_DIGITS} digits, and is read as"
+        if len(set(map(float, words))) < len(words):
+            return Verdict(Column(name, "category"), f"{doubt} categories", as_numbers)
+        return Verdict(Column(name, "number"), f"{doubt} rounded numbers", as_codes)
     return Verdict(Column(name, "number"))
 
 
-def _merged(digits: list[str]) -> list[str]:
-    """Return two words that differ only in leading zeros, if there are any."""
-    seen: dict[str, str] = {}
-    return next(([other, word] for word in digits if (other := seen.setdefault(word.lstrip("0"), word)) != word), [])
+def _merged(words: list[str]) -> list[str]:
+    """Return two words that are the same number, such as 042 and 0042, if there are any."""
+    seen: dict[Decimal, str] = {}
+    return next(([other, word] for word in words if (other := seen.setdefault(Decimal(word), word)) != word), [])
 
 
 def _as_labels(name: str, evidence: Evidence, rules: Rules) -> Verdict | None:
@@ -148,12 +160,14 @@ def _as_labels(name: str, evidence: Evidence, rules: Rules) -> Verdict | None:
         named = marks.intersection(cells.NO_NUMBER).difference(cells.NO_LABEL, rules.config.marks_of_all)
         return Verdict(column) if len(named) > 1 and not +evidence.types else None  # such as "none" and "missing"
     words = sample.read()[0].to_pylist()
-    if not all(re.fullmatch(r"-?[0-9]{1,300}", word) for word in words):
+    if not all(re.fullmatch(r"(?!-0$)-?[0-9]+([eE][0-9]{1,3})?", word) for word in words):
         return None
     advice, padded = "Or name it in data.numbers.", [word for word in words if word[0] == "0" and len(word) > 1]
     if pair := _merged(words) or (padded[:1] if not sample.is_whole and len(set(map(len, words))) > 1 else []):
-        return Verdict(column, f"is read as words, as leading zeros distinguish labels such as {listed(pair)}", advice)
-    long = [word for word in words if abs(int(word)) >= cells.EXACT]
+        return Verdict(
+            column, f"is read as words, as numbers would not tell labels such as {listed(pair)} from others", advice
+        )
+    long = [word for word in words if abs(float(word)) >= cells.EXACT]
     if long and 2 * sample.n_different() <= sample.n_rows:
         return Verdict(column, f"is read as words, as labels such as {long[0][:60]} are too long for numbers", advice)
     return None
@@ -180,7 +194,8 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
     if "%y" in form and not first_year and is_date.any():
         first, last = int(np.nanargmin(days)), int(np.nanargmax(days))
         read = (f"{words[at].as_py()!r} as {np.datetime64(int(days[at] // 1), 'D')}" for at in sorted({first, last}))
-        is_refused = bool(days[last] - days[first] > MAX_YEARS * 365.25)
+        years = np.sort(days[is_date]) / 365.25  # other centuries may put them closer together
+        is_refused = bool(np.ptp(years) > min(MAX_YEARS, 100 - np.diff(years).max(initial=0)))
         doubt = f"has years of two digits, which {'would be' if is_refused else 'are'} read from 1969 to 2068: "
         advice = "Set data.first_year to the first of the hundred years that are meant."
         return Verdict(column, doubt + ", ".join(read), advice, is_refused)
@@ -256,8 +271,11 @@ def vote(evidence: Mapping[str, Evidence]) -> Vote:
     return Vote(n_points, n_commas, has_commas, {name: words for name, words in unclear.items() if words})
 
 
-def is_identifier(column: Column, evidence: Evidence) -> bool:
-    """Return whether a column only identifies the rows: by its name, or as words that hardly repeat."""
+def is_identifier(column: Column, evidence: Evidence, share: float = 0.95) -> bool:
+    """Return whether a column only identifies the rows: by its name, or as words that hardly repeat.
+
+    ``share`` is the least number of different values per row.
+    """
     is_named = bool(IDENTIFIER.fullmatch(column.name.strip()))
     if not evidence.n_rows or not (column.kind == "category" or (column.kind == "number" and is_named)):
         return False
@@ -268,16 +286,17 @@ def is_identifier(column: Column, evidence: Evidence) -> bool:
         if column.name == "Unnamed: 0":
             return True
     n_different = evidence.words.n_different() + evidence.numbers.n_different()
-    return n_different >= 0.95 * evidence.n_rows and (is_named or evidence.n_rows >= 10)
+    return n_different >= share * evidence.n_rows and (is_named or evidence.n_rows >= 10)
 
 
-def is_serial(name: str, evidence: Evidence) -> bool:
+def is_serial(name: str, evidence: Evidence, by_range: bool) -> bool:
     """Return whether whole numbers are all different, and have a name such as policy_no or too small a range for that.
 
-    Such a column may number the rows, but it may also be the year of a time series.
+    Such a column may number the rows, but it may also be the year of a time series. The range only counts ``by_range``.
     """
     words, counts = evidence.numbers.read()
     numbers = cells.read_numbers(words, ".").clip(-1e18, 1e18)
     if evidence.numbers.n_rows < 20 or counts.max() > 1 or (numbers % 1 > 0).any():
         return False
-    return bool(_SERIAL.fullmatch(name.strip()) or np.ptp(numbers) < evidence.numbers.n_rows * len(numbers) / 20)
+    is_dense = np.ptp(numbers) < evidence.numbers.n_rows * len(numbers) / 20
+    return bool(SERIAL.fullmatch(name.strip()) or (by_range and is_dense))
