@@ -45,6 +45,7 @@ ON_REQUEST = (
     "real_tables",
     "network_sizes",
     "sparse_models",
+    "penalty_paths",
     "agreement",
 )
 """Benchmarks that need much time or further packages, and only run if they are named."""

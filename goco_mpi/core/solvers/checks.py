@@ -36,7 +36,7 @@ NOT_SMALLEST = (
     f"With more than {MAX_WHOLE} features of different sizes and no penalty, the loss is the lowest, but the "
     "coefficients may not be the smallest with that loss. If features depend on each other, use a small L2 penalty."
 )
-INFINITE_LOSS = "The targets, weights or first parameters must have smaller values: the loss is infinite."
+INFINITE_LOSS = "The targets, weights, offsets or first parameters must have smaller values: the loss is infinite."
 
 
 def loss_noise(value: float | None, output_size: float, columns: Columns, n_outputs: int) -> float:
