@@ -104,13 +104,18 @@ class Linear:
 
 
 class Path(Linear):
-    """The choice among three penalties on two folds. The model is checked against the one that was chosen."""
+    """The choice among three penalties. The model is checked against the one that was chosen."""
 
     def __init__(self, kind, seed, l1_ratio, criterion="loss", **options):
         super().__init__(kind, seed, l2=0.0, **options)
         unit = replace(self.loss, l2=1.0, l1=1.0).objective(self.x.shape[1], True).penalty
         self.plan = PathPlan(
-            SpreadFolds(2), unit, (l1_ratio,), 3 if l1_ratio else np.array([9.0, 3.0, 1.0]), 0.2, criterion
+            SpreadFolds(2 if l1_ratio else 1),
+            unit,
+            (l1_ratio,),
+            3 if l1_ratio else np.array([300.0, 100.0, 30.0]),
+            0.2,
+            criterion,
         )
 
     def computation(self, n_pieces):
@@ -211,6 +216,7 @@ PROBLEMS = {
     "l1, softmax": partial(Linear, "softmax", l2=0.5, l1=3.0),
     "l1, orthants": partial(Linear, "logistic", l2=0.1, l1=1.0, shape=(120, 14), limits=LARGE_SETS),
     "path of l1": partial(Path, "logistic", l1_ratio=0.9, criterion="auc"),
+    "condensed path": partial(Path, "least_squares", l1_ratio=1.0, criterion="r2", shape=(240, 4)),
     "path in slices": partial(Path, "poisson", l1_ratio=0.0, shape=(120, 40), limits=SLICED),
     "custom": partial(Custom, "least_squares"),
     "pca": partial(Components, n_columns=7),
