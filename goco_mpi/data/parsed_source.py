@@ -74,7 +74,10 @@ def returnable(shape: tuple[int, ...], dtype: Any) -> NDArray[Any]:
     if size < 1 << 20:
         return np.empty(shape, dtype)
     flags = mmap.MAP_PRIVATE | getattr(mmap, "MAP_POPULATE", 0)
-    return np.frombuffer(mmap.mmap(-1, size, flags=flags), dtype).reshape(shape)
+    try:
+        return np.frombuffer(mmap.mmap(-1, size, flags=flags), dtype).reshape(shape)
+    except OSError as error:
+        raise MemoryError(f"Unable to allocate {size / 2**20:.0f} MiB: {error.strerror}") from None
 
 
 class ParsedSource(BlockSource, Generic[P]):
