@@ -262,3 +262,11 @@ def test_new_rows_inherit_the_keys_that_fit_them(goco):  # noqa: F811
     assert np.loadtxt(io.StringIO(goco("predict run t.csv")), skiprows=1).round(6).tolist() == [2, 4, 5]
     Path("new.csv").write_bytes("x,город\n3,Псков\n".encode("cp1251"))
     assert float(goco("predict run new.csv").split()[1]) == pytest.approx(6)
+
+
+@pytest.mark.parametrize("name", ["plain", '"a,b"'])
+@pytest.mark.parametrize("n_padded", [1, 300])
+def test_short_code_in_a_late_row_is_not_merged(name, n_padded):
+    rows = [f"{name},{n % 5},{n % 9},{n % 9}\n" for n in range(900)] + [f"{name},1,07,50\n"] * n_padded
+    model = fit("name,size,code,y\n" + "".join(rows))
+    assert {"code=07", "code=7", "size"} <= set(model.encoding_.feature_names())

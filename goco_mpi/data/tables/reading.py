@@ -132,15 +132,14 @@ class Reading:
         return found
 
     def _may_be_code(self, name: str, values: Any, evidence: Evidence) -> bool:
-        """Return whether a leading zero in a later row would turn numbers into codes."""
+        """Return whether a leading zero in a later row may turn numbers into codes."""
         if cells.typed_kind(values.type) != "number":
-            words = evidence.words.read()[0]
-            return cells.has_only_digits(words) and all(len(word) >= kinds.CODE_DIGITS for word in words.to_pylist())
-        least, marks = 10 ** (kinds.CODE_DIGITS - 1), self._marks(name)
-        if not marks and any(one is not None and (one < least or one % 1) for one in values.slice(0, 4).to_pylist()):
+            return cells.has_only_digits(evidence.words.read()[0])
+        marks = self._marks(name)
+        if not marks and any(one is not None and (one < 0 or one % 1) for one in values.slice(0, 4).to_pylist()):
             return False
         numbers = cells.typed_numbers(whole(values))
-        numbers = numbers[(numbers < least) | (numbers != np.floor(numbers))]
+        numbers = numbers[(numbers < 0) | (numbers != np.floor(numbers))]
         if marks:
             numbers = numbers[~np.isin(numbers, cells.read_numbers(texts(marks), "."))]
         return bool(np.isnan(numbers).all())
