@@ -1,7 +1,7 @@
 """Cross-validate 20 penalties on ``flights`` with one tool, and print the seconds and the losses of all fits as JSON.
 
-The arguments are tool, solver, ``l1_ratio``, tolerance, and the number of folds: 0 for one cold fit of the weakest
-penalty, and 1 for one path on all rows. Only ``fit`` is timed.
+The arguments are tool, solver, ``l1_ratio``, tolerance, and the number of folds: 5; 1 for the first of them; or 0
+for one cold fit of the weakest penalty to its training rows. Only ``fit`` is timed.
 """
 
 from __future__ import annotations
@@ -47,8 +47,10 @@ def main(tool: str, solver: str, ratio: float, tolerance: float, n_folds: int) -
     """Print the seconds, and the mean training loss with its penalty for each fold and penalty."""
     warnings.simplefilter("ignore")
     x, y = load("flights")
-    rows = np.arange(len(y))
-    splits = list(StratifiedKFold(n_folds).split(x, y)) if n_folds > 1 else [(rows, rows[::5])] * n_folds
+    splits = list(StratifiedKFold(max(n_folds, 5), shuffle=True, random_state=0).split(x, y))
+    if not n_folds:
+        x, y = x[splits[0][0]], y[splits[0][0]]
+    splits = splits[:n_folds]
     model = estimator(tool, solver, ratio, tolerance, splits)
     if tool == "goco":
         import_module("goco_mpi").LogisticRegression(l1_ratio=ratio).fit(x[::300], y[::300])  # loads its code

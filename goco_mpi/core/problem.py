@@ -217,9 +217,12 @@ class Problem:
     ----------
     slices : Slices
         The part of each point and each sum over columns that this rank has.
+    is_on_path : bool
+        Whether the solution is only scored, and its penalty is above 0.
     """
 
     slices = WHOLE
+    is_on_path = False
 
     def __init__(
         self,

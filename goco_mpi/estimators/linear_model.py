@@ -105,7 +105,8 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
 
     def _check_parameters(self) -> None:
         """Raise an error if a parameter is out of range, before any rows are read."""
-        check_positive("tol", self.tol, or_zero=True)
+        if self.tol is not None or type(self).tol is not None:
+            check_positive("tol", self.tol, or_zero=True)
         if self.max_iter is not None:
             check_positive("max_iter", self.max_iter, or_zero=True)
         if not isinstance(self.out, str | Path | None) or self.out == "":

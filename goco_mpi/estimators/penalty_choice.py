@@ -48,8 +48,8 @@ class PenaltyChoice(LinearModel, ABC):
         The number of folds, or a fraction of the rows that is held out once. If every rank has all rows, the folds are
         those of scikit-learn, and its splitters work. Those of a file, or with ``distributed``, are spread evenly over
         the rows.
-    tol : float
-        Of the fits on the folds. The last fit is at least as exact as with 1e-9.
+    tol : float, optional
+        Default: 1e-4 for the fits on the folds, and 1e-9 for the last one.
     max_iter : int or None
         Of each fit.
     n_jobs
@@ -62,7 +62,7 @@ class PenaltyChoice(LinearModel, ABC):
     """
 
     cv: Any = None
-    tol: float = PATH_TOLERANCE
+    tol: Any = None
     n_jobs: int | None = None
     warm_start: bool = field(default=False, init=False)
 
@@ -93,11 +93,12 @@ class PenaltyChoice(LinearModel, ABC):
         loss, intercept = replace(losses[0], l2=0.0, l1=0.0), bool(self.fit_intercept)
         unit = replace(loss, l2=1.0, l1=1.0).objective(data.first.features.shape[1], intercept).penalty
         max_rounds = MAX_ITERATIONS if self.max_iter is None else self.max_iter
-        plan = self._plan(data, partial(PathPlan, self._folds(data), unit, tolerance=self.tol, max_passes=max_rounds))
+        of_folds, of_last = (PATH_TOLERANCE, TOLERANCE) if self.tol is None else (self.tol, self.tol)
+        plan = self._plan(data, partial(PathPlan, self._folds(data), unit, tolerance=of_folds, max_passes=max_rounds))
         with self._progress(data, [loss], max_rounds, plan) as progress:
             options: dict[str, Any] = {
                 "intercept": intercept,
-                "tolerance": min(self.tol, TOLERANCE),
+                "tolerance": of_last,
                 "max_rounds": max_rounds,
             }
             (fit,) = solve(data, [loss], None, progress, **options)

@@ -116,7 +116,9 @@ def choose_penalty(
     def penalised(rows: Problem, number: int) -> Problem:
         fold, ratio, place = scores.place(number)
         penalty = scores.strengths[ratio, place], scores.l1_ratios[ratio], scores.shares[fold]
-        return rows.with_objective(plan.penalised(problem.objective, *penalty))
+        rows = rows.with_objective(plan.penalised(problem.objective, *penalty))
+        rows.is_on_path = bool(penalty[0])
+        return rows
 
     on_folds = replace(watch, observe=observe, needs_params=False)
     for fold in range(scores.place(len(scores.fits))[0], plan.folds.n_folds):

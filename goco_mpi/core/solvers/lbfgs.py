@@ -53,6 +53,8 @@ SLOW = 0.1
 GAIN_OF_RENEWAL = 15.0
 """Rounds that a new preconditioner saves, per step and per relative fall of the loss since the last one."""
 MAX_FAILED_CHECKS = 25
+RARE_ROWS = 100
+"""Entries of a column of wide data up to which a fit on a path need not settle its coefficient, if that only grows."""
 TIGHTENING = 0.1
 """Factor on the tolerance after each failed check."""
 FIRST_DAMPING, MAX_DAMPING = 0.1, 1.0
@@ -191,8 +193,13 @@ class LbfgsState(SolverState):
         return state
 
     def with_penalty(self, problem: Problem, params: Array) -> Sums[LbfgsState | None]:
-        """See `SolverState`."""
-        return (yield from first_state(problem, self.columns, params, False, None))
+        """See `SolverState`. Without the whole Hessian, the steps so far stay of use."""
+        state = yield from first_state(problem, self.columns, params, False, None)
+        if not state.has_whole_head:
+            history = self.search.history.with_penalty(state.l2 - self.l2)
+            if (yield from agreed(bool((history.products.diagonal()[history.order] > 0.0).all()))):
+                state.search.history = history
+        return state
 
     def params(self) -> Array:
         """See `SolverState`."""
@@ -442,7 +449,7 @@ def _check(state: LbfgsState, matrix: Preconditioner, problem: Problem, toleranc
     column, is_endless = yield from checks.check_curvature(
         problem, columns, state.l2, matrix, state.search, course.tightening * tolerance, is_accurate
     )
-    if column is None:
+    if column is None or (problem.is_on_path and _is_rare(column, columns)):
         state.ending = yield from agreed((yield from _ending(state, problem, tolerance)))
     elif course.n_failed_checks >= (1 if is_endless else MAX_FAILED_CHECKS):
         is_converged = yield from _is_converged(state, problem.slices, tolerance)
@@ -452,6 +459,10 @@ def _check(state: LbfgsState, matrix: Preconditioner, problem: Problem, toleranc
         course.tightening, course.idle = TIGHTENING * course.tightening, IdleCount()
         course.damping, course.n_rejected_before = 0.0, state.search.n_rejected  # damping hides an outlier's column
         state.matrix = None
+
+
+def _is_rare(column: int, columns: Columns) -> bool:
+    return len(columns.counts) > 0 and bool(columns.counts[np.searchsorted(columns.used, column)] <= RARE_ROWS)
 
 
 def _ending(state: LbfgsState, problem: Problem, tolerance: float) -> Sums[Ending]:

@@ -61,6 +61,14 @@ class StepHistory:
             self.products.copy(), self.slopes.copy(), *lists, list(self.order), self.is_new, self.has_slopes
         )
 
+    def with_penalty(self, added: Array) -> StepHistory:
+        """Return the history that the same steps would have had with an L2 penalty that is larger by ``added``."""
+        changes = [change + added * step for step, change in zip(self.steps, self.changes, strict=True)]
+        products = np.zeros_like(self.products)
+        for place, step in enumerate(self.steps):
+            products[place, : len(changes)] = combine(totals=[(1.0, step, change) for change in changes])
+        return StepHistory(products, np.zeros_like(self.slopes), list(self.steps), changes, list(self.order))
+
     def clear(self) -> None:
         """Forget all steps."""
         self.steps, self.changes, self.order, self.is_new = [], [], [], False
