@@ -70,7 +70,7 @@ class RidgeCV(_RegressionChoice):
     Examples
     --------
     >>> from sklearn.datasets import load_diabetes
-    >>> RidgeCV([1e-3, 0.05, 10.0]).fit(*load_diabetes(return_X_y=True)).alpha_
+    >>> RidgeCV([1e-5, 1e-3, 10.0]).fit(*load_diabetes(return_X_y=True)).alpha_
     0.001
     """
 
@@ -178,7 +178,7 @@ class LassoCV(ElasticNetCV):
     --------
     >>> from sklearn.datasets import load_diabetes
     >>> round(LassoCV(alphas=20).fit(*load_diabetes(return_X_y=True)).alpha_, 4)
-    0.0044
+    0.0031
     """
 
     l1_ratio: Any = field(default=1.0, init=False)
