@@ -70,8 +70,8 @@ class RidgeCV(_RegressionChoice):
     Examples
     --------
     >>> from sklearn.datasets import load_diabetes
-    >>> RidgeCV([1e-5, 1e-3, 10.0]).fit(*load_diabetes(return_X_y=True)).alpha_
-    0.001
+    >>> RidgeCV([1e-4, 1e-3, 10.0]).fit(*load_diabetes(return_X_y=True)).alpha_
+    0.0001
     """
 
     alphas: Any = (0.1, 1.0, 10.0)

@@ -62,6 +62,7 @@ seed = [0, 1]
 TABLE = [(i % 7, i % 5 + 2 * (i % 2), ("no", "yes")[i % 2]) for i in range(200)]
 FILES = {
     "train.csv": "age,size,answer\n" + "".join(f"{age},{size},{answer}\n" for age, size, answer in TABLE),
+    "held_out.csv": "age,size,answer\n" + "".join(f"{age},{size},{answer}\n" for age, size, answer in TABLE[::7]),
     "new.csv": "size,age\n" + "".join(f"{size},{age}\n" for age, size, _ in TABLE[:5]),
     "experiment.toml": EXPERIMENT,
     "other.toml": f"seed = 5\n{EXPERIMENT}",
