@@ -16,10 +16,12 @@ from typing import Any
 import numpy as np
 from sklearn.model_selection import StratifiedKFold
 
-from benchmarks.peer_programs.logistic_fit import INTERCEPT_SCALING, MAX_ITERATIONS, N_CORES
+from benchmarks.peer_programs.logistic_fit import MAX_ITERATIONS, N_CORES
 from benchmarks.workload_data import load
 
 CS = np.logspace(-4, 4, 20)
+INTERCEPT_SCALING = {0.0: 4.0, 1.0: 100.0}
+"""By ratio. liblinear penalises the intercept, and a strong L1 penalty would move it far."""
 
 
 def estimator(tool: str, solver: str, ratio: float, tolerance: float, splits: list[Any]) -> Any:
@@ -30,7 +32,7 @@ def estimator(tool: str, solver: str, ratio: float, tolerance: float, splits: li
     if tool == "glum":
         options = {"alphas": 1.0 / (CS * len(splits[0][0])), "l1_ratio": ratio, "gradient_tol": tolerance}
         return import_module("glum").GeneralizedLinearRegressorCV(family="binomial", **options, **common)
-    options = {"Cs": CS, "l1_ratios": [ratio], "tol": tolerance, "intercept_scaling": INTERCEPT_SCALING}
+    options = {"Cs": CS, "l1_ratios": [ratio], "tol": tolerance, "intercept_scaling": INTERCEPT_SCALING[ratio]}
     module = import_module("goco_mpi" if tool == "goco" else "sklearn.linear_model")
     return module.LogisticRegressionCV(scoring="neg_log_loss", use_legacy_attributes=False, **options, **common)
 

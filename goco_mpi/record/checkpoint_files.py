@@ -322,8 +322,10 @@ def check_same_experiment(
     free = {OF_THE_JOB}
     if data_identity.identity_in(recorded) and config.data.source not in NO_PATHS:  # the rows will be compared instead
         free |= {"data.source", *["data.target"] * os.path.isfile(config.data.target or "")}  # noqa: PTH113
+    if "first_year" not in recorded["config"]["data"]:  # its version read some columns in another way
+        free |= {"data.numbers", "data.categories", "data.missing", "data.first_year"}
     for key in sorted(before.keys() | now.keys(), key=lambda key: (key != "method.kind", key)):
-        if key.split(".")[0] in MAY_CHANGE or key in free:
+        if key.split(".")[0] in MAY_CHANGE or ".".join(key.split(".")[:2]) in free:
             continue
         if before.get(key) != now.get(key):
             old, new = ("nothing" if table.get(key) is None else repr(table[key]) for table in (before, now))

@@ -181,3 +181,23 @@ def test_stored_checksums_stay_valid(kind, stored, tmp_path, monkeypatch):
     monkeypatch.setattr(same_data, "stamp_of_files", lambda config: None)
     train(experiment, out=run, comm=MPI.COMM_SELF, resume=True)
     assert (run / "run.json").read_text() == record
+
+
+def test_earlier_run_resumes_with_the_key_for_its_reading(session, folder):
+    def write_codes():
+        (folder / "t.csv").write_text("zip,x,y\n" + "".join(f"{n % 7:05},{n % 5},{n % 2}\n" for n in range(99)))
+
+    def make_earlier():
+        for path in [folder / "run" / "run.json", *folder.glob("run.checkpoints/*/complete.json")]:
+            document = json.loads(path.read_text())
+            del document["config"]["data"]["first_year"], document["config"]["data"]["numbers"]
+            document["data"]["files"] = None
+            path.write_text(json.dumps(document))
+
+    data = {"source": str(folder / "t.csv"), "target": "y"}
+    session.from_root(write_codes)
+    resume(folder, data | {"numbers": ["zip"]}, 2)
+    session.from_root(make_earlier)
+    with pytest.raises(InputError, match="read in another way"):
+        resume(folder, data, 4)
+    assert resume(folder, data | {"numbers": ["zip"]}, 4).history[0]["round"] == 2
