@@ -139,13 +139,13 @@ class Network:
         assert all(self.ended)
 
 
-def check(network: Network, lost: int = 0) -> None:
-    """Check that all ranks end in the same state, in which each gradient counts at most once."""
+def check(network: Network) -> None:
+    """Check that all ranks end in the same state, in which each gradient counts once, but for a rank's last."""
     for state in network.states[1:]:
         assert state.tobytes() == network.states[0].tobytes()
     counted = network.states[0]
     assert (counted <= network.computed).all(), (counted, network.computed)
-    assert (counted >= np.array(network.computed) - 1 - lost).all(), (counted, network.computed)
+    assert (counted >= np.array(network.computed) - 1).all(), (counted, network.computed)
 
 
 @pytest.mark.parametrize("n_ranks", [1, 2, 3, 8])
@@ -212,11 +212,16 @@ def test_random_delays_and_stops_never_count_a_gradient_twice(part: int, n_ranks
         rank, begin, length = int(rng.integers(n_ranks)), rng.uniform(0, 5), rng.choice([0.01, 0.3, 2.0])
         network.at(begin, rank, lambda rank=rank, end=begin + length: network.asleep_until.__setitem__(rank, end))
     network.run()
-    check(network, lost=2 * n_stops)
+    check(network)
 
 
 def test_two_groups_that_lost_each_other_meet_again() -> None:
     check_late_messages(n_ranks=4, rng=np.random.default_rng(456))
+
+
+@pytest.mark.parametrize("seed", [2, 5, 7])
+def test_a_step_that_is_passed_on_loses_no_gradient(seed):
+    check_late_messages(n_ranks=4, rng=np.random.default_rng(seed))
 
 
 @pytest.mark.slow
@@ -235,9 +240,7 @@ def check_late_messages(n_ranks: int, rng: np.random.Generator) -> None:
     often = rng.choice([0.002, 0.05, 0.2])
     network.latency = lambda: rng.choice([0.05, 0.5, 5.0]) if rng.random() < often else LATENCY_S
     network.run({0.002: 1e3, 0.05: 1e4, 0.2: 1e6}[often])  # with a fifth of the messages late, steps end by chance
-    for state in network.states[1:]:
-        assert state.tobytes() == network.states[0].tobytes()
-    assert (network.states[0] <= network.computed).all()
+    check(network)
 
 
 @pytest.mark.parametrize("n_ranks", [3, 5])

@@ -311,7 +311,10 @@ class PartialMean:
         if is_behind and not (yield from self._catch_up(order, donors)):
             return False
         outcome = StepOutcome.of(order, step_sum)
-        if not (self.waited_for_all or (yield from self._confirm(step_sum, order, donors, margin_s))):
+        is_confirmed = self.waited_for_all or (yield from self._confirm(step_sum, order, donors, margin_s))
+        # Ending a step that was averaged without this rank would lose its gradient. The members of that step end it.
+        averaging = outcome.notes.keys() & set(order.members)
+        if not is_confirmed or (is_new and averaging and self._rank not in averaging):
             self._held, self._room = (step_sum, outcome), MeanRoom()  # the next sum must not overwrite this mean
             return False
         step_sum.write_mean(gradient)
