@@ -31,7 +31,8 @@ kind = "least_squares"
 # Records its arguments. A run then acts according to the file "behaviour".
 LAUNCHER = """\
 #!/bin/bash
-trap 'echo usr1 >>signals; exit "$(cat behaviour)"' USR1
+trap 'echo usr1 >>signals; exit "${behaviour#signal }"' USR1
+behaviour=$(cat behaviour)
 [[ $1 = ${WORKS:-*} ]] || exit 2
 while [ "$1" != goco ]; do shift; done
 printf '%s\\0' "$OMP_NUM_THREADS" "$@" >call
@@ -39,10 +40,10 @@ cat call >>calls
 printf '\\n' >>calls
 [ "$2" = info ] && exit
 out=$5
-case $(cat behaviour) in
+case $behaviour in
     wait) while [ ! -e "$out.stop" ]; do sleep 0.02; done; rm "$out.stop" ;;
     signal*) while :; do sleep 0.02; done ;;
-    *) exit "$(cat behaviour)" ;;
+    *) exit "$behaviour" ;;
 esac
 """
 LIMIT_S = 20.0
@@ -201,13 +202,21 @@ def test_only_stop_file_of_earlier_job_is_deleted(shell: Shell) -> None:
 @pytest.mark.parametrize(("behaviour", "code"), [("0", 0), ("7", 7)])
 def test_signal_is_passed_on_to_srun(shell: Shell, behaviour: str, code: int) -> None:
     shell.keep_checkpoint()
-    with shell.start("slurm", "small.toml", "--requeue", behaviour="signal") as process:
+    with shell.start("slurm", "small.toml", "--requeue", behaviour=f"signal {behaviour}") as process:
         shell.wait_for_run()
-        (shell.directory / "behaviour").write_text(behaviour)
         process.send_signal(signal.SIGUSR1)
         assert process.wait(LIMIT_S) == code
     assert (shell.directory / "signals").read_text() == "usr1\n"
     assert shell.requeued() == []  # the signal was a request to stop
+
+
+@pytest.mark.parametrize("scheduler", ENVIRONMENT)
+def test_signal_just_before_a_run_is_not_lost(shell, scheduler):
+    mkdir = shell.directory / "bin" / "mkdir"
+    mkdir.write_text('#!/bin/bash\nkill -USR1 "$PPID"\n')
+    mkdir.chmod(0o755)
+    assert shell.run(scheduler, "small.toml", behaviour="7")[0] == 0
+    assert [call[2] for call in shell.calls()] == ["info"]
 
 
 def test_run_without_checkpoint_is_not_requeued(shell: Shell) -> None:

@@ -45,9 +45,9 @@ train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
     local ranks=$1 experiment=$2 code=0
     out=$3
     shift 3
-    [ -z "$stopped" ] || return 0
     mkdir -p "$(dirname "$out")"
     [ ! -s "$out.stop" ] || rm "$out.stop" # left by a job that was killed; the file of a user is empty
+    [ -z "$stopped" ] || return 0
     launch "$ranks" goco run "$experiment" --out "$out" --ranks "$ranks" --resume "$@" &
     run=$!
     again=yes

@@ -43,8 +43,8 @@ train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
     local ranks=$1 experiment=$2 code=0
     out=$3
     shift 3
-    [ -z "$stopped" ] || return 0
     mkdir -p "$(dirname "$out")"
+    [ -z "$stopped" ] || return 0
     launch "$ranks" goco run "$experiment" --out "$out" --ranks "$ranks" --resume "$@" &
     run=$!
     again=yes

@@ -154,9 +154,9 @@ train() {{ # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
     local ranks=$1 experiment=$2 code=0
     out=$3
     shift 3
-    [ -z "$stopped" ] || return 0
     mkdir -p "$(dirname "$out")"
-{cleanup}    launch "$ranks" {_goco(job)} run "$experiment" --out "$out" --ranks "$ranks" --resume "$@" &
+{cleanup}    [ -z "$stopped" ] || return 0
+    launch "$ranks" {_goco(job)} run "$experiment" --out "$out" --ranks "$ranks" --resume "$@" &
     run=$!
     again=yes
     while [ -n "$again" ]; do # a signal ends "wait", but not the run
