@@ -246,8 +246,19 @@ def computed_alone(computation: Computation[T], total: Callable[[Callable[[int],
     return computation.result()
 
 
+class _ValuePickler(pickle.Pickler):
+    """Writes the same bytes for equal arrays, whether they are read-only, slices of others, or received."""
+
+    def reducer_override(self, value: Any) -> Any:
+        """Describe an array of numbers by its type, its shape and its values."""
+        if not isinstance(value, np.ndarray) or value.dtype.kind not in "biuf":
+            return NotImplemented
+        values = read_only(value.ravel())
+        return tuple, ((value.dtype.str, value.shape, pickle.PickleBuffer(values)),)
+
+
 def checksum(value: object, start: int = 0) -> int:
-    """Return a number below 2^32 that depends on all bits of an object.
+    """Return a number below 2^32 that depends on all bits of an object, but not on the way its arrays are stored.
 
     Examples
     --------
@@ -255,7 +266,7 @@ def checksum(value: object, start: int = 0) -> int:
     True
     """
     file, buffers = io.BytesIO(), list[pickle.PickleBuffer]()
-    pickler = pickle.Pickler(file, 5, buffer_callback=buffers.append)
+    pickler = _ValuePickler(file, 5, buffer_callback=buffers.append)
     pickler.fast = True  # the bytes then do not show whether two equal objects are one
     pickler.dump(value)
     found = zlib.crc32(file.getvalue(), start)

@@ -6,7 +6,7 @@ from mixed_ranks import Rank, Schedule, check, judge, solve
 from small_problems import PROBLEMS
 
 from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.sums import Computation, Sum, agreed
+from goco_mpi.core.sums import Computation, Sum, agreed, checksum
 from goco_mpi.errors import RunError
 
 LONG_S = 100.0
@@ -81,3 +81,16 @@ def test_ranks_in_different_stages_raise_an_error():
 
     with pytest.raises(RunError, match="takes another sum"):
         run_each(algorithm, 3)
+
+
+@pytest.mark.parametrize("shape", [(3, 4), (100, 120)])
+@pytest.mark.parametrize("dtype", [np.float64, np.float32, np.int64, bool])
+def test_a_checksum_ignores_how_equal_arrays_are_stored(shape, dtype):
+    values = np.random.default_rng(0).integers(0, 2, shape).astype(dtype)
+    received = np.frombuffer(values.tobytes(), dtype).reshape(shape)
+    equal = [values, received, np.asfortranarray(values), np.repeat(values, 2, axis=1)[:, ::2]]
+    assert len({checksum({"point": (one, 1.5)}) for one in equal}) == 1
+    changed = values.copy()
+    changed[-1, -1] = not changed[-1, -1]
+    others = [values, changed, values.reshape(shape[::-1]), values.view(np.uint8)]
+    assert len(set(map(checksum, others))) == len(others)

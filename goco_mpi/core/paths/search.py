@@ -167,8 +167,7 @@ def _measure_folds(problem: Problem, plan: PathPlan) -> Sums[tuple[tuple[int, ..
         own = [weights @ counts for fold in range(folds.n_folds) for counts in folds.counts(fold, rows)]
         return np.array([*own, weights.sum()])
 
-    # A copy, as the total is read-only on some ranks, which would change its checksum.
-    total = yield from agreed(np.array((yield Sum("folds", term, 0.1 * folds.n_folds))))
+    total = yield from agreed((yield Sum("folds", term, 0.1 * folds.n_folds)))
     if not total[-1] > 0.0:
         raise ArgumentError("sample_weight must have a value above 0. Got only zeros.")
     if not (total > 0.0).all():
