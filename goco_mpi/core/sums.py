@@ -254,7 +254,7 @@ class _ValuePickler(pickle.Pickler):
         if not isinstance(value, np.ndarray) or value.dtype.kind not in "biuf":
             return NotImplemented
         values = read_only(value.ravel())
-        return tuple, ((value.dtype.str, value.shape, pickle.PickleBuffer(values)),)
+        return tuple, ((value.dtype.str, value.shape, pickle.PickleBuffer(values.data)),)
 
 
 def checksum(value: object, start: int = 0) -> int:

@@ -1,4 +1,4 @@
-/* Parsing of svmlight text and hashing of words, without the interpreter's lock. Both are optional. */
+/* Optional passes over text, without the interpreter's lock: svmlight files, hashes of words, leading zeros. */
 
 #define Py_LIMITED_API 0x030B0000
 #define PY_SSIZE_T_CLEAN
@@ -119,9 +119,79 @@ static PyObject *hashes(PyObject *self, PyObject *arguments) {
     return k == n ? Py_BuildValue("") : PyErr_Format(PyExc_ValueError, "word %zd is outside the text", k);
 }
 
+static inline int ends_line(char c) { return c == '\n' || c == '\r'; }
+static inline int borders_cell(char c, char separator) {
+    return c == separator || ends_line(c) || is_blank(c) || c == '"';
+}
+
+/* Return whether a cell of CSV text may be a number that begins here with a zero and another digit. */
+static int is_padded(const char *text, const char *at, char separator) {
+    if (at[0] != '0' || !is_digit(at[1]) || (at > text && !borders_cell(at[-1], separator))) return 0;
+    if (at > text + 1 && at[-1] == ' ' && separator != ' ' && !borders_cell(at[-2], separator)) return 0;
+    while (is_digit(*at)) at++;
+    return !*at || borders_cell(*at, separator) || strchr(".,eE", *at);
+}
+
+/* Mark the places of a stretch that may be such ones, and return whether there are any. Compilers make vector
+   instructions of this loop. It reads two bytes before the stretch, and one behind it. */
+enum { STRETCH = 32 };
+static inline int mark_likely(const char *at, char separator, uint8_t *is_likely) {
+    const uint8_t *around = (const uint8_t *)at - 2;
+    uint8_t any = 0;
+    for (size_t k = 0; k < STRETCH; k++) {
+        uint8_t before = around[k + 1], is_time = (before == ' ') & ((uint8_t)(around[k] - '0') < 10);
+        uint8_t is_first = (before == (uint8_t)separator) | ((before <= '"') & !is_time);
+        any |= is_likely[k] = is_first & (around[k + 2] == '0') & ((uint8_t)(around[k + 3] - '0') < 10);
+    }
+    return any;
+}
+
+/* Return the first such place from `at` on, or `end`. */
+static const char *next_padded(const char *text, const char *at, const char *end, char separator) {
+    for (; at < end && at < text + 2; at++)
+        if (is_padded(text, at, separator)) return at;
+    for (uint8_t is_likely[STRETCH]; end - at >= STRETCH; at += STRETCH)
+        if (mark_likely(at, separator, is_likely))
+            for (size_t k = 0; k < STRETCH; k++)
+                if (is_likely[k] && is_padded(text, at + k, separator)) return at + k;
+    while (at < end && !is_padded(text, at, separator)) at++;
+    return at;
+}
+
+/* Set the flag of each column with such a cell; all flags if quotes may hide the borders of cells. */
+static void flag_padded(const char *text, const char *end, char separator, char *flags, Py_ssize_t width) {
+    const char *counted = text, *at = next_padded(text, text, end, separator);
+    if (at < end && memchr(text, '"', end - text)) {
+        memset(flags, 1, width);
+        return;
+    }
+    for (Py_ssize_t column = 0; at < end; counted = at, at = next_padded(text, at + 1, end, separator)) {
+        const char *before = at;
+        Py_ssize_t n_separators = 0;
+        while (before > counted && !ends_line(before[-1])) n_separators += *--before == separator;
+        column = before == counted ? column + n_separators : n_separators;
+        if (column < width) flags[column] = 1;
+    }
+}
+
+static PyObject *padded(PyObject *self, PyObject *arguments) {
+    PyObject *bytes;
+    char separator;
+    Py_buffer flags;
+    if (!PyArg_ParseTuple(arguments, "Scw*", &bytes, &separator, &flags)) return NULL;
+    const char *text = PyBytes_AsString(bytes); /* it ends with a zero byte */
+    Py_ssize_t size = PyBytes_Size(bytes);
+    Py_BEGIN_ALLOW_THREADS
+    flag_padded(text, text + size, separator, flags.buf, flags.len);
+    Py_END_ALLOW_THREADS
+    PyBuffer_Release(&flags);
+    return Py_BuildValue("");
+}
+
 static PyMethodDef METHODS[] = {
     {"svmlight", svmlight, METH_VARARGS, "Fill labels, indptr, values and indices; return the rows, or -1."},
     {"hashes", hashes, METH_VARARGS, "Write the hash of each word between two offsets."},
+    {"padded", padded, METH_VARARGS, "Flag the columns of CSV text that may have numbers with leading zeros."},
     {NULL, NULL, 0, NULL},
 };
 static struct PyModuleDef MODULE = {PyModuleDef_HEAD_INIT, "_text", NULL, 0, METHODS};

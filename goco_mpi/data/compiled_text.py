@@ -1,4 +1,7 @@
-"""The functions of ``_text.c``. Without them, scikit-learn parses svmlight text and hashes words."""
+"""The functions of ``_text.c``. Without them, reading is slower.
+
+scikit-learn then parses svmlight text and hashes words, and the whole numbers of CSV files are first read as text.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +25,10 @@ def _first_difference(module: Any) -> str | None:
     for text, found in zip(NUMBERS, labels.tolist(), strict=True):
         if found != float(text):
             return f"{text} is read as {found!r}"
+    flags = np.zeros(3, bool)
+    module.padded(b"10,0.5,100\n" * 20 + b"1,01,1\n" + b"10,0.5,100\n" * 20, b",", flags)
+    if flags.tolist() != [False, True, False]:
+        return "a leading zero is found in another column"
     module.hashes(WORD, np.array([0, len(WORD)], np.int32), hashes)
     return None if hashes[0] == HASH else "a word has another hash"
 

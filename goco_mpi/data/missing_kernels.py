@@ -12,7 +12,7 @@ def description() -> str:
     """Return which kernels are missing in this process, why, and what to do; an empty text if none are."""
     for name, part, effect in (
         (kernels.NAME, "kernels", "training is several times slower"),
-        (compiled_text.NAME, "kernels for text", "svmlight files and hashed words are read more slowly"),
+        (compiled_text.NAME, "kernels for text", "svmlight and CSV files are read more slowly"),
     ):
         if reason := kernel_check.reasons.get(name):
             return f"The compiled {part} are missing, so {effect}: {reason}. See docs/installing.md."

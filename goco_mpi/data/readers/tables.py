@@ -207,7 +207,8 @@ class TableSource(ParsedSource[Any]):
             files.check_names(block.file, reading.unused)
         plan = self._plan if features else replace(self._plan, features=())
         wanted = dict.fromkeys(self._examined, False)
-        wanted = wanted or (plan.wanted() if self._is_settled else reading.wanted(lambda: files.has_padding(content)))
+        maybe_padded = functools.partial(files.maybe_padded, block.file, content)
+        wanted = wanted or (plan.wanted() if self._is_settled else reading.wanted(maybe_padded))
         if block.file and (self._examined or reading.unused):  # a part may lack columns that are only for evidence
             names, needed = files.names(block.file), plan.wanted()
             wanted = {name: one for name, one in wanted.items() if name in needed or names.place(name) is not None}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Iterable
 from typing import Any
 
@@ -10,6 +11,8 @@ import pyarrow as pa
 from numpy.typing import NDArray
 
 from goco_mpi.data.compiled_text import compiled
+
+_arrow_type = functools.cache(pa.from_numpy_dtype)
 
 
 def texts(words: Iterable[str]) -> Any:
@@ -32,7 +35,7 @@ def to_numpy(array: Any, dtype: Any, missing: float = 0) -> NDArray[Any]:
     """Return numbers or booleans, with a value in the place of nulls. The result may share the array's memory."""
     if not len(array):
         return np.empty(0, dtype)
-    if array.type != (kind := pa.from_numpy_dtype(dtype)):
+    if array.type != (kind := _arrow_type(dtype)):
         array = array.cast(kind, safe=False)
     valid, content = array.buffers()
     start, stop = array.offset, array.offset + len(array)
@@ -48,6 +51,12 @@ def of_numpy(numbers: NDArray[np.int64]) -> Any:
 def take(values: Any, rows: NDArray[Any]) -> Any:
     """Return the rows with these numbers of an array or a table."""
     return values.take(of_numpy(rows.astype(np.int64)))
+
+
+def with_nulls(words: Any, is_null: NDArray[np.bool_]) -> Any:
+    """Return a new array of strings, in which some are null. It shares the text."""
+    valid = pa.py_buffer(np.packbits(np.r_[np.zeros(words.offset, bool), ~is_null], bitorder="little"))
+    return pa.Array.from_buffers(words.type, len(words), [valid, *words.buffers()[1:]], offset=words.offset)
 
 
 def is_text(kind: Any) -> bool:

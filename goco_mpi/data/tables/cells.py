@@ -53,6 +53,8 @@ NUMBER = {
     for mark, gap in THOUSANDS.items()
 }
 _SECONDS = re.compile(r"(:\d\d:\d\d)(?![:\d])(?:(\.\d{1,6})\d*)?")
+_ISO_START = b"0000-00-00"
+_ZERO_FOR_DIGITS = bytes.maketrans(b"123456789", b"0" * 9)
 _PER_SECOND = {"s": 1.0, "ms": 1e3, "us": 1e6, "ns": 1e9}
 _word_set = functools.lru_cache(maxsize=64)(texts)
 
@@ -197,10 +199,10 @@ def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR) -> Array:
     >>> read_dates(texts(["03.01.1970", "1970-01-01T13:00+01:00", "30.02.1970"]), "%d.%m.%Y").tolist()
     [2.0, 0.5, nan]
     """
-    values, is_iso = np.full(len(words), np.nan), matching(words, r"^\d{4}-\d\d-\d\d") & (not form.startswith("%Y-%d"))
+    values, is_iso = np.full(len(words), np.nan), _begin_as_iso(words) & (not form.startswith("%Y-%d"))
     for zone in (None, "UTC"):
         with contextlib.suppress(pa.ArrowInvalid):
-            some, kind = take(words, np.flatnonzero(is_iso)), pa.timestamp("us", zone)
+            some, kind = words if is_iso.all() else take(words, np.flatnonzero(is_iso)), pa.timestamp("us", zone)
             some[:16].cast(kind)
             values[is_iso] = typed_numbers(some.cast(kind))
             break
@@ -215,6 +217,16 @@ def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR) -> Array:
                     time = time.replace(year=first_year + (time.year - first_year) % 100)
             values[row] = time.replace(tzinfo=time.tzinfo or datetime.UTC).timestamp() / DAY_S
     return values
+
+
+def _begin_as_iso(words: Any) -> NDArray[np.bool_]:
+    """Return which words begin like 2024-03-14. A regular expression would take longer than reading the dates."""
+    text, starts = text_of(words)
+    found = np.diff(starts) >= len(_ISO_START)
+    if found.any():
+        firsts = np.lib.stride_tricks.sliding_window_view(text, len(_ISO_START))[starts[:-1][found]]
+        found[found] = np.frombuffer(firsts.tobytes().translate(_ZERO_FOR_DIGITS), f"S{len(_ISO_START)}") == _ISO_START
+    return found
 
 
 def _with_fraction(seconds: re.Match[str]) -> str:

@@ -16,6 +16,7 @@ import pyarrow.csv
 from msgspec.structs import asdict
 
 from goco_mpi.config.schema import DataConfig, replace
+from goco_mpi.data.compiled_text import compiled
 from goco_mpi.data.files import text_files
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile
@@ -160,33 +161,27 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 table = self._parse(decoded(text, self.config.encoding).encode(), layout, {}, [])
                 wanted, pairs = set(names), zip(layout.names, table, strict=True)
                 found = {name: one for name, one in pairs if name in wanted and cells.typed_kind(one.type) == "number"}
-        self.begins_padded = bool(found) and self.has_padding(text)
-        unsure = (
-            list(found)
-            if self.begins_padded
-            else [name for name in names[:MAX_VOTERS] if name in found and _is_long(found[name])]
-        )
+        padded = self.maybe_padded(0, text, list(found))
+        self.begins_padded = bool(padded)
+        unsure = dict.fromkeys([*padded, *(one for one in names[:MAX_VOTERS] if one in found and _is_long(found[one]))])
         for name, words in self._first_words([*(name for name in names if name not in found), *unsure]).items():
             if name not in found or cells.padded(whole(words)).any() or _is_long(found[name]):
                 found[name] = words
         return found
 
-    def has_padding(self, content: bytes) -> bool:
+    def maybe_padded(self, file: int, content: bytes, names: Sequence[str]) -> list[str]:
         """See `TableFiles`."""
-        text, starts = np.frombuffer(content, np.uint8), np.zeros(256, bool)
-        starts[list(f'{self.separator}\r\n\t "'.encode())] = True
-        if self.separator and self.separator in "-./:0123456789":
-            return True
-        for start in range(0, len(text), 1 << 18):
-            part = text[start : start + (1 << 18) + 2]
-            is_zero = (part[1:-1] == ord("0")) & (part[2:] - np.uint8(ord("0")) < 10)
-            at = start + np.flatnonzero(is_zero & (part[:-2] - np.uint8(ord("-")) > ord(":") - ord("-")))
-            is_start = starts[text[at]] & (
-                (text[at] != ord(" ")) | starts[text[at - 1]] | (self.separator == " ") | (at == 0)
-            )
-            if is_start.any():
-                return True
-        return bool(re.match(rb"0\d", content))
+        separator = self._layout(file).separator.encode()
+        if not names or compiled is None or len(separator) != 1 or separator.isdigit():
+            return list(names)
+        flags = np.zeros(len(self.stored_names(file)), bool)
+        compiled.padded(content, separator, flags)
+        if not flags.any():
+            return []
+        if self.config.encoding and not content.isascii():  # a character of two bytes may end like the separator
+            return list(names)
+        stored = self.names(file)
+        return [name for name in names if (at := stored.place(name)) is not None and flags[at : at + 1].any()]
 
     def _first_words(self, names: Sequence[str]) -> dict[str, Any]:
         if not names:

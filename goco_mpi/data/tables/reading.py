@@ -308,13 +308,13 @@ class Reading:
         marks = self._further_marks(column.name) if self._own_marks or self._of_features else ()
         return replace(column, missing=marks) if marks else column
 
-    def wanted(self, has_padding: Callable[[], bool]) -> dict[str, bool]:
-        """Return `Plan.wanted` with the columns for evidence, given whether a block may have leading zeros."""
+    def wanted(self, maybe_padded: Callable[[list[str]], list[str]]) -> dict[str, bool]:
+        """Return `Plan.wanted` with the columns for evidence, given those in which a block may have leading zeros."""
         found = self.plan.wanted()
         watched = [name for name in self._may_be_codes if found.get(name) and name not in self._known]
         unused = self._identifying.intersection(self.unused)
         observed = sorted((unused | self._long.intersection(found)) - self._known)
-        return found | dict.fromkeys(observed + (watched if watched and has_padding() else []), False)
+        return found | dict.fromkeys(observed + maybe_padded(watched), False)
 
     def findings_of(self, table: Mapping[str, Any]) -> Findings:
         """Return the evidence of all columns of a block, in any thread."""

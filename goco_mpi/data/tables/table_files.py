@@ -32,7 +32,7 @@ class TableFiles(BlockFiles):
     may_have_commas : bool
         Whether the first rows of text may have decimal commas. `first_rows` then returns text, unless it is wide.
     begins_padded : bool
-        Whether `first_rows` has found text that `has_padding`.
+        Whether `first_rows` has found a column that is `maybe_padded`.
     keeps_empty_lines : bool
         Whether an empty line is a row if there is only one column.
     notices : list of str
@@ -60,9 +60,9 @@ class TableFiles(BlockFiles):
     def first_rows(self, names: Sequence[str]) -> dict[str, Any]:
         """Return some values of columns, which propose their kinds. Typed numbers may come without rows."""
 
-    def has_padding(self, content: Any) -> bool:
-        """Return whether a block may have numbers with leading zeros, which a reader of numbers would lose."""
-        return False
+    def maybe_padded(self, file: int, content: Any, names: Sequence[str]) -> list[str]:
+        """Return those of some columns in which a block may have leading zeros, as a reader of numbers loses them."""
+        return []
 
     def names(self, file: int = 0) -> Names:
         """Return the names of the columns of a file, with those in the names of its directories."""

@@ -9,8 +9,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from goco_mpi.data.tables.arrays import take, texts, to_numpy
-from goco_mpi.data.tables.cells import matching
+from goco_mpi.data.tables.arrays import take, texts, to_numpy, with_nulls
+from goco_mpi.data.tables.cells import marked, matching
 
 MIN_COLUMNS = 8192
 
@@ -29,12 +29,13 @@ def wide_columns(
         return None
     n_rows = len(rows)
     words = take(rows.flatten(), np.add.outer(list(places), width * np.arange(n_rows)).ravel())
-    is_gap = pc.is_in(words, value_set=texts(missing))
-    filled, is_number = pc.if_else(is_gap, pa.nulls(1, pa.string())[0], words), np.array(list(places.values()))
-    gaps = to_numpy(is_gap, bool).reshape(-1, n_rows)
+    gaps, is_number = marked(words, missing).reshape(-1, n_rows), np.array(list(places.values()))
     plain = matching(words, r"^-?\d+(\.\d+)?([eE][-+]?\d+)?$").reshape(-1, n_rows)
     is_number &= (plain | gaps).all(axis=1) & ~gaps.all(axis=1)
-    numbers = take(filled, np.flatnonzero(np.repeat(is_number, n_rows))).cast(pa.float64())
+    numbers = with_nulls(words, gaps.ravel())
+    numbers = (numbers if is_number.all() else take(numbers, np.flatnonzero(is_number.repeat(n_rows)))).cast(
+        pa.float64()
+    )
     starts = n_rows * np.where(is_number, np.cumsum(is_number) - 1, np.arange(len(places)))
     return [
         (numbers if one else words).slice(start, n_rows) for one, start in zip(is_number, starts.tolist(), strict=True)
