@@ -182,10 +182,9 @@ def _end_all(config: pytest.Config, what: str, trace: str) -> None:
     world = _world()
     print(f"\nrank {world.rank}/{world.size} FAILED {what}\n{trace}", file=sys.__stderr__, flush=True)
     if world.size > 1:
-        from goco_mpi.mpi.session import ABORT_FLUSH_S
+        from goco_mpi.mpi.aborting import abort_job
 
-        time.sleep(ABORT_FLUSH_S)  # or the abort overtakes what was printed
-        world.Abort(1)
+        abort_job(world)
 
 
 @pytest.hookimpl(hookwrapper=True)

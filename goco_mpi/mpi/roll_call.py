@@ -11,12 +11,11 @@ from collections.abc import Callable
 
 from mpi4py import MPI
 
+from goco_mpi.mpi.aborting import FLUSH_S, abort_job, flush_output
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.process_failures import is_fault_tolerant
 from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
 
-FLUSH_S = 0.3
-"""Time that the launcher has to pass on a message before the job is aborted."""
 ANSWER_LIMIT_S = 30.0
 """Longest wait at the end of a program without calls. A rank that has not imported goco_mpi never answers."""
 POLL_S = 5e-3
@@ -48,12 +47,10 @@ class RollCall:
 
     def abort(self, message: str, code: int = 1) -> None:
         """Print a message about this rank, and end the job."""
+        flush_output()
         with contextlib.suppress(OSError, ValueError):
-            sys.stdout.flush()
             print(f"[rank {self._rank}/{self._size} on {MPI.Get_processor_name()}] {message}", file=sys.stderr)
-            sys.stderr.flush()
-        time.sleep(FLUSH_S)
-        MPI.COMM_WORLD.Abort(code)
+        abort_job(MPI.COMM_WORLD, code)
 
     def begin_call(self) -> None:
         """Count a call. The first one waits for all ranks."""
@@ -102,7 +99,7 @@ class RollCall:
     def _meet(self) -> None:
         WaitNotice().wait_for_all(self._answer(-1))
         if (ended := self._ended_rank[0]) >= 0:
-            time.sleep(0.0 if self._rank == (ended + 1) % self._size else 3 * FLUSH_S)  # one message is enough
+            time.sleep(0.0 if self._rank == (ended + 1) % self._size else 4 * FLUSH_S)  # one message is enough
             self.abort(f"needs rank {ended}, which has ended. {ADVICE}")
         self._comm = MPI.COMM_WORLD.Dup()
 

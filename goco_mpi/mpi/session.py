@@ -30,6 +30,7 @@ try:
     from mpi4py import MPI
 
     from goco_mpi.mpi import job_end, process_failures, rank_process
+    from goco_mpi.mpi.aborting import abort_job
     from goco_mpi.mpi.large_messages import broadcast
     from goco_mpi.mpi.polling import wait
     from goco_mpi.record.memory import node_bytes
@@ -39,9 +40,6 @@ except (ImportError, RuntimeError) as error:
         f"No usable MPI library: {reason}. Load your site's MPI module, or install one: pip install mpich. "
         "On a Cray system load cray-mpich-abi."
     ) from None
-
-ABORT_FLUSH_S = 0.3
-"""Time that the launcher has to pass on the error message of a rank before the rank aborts the job."""
 
 ROOT_ERROR_GRACE_S = 4.0
 """Time that rank 0 has to print an error before other ranks end: srun ends all ranks when one has failed."""
@@ -150,9 +148,7 @@ class Session:
             self.close()
         elif isinstance(error, MemoryError):
             time.sleep(ROOT_ERROR_GRACE_S * (not self.root))  # often all ranks have this error, and one prints it
-            self.abort(f"{self.prefix} {(printed := out_of_memory(error))}")
-            printed.silent = True  # MPI may return from an abort
-            raise printed from None
+            self.abort(f"{self.prefix} {out_of_memory(error)}")
         elif isinstance(error, KeyboardInterrupt):
             self.abort(f"{self.prefix} interrupted")
         elif (
@@ -179,9 +175,8 @@ class Session:
             process_failures.stagger_abort_messages(comm)
         print(message, file=sys.stderr, flush=True)
         if self.size > 1:
-            time.sleep(ABORT_FLUSH_S)
             # MPICH asks the launcher to end the job only for the world. For other groups it relies on their ranks.
-            (comm if self.fault_tolerant else MPI.COMM_WORLD).Abort(1)
+            abort_job(comm if self.fault_tolerant else MPI.COMM_WORLD)
 
     def on_all_ranks(self, action: Callable[[], T]) -> T:
         """Run ``action`` on every rank; if it fails on one rank, raise its error on all of them. Collective.
