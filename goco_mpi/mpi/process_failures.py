@@ -5,14 +5,20 @@ With any other MPI the failure of a rank ends the job, and nothing here is used.
 
 from __future__ import annotations
 
+import contextlib
 import time
+from array import array
 
 from mpi4py import MPI
 
 from goco_mpi.mpi import launcher
+from goco_mpi.mpi.aborting import flush_output
+from goco_mpi.mpi.polling import wait
 
-ABORT_DELAY_S = 1.0
+ABORT_DELAY_S = 1.5
 """Time that the first remaining rank has to print its message and end the job, before others do the same."""
+END_LIMIT_S = 15.0
+"""Longest wait of a rank at its end for the other remaining ranks, after a failure."""
 
 
 def is_fault_tolerant() -> bool:
@@ -32,10 +38,17 @@ def finalize_unless_ranks_failed() -> None:
     """Finalize MPI at the end of the process, unless a rank has failed.
 
     Open MPI 5.0 may wait for failed ranks forever in its finalize (its issue 11404). If a process ends without it,
-    mpiexec counts it as failed, too, and returns the exit code of the others.
+    mpiexec counts it as failed, too, and returns the exit code of the others. The remaining ranks still wait for each
+    other: the first exit code other than 0 ends all of them, also the one that has yet to print the error.
     """
-    if not MPI.Is_finalized() and not FailedRanks(MPI.COMM_WORLD).update():
+    if MPI.Is_finalized():
+        return
+    if not FailedRanks(MPI.COMM_WORLD).update():
         MPI.Finalize()
+        return
+    flush_output()
+    with contextlib.suppress(MPI.Exception):  # the agreement reports the failed ranks when the others have joined it
+        wait(MPI.COMM_WORLD.Iagree(array("i", [1])), time.perf_counter() + END_LIMIT_S)
 
 
 def is_process_failure(error: MPI.Exception) -> bool:

@@ -5,7 +5,8 @@ With ["job's round", t] it does so when any rank is that far: a short run may en
 With ["send", t] it does so when it has all neighbours' vectors of round t, before it sends its own, for methods whose
 ranks all wait for each other. With ["freeze", t] it freezes for 5 s instead. With ["stop", t] it receives SIGTERM
 in round t, and fails when it has stopped the run. With ["last message"] it fails before it sends that, when all ranks
-have left their rounds. Otherwise it fails at one of MOMENTS.
+have left their rounds. With ["late end"] it freezes after its last collective call, before it prints the result.
+With ["full disk"] it cannot write the record, and is late in the same way. Otherwise it fails at one of MOMENTS.
 """
 
 from __future__ import annotations
@@ -38,6 +39,12 @@ def _fail() -> None:
 def _freeze() -> None:
     subprocess.Popen(["sh", "-c", f"sleep {FROZEN_S}; kill -CONT {os.getpid()}"])
     os.kill(os.getpid(), signal.SIGSTOP)
+
+
+def _refuse_to_write(*arguments: Any) -> None:
+    from goco_mpi.errors import RunError
+
+    raise RunError("The disk is full.")
 
 
 def _before(path: str, name: str, action: Callable[..., None]) -> None:
@@ -122,6 +129,11 @@ def schedule(moment: str, round_: int | None = None) -> None:
     elif moment == "stop":
         _in_round(round_ or 0, lambda: signal.raise_signal(signal.SIGTERM))
         schedule("shrink")
+    elif moment == "late end":
+        _before("goco_mpi.cli.progress.Progress", "__exit__", lambda *arguments: _freeze())
+    elif moment == "full disk":
+        _before(*MOMENTS["write"], _refuse_to_write)
+        schedule("late end")
     elif moment == "send":
         _fail_before_sending(round_ or 0)
     else:

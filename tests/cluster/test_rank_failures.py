@@ -211,6 +211,20 @@ def test_the_run_stops_when_shards_are_lost(goco: Goco) -> None:
     assert resumed.result["stopped_by"] == "rounds"
 
 
+@pytest.mark.parametrize(
+    ("failures", "replication", "said"),
+    [
+        ({0: ["round", 30], 1: ["late end"]}, 1, "goco: Rank 0 failed, and with them the last copies"),
+        ({0: ["full disk"], 2: ["shrink"]}, 2, "The disk is full."),
+    ],
+    ids=["lost shards", "an error of all ranks"],
+)
+def test_the_error_is_printed_if_the_rank_that_prints_is_late(goco: Goco, failures, replication, said) -> None:
+    ended = goco(4, failures, f"placement.replication={replication}", "method.late_gradients=wait")
+    assert ended.code == 1
+    assert ended.err.count(said) == 1, ended.err
+
+
 def test_failures_at_every_stage_of_the_shutdown_are_tolerated(goco: Goco) -> None:
     failures = {0: ["gather"], 1: ["last message"], 2: ["shrink"]}
     ended = goco(6, failures, "rounds=600")
