@@ -80,7 +80,7 @@ test-mpi: $(READY)
 
 # The MPI tests on % ranks, such as make test-4.
 test-%: $(READY)
-	tests/keep_going.sh $(LIMIT) $(MPIEXEC) -n $* env $(PYTEST) --only-mpi -q $(CHOICE) tests/mpi tests/released
+	tests/support/keep_going.sh $(LIMIT) $(MPIEXEC) -n $* env $(PYTEST) --only-mpi -q $(CHOICE) tests/mpi tests/released
 
 # The Python of an environment with the other MPI, for tests that need both.
 GOCO_OTHER_PYTHON ?=
@@ -94,39 +94,39 @@ setup-torch: $(READY)
 
 test-torch: setup-torch
 	$(PYTEST) -q -m "not mpi" $(CHOICE) tests/torch_modules goco_mpi/torch; serial=$$?; \
-	  tests/keep_going.sh $(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q $(CHOICE) tests/torch_modules && test $$serial = 0
+	  tests/support/keep_going.sh $(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q $(CHOICE) tests/torch_modules && test $$serial = 0
 	$(PYTEST) -q --goco-mpiexec='$(MPIEXEC)' tests/docs/test_blocks.py -k 'readers and torch'
 
 test-sklearn: $(READY)
-	OMP_NUM_THREADS=1 $(BIN)/python tests/scikit_learn/substituted.py $(ARGS)
+	OMP_NUM_THREADS=1 $(BIN)/python tests/checks/scikit_learn/substituted.py $(ARGS)
 
 test-blas:
-	$(PYTHON) tests/other_blas.py
+	$(PYTHON) tests/checks/other_blas.py
 
 test-compilers: $(READY)
-	OMP_NUM_THREADS=1 OPENBLAS_NUM_THREADS=1 $(BIN)/python tests/other_compilers.py $(ARGS)
+	OMP_NUM_THREADS=1 OPENBLAS_NUM_THREADS=1 $(BIN)/python tests/checks/other_compilers.py $(ARGS)
 
 test-oldest:
-	$(PYTHON) tests/oldest.py $(if $(LARGE),install torch piece file tensor)
+	$(PYTHON) tests/checks/oldest.py $(if $(LARGE),install torch piece file tensor)
 
 jobscripts: $(READY)
 	$(BIN)/python jobscripts/render.py
 
 test-large: $(READY) package
-	$(BIN)/python tests/large.py --ranks $(RANKS) --mpiexec '$(MPIEXEC)'
-	$(BIN)/python tests/large_data.py $(A9A:%=--a9a %) --mpiexec '$(MPIEXEC)'
+	$(BIN)/python tests/checks/large.py --ranks $(RANKS) --mpiexec '$(MPIEXEC)'
+	$(BIN)/python tests/checks/large_data.py $(A9A:%=--a9a %) --mpiexec '$(MPIEXEC)'
 	GOCO_OTHER_PYTHON='$(GOCO_OTHER_PYTHON)' $(PYTEST) -m cluster --goco-large tests/cluster/test_standins.py
 	$(LIMIT) $(MPIEXEC) -n 3 env GOCO_TESTS_RESUMED=1 $(PYTEST) --only-mpi -q tests/mpi/test_against_simulator.py
 	GOCO_DOCS_LARGEST=8 GOCO_DOCS_ROUNDS=10000 $(PYTEST) -q --goco-mpiexec='$(MPIEXEC)' tests/docs
 
 SOAK ?= gossip
-soak.gossip = tests/soak.py $(RUNS:%=--runs %) --mpiexec '$(MPIEXEC)'
-soak.sums = tests/soak_sums.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
-soak.means = tests/soak_means.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
-soak.groups = tests/soak_groups.py $(RUNS:%=--runs %)
+soak.gossip = tests/soaks/soak.py $(RUNS:%=--runs %) --mpiexec '$(MPIEXEC)'
+soak.sums = tests/soaks/soak_sums.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
+soak.means = tests/soaks/soak_means.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
+soak.groups = tests/soaks/soak_groups.py $(RUNS:%=--runs %)
 soak.schedules = tests/protocol/mixed_ranks.py 0 $(or $(RUNS),5000)
-soak.mixed = tests/mixed_fits.py $(RUNS:%=--fits %) --mpiexec '$(MPIEXEC)'
-soak.histories = tests/soak_histories.py $(RUNS:%=--histories %) --mpiexec '$(MPIEXEC)'
+soak.mixed = tests/soaks/mixed_fits.py $(RUNS:%=--fits %) --mpiexec '$(MPIEXEC)'
+soak.histories = tests/soaks/soak_histories.py $(RUNS:%=--histories %) --mpiexec '$(MPIEXEC)'
 soak: $(READY)  ## random runs with slow and frozen ranks: SOAK=gossip, sums and others
 	$(if $(filter schedules,$(SOAK)),OMP_NUM_THREADS=1 )$(BIN)/python \
 	  $(or $(soak.$(SOAK)),$(error SOAK must be one of: $(sort $(patsubst soak.%,%,$(filter soak.%,$(.VARIABLES))))))
@@ -145,7 +145,7 @@ docs: $(READY)  ## build the documentation into site/, and check its links
 
 package: $(READY)
 	$(call install,package)
-	$(BIN)/python tests/wheel.py $(ARGS)
+	$(BIN)/python tests/checks/wheel.py $(ARGS)
 
 coverage: $(READY)
 	$(BIN)/coverage erase

@@ -30,7 +30,7 @@ from hypothesis import settings
 settings.register_profile("goco_mpi", deadline=None)
 settings.load_profile("goco_mpi")
 
-QUICK_START = Path(__file__).with_name("quick_start")
+QUICK_START = Path(__file__).parent / "support" / "quick_start"
 os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(QUICK_START)]))
 gc.set_threshold(50_000)  # as in the programs that the tests start
 
@@ -152,7 +152,12 @@ def _short_variants(variants: list[pytest.Item]) -> list[pytest.Item]:
                 first_with_value.setdefault((name, id(value)), item)  # values need not be hashable
         variants = list(dict.fromkeys(first_with_value.values()))
     # A checksum gives the order, so that different tests get different values.
-    return sorted(variants, key=lambda item: zlib.crc32(item.nodeid.encode()))[: _most_variants(first)]
+    return sorted(variants, key=_checksum)[: _most_variants(first)]
+
+
+def _checksum(item: pytest.Item) -> int:
+    """Return a checksum of a test's name and variant. It leaves out the path, so that files can be moved."""
+    return zlib.crc32(item.name.encode())
 
 
 def _most_variants(item: pytest.Item) -> int | None:

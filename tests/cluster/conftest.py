@@ -1,4 +1,4 @@
-"""Tests of clusters, which only run with -m cluster. They are skipped if a requirement is missing."""
+"""Tests marked ``cluster`` only run with -m cluster. They are skipped if a requirement is missing."""
 
 from __future__ import annotations
 
@@ -14,8 +14,10 @@ OTHER_PYTHON = os.environ.get("GOCO_OTHER_PYTHON", "")
 """The interpreter of an environment with the other MPI: Open MPI if this one has MPICH, or the reverse."""
 
 
-def pytest_ignore_collect(config: pytest.Config) -> bool | None:
-    return None if "cluster" in config.getoption("markexpr") else True
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if "cluster" not in config.getoption("markexpr"):
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("cluster")])
+        items[:] = [item for item in items if not item.get_closest_marker("cluster")]
 
 
 @pytest.fixture(scope="session")

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-ROOT = Path(__file__).absolute().parent.parent
+ROOT = Path(__file__).absolute().parents[2]
 LIBRARIES = {"mkl": ["libblas=*=*mkl"], "openblas": ["libblas=*=*openblas", "libopenblas=*=*openmp*"]}
 PACKAGES = ["python=3.11", "pip", "numpy", "scipy", "scikit-learn", "threadpoolctl"]
 CHECK = """
@@ -30,7 +30,7 @@ def check_library(name, prefix):
     run(python, "-m", "pip", "install", "--quiet", f"{ROOT}[mpich,test]")
     run(python, "-c", CHECK, name)
     run(python, "-m", "pytest", "-q", ROOT / "tests/core/test_threads_of_a_rank.py")
-    fits = ROOT / "tests/mixed_fits.py", "--fits", 60, "--equal", "--ranks"
+    fits = ROOT / "tests/soaks/mixed_fits.py", "--fits", 60, "--equal", "--ranks"
     run(prefix / "bin" / "mpiexec", "-n", 2, python, "-m", "mpi4py", *fits)
 
 

@@ -22,7 +22,7 @@ from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.errors import InputError
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 EXAMPLES = sorted((ROOT / "examples").glob("*.toml"))
 INF, NAN = math.inf, math.nan
 

@@ -1,6 +1,6 @@
 """Print the correct digits on NIST's reference data for linear regression, beside those of LAPACK's QR.
 
-``python tests/nist_digits.py /usr/share/gretl/data/nist`` uses the files of Debian's gretl-data.
+``python tests/checks/nist_digits.py /usr/share/gretl/data/nist`` uses the files of Debian's gretl-data.
 """
 
 import re

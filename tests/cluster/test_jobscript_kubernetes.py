@@ -21,7 +21,7 @@ import yaml
 
 from goco_mpi.cli.main import main
 
-JOBSCRIPTS = Path(__file__).resolve().parent.parent / "jobscripts"
+JOBSCRIPTS = Path(__file__).resolve().parents[2] / "jobscripts"
 RENDERER = runpy.run_path(str(JOBSCRIPTS / "render.py"))
 EXPERIMENT = """\
 rounds = 5

@@ -1,6 +1,6 @@
 """Build what is published, install it where nothing is, and train with it on 4 ranks, outside the repository.
 
-    python tests/wheel.py [--git]
+    python tests/checks/wheel.py [--git]
 
 As a user would: source distribution, the wheel built from it, an empty virtual environment. No compiler and no MPI
 launcher are on its PATH. First the wheel alone is installed and trains a model in one process, then its extra ``mpich``
@@ -25,7 +25,7 @@ from urllib.parse import quote
 
 from goco_mpi import __version__
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 IN_WHEEL = (
     "goco_mpi/py.typed",
     "goco_mpi/cluster/batch_script/slurm.py",

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-CONFTEST = Path(__file__).with_name("conftest.py")
+CONFTEST = Path(__file__).parents[1] / "conftest.py"
 TIMEOUT_S = 300
 """What a hanging job is ended by; a failing one takes seconds."""
 
@@ -130,7 +130,7 @@ def test_one_rank_reports_what_these_ranks_can_run(mpiexec: list[str], tmp_path:
 @pytest.mark.long
 def test_keep_going_reports_every_failed_test(mpiexec: list[str], tmp_path: Path) -> None:
     body = "@pytest.mark.mpi\n@pytest.mark.parametrize('n', range(4))\ndef test_odd(n): assert n % 2 or world.rank"
-    ended = pytest_on_two_ranks([str(CONFTEST.with_name("keep_going.sh")), *mpiexec], tmp_path, body)
+    ended = pytest_on_two_ranks([str(CONFTEST.parent / "support" / "keep_going.sh"), *mpiexec], tmp_path, body)
     assert ended.returncode == 1
     assert ended.stdout.splitlines()[-2:] == [f"FAILED test_inner.py::test_odd[{n}]" for n in (0, 2)]
 

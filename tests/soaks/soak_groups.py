@@ -1,6 +1,6 @@
 """Simulate sums over up to 1,024 ranks in groups, of which some are slow, frozen, awake again or have failed.
 
-python tests/soak_groups.py --runs 300
+python tests/soaks/soak_groups.py --runs 300
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import numpy as np
 
-sys.path.insert(0, str(Path(__file__).parent / "protocol"))
+sys.path.insert(0, str(Path(__file__).parents[1] / "protocol"))
 from sum_script import check_totals, random_script
 
 from goco_mpi.protocol.standby import sum_messages

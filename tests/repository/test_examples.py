@@ -19,7 +19,7 @@ from sklearn.exceptions import ConvergenceWarning
 from goco_mpi.record.run_directory import HISTORY
 from goco_mpi.simulate.sweeps.sweep_file import read_sweep
 
-EXAMPLES = Path(__file__).parent.parent / "examples"
+EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
 def run(mpiexec: list[str], n_ranks: int, name: str, *arguments: str) -> str:

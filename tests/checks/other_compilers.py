@@ -21,7 +21,7 @@ import scipy.sparse as sp
 from goco_mpi.core import objectives
 from goco_mpi.core.objectives import WeightedRows, kernel_check, kernels
 
-ROOT = Path(__file__).absolute().parent.parent
+ROOT = Path(__file__).absolute().parents[2]
 PACKAGES = {"gcc8": "gcc_impl_linux-64=8", "clang": "clang", "icx": "dpcpp_impl_linux-64"}
 PROGRAMS = {"gcc8": "x86_64-conda-linux-gnu-gcc", "clang": "clang", "icx": "icx"}
 BUILDS = [("default", ""), ("default", "-Ofast"), ("gcc8", ""), ("clang", ""), ("clang", "-ffast-math")]

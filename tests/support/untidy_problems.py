@@ -1,7 +1,8 @@
 """Seeded linear models on untidy columns, and their optimum in decimal arithmetic with 150 digits.
 
-``python tests/untidy_problems.py 0 2000`` judges that many cases. With ``goco`` as a third argument, exact GOCO fits
-them: in the estimators on all ranks of the job, and from files on up to 20 simulated ranks with late and lost models.
+``python tests/support/untidy_problems.py 0 2000`` judges that many cases. With ``goco`` as a third argument, exact GOCO
+fits them: in the estimators on all ranks of the job, and from files on up to 20 simulated ranks with late and lost
+models.
 """
 
 import decimal

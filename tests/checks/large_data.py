@@ -24,7 +24,7 @@ from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.record.run_directory import read_run
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 N_RANKS = 8
 TIME_LIMIT_S = 900.0
 GAP = 1e-6

@@ -51,7 +51,7 @@ def test_negative_counts_are_refused(tmp_path):
 
 
 def test_the_loss_of_the_manual_needs_only_its_entry(tmp_path, monkeypatch):
-    page, names = (Path(__file__).parents[1] / "docs" / "adding-a-loss.md").read_text(), {}
+    page, names = (Path(__file__).parents[2] / "docs" / "adding-a-loss.md").read_text(), {}
     exec(page.split("```python")[1].split("```")[0], names)
     monkeypatch.setitem(objectives._CLASSES, "gamma", names["SmoothHuber"])  # the schema has its names at import
     expected = least_squares(lambda w: X @ w[:-1] + w[-1] - Y, np.zeros(5), loss="soft_l1", ftol=1e-14, xtol=1e-14)

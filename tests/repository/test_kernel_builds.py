@@ -14,7 +14,7 @@ from goco_mpi import Ridge
 from goco_mpi.core.objectives import kernel_check, kernels
 from goco_mpi.data import missing_kernels
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 needs_compiler = pytest.mark.skipif(kernels.compiled is None or not shutil.which("cc"), reason="there is no compiler")
 REPORT = """
 from goco_mpi.data.missing_kernels import compiled_text, kernel_check, kernels

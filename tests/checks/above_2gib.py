@@ -1,6 +1,7 @@
 """Train with a piece, a file's share or a tensor above 2 GiB, which does not fit into a message of MPI 3.
 
-Run ``mpiexec -n 2 python tests/above_2gib.py piece``, or ``file``, or ``tensor``. It needs about 18 GiB of memory.
+Run ``mpiexec -n 2 python tests/checks/above_2gib.py piece``, or ``file``, or ``tensor``.
+It needs about 18 GiB of memory.
 """
 
 import sys

@@ -13,7 +13,7 @@ from goco_mpi.cli.main import main
 from goco_mpi.cluster.batch_script.job import Job, Run, clock, parse_time
 from goco_mpi.errors import InputError
 
-JOBSCRIPTS = Path(__file__).resolve().parent.parent / "jobscripts"
+JOBSCRIPTS = Path(__file__).resolve().parents[2] / "jobscripts"
 RENDERER = runpy.run_path(str(JOBSCRIPTS / "render.py"))
 EXPERIMENT = """\
 rounds = 5

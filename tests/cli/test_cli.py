@@ -18,7 +18,7 @@ import pytest
 from goco_mpi.cli.main import main
 from goco_mpi.record.run_directory import SCHEMA_VERSION
 
-EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
+EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 TIMEOUT_S = 60
 """Limit for a process that hangs; the runs take about a second."""
 

@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 from urllib.parse import quote
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 # Open MPI 4 as root in a container, with more ranks than cores.
 VARIABLES = {
     "OMPI_ALLOW_RUN_AS_ROOT": "1",
@@ -23,7 +23,7 @@ VARIABLES = {
     "OMPI_MCA_btl_vader_single_copy_mechanism": "none",
     "OMP_NUM_THREADS": "1",
 }
-SERIAL = "data estimators report core/test_topology.py test_config.py test_first_steps.py test_trained_model.py"
+SERIAL = "data estimators report core/test_topology.py config/test_config.py cli/test_first_steps.py"
 WRONG_CHECK = "StandardScaler and equivalence_on_sparse_data"
 """scikit-learn 1.6 asks for centred sparse rows here, which its own scaler refuses, too."""
 ON_RANKS = "api estimators exchange large_messages late_loading loading partial_means piece_sums session shared_tasks"
@@ -79,7 +79,10 @@ def checks(python, mpiexec):
         ],
         "ranks": [*on_ranks, *(f"tests/mpi/test_{name}.py" for name in ON_RANKS.split())],
         "torch": [*on_ranks, "tests/torch_modules"],
-        **{case: [mpiexec, "-n", "2", python, "tests/above_2gib.py", case] for case in ("piece", "file", "tensor")},
+        **{
+            case: [mpiexec, "-n", "2", python, "tests/checks/above_2gib.py", case]
+            for case in ("piece", "file", "tensor")
+        },
     }
 
 

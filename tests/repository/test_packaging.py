@@ -13,7 +13,7 @@ import pytest
 
 import goco_mpi
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 CONDA = ROOT / "packaging" / "conda" / "recipe.yaml"
 VARIANTS = CONDA.with_name("variants.yaml")
 SPACK = ROOT / "packaging" / "spack" / "spack_repo" / "goco" / "packages" / "py_goco_mpi" / "package.py"
