@@ -26,8 +26,8 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-# How long an example takes says how busy the machine is.
-settings.register_profile("goco_mpi", deadline=None)
+# How long an example takes says how busy the machine is. The examples are seeded in every mode.
+settings.register_profile("goco_mpi", deadline=None, derandomize=True)
 settings.load_profile("goco_mpi")
 
 QUICK_START = Path(__file__).parent / "support" / "quick_start"
@@ -137,7 +137,7 @@ def _choose(items: list[pytest.Item], which: str) -> list[pytest.Item]:
             _use_few_examples(getattr(item, "function", None))
         return [item for item in items if item in short]
     part, n_parts = map(int, which.split("/"))
-    return [item for item in items if item not in short][part % n_parts :: n_parts]
+    return [item for item in items if item not in short and _checksum(item) % n_parts == part % n_parts]
 
 
 def _short_variants(variants: list[pytest.Item]) -> list[pytest.Item]:
@@ -171,7 +171,7 @@ def _use_few_examples(function: object) -> None:
     """Limit a property test to a few fixed examples. A profile would not override the test's own settings."""
     if own := getattr(function, "_hypothesis_internal_use_settings", None):
         n_examples = min(own.max_examples, SHORT_EXAMPLES)
-        function._hypothesis_internal_use_settings = settings(own, max_examples=n_examples, derandomize=True)
+        function._hypothesis_internal_use_settings = settings(own, max_examples=n_examples)
 
 
 @pytest.hookimpl(tryfirst=True)
