@@ -35,6 +35,7 @@ class Release:
 
 FIRST = Release("0.1.0", ["stopped", "resumed", "warm"])
 WITH_TABLES = Release("3e35bb6", ["resumed"], later_states=["state-3", "state-4"])
+WITH_PATHS = Release("0.2.0", ["stopped", "resumed", "warm"])
 
 
 def check_predictions(release, run, capsys):
@@ -50,9 +51,18 @@ def check_predictions(release, run, capsys):
         np.testing.assert_allclose(np.array(now[1:], float), np.array(before[1:], float), atol=1e-11)
 
 
+def assert_same(found, expected, accuracy):
+    assert found.keys() == expected.keys()
+    for name, values in expected.items():
+        if np.asarray(values).dtype.kind == "f":
+            np.testing.assert_allclose(found[name], values, rtol=accuracy, atol=accuracy / 100, err_msg=name)
+        else:
+            assert found[name] == values, name
+
+
 def assert_same_model(release, out, run):
-    """The default method must find the same optimum. All others must take the same steps."""
-    tolerance = 1e-4 if release.method_of(run) == "lbfgs" else 1e-8
+    """An exact method must find the same optimum. All others must take the same steps."""
+    tolerance = 1e-4 if release.method_of(run) in ("lbfgs", "goco_exact") else 1e-8
     model, expected = load_model(out), release.expected["runs"][run]
     np.testing.assert_allclose(model.coef_, expected["coef"], rtol=tolerance, atol=tolerance / 100)
     found, old = np.ravel(model.intercept_), np.ravel(expected["intercept"])

@@ -7,7 +7,7 @@ import public_interface
 import pytest
 
 
-@pytest.fixture(params=["0.1.0", "3e35bb6"])
+@pytest.fixture(params=["0.1.0", "3e35bb6", "0.2.0"])
 def released(request):
     return json.loads(Path(__file__).with_name(f"interface-{request.param}.json").read_text())
 

@@ -9,7 +9,7 @@ import numpy as np
 import pandas as pd
 import pytest
 from released_files import WITH_TABLES as RELEASE
-from released_files import assert_same_model, check_predictions
+from released_files import assert_same, assert_same_model, check_predictions
 from sklearn.base import clone
 from table_calls import CALLS, ESTIMATORS, FITS, fitted, frame, predictions
 
@@ -27,15 +27,6 @@ IN_FIRST_ITERATION = {f"{run}@state{version}-0" for run in ("dependent", "l2") f
 def among_the_files(tmp_path_factory):
     with contextlib.chdir(RELEASE.unpack(tmp_path_factory.mktemp("released"))):
         yield
-
-
-def assert_same(found, expected, accuracy):
-    assert found.keys() == expected.keys()
-    for name, values in expected.items():
-        if np.asarray(values).dtype.kind == "f":
-            np.testing.assert_allclose(found[name], values, rtol=accuracy, atol=accuracy / 100, err_msg=name)
-        else:
-            assert found[name] == values, name
 
 
 @pytest.mark.parametrize("run", RELEASE.expected["runs"])

@@ -23,22 +23,26 @@ import os
 import pickle
 import platform
 import shutil
+import subprocess
 import sys
 import tarfile
 import tempfile
 import time
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
 import numpy as np
 import pandas as pd
+from goco_command import goco
 from mpi4py import MPI
 from sklearn.datasets import dump_svmlight_file
 
 import goco_mpi
-from goco_mpi.cli.main import main
 from goco_mpi.record import checkpoint_files, status_files
 
+HERE = Path(__file__).parent.absolute()
 WORLD = MPI.COMM_WORLD
 COLUMNS = ["age", "income", "ratio"]
 STAGES = ("sample", "newton", "all")
@@ -97,12 +101,6 @@ EXPERIMENTS = {
 STORES = {"dense_store": "labels.csv", "sparse_store": "sparse.svm"}
 
 
-def goco(*words):
-    with contextlib.redirect_stdout(io.StringIO()) as printed:
-        assert main(words) == 0
-    return printed.getvalue()
-
-
 def write_inputs():
     random = np.random.default_rng(0)
     normal = random.normal(size=(1400, 3))  # enough rows for rounds on a sample of them
@@ -118,7 +116,11 @@ def write_inputs():
     dump_svmlight_file(wide, np.sign(score[:200]), "wide.svm", zero_based=False)
     goco("shard", "labels.csv", "dense_store", "--shards", "6", "--target", "churn")
     goco("shard", "sparse.svm", "sparse_store", "--shards", "6", "--dtype", "float32")
-    for name, keys in EXPERIMENTS.items():
+    write_experiments(EXPERIMENTS)
+
+
+def write_experiments(experiments: dict[str, dict[str, Any]]) -> None:
+    for name, keys in experiments.items():
         lines = [f"{key} = {json.dumps(value).replace('Infinity', 'inf')}\n" for key, value in keys.items()]
         Path(f"{name}.toml").write_text("".join(lines))
 
@@ -133,7 +135,7 @@ def moment_of(checkpoint):
     return STAGES[state.stage] + ("_first" if state.gradient is None else "_pairs" if state.pairs else "_second")
 
 
-def keep_first_checkpoint_of_each_moment(name):
+def keep_first_checkpoint_of_each_moment(name, moment_of=moment_of):
     directory = Path(f"{name}.checkpoints")
     for checkpoint in reversed(checkpoint_files.complete_checkpoints(directory)):
         kept = Path(f"{name}@{moment_of(checkpoint)}.checkpoints")
@@ -149,7 +151,7 @@ def wait_for_checkpoint(round_, params):
 def copy_status(round_, params):
     time.sleep(status_files.PERIOD_S / 2)
     if round_ == 8 and WORLD.rank == 0:
-        shutil.copytree("warm.status", "running.status", ignore=shutil.ignore_patterns(".*"))
+        shutil.copytree("warm.status", "running.status", ignore=shutil.ignore_patterns(".*", "claim"))
 
 
 def on_root(function, *arguments):
@@ -184,17 +186,20 @@ def fit_estimators():
     }
 
 
+def described_run(name: str, data: str) -> dict[str, Any]:
+    model = goco_mpi.load_model(name)
+    return {
+        "data": data,
+        "printed": goco("predict", name, data),
+        "coef": model.coef_.tolist(),
+        "intercept": np.asarray(model.intercept_).tolist(),
+    }
+
+
 def write_expected(estimators):
     expected = {"runs": {}, "estimators": {}}
     for name, keys in EXPERIMENTS.items():
-        data = STORES.get(keys["data.source"], keys["data.source"])
-        model = goco_mpi.load_model(name)
-        expected["runs"][name] = {
-            "data": data,
-            "printed": goco("predict", name, data),
-            "coef": model.coef_.tolist(),
-            "intercept": np.asarray(model.intercept_).tolist(),
-        }
+        expected["runs"][name] = described_run(name, STORES.get(keys["data.source"], keys["data.source"]))
     rows = pd.read_csv("labels.csv")[COLUMNS][:20]
     for name, model in estimators.items():
         Path(f"{name}.pickle").write_bytes(pickle.dumps(model))
@@ -214,7 +219,15 @@ def pack(archive):
             packed.addfile(entry, io.BytesIO(content))
 
 
-if __name__ == "__main__":
+def run_alone(file: str, function: str) -> None:
+    """Call a function of a program in a process that is no rank."""
+    program = f"from {Path(file).stem} import {function}; {function}()"
+    subprocess.run([sys.executable, "-c", program], env={"PYTHONPATH": str(HERE), "OMP_NUM_THREADS": "1"}, check=True)
+
+
+@contextlib.contextmanager
+def archived() -> Iterator[None]:
+    """Work in an empty directory without the names of this machine, and pack it into the archive of the command."""
     archive = Path(sys.argv[1]).absolute()
     with (
         tempfile.TemporaryDirectory() as scratch,
@@ -223,7 +236,12 @@ if __name__ == "__main__":
         mock.patch.object(sys, "argv", ["goco"]),
     ):
         os.chdir(WORLD.bcast(scratch))
+        yield
+        on_root(pack, archive)
+
+
+if __name__ == "__main__":
+    with archived():
         on_root(write_inputs)
         write_runs()
         on_root(write_expected, fit_estimators())
-        on_root(pack, archive)

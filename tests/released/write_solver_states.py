@@ -8,7 +8,6 @@ Run it once for each new ``STATE_VERSION``, and add the archive to ``released_fi
 import os
 import platform
 import shutil
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
@@ -18,8 +17,8 @@ import write_table_files
 from mpi4py import MPI
 from released_files import WITH_TABLES
 from table_calls import FITS
-from write_files import WORLD, on_root, pack
-from write_table_files import EXPERIMENTS, HERE, keep_first_checkpoint_of_each_kind, wait_for_checkpoint
+from write_files import HERE, WORLD, on_root, pack, run_alone
+from write_table_files import EXPERIMENTS, keep_first_checkpoint_of_each_kind, wait_for_checkpoint
 
 import goco_mpi
 from goco_mpi.core.methods.lbfgs import STATE_VERSION
@@ -45,8 +44,7 @@ def write_fits():
 
 
 def pack_states():
-    program = f"from {Path(__file__).stem} import write_fits; write_fits()"
-    subprocess.run([sys.executable, "-c", program], env={"PYTHONPATH": str(HERE), "OMP_NUM_THREADS": "1"}, check=True)
+    run_alone(__file__, "write_fits")
     for path in [*Path().glob("*@*"), *Path().glob("fits/*@*")]:
         if path.suffix != ".status":
             shutil.copytree(path, "states" / path.with_name(path.name.replace("@", f"@state{STATE_VERSION}-")))

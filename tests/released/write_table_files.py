@@ -18,30 +18,23 @@ Run it with the Python in which that commit is installed, and never again for it
 
 import contextlib
 import json
-import os
 import pickle
-import platform
 import shutil
 import socket
-import subprocess
-import sys
-import tempfile
 from pathlib import Path
 from unittest import mock
 
 import numpy as np
 import pandas as pd
-from mpi4py import MPI
 from sklearn.datasets import dump_svmlight_file
 from table_calls import CALLS, ESTIMATORS, FITS, fitted, predictions
-from write_files import WORLD, goco, on_root, pack, wait_for_checkpoint
+from write_files import archived, described_run, goco, on_root, run_alone, wait_for_checkpoint, write_experiments
 
 import goco_mpi
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.estimators import fit_run
 from goco_mpi.record import checkpoint_files
 
-HERE = Path(__file__).parent.absolute()
 TABLE = {"data.source": "customers.csv", "data.ignore": ["visits", "spent"], "data.target": "churn"}
 CHURN = {**TABLE, "model.kind": "logistic"}
 VISITS = {**TABLE, "data.ignore": ["churn", "spent"], "data.target": "visits", "model.kind": "poisson"}
@@ -95,9 +88,7 @@ def write_inputs():
     wide[np.arange(n)[:, None], random.integers(40, size=(n, 4))] = 1.0
     dump_svmlight_file(wide, np.sign(wide @ random.normal(size=40) + random.logistic(size=n)), "words.svm")
     goco("shard", "customers.csv", "store", "--shards", "6", "--target", "churn")
-    for name, keys in EXPERIMENTS.items():
-        lines = [f"{key} = {json.dumps(value).replace('Infinity', 'inf')}\n" for key, value in keys.items()]
-        Path(f"{name}.toml").write_text("".join(lines))
+    write_experiments(EXPERIMENTS)
 
 
 def kind_of(solver):
@@ -155,13 +146,7 @@ def write_fit(name):
 def write_expected():
     expected = {"runs": {}, "estimators": {}}
     for name in EXPERIMENTS:
-        model = goco_mpi.load_model(name)
-        expected["runs"][name] = {
-            "data": "customers.csv",
-            "printed": goco("predict", name, "customers.csv"),
-            "coef": model.coef_.tolist(),
-            "intercept": np.asarray(model.intercept_).tolist(),
-        }
+        expected["runs"][name] = described_run(name, "customers.csv")
     for name, arguments in ESTIMATORS.items():
         model = fitted(*arguments)
         Path(f"{name}.pickle").write_bytes(pickle.dumps(model))
@@ -171,23 +156,8 @@ def write_expected():
     Path("expected.json").write_text(json.dumps(expected))
 
 
-def write_expected_alone():
-    """Run `write_expected` in a process that is no rank."""
-    environment = {"PYTHONPATH": str(HERE), "OMP_NUM_THREADS": "1"}
-    program = f"from {Path(__file__).stem} import write_expected; write_expected()"
-    subprocess.run([sys.executable, "-c", program], env=environment, check=True)
-
-
 if __name__ == "__main__":
-    archive = Path(sys.argv[1]).absolute()
-    with (
-        tempfile.TemporaryDirectory() as scratch,
-        mock.patch.object(MPI, "Get_processor_name", lambda: f"node{WORLD.rank}"),
-        mock.patch.object(platform, "platform", platform.system),
-        mock.patch.object(sys, "argv", ["goco"]),
-    ):
-        os.chdir(WORLD.bcast(scratch))
+    with archived():
         on_root(write_inputs)
         write_runs()
-        on_root(write_expected_alone)
-        on_root(pack, archive)
+        on_root(run_alone, __file__, "write_expected")
