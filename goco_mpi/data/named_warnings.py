@@ -22,7 +22,8 @@ def explained(warning: str | None, prepared: Preparation | None) -> str | None:
     if prepared is None:
         return warning
     if prepared.warning is not None and (warning is None or _UNBOUNDED.match(warning)):  # both have one cause
-        return warning if warning and prepared.feature_names is None else str(prepared.warning)
+        has_number = warning and prepared.feature_names is None and _NUMBERED.search(warning)
+        return warning if has_number else str(prepared.warning)
     if warning is None:
         return None
     if _NUMBERED.search(warning) and (names := _feature_names(prepared)):

@@ -129,7 +129,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         except MemoryError as failure:
             raise out_of_memory(failure) from None
         table, loss = np.hstack([fit.table for fit in found]), self._chosen_loss(losses[0])
-        is_suspect = plain.encoding is None and not found[0].warning and np.abs(table).max() > LARGE_COEFFICIENT
+        is_suspect = plain.encoding is None and np.abs(table).max() > LARGE_COEFFICIENT
         if is_suspect or (plain.encoding is not None and loss is not losses[0]):
             prepared = with_lacking_outcomes(plain, data, loss, intercept)
         if prepared.encoding is not plain.encoding:

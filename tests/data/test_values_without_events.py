@@ -1,6 +1,7 @@
 """A value whose rows have no events, or lack a class, gets a warning, and does not decide the rate of new values."""
 
 import re
+import warnings
 
 import numpy as np
 import pandas as pd
@@ -97,6 +98,25 @@ def test_a_table_without_any_event_gets_a_warning():
 def test_columns_of_ones_in_an_array_get_a_warning():
     with pytest.warns(ConvergenceWarning, match="feature [45]"):
         PoissonRegressor(alpha=0.0).fit(pd.get_dummies(TABLE.region).to_numpy(float), TABLE.y)
+
+
+@pytest.mark.parametrize("n_outcomes", [0, 2, 3], ids=["counts", "two classes", "three classes"])
+@pytest.mark.parametrize("one", [1.0, 2.5])
+@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.variants(8)
+def test_no_order_of_rows_blames_another_feature(n_outcomes: int, one: float, seed: int) -> None:
+    """Each order has other rounding errors. Only columns of 0 and 1 are counted, and so must be named."""
+    random = np.random.default_rng(seed)
+    groups, order = random.permutation(np.r_[np.arange(60) % 4, [4] * 7, [5] * 3]), random.permutation(6)
+    rows, targets = one * np.eye(6)[groups][:, order], random.integers(3, size=70) * (groups < 4)
+    model = LogisticRegression(C=np.inf) if n_outcomes else PoissonRegressor(alpha=0.0)
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        model.fit(rows, targets.clip(max=n_outcomes - 1) if n_outcomes else targets)
+    named = {int(number) for found in caught for number in re.findall(r"feature (\d+)", str(found.message))}
+    outcomes = targets.clip(max=max(n_outcomes - 1, 1))
+    assert named <= {k for k in range(6) if set(outcomes[rows[:, k] > 0]) != set(outcomes)}
+    assert named or one != 1.0
 
 
 def test_a_warning_of_the_solver_names_the_column():

@@ -79,7 +79,7 @@ def check_curvature(
     search: LineSearch,
     tolerance: float,
     is_accurate: bool,
-) -> Sums[tuple[int | None, bool]]:
+) -> Sums[tuple[int | None, int, bool]]:
     """Test in one sum whether a small Newton decrement means a small error.
 
     It does not if one row with a huge value has all the curvature of a column. Each Newton step then only takes a
@@ -91,6 +91,9 @@ def check_curvature(
     -------
     column : int or None
         The column whose curvature is overestimated most, if that is too much.
+    named : int
+        The column for a warning. Steps without curvature are rounding errors, which can spoil all ratios ahead. So of
+        the columns whose curvature changes, it is the one that has least of it left at the point itself.
     is_endless : bool
         Whether only an intercept has lost its curvature. It has no outliers, behind which there could be an optimum.
     """
@@ -106,12 +109,18 @@ def check_curvature(
     total = yield Sum("check", term, is_sliced=not slices.are_whole)
     ratios = vectors.mapped(lambda own, total, l2: own / (total + l2 + TINY), matrix.diagonal.reshape(-1), total, l2)
     ratios = ratios if shape[1] == 1 else ratios.reshape(shape).max(axis=1)
-    own = np.array([ratios.max(), slices.column(int(ratios.argmax())), ratios[:-1].max(initial=0.0)])
-    largest, places, of_features = np.array((yield from slices.gathered(own))).T
     limit = MAX_OVERESTIMATE if is_accurate else MAX_OVERESTIMATE_OF_ROUGH
+    own = [ratios.max(), slices.column(int(ratios.argmax())), ratios[:-1].max(initial=0.0), math.inf, 0]
+    if not own[0] <= limit:
+        squares = slices.local(columns.squares)  # 0 in the places that a slice does not use
+        changes = ~((1.0 / limit <= ratios) & (ratios <= limit)) & (squares > 0.0)
+        left = np.divide(matrix.diagonal.min(axis=1), squares, out=np.full(len(squares), math.inf), where=changes)
+        own[3:] = left.min(), slices.column(int(left.argmin()))
+    largest, places, of_features, least, flattest = np.array((yield from slices.gathered(np.array(own)))).T
     column = None if largest.max() <= limit else int(columns.used[int(places[largest.argmax()])])
     is_intercept = columns.has_intercept and of_features.max() <= limit
-    return (yield from agreed((column, bool(is_intercept and ratios[-1] > MAX_OVERESTIMATE_OF_ROUGH))))
+    named = int(columns.used[int(flattest[least.argmin()])])
+    return (yield from agreed((column, named, bool(is_intercept and ratios[-1] > MAX_OVERESTIMATE_OF_ROUGH))))
 
 
 def unbounded(column: int, columns: Columns) -> str:

@@ -446,14 +446,14 @@ def _check(state: LbfgsState, matrix: Preconditioner, problem: Problem, toleranc
     """End the fit if the curvature ahead confirms the decrement. Otherwise the steps go on to a tighter tolerance."""
     course, columns = state.course, state.columns
     is_accurate = len(matrix.head) == len(columns.used) and not course.is_from_sample and tolerance <= ROUNDED_DECREMENT
-    column, is_endless = yield from checks.check_curvature(
+    column, named, is_endless = yield from checks.check_curvature(
         problem, columns, state.l2, matrix, state.search, course.tightening * tolerance, is_accurate
     )
     if column is None or (problem.is_on_path and _is_rare(column, columns)):
         state.ending = yield from agreed((yield from _ending(state, problem, tolerance)))
     elif course.n_failed_checks >= (1 if is_endless else MAX_FAILED_CHECKS):
         is_converged = yield from _is_converged(state, problem.slices, tolerance)
-        state.ending = yield from agreed(Ending(is_converged, checks.unbounded(column, columns)))
+        state.ending = yield from agreed(Ending(is_converged, checks.unbounded(named, columns)))
     else:
         course.n_failed_checks += 1
         course.tightening, course.idle = TIGHTENING * course.tightening, IdleCount()
