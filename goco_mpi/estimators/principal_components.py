@@ -25,6 +25,8 @@ from goco_mpi.estimators.covariance import Covariance, covariance_of
 from goco_mpi.estimators.fit_input import FitInput, fit_input, new_features
 
 TOLERANCE = 1e-9
+EQUAL_ENTRIES = 1e-9
+"""Relative difference up to which entries of a component are equally large. The first largest one is positive."""
 FIRST_COMPONENTS = 16
 """Components with which the search for a part of the variance begins."""
 
@@ -111,7 +113,8 @@ class PCA(WithComm, sklearn.decomposition.PCA):  # type: ignore[misc]
         n, values, rows = yield from self._decompose(covariance, is_sparse)
         rest = values[n:].sum() if len(values) == covariance.n_features else covariance.trace - values[:n].sum()
         values, rows = values[:n], rows[:n]
-        signs = np.sign(rows[np.arange(n), np.abs(rows).argmax(axis=1)])
+        is_largest = np.abs(rows) >= (1.0 - EQUAL_ENTRIES) * np.abs(rows).max(axis=1, keepdims=True)
+        signs = np.sign(rows[np.arange(n), is_largest.argmax(axis=1)])
         attributes = {
             "n_components_": n,
             "n_samples_": covariance.n_rows,

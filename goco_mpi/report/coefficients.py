@@ -222,10 +222,11 @@ def _meaning(labels: list[str], has_log_link: bool) -> str:
 
 
 def _largest(sizes: NDArray[np.float64]) -> NDArray[np.intp]:
-    """Return the places of the largest sizes above 0, in descending order."""
-    places = np.argpartition(sizes, max(len(sizes) - MAX_SHOWN, 0))[-MAX_SHOWN:]
-    places = np.sort(places[sizes[places] > 0.0])
-    return places[np.argsort(-sizes[places], kind="stable")]
+    """Return the places of the largest sizes above 0, in descending order; of those with 7 equal digits the first."""
+    n_hidden = max(len(sizes) - MAX_SHOWN, 0)
+    places = np.flatnonzero(sizes > (1.0 - 1e-6) * np.partition(sizes, n_hidden)[n_hidden])
+    digits, exponents = np.frexp(sizes[places])
+    return places[np.argsort(-np.ldexp(digits.astype(np.float32).astype(float), exponents), kind="stable")[:MAX_SHOWN]]
 
 
 def _number(value: float) -> str:

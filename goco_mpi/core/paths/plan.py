@@ -15,6 +15,8 @@ from goco_mpi.core.vectors import Array
 
 STILL_FALLING = 1e-3
 """Relative fall of the held-out loss in the last step of a path from which it should have gone on."""
+EQUAL = 1e-12
+"""Relative difference up to which two held-out losses or scores are equal."""
 TOLERANCE = 1e-4
 """The default for the fits of a path. They are only scored, which needs fewer digits than a model."""
 
@@ -187,9 +189,14 @@ class PathScores:
         return table
 
     def best(self) -> tuple[int, int]:
-        """Return the ratio and the strength of the highest mean score, by their numbers. Of equal ones the first."""
-        totals = sum(self.table("score"), np.zeros(self.strengths.shape))  # the same additions on every processor
-        return self.place(int(np.argmax(np.where(np.isnan(totals), -np.inf, totals))))[1:]
+        """Return the ratio and the strength of the highest mean score, by their numbers. Of equal ones the first.
+
+        Penalties that give the same models, such as all that leave no coefficient, are equal despite rounding errors.
+        """
+        totals, losses = (np.ravel(sum(self.table(name))) for name in ("score", "loss"))  # in one order of additions
+        best = np.argmax(np.where(np.isnan(totals), -np.inf, totals))
+        is_equal = np.isclose(losses, losses[best], EQUAL, 0.0) & np.isclose(totals, totals[best], EQUAL, EQUAL)
+        return self.place(int(is_equal.argmax() if is_equal.any() else best))[1:]
 
     def chosen(self) -> tuple[float, float]:
         """Return the best strength, and its ratio."""

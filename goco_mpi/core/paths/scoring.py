@@ -77,7 +77,8 @@ def _auc(held_out: Problem, places: Callable[[WeightedRows], Array]) -> Sums[flo
 
     coarse = yield from histograms(lambda own: own.astype(np.intp), N_BINS)
     firsts = np.full(N_BINS, -N_PARTS)
-    firsts[(yield from agreed(np.argsort(coarse.prod(axis=0))[-N_REFINED:]))] = N_PARTS * np.arange(N_REFINED)
+    refined = yield from agreed(np.argsort(coarse.prod(axis=0), kind="stable")[-N_REFINED:])
+    firsts[refined] = N_PARTS * np.arange(N_REFINED)
     fine = yield from histograms(
         lambda own: firsts[own.astype(np.intp)] + (own % 1.0 * N_PARTS).astype(np.intp), N_REFINED * N_PARTS
     )
