@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable, Generator
 from pathlib import Path
@@ -24,6 +25,11 @@ from goco_mpi.protocol.mean.step_sum import Gradient
 SEND_LIMIT_S = 0.05
 """Time after a step, beside that of a usual exchange, for which a rank waits until its last messages are taken."""
 SEND_POLL_S = 1e-4
+
+ALONE_NOTICE = (
+    "goco: more than half of the ranks have failed at once. The others continue with step {step}, and repeat any later "
+    "step that only the failed ranks had ended.\n"
+)
 
 END_LIMIT_S = 60.0
 """Time in which the remaining ranks must meet at the end if one has failed."""
@@ -69,7 +75,7 @@ class PartialMeans:
         self._transport = connect(session.comm, self.protocol, session.poll_s)
         self.siblings: list[PartialMeans] = []
         self._next_transfer_s = 0.0
-        self._is_over = self._is_closed = False
+        self._is_over = self._is_closed = self._has_said_alone = False
         self._files = None if out is None else LoopFiles(session, self.protocol, Path(out), force)
 
     @property
@@ -161,13 +167,8 @@ class PartialMeans:
     def _send_rest(self) -> None:
         """Wait a little until the other members have taken this rank's last messages."""
         end_s = time.perf_counter() + SEND_LIMIT_S + self.protocol.exchange_s
-        while self._has_unsent() and (time.perf_counter() < end_s or self._is_needed()):
+        while self._has_unsent() and (time.perf_counter() < end_s or self.protocol.has_awaited_messages):
             self._transport.progress(time.perf_counter() + SEND_POLL_S)
-
-    def _is_needed(self) -> bool:
-        """Return whether a member waits without a deadline for a message that has not left yet."""
-        unsent = (message for outbox in self.protocol.outboxes.values() for message in outbox)
-        return self.protocol.waited_for_all and any(message.round for message in unsent)
 
     def _has_unsent(self) -> bool:
         return bool(set(self._transport.receivers()).intersection(self.members))
@@ -206,6 +207,9 @@ class PartialMeans:
                 action = next(actions)
             except StopIteration as end:
                 self._transport.progress()
+                if self.protocol.has_gone_on_alone and not self._has_said_alone:
+                    self._has_said_alone = True
+                    sys.stderr.write(ALONE_NOTICE.format(step=self.step))
                 return bool(end.value)
             self._transport.progress(min(action.until, time.perf_counter() + 1e-2) if self.siblings else action.until)
             for sibling in self.siblings:

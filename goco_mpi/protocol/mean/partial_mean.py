@@ -10,7 +10,7 @@ ranks agree on a new order (`goco_mpi.protocol.mean.step_agreement`), and every 
 step can end.
 
 A rank that has the whole mean *holds* the step, and confirms that to the other members. It ends the step when a
-majority holds it. Each later order has the report of one of these ranks, which passes the mean on if no member has
+quorum holds it. Each later order has the report of one of these ranks, which passes the mean on if no member has
 ended the step. So a step that has ended for one rank is never repeated with other gradients.
 
 A late rank reports when its gradient is finished, and is a member of the next step. The others send it the state that
@@ -93,9 +93,9 @@ class PartialMean:
         self._counted = (0,) * n_ranks
         self._own_order = 0  # its number
         self._times, self._room = StepTimes(), MeanRoom()
-        self._left_s = clock()
         self._sum: StepSum | None = None
         self._held: tuple[StepSum, StepOutcome] | None = None  # a step that may have ended for other ranks
+        self._lacks_mean = False  # of a step that may have ended for other ranks
         self._early: defaultdict[int, list[tuple[Kind, int, Vector]]] = defaultdict(list)  # for steps not begun here
         self._states: defaultdict[int, dict[int, Vector]] = defaultdict(dict)
         self._wait = Wait()
@@ -110,12 +110,12 @@ class PartialMean:
         self._final: Vector | None = None
         self.outboxes: dict[int, deque[Message]] = {other: deque() for other in range(n_ranks) if other != rank}
         self.n_unanswered = 0
-        self.failed: set[int] = set()
         self.counts = ExchangeCounts()
         self.n_catch_ups = 0
         self.n_late = [0] * n_ranks
         self.waited_s = [0.0] * n_ranks
-        self._agreement = StepAgreement(rank, n_ranks, clock, self._times, self.outboxes, self.failed)
+        self._agreement = StepAgreement(rank, n_ranks, clock, self._times, self.outboxes)
+        self.failed = self._agreement.failed
 
     @property
     def n_orders(self) -> int:
@@ -137,6 +137,16 @@ class PartialMean:
         """Whether the last step had no deadline. All ranks then end it."""
         return self._agreement.waiting == Waiting.ALWAYS
 
+    @property
+    def has_awaited_messages(self) -> bool:
+        """Whether a member waits without a deadline for a message that has not left yet."""
+        return self.waited_for_all and any(message.round for outbox in self.outboxes.values() for message in outbox)
+
+    @property
+    def has_gone_on_alone(self) -> bool:
+        """Whether this rank has let the steps go on after more than half of the ranks failed at once."""
+        return self._agreement.has_gone_on_alone
+
     def is_blocked_by(self, other: PartialMean) -> bool:
         """Return whether this step needs a rank that waits at the end of another partial mean."""
         return bool(other._agreement.finishers.intersection(self._sum.without_part if self._sum else self.outboxes))
@@ -152,7 +162,8 @@ class PartialMean:
     def withdraw(self) -> None:
         """Take back the numbers that `begin` has sent, as they have changed."""
         if self._sum is not None and self._sum.is_begun:
-            self._sum, self._agreement.stands = None, False
+            self._sum = None
+            self._agreement.give_up_order()
 
     def average(self, gradient: Gradient, note: Callable[[], bytes] = bytes, review: Review | None = None) -> Actions:
         """Replace a gradient by the mean of those that are ready. Return False if the others have finished.
@@ -161,21 +172,24 @@ class PartialMean:
         with a note only exchanges notes, and is not counted as a step.
         """
         is_step = bool(len(gradient)) or note is bytes
-        seconds, attempts = self._clock() - self._left_s, set[int]()
+        seconds, attempts = self._clock() - self._agreement.left_s, set[int]()
         if not is_step and math.isfinite(self._times.gradient_s):
             seconds = self._times.gradient_s
         while not self.finished:
-            order = self._next_of_standing() if self._stands else (yield from self._ask(seconds, len(gradient)))
+            if self._stands:
+                order = self._agreement.continue_order(self.version, self.step, self._counted)
+            else:
+                order = yield from self._ask(seconds, len(gradient))
             # A step that stopped for this rank may have ended for others, with this gradient.
             is_new = order.counted[self._rank] not in attempts
             if order.finishing:
                 yield from self._end(order)
             elif (yield from self._take_part(order, gradient, is_new, seconds, note(), review)):
-                self.step, self._left_s = order.step + is_step, self._clock()
+                self.step = order.step + is_step
                 return True
             if is_new:
                 attempts.add(order.version)
-            self._agreement.stands = False
+            self._agreement.give_up_order()
         return False
 
     def finish(self, lets_others_end: bool = False) -> Actions:
@@ -209,7 +223,6 @@ class PartialMean:
     def ranks_failed(self, ranks: Iterable[int]) -> None:
         """Continue without ranks that have failed."""
         for rank in ranks:
-            self.failed.add(rank)
             self.outboxes.pop(rank, None)
             self._agreement.rank_failed(rank)
 
@@ -217,28 +230,19 @@ class PartialMean:
 
     @property
     def _waiting(self) -> Waiting:
-        """A deadline is of no use if a majority needs all ranks."""
-        return Waiting.ALWAYS if len(self.outboxes) < self._agreement.majority else self.waiting
+        """A deadline is of no use if a quorum needs all ranks."""
+        return Waiting.ALWAYS if self._agreement.quorum.needs_all else self.waiting
 
     @property
     def _stands(self) -> bool:
         return self._agreement.stands and self._agreement.waiting == self._waiting
-
-    def _next_of_standing(self) -> Order:
-        """Return the order of the next step if the present one stands."""
-        version = self.version + 1
-        self._agreement.seen = max(self._agreement.seen, version)
-        members = self._agreement.regulars
-        return Order(
-            version, self.version, self.step, members, (), members, self._times.gradient_s, False, self._counted
-        )
 
     def _ask(self, seconds: float, n_numbers: int, finishing: bool = False) -> Generator[Wait, None, Order]:
         """Wait for a new order."""
         self._sum = None  # so that no step ends for others after this rank has given it up
         held = 0 if self._held is None else self._held[0].version
         return self._agreement.ask(
-            self.version, self.step, self._counted, seconds, finishing, self._waiting, n_numbers, held, self._left_s
+            self.version, self.step, self._counted, seconds, finishing, self._waiting, n_numbers, held, self._lacks_mean
         )
 
     def _let_finish(self, rank: int, number: int) -> None:
@@ -277,7 +281,8 @@ class PartialMean:
             self.version = order.version
             self._final = self._state.copy()  # the caller may change its state before a late rank asks for it
         self.step, self.members, self.leader = order.step, order.members, min(order.regulars or order.members)
-        self.finished, self._agreement.let_finish = True, self._let_finish
+        self.finished = True
+        self._agreement.finish(self._let_finish)
 
     def _take_part(
         self, order: Order, gradient: Gradient, is_new: bool, seconds: float, note: bytes, review: Review | None
@@ -287,6 +292,7 @@ class PartialMean:
         ``is_new`` says whether the gradient counts, and ``seconds`` how long it took.
         """
         donors, is_behind = self._begin_order(order), self._rank in order.behind
+        n_remaining = len(self._agreement.quorum.remaining)
         if is_behind:
             self._times.forget_gradients()
         n_numbers = order.n_numbers if is_behind else len(gradient)  # the length may depend on the state
@@ -311,7 +317,8 @@ class PartialMean:
         if is_behind and not (yield from self._catch_up(order, donors)):
             return False
         outcome = StepOutcome.of(order, step_sum)
-        is_confirmed = self.waited_for_all or (yield from self._confirm(step_sum, order, donors, margin_s))
+        self._lacks_mean = False
+        is_confirmed = yield from self._confirm(step_sum, order, donors, margin_s)
         # Ending a step that was averaged without this rank would lose its gradient. The members of that step end it.
         averaging = outcome.notes.keys() & set(order.members)
         if not is_confirmed or (is_new and averaging and self._rank not in averaging):
@@ -321,20 +328,16 @@ class PartialMean:
         self.counted, self.behind, self.leader, self.notes, self._counted = outcome
         self.version, self.members, self._sum, self._held = order.version, order.members, None, None
         self._times.end_step()
-        self._agreement.stands = (
-            order.regulars == self._agreement.regulars  # no other order has left this rank out in the meantime
-            and self._rank in order.regulars
-            and len(order.regulars) >= self._agreement.majority
-            and not step_sum.is_asked
-        )
+        self._agreement.end_step(order, n_remaining, step_sum.is_asked)
         return True
 
     def _add_up(self, step_sum: StepSum, order: Order, margin_s: float) -> Actions:
         """Wait for the gradients of the other members, and for their sums; return False if one of them is late."""
         now = self._clock()
-        deadline_s = max(now, self._left_s + self._times.gradient_s) + margin_s
+        deadline_s = max(now, self._agreement.left_s + self._times.gradient_s) + margin_s
         if not (yield from self._wait_for(lambda: step_sum.without_part, order, deadline_s, now)):
             return False
+        self._lacks_mean = True  # the others now get this rank's sum
         self._times.observe_gradients([step_sum.seconds[rank] for rank in order.regulars])
         if not (yield from self._wait_for(lambda: step_sum.without_sum, order, self._clock() + margin_s, now)):
             return False
@@ -344,13 +347,13 @@ class PartialMean:
         return True
 
     def _confirm(self, step_sum: StepSum, order: Order, donors: Sequence[int], margin_s: float) -> Actions:
-        """Confirm that this rank holds a step; return whether a majority does.
+        """Confirm that this rank holds a step; return whether a quorum does.
 
-        Members that first need the state only confirm if there is no majority without them. A rank waits a little for
+        Members that first need the state only confirm if there is no quorum without them. A rank waits a little for
         all confirmations, as their senders cannot go on until it has taken them.
         """
-        now, majority = self._clock(), self._agreement.majority
-        voters = donors if len(donors) >= majority else order.members
+        now, quorum = self._clock(), self._agreement.quorum
+        voters = donors if quorum.is_met_by(donors) else order.members
         if self._rank in voters:
             step_sum.confirm()
 
@@ -359,9 +362,9 @@ class PartialMean:
 
         deadline_s = now + margin_s + (self._catch_up_s() if len(voters) > len(donors) else 0.0)
         yield from self._until(lambda: not lacking(), order, order.members, deadline_s)
-        if len(step_sum.holders) < majority:
+        if not quorum.is_met_by(step_sum.holders):
             yield from self._wait_for(lacking, order, deadline_s, now)
-        return len(step_sum.holders) >= majority
+        return quorum.is_met_by(step_sum.holders)
 
     def _wait_for(self, lacking: Callable[[], list[int]], order: Order, deadline_s: float, since_s: float) -> Actions:
         """Wait until no member's message is lacking, and note which ones are late; return whether all have arrived."""
@@ -372,7 +375,7 @@ class PartialMean:
         has_all = yield from self._until(lambda: not lacking(), order, order.members, deadline_s)
         if not self._others_went_on:  # otherwise this rank is late, and must not turn away from a working coordinator
             if self._clock() >= deadline_s:
-                self._agreement.missing.update(lacking())
+                self._agreement.ranks_missed(lacking())
             for rank in late:
                 self.n_late[rank] += 1
                 self.waited_s[rank] += self._clock() - since_s

@@ -3,8 +3,12 @@
 The members of a step are fixed by an *order*. If it no longer stands, every rank reports to the *coordinator*, which is
 one of the ranks. It gives a new order as soon as all members are ready, or most ranks are and a deadline has passed.
 
-An order needs a majority of all ranks. A rank that finds the coordinator missing turns to the next one, with a higher
-*term*, and messages of older terms have no effect. So two groups of ranks never both go on.
+An order needs a quorum (`goco_mpi.protocol.quorum`). A rank that finds the coordinator missing turns to the next one,
+with a higher *term*, and messages of older terms have no effect. So two groups of ranks never both go on. A failed rank
+stops counting as a voter when a later step has ended.
+
+The last order starts no step that would show an out-of-date report. So it needs the report of every rank that it will
+make no step without all others. A rank sends that as soon as it knows that one has finished.
 
 References
 ----------
@@ -16,6 +20,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Mapping
+from dataclasses import replace
 from statistics import median
 from typing import Any
 
@@ -25,12 +30,16 @@ from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Report, Waiting
 from goco_mpi.protocol.mean.step_times import StepTimes
+from goco_mpi.protocol.quorum import Quorum
 
 Vector = NDArray[Any]
 
+NOTICE_S = 0.25
+"""Time in which MPI usually reports a failure to a rank that looks for messages."""
+
 
 class StepAgreement:
-    """The readiness of the other ranks and the last order, as one rank knows them.
+    """The readiness of the other ranks and the last order, as one rank knows them. Only this class changes them.
 
     Parameters
     ----------
@@ -40,19 +49,16 @@ class StepAgreement:
     times : StepTimes
     outboxes : mapping of int to deque of Message
         Messages to each of the other ranks.
-    failed : set of int
-        Ranks that have failed. The caller adds to it.
 
     Attributes
     ----------
+    quorum : Quorum
+        All ranks vote.
+    failed : set of int
     regulars : tuple of int
         The members of the next steps if the last order stands.
     stands : bool
         Whether the next step needs no new order, as far as this rank knows.
-    missing : set of int
-        Ranks that were late in the steps since the last order.
-    seen : int
-        The newest version of the state that this rank knows of.
     waiting : Waiting
         That of the last order.
     newest_order, newest_base : int
@@ -61,8 +67,8 @@ class StepAgreement:
         Ranks that are known to have no more gradients.
     n_orders : int
         Number of orders that it took.
-    let_finish : callable (rank, number) -> None, optional
-        Called with the report of a rank that does not know that all have finished. None before that.
+    has_gone_on_alone : bool
+        Whether this rank has given an order although the quorum was lost.
     """
 
     def __init__(
@@ -72,11 +78,11 @@ class StepAgreement:
         clock: Callable[[], float],
         times: StepTimes,
         outboxes: Mapping[int, deque[Message]],
-        failed: set[int],
     ) -> None:
         self._rank, self._n_ranks, self._clock, self._times = rank, n_ranks, clock, times
-        self._outboxes, self._failed = outboxes, failed
+        self._outboxes = outboxes
         self._term = 0
+        self._seen = 0  # the newest version of the state that this rank knows of
         self._reports: dict[int, Report] = {}
         self._quorum_s: float | None = None
         self._report: Report | None = None  # while this rank waits for an order
@@ -85,24 +91,26 @@ class StepAgreement:
         self._answered = [(0, 0)] * n_ranks  # number and term of the reports that the last order has answered
         self._latest: dict[int, tuple[int, int, int]] = {}  # number, term and version of each rank's last report
         self._unusual: set[int] = set()  # ranks whose last report asks to wait or to finish
+        self._missing: set[int] = set()  # ranks that were late in the steps since the last order
+        self._left_s, self._failure_s = clock(), -math.inf  # the end of the last step, and the news of the last failure
+        self._let_finish: Callable[[int, int], None] | None = None
         self._wait = Wait()
+        self.quorum, self.failed = Quorum(range(n_ranks)), set[int]()
         self.regulars = tuple(range(n_ranks))
-        self.stands = False
-        self.missing: set[int] = set()
+        self.stands = self.has_gone_on_alone = False
         self.waiting = Waiting.USUAL
         self.finishers: set[int] = set()
-        self.seen = self.newest_order = self.newest_base = self.n_orders = 0
-        self.let_finish: Callable[[int, int], None] | None = None
-
-    @property
-    def majority(self) -> int:
-        """Number of ranks that an order needs."""
-        return (self._n_ranks - len(self._failed)) // 2 + 1
+        self.newest_order = self.newest_base = self.n_orders = 0
 
     @property
     def is_asked(self) -> bool:
         """Whether a rank has reported to this one, and waits for an order."""
         return bool(self._reports)
+
+    @property
+    def left_s(self) -> float:
+        """The time at which this rank has ended its last step."""
+        return self._left_s
 
     def has_left(self, rank: int, version: float = math.inf) -> bool:
         """Return whether a rank has asked for another order than the last one, without having reached a version."""
@@ -112,6 +120,43 @@ class StepAgreement:
     def is_deserted(self, members: Iterable[int], version: int) -> bool:
         """Return whether a member has left a step for another reason than a usual deadline."""
         return any(self.has_left(rank, version) for rank in members if self.waiting or rank in self._unusual)
+
+    # --- what happens to this rank ---
+
+    def continue_order(self, version: int, step: int, counted: tuple[int, ...]) -> Order:
+        """Return the order of the step after this state, if the last one stands."""
+        self._seen, members = max(self._seen, version + 1), self.regulars
+        return Order(version + 1, version, step, members, (), members, self._times.gradient_s, False, counted)
+
+    def give_up_order(self) -> None:
+        """Note that the next step needs a new order."""
+        self.stands = False
+
+    def ranks_missed(self, ranks: Iterable[int]) -> None:
+        """Note that members have missed the deadline of a step."""
+        self._missing.update(ranks)
+
+    def end_step(self, order: Order, n_remaining: int, is_asked: bool) -> None:
+        """Note that a step has ended, at whose beginning so many ranks remained. A rank may have asked for an order."""
+        self._left_s = self._clock()
+        self.quorum.shrink(n_remaining)
+        self.stands = (
+            order.regulars == self.regulars  # no other order has left this rank out in the meantime
+            and self._rank in order.regulars
+            and self.quorum.is_met_by(order.regulars)
+            and not is_asked
+        )
+
+    def finish(self, let_finish: Callable[[int, int], None]) -> None:
+        """Answer all further reports with ``let_finish(rank, number of the report)``."""
+        self._let_finish = let_finish
+
+    def rank_failed(self, rank: int) -> None:
+        """Forget the report of a rank that has failed."""
+        self._reports.pop(rank, None)
+        self._failure_s = self._clock()
+        self.failed.add(rank)
+        self.quorum.ranks_failed([rank])
 
     def ask(
         self,
@@ -123,22 +168,21 @@ class StepAgreement:
         waiting: Waiting,
         n_numbers: int,
         held: int,
-        left_s: float,
+        lacks_mean: bool,
     ) -> Generator[Wait, None, Order]:
         """Report to the coordinator, and wait for an order.
 
-        The arguments are those of a `Report`, and the time at which this rank ended its last step.
+        The arguments are those of a `Report`, and whether others may have ended a step whose mean this rank lacks.
         """
-        self.stands, self._order = False, None
+        self.stands = False
         self._n_reports += 1
-        self._report = Report(
-            self._n_reports, self.seen, version, step, seconds, finishing, counted, waiting, n_numbers, held
-        )
+        own = version, step, seconds, finishing, counted, waiting, n_numbers, held
+        needs_all = finishing or waiting == Waiting.ALWAYS or bool(self.finishers - self.failed)
+        self._report = Report(self._n_reports, self._seen, *own, self.quorum.n_voters, needs_all)
         patience_s = 2.0 * self._times.patience * self._times.slack_s()
         if waiting == Waiting.LONG:
             patience_s += self._times.grace_s(waiting)
-        needs_all = finishing or waiting == Waiting.ALWAYS
-        if self._coordinator in self.missing | self._failed:
+        if self._coordinator in self._missing | self.failed:
             self._turn_to_next()
         else:
             self._report_to(self._coordinator)
@@ -146,16 +190,20 @@ class StepAgreement:
             self._report_to(*self._outboxes.keys() - {self._coordinator})
         # If this rank was left out, the others first end their step.
         others_s = 0.0 if self._rank in self.regulars else 3.0 * self._times.gradient_s
-        give_up_s = max(self._clock(), left_s + self._times.gradient_s) + patience_s + others_s
+        give_up_s = max(self._clock(), self._left_s + self._times.gradient_s) + patience_s + others_s
         while True:
-            due_s = self._decide() if self._coordinator == self._rank else math.inf
+            if self._report is not None and not needs_all and self.finishers - self.failed:
+                self._n_reports, needs_all = self._n_reports + 1, True
+                self._report = replace(self._report, number=self._n_reports, needs_all=True)
+                self._report_to(self._coordinator)
+            due_s = self._decide(lacks_mean) if self._coordinator == self._rank else math.inf
             if self._order is not None:
-                order, self._order, self._report, self.missing = self._order, None, None, set()
+                order, self._order, self._missing = self._order, None, set()
                 self.n_orders += 1
                 return order
             now = self._clock()
-            if self._coordinator in self._failed or now >= give_up_s:
-                if self._coordinator != self._rank and (not needs_all or self._coordinator in self._failed):
+            if self._coordinator in self.failed or now >= give_up_s:
+                if self._coordinator != self._rank and (not needs_all or self._coordinator in self.failed):
                     self._turn_to_next()
                 if self._coordinator == self._rank or needs_all:
                     self._report_to(*self._outboxes)  # the others may have turned to another coordinator, or finished
@@ -164,6 +212,8 @@ class StepAgreement:
                 continue
             self._wait.until = min(due_s, give_up_s)
             yield self._wait
+
+    # --- messages ---
 
     def take_in(self, sender: int, kind: Kind, term: int, value: Vector | None) -> None:
         """Take in a message."""
@@ -178,31 +228,38 @@ class StepAgreement:
             if kind != Kind.ORDER:
                 self.send(sender, Kind.TERM)
             return
+        term_before = self._term
         if term > self._term:
             self._change_term(term)
-            if self._report is not None and not (order is not None and self._rank in order.members):
-                self._report_to(self._coordinator)
+        if order is not None:
+            self._take_in_order(sender, order)
+        if self._term > term_before and self._report is not None:
+            self._report_to(self._coordinator)
         if report is not None:
-            self.seen = max(self.seen, report.seen)
-            if self.let_finish is not None:
-                self.let_finish(sender, report.number)
+            self._seen = max(self._seen, report.seen)
+            if self._let_finish is not None:
+                self._let_finish(sender, report.number)
             elif self._coordinator == self._rank and (report.number, term) > self._answered[sender]:
                 self._reports[sender] = report
-        elif order is not None:
-            self.seen = max(self.seen, order.version)
-            if order.version // STEPS > self.newest_order:
-                self.newest_order, self.newest_base = order.version // STEPS, order.base
-            if self._rank not in order.members:
-                self.stands = False
-                self.regulars = order.regulars
-            elif self._report is not None and order.answers[self._rank] == self._report.number:
-                if sender in order.behind:  # that coordinator does not know which ranks wait in the last steps
-                    for rank in set(self.regulars).difference(order.members):
-                        self.send(rank, Kind.ORDER, value)
-                self._order, self.regulars, self._times.gradient_s = order, order.regulars, order.seconds
-                self.waiting = order.waiting
-                for rank in order.members:
-                    self._answered[rank] = order.answers[rank], term
+
+    def _take_in_order(self, sender: int, order: Order) -> None:
+        """Take an order that answers this rank's last report. A slow coordinator ends its term with its order."""
+        self._seen = max(self._seen, order.version)
+        if order.version // STEPS > self.newest_order:
+            self.newest_order, self.newest_base = order.version // STEPS, order.base
+        if self._rank not in order.members:
+            self.stands, self.regulars = False, order.regulars
+        elif self._report is not None and order.answers[self._rank] == self._report.number:
+            if sender in order.behind:  # that coordinator does not know which ranks wait in the last steps
+                for rank in set(self.regulars).difference(order.members):
+                    self.send(rank, Kind.ORDER, order.encoded())
+            self._order, self._report, self._times.gradient_s = order, None, order.seconds
+            self.regulars, self.waiting = order.regulars, order.waiting
+            self.quorum.shrink(order.n_voters or self._n_ranks)
+            for rank in order.members:
+                self._answered[rank] = order.answers[rank], self._term
+        if self._coordinator not in order.regulars and not order.finishing:
+            self._change_term(self._next_term(order.regulars))
 
     def send(self, rank: int, kind: Kind, value: Vector | None = None) -> None:
         """Send a message with the present term."""
@@ -211,45 +268,61 @@ class StepAgreement:
         elif rank in self._outboxes:
             self._outboxes[rank].append(Message(kind, 0, self._term, value))
 
-    def rank_failed(self, rank: int) -> None:
-        """Forget the report of a rank that has failed."""
-        self._reports.pop(rank, None)
-        self.missing.add(rank)
-
     # --- the coordinator ---
 
     @property
     def _coordinator(self) -> int:
         return self._term % self._n_ranks
 
-    def _decide(self) -> float:
-        """As the coordinator, give an order if it is time; return when it will be if no more ranks report."""
+    def _decide(self, lacks_mean: bool) -> float:
+        """As the coordinator, give an order if it is time; return when it will be if no more ranks report.
+
+        Raises
+        ------
+        RunError
+            If the quorum is lost, and the failed ranks may have made steps without this one.
+        """
         reports = self._reports
-        if self._rank not in reports or len(reports) < self.majority:
+        if self._report is None:
+            return math.inf
+        self.quorum.shrink(min((report.n_voters for report in reports.values()), default=self._n_ranks))
+        if self._rank not in reports or not self.quorum.is_met_by(reports):
             self._quorum_s = None
             return math.inf
         now = self._clock()
         self._quorum_s = now if self._quorum_s is None else self._quorum_s
-        finishing = bool(self.finishers - self._failed)
-        has_all = len(reports) >= self._n_ranks - len(self._failed)
+        finishing = bool(self.finishers - self.failed)
+        has_all = self.quorum.remaining <= reports.keys()
         waiting = max(report.waiting for report in reports.values())
-        if not has_all and (finishing or waiting == Waiting.ALWAYS or math.isinf(self._times.gradient_s)):
+        need_all = [report.needs_all for report in reports.values()]
+        if not has_all and (any(need_all) or math.isinf(self._times.gradient_s)):
             return math.inf  # the first step and the end need all ranks
+        if finishing and not all(need_all):
+            return math.inf
         seconds = median(report.seconds for report in reports.values())
         due_s = self._quorum_s + self._times.slack_s() + self._times.grace_s(waiting)
         expected = range(self._n_ranks) if waiting > self.waiting else self.regulars
-        if set(expected) - self.missing - self._failed - reports.keys() and now < due_s:
+        if set(expected) - self._missing - self.failed - reports.keys() and now < due_s:
             return due_s
-        seen = max(self.seen, *(report.seen for report in reports.values()))
+        if self.quorum.is_lost and not finishing:
+            if lacks_mean or not self._was_in_time(self._report.seconds):
+                raise self.quorum.loss(f"their steps after step {max(report.step for report in reports.values())}")
+            self.has_gone_on_alone = True
+        seen = max(self._seen, *(report.seen for report in reports.values()))
         limit_s = seconds + self._times.slack_s(seconds)
-        order = Order.answering(reports, self._rank, self._n_ranks, seen, seconds, limit_s, finishing, has_all)
-        receivers = (reports.keys() | set(self.regulars)) - self._failed
+        order = Order.answering(reports, self._rank, self._n_ranks, seen, seconds, limit_s, finishing)
+        others = (reports.keys() | set(self.regulars)) - self.failed - {self._rank}
         self._reports, self._quorum_s = {}, None
-        if self._rank not in order.regulars:
-            self._term = self._next_term(order.regulars)  # a slow rank is no coordinator
-        for rank in sorted(receivers):
+        for rank in (*sorted(others), self._rank):  # this rank is last, as the order may end its term
             self.send(rank, Kind.ORDER, order.encoded())
         return math.inf
+
+    def _was_in_time(self, seconds: float) -> bool:
+        """Return whether the failed ranks had no reason to leave out this one, whose gradient took ``seconds``."""
+        usual_s = self._times.gradient_s if math.isfinite(self._times.gradient_s) else seconds
+        limit_s = usual_s + self._times.slack_s(usual_s)
+        is_recent = self._failure_s <= self._left_s + limit_s + NOTICE_S
+        return self._rank in self.regulars and seconds <= limit_s and is_recent
 
     def _report_to(self, *ranks: int) -> None:
         assert self._report is not None
@@ -259,13 +332,13 @@ class StepAgreement:
     def _turn_to_next(self) -> None:
         """Turn to the next rank that is likely to answer, and report to the old one, too, for when it continues."""
         old = self._coordinator
-        likely = set(self.regulars) - self.missing if self._rank in self.regulars else set()
+        likely = set(self.regulars) - self._missing if self._rank in self.regulars else set()
         self._change_term(self._next_term(likely))
-        self._report_to(self._coordinator, *({old} - self._failed))
+        self._report_to(self._coordinator, *({old} - self.failed))
 
     def _next_term(self, likely: Iterable[int]) -> int:
         terms = range(self._term + 1, self._term + self._n_ranks + 1)
-        alive = [term for term in terms if term % self._n_ranks not in self._failed]
+        alive = [term for term in terms if term % self._n_ranks not in self.failed]
         return next((term for term in alive if term % self._n_ranks in set(likely)), alive[0])
 
     def _change_term(self, term: int) -> None:

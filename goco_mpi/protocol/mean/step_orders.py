@@ -71,6 +71,11 @@ class Report:
         Length of its gradient.
     held : int
         Version of a step whose mean it has, but which it has not ended; 0 if there is none.
+    n_voters : int
+        That of its `goco_mpi.protocol.quorum.Quorum`.
+    needs_all : bool
+        Whether it only takes an order that answers all remaining ranks. No step then makes its report out of date
+        without them.
     """
 
     number: int
@@ -83,18 +88,21 @@ class Report:
     waiting: Waiting
     n_numbers: int
     held: int
+    n_voters: int
+    needs_all: bool
 
     def encoded(self) -> Vector:
         """Return it as a vector."""
-        head = [self.number, self.seen, self.version, self.step, self.seconds, self.finishing]
-        return np.array([*head, self.waiting, self.n_numbers, self.held, *self.counted], np.float64)
+        head = [self.number, self.seen, self.version, self.step, self.seconds, self.finishing, self.needs_all]
+        return np.array([*head, self.waiting, self.n_numbers, self.held, self.n_voters, *self.counted], np.float64)
 
     @classmethod
     def decode(cls, numbers: Vector) -> Report:
         """Return the report that a vector stands for."""
-        number, seen, version, step, seconds, finishing, waiting, n_numbers, held, *counted = numbers.tolist()
+        number, seen, version, step, seconds, finishing, needs_all, *rest = numbers.tolist()
+        waiting, n_numbers, held, n_voters, *counted = map(int, rest)
         head = int(number), int(seen), int(version), int(step), seconds, bool(finishing)
-        return cls(*head, tuple(map(int, counted)), Waiting(int(waiting)), int(n_numbers), int(held))
+        return cls(*head, tuple(counted), Waiting(waiting), n_numbers, held, n_voters, bool(needs_all))
 
 
 @dataclass(frozen=True)
@@ -129,6 +137,8 @@ class Order:
     holder : int or None
         If set, the first step averages nothing. This member passes on the mean of a step that may have ended for a
         rank which has not reported.
+    n_voters : int
+        The least that a member has reported; 0 in an order that no coordinator has given.
     """
 
     version: int
@@ -144,6 +154,7 @@ class Order:
     waiting: Waiting = Waiting.USUAL
     n_numbers: int = 0
     holder: int | None = None
+    n_voters: int = 0
 
     @classmethod
     def answering(
@@ -155,17 +166,16 @@ class Order:
         seconds: float,
         limit_s: float,
         finishing: bool,
-        has_all: bool,
     ) -> Order:
         """Return the order of a coordinator that answers these reports.
 
         The ranks that have reported are members. Those whose gradients took at most ``limit_s`` are regulars. The
         version is above ``seen``, the newest one that any of them knows, and no other coordinator gives the same.
-        ``has_all`` says whether all ranks that have not failed have reported.
         """
         newest = max(reports.values(), key=lambda report: (report.version, report.step))
         holder = max(reports, key=lambda rank: reports[rank].held)
-        passes_on = not has_all and reports[holder].held > newest.version and reports[holder].step >= newest.step
+        is_newer = reports[holder].held > newest.version and reports[holder].step >= newest.step
+        passes_on = is_newer and len(reports) < n_ranks and not finishing  # a failed rank may have ended it, too
         if passes_on:
             newest = reports[holder]
         donors = {holder} if passes_on else {rank for rank, one in reports.items() if one.version == newest.version}
@@ -186,6 +196,7 @@ class Order:
             waiting=waiting,
             n_numbers=newest.n_numbers,
             holder=holder if passes_on else None,
+            n_voters=min(report.n_voters for report in reports.values()),
         )
 
     def encoded(self) -> Vector:
@@ -194,18 +205,18 @@ class Order:
         for value, ranks in ((1, self.members), (2, self.behind), (4, self.regulars)):
             roles[list(ranks)] += value
         head = [self.version, self.base, self.step, self.seconds, self.finishing, self.waiting, self.n_numbers]
-        head.append(-1 if self.holder is None else self.holder)
+        head += [-1 if self.holder is None else self.holder, self.n_voters]
         return np.array([*head, *roles, *self.counted, *self.answers], np.float64)
 
     @classmethod
     def decode(cls, numbers: Vector) -> Order:
         """Return the order that a vector stands for."""
-        version, base, step, seconds, finishing, waiting, n_numbers, holder, *rest = numbers.tolist()
+        version, base, step, seconds, finishing, waiting, n_numbers, holder, n_voters, *rest = numbers.tolist()
         n_ranks = len(rest) // 3
         members, behind, regulars = (
             tuple(rank for rank in range(n_ranks) if int(rest[rank]) & value) for value in (1, 2, 4)
         )
         counted, answers = tuple(map(int, rest[n_ranks : 2 * n_ranks])), tuple(map(int, rest[2 * n_ranks :]))
         head = int(version), int(base), int(step), members, behind, regulars
-        tail = Waiting(int(waiting)), int(n_numbers), None if holder < 0 else int(holder)
+        tail = Waiting(int(waiting)), int(n_numbers), None if holder < 0 else int(holder), int(n_voters)
         return cls(*head, seconds, bool(finishing), counted, answers, *tail)

@@ -2,9 +2,9 @@
 
 The ranks make their choices in the same order. Each choice is one instance of Paxos, in which a few ranks vote. The
 rank whose value was chosen last *leads* the next choice: it offers its value to the voters, and sends it to all ranks
-when most voters have accepted it. If that takes too long, the next rank asks the voters to accept no earlier offer any
-more. It offers the value that one of them has accepted, or else its own. So a chosen value never changes, whichever
-rank is slow, stopped or failed, and however long a message takes.
+when a quorum of voters has accepted it. If that takes too long, the next rank asks the voters to accept no earlier
+offer any more. It offers the value that one of them has accepted, or else its own. So a chosen value never changes,
+whichever rank is slow or stopped, and however long a message takes, unless more than half of the voters fail.
 
 A choice may *end* a computation. Ranks that are behind then skip the choices before it. If all ranks are likely to have
 the long arrays of the chosen value, those that do not vote only get an *outline* with their checksums.
@@ -33,6 +33,7 @@ from goco_mpi.core.sums import checksum
 from goco_mpi.errors import RunError
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
+from goco_mpi.protocol.quorum import Quorum
 from goco_mpi.protocol.standby.partner_watch import PartnerWatch
 from goco_mpi.protocol.standby.patience import BYTES_PER_LATENCY, PATIENCE
 from goco_mpi.protocol.standby.sum_messages import Kind
@@ -141,6 +142,7 @@ class Agreement:
     def __init__(self, rank: int, n_ranks: int, copies: int, clock: Callable[[], float], latency_s: float) -> None:
         self._rank, self._n_ranks, self._clock, self._latency_s = rank, n_ranks, clock, latency_s
         self._voters, self._failed, self._leader = voters(n_ranks, copies), set[int](), 0
+        self._quorum = Quorum(self._voters)
         self._choices: dict[int, _Choice] = defaultdict(_Choice)
         self._number_of = dict.fromkeys(range(n_ranks) if rank in self._voters else [rank], 0)
         self._n_forgotten = self._n_known = self._unreported_bytes = 0
@@ -252,10 +254,9 @@ class Agreement:
         if self.partner is not None and request.value is not None:
             self.partner.expect(request.value.nbytes)
         while choice.chosen is None and all(answer.kind != Kind.REFUSAL for answer in self._answers.values()):
-            remaining = set(self._voters) - self._failed
-            if not remaining:
+            if not self._quorum.remaining:
                 raise RunError(f"All ranks that decide for the others have failed: {self._voters}. Run again.")
-            if 2 * len(self._answers) > len(self._voters) or remaining <= self._answers.keys():
+            if self._quorum.is_met_by(self._answers):
                 return True
             if self.partner is not None and self.partner.is_stopped(asked_s, self.number):
                 return True
@@ -312,6 +313,8 @@ class Agreement:
         if choice.chosen is None:
             choice.chosen, self._last_end = value, max(self._last_end, number if value[-1] else -1)
         elif not np.array_equal(choice.chosen, value):
+            if self._quorum.is_lost:
+                raise self._quorum.loss("a value that these had chosen")
             raise RunError(
                 "The two ranks have lost contact for a second while both were running, and may have different models. "
                 "Run again, or use three ranks or more."
@@ -321,6 +324,7 @@ class Agreement:
         """Continue without ranks that have failed."""
         for rank in ranks:
             self._failed.add(rank)
+            self._quorum.ranks_failed([rank])
             self._number_of.pop(rank, None)
             self.outboxes.pop(rank, None)
 
