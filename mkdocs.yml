@@ -93,6 +93,7 @@ nav:
       - Beside other tools: workloads.md
       - Performance: performance.md
       - Results: results.md
+      - Guarantees: guarantees.md
       - Limits: limits.md
       - How this was tested: testing.md
   - Project:
