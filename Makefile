@@ -124,11 +124,13 @@ soak.gossip = tests/soaks/soak.py $(RUNS:%=--runs %) --mpiexec '$(MPIEXEC)'
 soak.sums = tests/soaks/soak_sums.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
 soak.means = tests/soaks/soak_means.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
 soak.groups = tests/soaks/soak_groups.py $(RUNS:%=--runs %)
+soak.sweep = tests/soaks/soak_network.py --sweep
+soak.network = tests/soaks/soak_network.py $(RUNS:%=--runs %)
 soak.schedules = tests/protocol/mixed_ranks.py 0 $(or $(RUNS),5000)
 soak.mixed = tests/soaks/mixed_fits.py $(RUNS:%=--fits %) --mpiexec '$(MPIEXEC)'
 soak.histories = tests/soaks/soak_histories.py $(RUNS:%=--histories %) --mpiexec '$(MPIEXEC)'
 soak: $(READY)  ## random runs with slow and frozen ranks: SOAK=gossip, sums and others
-	$(if $(filter schedules,$(SOAK)),OMP_NUM_THREADS=1 )$(BIN)/python \
+	$(if $(filter schedules sweep network,$(SOAK)),OMP_NUM_THREADS=1 )$(BIN)/python \
 	  $(or $(soak.$(SOAK)),$(error SOAK must be one of: $(sort $(patsubst soak.%,%,$(filter soak.%,$(.VARIABLES))))))
 
 lint: $(READY)  ## ruff and import-linter

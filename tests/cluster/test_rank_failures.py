@@ -311,3 +311,53 @@ def test_without_fault_tolerance_a_failure_ends_the_job(mpiexec: list[str], tmp_
     assert ended.code != 0
     assert ended.seconds < SECONDS
     assert not ended.path.exists()
+
+
+STALLED_LOOP = """
+import os, sys, time
+from pathlib import Path
+import numpy as np
+from mpi4py import MPI
+from goco_mpi import partial_mean
+
+rank, signals, killed = MPI.COMM_WORLD.rank, Path(sys.argv[1]), sys.argv[2]
+
+def wait_for(*names):
+    while not all((signals / name).exists() for name in names):
+        time.sleep(0.01)
+
+state, steps = np.zeros(1), [0]
+with partial_mean(state) as means:
+    while means.step < 60:
+        if rank >= 3 and means.step >= 5 and not (signals / str(rank)).exists():
+            while len(list(signals.glob("[012]"))) < 1:
+                time.sleep(0.01)
+            time.sleep(0.5)  # until MPI reports the failures
+            (signals / str(rank)).touch()
+        if rank < 3 and (means.step >= 40 or any(signals.glob("[012]"))) and not (signals / str(rank)).exists():
+            (signals / str(rank)).touch()
+            if str(rank) in killed:
+                os.kill(os.getpid(), 9)
+            wait_for("3", "4")
+            time.sleep(1.0)  # in which ranks 3 and 4 must make no step
+        time.sleep(0.005)
+        if means.average(gradient := np.ones(1)):
+            state += gradient
+            steps.append(means.step)
+os.write(1, f"{steps == sorted(set(steps)) and state[0] == 60 and (rank < 3 or not set(steps) & {20})}\\n".encode())
+"""
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("killed", ["12", "012"])
+def test_stalled_ranks_undo_no_step_of_a_loop(fault_tolerant_python: str, tmp_path: Path, killed: str) -> None:
+    launcher = [str(Path(fault_tolerant_python).with_name("mpiexec")), "--with-ft", "ulfm", "-n", "5"]
+    done = subprocess.run(
+        [*launcher, fault_tolerant_python, "-c", STALLED_LOOP, str(tmp_path), killed],
+        env={**os.environ, **OPEN_MPI, "OMP_NUM_THREADS": "1"},
+        capture_output=True,
+        text=True,
+        timeout=LIMIT_S,
+    )
+    is_right = done.stdout.split() == ["True"] * (5 - len(killed))
+    assert is_right or "Too many ranks have failed at once" in done.stderr, done.stdout + done.stderr

@@ -57,11 +57,12 @@ def test_the_others_end_their_steps_without_a_stopped_rank(session: Session, tmp
     state = np.zeros(3)
     with partial_mean(state, comm=session.comm) as means:
         while means.step < 40:
-            if session.rank == 0 and means.step == 10:  # the first coordinator
+            if session.rank == 0 and means.step >= 10:  # the first coordinator
                 end = time.monotonic() + TIMEOUT_S
                 # Another rank that did not see the end of the last step waits for all, also for this one.
                 while not list(directory.iterdir()) and time.monotonic() < end:
                     time.sleep(0.01)
+                assert list(directory.iterdir()), "the others have waited for this rank"
             time.sleep(0.005)
             if means.average(gradient := np.ones(3)):
                 state += gradient

@@ -4,31 +4,24 @@
 """
 
 import contextlib
-import heapq
-import itertools
-import math
 import pickle
 import sys
 from collections import Counter
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from unittest import mock
 
 import numpy as np
+from network import Schedule, Stop
 from small_problems import PROBLEMS
+from sum_runs import SumRun
 
 from goco_mpi.core.objectives import fused
 from goco_mpi.core.solvers import checks, line_search, preconditioner, step_history
 from goco_mpi.core.standby.column_terms import ColumnTerm
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.standby.terms import dense
-from goco_mpi.protocol.actions import Call, ComputePiece
-from goco_mpi.protocol.array_messages import decode, encode
 from goco_mpi.protocol.standby import sum_messages
-from goco_mpi.protocol.standby.computations import Computations
-
-LATENCY_S, PIECE_S, CALL_S, LOOK_S = 1e-4, 1e-3, 2e-4, 0.1
-MAX_EVENTS_PER_RANK = 400_000
 
 
 def rounded(values, processor):
@@ -40,59 +33,32 @@ def rounded(values, processor):
     return np.where(values == np.round(values), values, values * (1.0 + (ulps.reshape(values.shape) - 1.0) * 2.0**-52))
 
 
-@dataclass(eq=False)
-class Rank:
-    """As on MPI, one message is on its way to each receiver, and a thread answers while the rank computes."""
+class Solving(SumRun):
+    """Ranks that solve one problem after the other. ``processors`` has the kind of each rank's rounding."""
 
-    number: int
-    processor: int
-    slowness: float = 1.0
-    late_s: float = 0.0
-    frozen: list = field(default_factory=list)
-    results: list = field(default_factory=list)
-    ended_s: list = field(default_factory=list)
-    sending: set = field(default_factory=set)
-    action: object = None
-    turn: int = 0
-    looked_s: float = 0.0
+    def __init__(self, schedule, holders, problems, processors):
+        super().__init__(schedule, holders)
+        self.problems, self.processors = problems, processors
 
-    def awake_s(self, time_s):
-        for begin_s, end_s in self.frozen:
-            time_s = end_s if begin_s <= time_s < end_s else time_s
-        return time_s
+    def run(self):
+        limits = {name: value for problem in self.problems for name, value in problem.limits.items()}
+        with contextlib.ExitStack() as stack:
+            for name, value in limits.items():
+                stack.enter_context(mock.patch(name, value))
+            stack.enter_context(self._own_arithmetic())
+            return super().run()
 
-
-class Schedule:
-    """Runs ``program(rank, rules)``, a generator of actions, on all ranks.
-
-    ``delays`` is the chance that a piece takes ten times as long, and ``failed`` has the time at which a rank fails.
-    """
-
-    def __init__(self, holders, ranks, program, seed=0, delays=0.0, failed=None):
-        self.holders, self.ranks, self.now = holders, ranks, 0.0
-        self._rng, self._delays, self._events, self._order = np.random.default_rng(seed), delays, [], itertools.count()
-        for rank in ranks:
-            rank.rules = Computations(rank.number, holders, lambda: self.now, 2 * LATENCY_S)
-            rank.actions = program(rank, rank.rules)
-            self._at(rank, rank.late_s, partial(self._continue, rank, 0))
-        for number, time_s in (failed or {}).items():
-            ranks[number].frozen.append((time_s, math.inf))
-            for other in ranks:
-                self._at(other, time_s + 0.02, partial(self._notice_failure, other, number))
-        with self._own_arithmetic():
-            for n_events in itertools.count():
-                if not self._events:
-                    break
-                self.now, _, self._running, event = heapq.heappop(self._events)
-                event()
-                assert n_events < MAX_EVENTS_PER_RANK * len(ranks), "the ranks never end"
+    def program(self, rank):
+        for problem in self.problems:
+            computation = problem.computation(self.holders.n_pieces)
+            yield from self.compute(rank, computation, partial(_term, computation, self.processors[rank.number]))
 
     @contextlib.contextmanager
     def _own_arithmetic(self):
         """Give the vectors, factors and eigenvectors of a solver the rounding errors of the rank that is running."""
 
         def own(values):
-            return rounded(values, self._running.processor)
+            return rounded(values, self.processors[self.network.running])
 
         def combine(*assignments, **options):
             found = fused.combine(*assignments, **options)
@@ -103,7 +69,7 @@ class Schedule:
 
         def eigh(matrix, eigh=np.linalg.eigh):
             values, vectors = eigh(own(matrix))
-            return values, vectors * (-1.0) ** (np.arange(len(values)) * self._running.processor)
+            return values, vectors * (-1.0) ** (np.arange(len(values)) * self.processors[self.network.running])
 
         with contextlib.ExitStack() as stack:
             for module in (checks, line_search, preconditioner, step_history):
@@ -113,103 +79,32 @@ class Schedule:
             stack.enter_context(mock.patch.object(np.linalg, "eigh", eigh))
             yield
 
-    def _at(self, rank, time_s, event):
-        if (time_s := rank.awake_s(max(time_s, self.now))) < math.inf:
-            heapq.heappush(self._events, (time_s, next(self._order), rank, event))
+    def identity(self, choice):
+        return choice[:2]
 
-    def _continue(self, rank, turn, then=None):
-        """End a rank's action unless it has ended before, and begin the next one."""
-        if turn != rank.turn:
-            return
-        self._look(rank, found=False)
-        if then is not None:
-            then()
-        rank.turn, rank.action = turn + 1, next(rank.actions, None)
-        action, following = rank.action, partial(self._continue, rank, turn + 1)
-        if isinstance(action, ComputePiece):
-            seconds = rank.slowness * PIECE_S * (10.0 if self._rng.random() < self._delays else 1.0)
-            self._at(rank, self.now + seconds * action.is_needed, partial(following, partial(self._compute, rank)))
-        elif isinstance(action, Call):
-            self._at(rank, self.now + rank.slowness * CALL_S, partial(following, action.function))
-        elif action is not None:
-            self._at(rank, max(action.until, self.now + 1e-9), following)
-        self._send(rank)
-
-    def _compute(self, rank):
-        if rank.action.is_needed:
-            term = rank.computation.term(rank.action.piece)
-            if isinstance(term, ColumnTerm):
-                tables = tuple((columns, rounded(values, rank.processor)) for columns, values in term.tables)
-                rank.action.value = replace(term, tables=tables, rest=rounded(term.rest, rank.processor))
-            else:
-                rank.action.value = rounded(dense(term), rank.processor)
-
-    def _look(self, rank, found):
-        """Look for messages now, and at all times since the last look at which the rank was running."""
-        now = self.now
-        while len(self.ranks) == 2 and (time_s := rank.awake_s(rank.looked_s + LOOK_S)) < now:
-            self.now = rank.looked_s = time_s
-            if not any(0.0 <= time_s - end_s < LATENCY_S for _, end_s in rank.frozen):
-                rank.rules.looked(False)
-        self.now = rank.looked_s = now
-        rank.rules.looked(found)
-
-    def _send(self, rank):
-        for receiver, outbox in rank.rules.outboxes.items():
-            if outbox and receiver not in rank.sending:
-                rank.sending.add(receiver)
-                # A rank that freezes now has sent its message to some of the others only.
-                leaves_s = rank.awake_s(self.now + LATENCY_S * self._rng.random())
-                arrive = partial(self._arrive, rank, self.ranks[receiver], decode(encode(outbox.popleft())))
-                self._at(self.ranks[receiver], leaves_s + LATENCY_S, arrive)
-
-    def _arrive(self, sender, rank, message):
-        rank.rules.receive(sender.number, message)
-        self._look(rank, found=True)
-        self._at(sender, self.now, partial(self._sent, sender, rank.number))
-        self._wake(rank)
-
-    def _sent(self, rank, receiver):
-        rank.sending.discard(receiver)
-        self._look(rank, found=False)
-        self._send(rank)
-
-    def _notice_failure(self, rank, failed):
-        rank.rules.ranks_failed([failed])
-        self._wake(rank)
-
-    def _wake(self, rank):
-        action = rank.action
-        if action is None or isinstance(action, Call) or (isinstance(action, ComputePiece) and action.is_needed):
-            rank.rules.sums.pass_on()
-            self._send(rank)
-        else:
-            self._continue(rank, rank.turn)
+    def check_results(self):
+        """Check that all ranks have ended with the same bits, and that these are the optimum."""
+        assert self.error is None, self.error
+        for number, problem in enumerate(self.problems):
+            found = [problem.numbers(rank.results[number]) for rank in self.living]
+            assert len({pickle.dumps([np.asarray(part).tobytes() for part in one]) for one in found}) == 1
+            problem.check(self.living[0].results[number])
 
 
-def solve(problems, holders, ranks, **options):
-    """Return the schedule in which the ranks solve one problem after the other."""
-
-    def program(rank, rules):
-        for problem in problems:
-            rank.computation = problem.computation(holders.n_pieces)
-            yield from rules.run(rank.computation)
-            rank.results.append(rank.computation.outcome)
-            rank.ended_s.append(rules.sums._clock())
-
-    with contextlib.ExitStack() as stack:
-        for name, value in {name: value for problem in problems for name, value in problem.limits.items()}.items():
-            stack.enter_context(mock.patch(name, value))
-        return Schedule(holders, ranks, program, **options)
+def _term(computation, processor, piece):
+    term = computation.term(piece)
+    if isinstance(term, ColumnTerm):
+        tables = tuple((columns, rounded(values, processor)) for columns, values in term.tables)
+        return replace(term, tables=tables, rest=rounded(term.rest, processor))
+    return rounded(dense(term), processor)
 
 
-def check(problems, ranks):
-    """Check that all ranks have ended with the same bits, and that these are the optimum."""
-    for number, problem in enumerate(problems):
-        assert all(len(rank.results) > number for rank in ranks), "a rank waits for ever"
-        found = [problem.numbers(rank.results[number]) for rank in ranks]
-        assert len({pickle.dumps([np.asarray(part).tobytes() for part in one]) for one in found}) == 1
-        problem.check(ranks[0].results[number])
+def solve(problems, n_ranks, mixed=False, stops=(), n_groups=0, **options):
+    """Return the living ranks of a checked run, in which all ranks round differently or none."""
+    holders, processors = PieceHolders(2 * n_ranks, n_ranks, n_groups=n_groups), (1 + np.arange(n_ranks)) * mixed
+    return (
+        Solving(Schedule(n_ranks, tuple(stops), **options), holders, problems, processors.tolist()).run().check().living
+    )
 
 
 def judge(seed):
@@ -225,19 +120,20 @@ def judge(seed):
         np.arange(n_ranks) == rng.integers(n_ranks),  # one old node
         np.zeros(n_ranks),
     ][rng.integers(5)]
-    ranks = [Rank(number, int(kind), rng.uniform(1.0, 1.2)) for number, kind in enumerate(processors)]
-    for rank in rng.choice(ranks, rng.integers(3)):
-        rank.slowness, rank.late_s = rng.choice([1.0, 3.0, 10.0]), rng.choice([0.0, 0.01, 0.1, 5.0])
-    for rank in rng.choice(ranks, rng.integers(5)):
-        begin_s = rng.choice([0.02, 0.3, 2.0]) * rng.random()
-        rank.frozen = sorted([*rank.frozen, (begin_s, begin_s + rng.choice([0.003, 0.05, 0.4, 1.1, 30.0]))])
+    slowness, stops = dict(enumerate(rng.uniform(1.0, 1.2, n_ranks).tolist())), []
+    for rank in rng.choice(n_ranks, rng.integers(3)).tolist():
+        slowness[rank] = float(rng.choice([1.0, 3.0, 10.0]))
+        stops.append(Stop(rank, float(rng.choice([0.0, 0.01, 0.1, 5.0])), at_s=0.0))
+    for rank in rng.choice(n_ranks, rng.integers(5)).tolist():
+        begin_s = float(rng.choice([0.02, 0.3, 2.0]) * rng.random())
+        stops.append(Stop(rank, float(rng.choice([0.003, 0.05, 0.4, 1.1, 30.0])), at_s=begin_s))
     kinds = list(PROBLEMS.values())
     problems = [kinds[seed % len(kinds)](seed), kinds[rng.integers(len(kinds))](seed + 1)]
     problems = [problem for problem in problems if problem.limits == problems[0].limits]
     with mock.patch.object(sum_messages, "MAX_WHOLE_SIZE", int(rng.choice([8, 2000]))):
-        solve(problems, holders, ranks, seed=seed, delays=rng.choice([0.0, 0.0, 0.1]))
-    check(problems, ranks)
-    return ranks[0].rules.is_mixed
+        schedule = Schedule(n_ranks, tuple(stops), slowness, seed, late_work=float(rng.choice([0.0, 0.0, 0.1])))
+        run = Solving(schedule, holders, problems, list(map(int, processors))).run()
+    return run.check().ranks[0].rules.is_mixed
 
 
 if __name__ == "__main__":

@@ -1,59 +1,81 @@
-"""All ranks choose the same values, in any order of messages and time-outs."""
+"""All ranks choose the same values: each rule of Paxos by itself, and all of them with slow links."""
 
-import numpy as np
+import itertools
+
 import pytest
+from network import Schedule
+from sum_runs import Choices
 
-from goco_mpi.errors import RunError
-from goco_mpi.protocol.standby.agreement import Agreement
+from goco_mpi.protocol.array_messages import Message
+from goco_mpi.protocol.quorum import Quorum
+from goco_mpi.protocol.standby.agreement import Agreement, _Proposal
+from goco_mpi.protocol.standby.sum_messages import Kind
 
-N_CHOICES = 4
-
-
-class Network:
-    def __init__(self, n_ranks):
-        self.now, self.chosen = 0.0, [[] for _ in range(n_ranks)]
-        self.ranks = [Agreement(rank, n_ranks, 2, lambda: self.now, 1e-4) for rank in range(n_ranks)]
-        self.programs = [self.program(rank) for rank in range(n_ranks)]
-
-    def program(self, rank):
-        for number in range(N_CHOICES):
-            self.chosen[rank].append((yield from self.ranks[rank].choose((number, rank))))
-
-    def step(self, rank):
-        if self.ranks[rank].partner is not None:
-            self.ranks[rank].partner.looked(False)
-        next(self.programs[rank], None)
-
-    def deliver(self, sender, receiver):
-        if outbox := self.ranks[sender].outboxes.get(receiver):
-            self.ranks[receiver].receive(sender, outbox.popleft())
+pytestmark = pytest.mark.variants("all")
 
 
-@pytest.mark.variants(2)
+def value_of(rank):
+    return _Proposal(rank, f"value of {rank}", is_end=False, is_common=False).packed
+
+
+def proposer(rank, n_ranks):
+    """Return a rank that has asked the voters, the actions of its choice, and its ballot."""
+    rules = Agreement(rank, n_ranks, 2, itertools.count().__next__, 1e-4)
+    actions = rules.choose("own")
+    next(actions)
+    return rules, actions, rules.outboxes[1][-1].number
+
+
+def test_the_newest_accepted_value_is_offered():
+    rules, actions, ballot = proposer(4, 5)
+    for voter, accepted in ((0, 0), (1, 6)):
+        rules.receive(voter, Message(Kind.PROMISE, 0, ballot, value_of(voter), label=accepted + 1))
+    next(actions)
+    assert rules.outboxes[2][-1].kind == Kind.OFFER
+    assert rules.outboxes[2][-1].value.tobytes() == value_of(1).tobytes()
+
+
+def test_a_voter_keeps_its_promise_and_reports_what_it_accepted():
+    rules = Agreement(2, 3, 2, lambda: 0.0, 1e-4)
+    rules.receive(1, Message(Kind.OFFER, 0, 4, value_of(1)))
+    rules.receive(0, Message(Kind.OFFER, 0, 3, value_of(0)))
+    rules.receive(0, Message(Kind.PREPARE, 0, 6))
+    refusal, promise = rules.outboxes[0]
+    assert (refusal.kind, promise.kind, promise.label) == (Kind.REFUSAL, Kind.PROMISE, 4 + 1)
+    assert promise.value.tobytes() == value_of(1).tobytes()
+
+
+def test_a_choice_needs_three_of_four_voters_in_its_ballot():
+    rules, actions, ballot = proposer(0, 4)
+    rules.receive(1, Message(Kind.ACCEPTANCE, 0, ballot))
+    rules.receive(3, Message(Kind.ACCEPTANCE, 0, ballot + 4))
+    rules.ranks_failed([2])
+    assert next(actions, None) is not None
+    rules.receive(3, Message(Kind.ACCEPTANCE, 0, ballot))
+    assert (next(actions, None), rules.number) == (None, 1)
+
+
+@pytest.mark.parametrize("n_voters", range(1, 7))
+def test_any_two_quorums_share_a_rank_across_failures(n_voters):
+    sets = [set(one) for n in range(1, n_voters + 1) for one in itertools.combinations(range(n_voters), n)]
+    quorum, found = Quorum(range(n_voters)), []
+    for failed in range(n_voters):
+        assert quorum.is_lost == (2 * failed > n_voters)
+        found += [one for one in sets if one <= quorum.remaining and quorum.is_met_by(one) and not quorum.is_lost]
+        quorum.ranks_failed([failed])
+    assert found
+    assert all(one & other for one in found for other in found)
+
+
 @pytest.mark.parametrize("n_ranks", [3, 4, 5, 9])
 def test_messages_of_any_delay_never_split_the_ranks(n_ranks):
-    winners = set()
-    for seed in range(25):
-        network, rng = Network(n_ranks), np.random.default_rng(seed)
-        while any(len(values) < N_CHOICES for values in network.chosen):
-            network.now += rng.exponential(1e-3)
-            assert network.now < 100.0
-            network.step(rng.integers(n_ranks))
-            for sender, receiver in rng.integers(n_ranks, size=(n_ranks // 2, 2)):
-                network.deliver(sender, receiver)
-        assert network.chosen == network.chosen[:1] * n_ranks
-        assert [number for number, _ in network.chosen[0]] == list(range(N_CHOICES))
-        winners |= {rank for _, rank in network.chosen[0]}
-    assert len(winners) > 2
+    points = set()
+    for seed in range(8):
+        run = Choices(Schedule(n_ranks, seed=seed, late_messages=0.4, late_s=(0.003, 0.02)), "own", "short")
+        points.update(run.run().check().ranks[0].results[0])
+    assert len(points) > Choices.N_ITERATIONS
 
 
 def test_two_ranks_with_a_cut_link_raise_an_error():
-    network = Network(2)
-    while not all(network.chosen):
-        network.now += 0.01
-        network.step(0)
-        network.step(1)
-    with pytest.raises(RunError, match="lost contact"):
-        while True:
-            assert network.ranks[0].outboxes[1]
-            network.deliver(0, 1)
+    run = Choices(Schedule(2, delay=lambda *_: 5.0), "own", "short").run()
+    assert "lost contact" in str(run.error)

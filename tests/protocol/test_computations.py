@@ -2,18 +2,14 @@
 
 import numpy as np
 import pytest
-from mixed_ranks import Rank, Schedule, check, judge, solve
+from mixed_ranks import judge, solve
+from network import FOR_EVER, LONG_S, Schedule, Stop
 from small_problems import PROBLEMS
+from sum_runs import SumRun
 
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.sums import Computation, Sum, agreed, checksum
 from goco_mpi.errors import RunError
-
-LONG_S = 100.0
-
-
-def ranks_of(n_ranks, mixed):
-    return [Rank(number, (number + 1) * mixed) for number in range(n_ranks)]
 
 
 @pytest.mark.parametrize("seed", range(3 * len(PROBLEMS)))
@@ -24,10 +20,8 @@ def test_random_schedules_end_at_the_optimum_with_equal_bits(seed):
 @pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])
 @pytest.mark.parametrize(("n_ranks", "frozen"), [(2, 0), (2, 1), (3, 0), (8, 0), (8, 5)])
 def test_the_others_end_while_a_rank_is_frozen(n_ranks, frozen, mixed):
-    problems, ranks = [PROBLEMS["logistic"](0), PROBLEMS["lasso"](1)], ranks_of(n_ranks, mixed)
-    ranks[frozen].frozen = [(0.02, LONG_S)]
-    solve(problems, PieceHolders(2 * n_ranks, n_ranks), ranks)
-    check(problems, ranks)
+    problems = [PROBLEMS["logistic"](0), PROBLEMS["lasso"](1)]
+    ranks = solve(problems, n_ranks, mixed, [Stop(frozen, LONG_S, at_s=0.02)])
     assert [rank.number for rank in ranks if rank.ended_s[-1] >= LONG_S] == [frozen]
     assert {rank.rules.is_mixed for rank in ranks} == {mixed}
 
@@ -35,25 +29,23 @@ def test_the_others_end_while_a_rank_is_frozen(n_ranks, frozen, mixed):
 @pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])
 @pytest.mark.parametrize(("n_ranks", "failed"), [(2, 0), (3, 0), (6, 3)])
 def test_the_others_end_without_a_failed_rank(n_ranks, failed, mixed):
-    problems, ranks = [PROBLEMS["softmax"](0), PROBLEMS["pca"](1)], ranks_of(n_ranks, mixed)
-    solve(problems, PieceHolders(2 * n_ranks, n_ranks), ranks, failed={failed: 0.02})
-    assert not ranks.pop(failed).results
-    check(problems, ranks)
+    problems = [PROBLEMS["softmax"](0), PROBLEMS["pca"](1)]
+    ranks = solve(problems, n_ranks, mixed, [Stop(failed, FOR_EVER, at_s=0.02)])
+    assert [len(rank.results) for rank in ranks] == [2] * (n_ranks - 1)
 
 
 def test_equal_ranks_agree_only_on_each_result():
-    problems, ranks = [PROBLEMS["poisson"](0), PROBLEMS["wide"](1)], ranks_of(4, mixed=False)
-    solve(problems, PieceHolders(8, 4), ranks)
+    problems = [PROBLEMS["poisson"](0), PROBLEMS["wide"](1)]
+    ranks = solve(problems, 4)
     assert [rank.rules.agreement.number for rank in ranks] == [2] * 4
 
 
 def run_each(algorithm, n_ranks, name=lambda rank: "test"):
-    def program(rank, rules):
-        rank.computation = Computation(name(rank.number), lambda: algorithm(rank.number))
-        yield from rules.run(rank.computation)
-        rank.results.append(rank.computation.outcome)
-
-    return [rank.results for rank in Schedule(PieceHolders(n_ranks, n_ranks), ranks_of(n_ranks, False), program).ranks]
+    run = SumRun(Schedule(n_ranks), PieceHolders(n_ranks, n_ranks))
+    run.program = lambda rank: run.compute(rank, Computation(name(rank.number), lambda: algorithm(rank.number)))
+    if run.run().error is not None:
+        raise run.error
+    return [rank.results for rank in run.ranks]
 
 
 @pytest.mark.parametrize("n_ranks", [2, 3, 7])

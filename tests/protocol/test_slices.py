@@ -5,7 +5,8 @@ from unittest import mock
 
 import numpy as np
 import pytest
-from mixed_ranks import Rank, Schedule, check, solve
+from mixed_ranks import solve
+from network import FOR_EVER, LONG_S, Network, Stop
 from small_problems import PROBLEMS, SLICED, Linear
 
 from goco_mpi.core.slices import Slices
@@ -13,7 +14,6 @@ from goco_mpi.core.solvers import hessian_sums
 from goco_mpi.core.solvers.lbfgs import LbfgsState
 from goco_mpi.core.solvers.solver import Start, minimize
 from goco_mpi.core.solvers.state import Watch
-from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.sums import Computation
 from goco_mpi.protocol.standby import agreement
 from goco_mpi.protocol.standby.shares import Shares
@@ -21,15 +21,11 @@ from goco_mpi.protocol.standby.standby_sum import StandbySum
 from goco_mpi.protocol.standby.sum_messages import Kind
 from goco_mpi.record.flatten import flatten, restore
 
-LONG_S = 100.0
 
-
-def solved(problem, n_ranks, mixed=False, frozen=None, n_groups=0, **options):
-    ranks = [Rank(n, (n + 1) * mixed, frozen=(frozen or {}).get(n, [])) for n in range(n_ranks)]
-    solve([problem], PieceHolders(2 * n_ranks, n_ranks, n_groups=n_groups), ranks, **options)
-    ranks = [rank for rank in ranks if rank.number not in options.get("failed", ())]
-    check([problem], ranks)
-    return ranks
+def solved(problem, n_ranks, mixed=False, frozen=None, n_groups=0, failed=None):
+    stops = [Stop(rank, end - begin, at_s=begin) for rank, times in (frozen or {}).items() for begin, end in times]
+    stops += [Stop(rank, FOR_EVER, at_s=time_s) for rank, time_s in (failed or {}).items()]
+    return solve([problem], n_ranks, mixed, stops, n_groups)
 
 
 def spy(owner, name):
@@ -67,17 +63,16 @@ def test_no_moment_of_freezing_stops_the_others(mixed):
 
 def test_a_sum_that_missed_the_teammate_is_computed_again(monkeypatch):
     """Rank 2 freezes when only rank 0 lacks its sum. The others have finished that round, and need rank 0."""
-    arrive = Schedule._arrive
+    carry = Network.carry
 
-    def with_freeze(schedule, sender, rank, message):
-        if message.round == 8 and message.kind == Kind.SUM and (sender.number, rank.number) == (2, 0):
-            sender.frozen.append((schedule.now + 3e-4, LONG_S))
-            schedule._at(rank, LONG_S, partial(arrive, schedule, sender, rank, message))
-        else:
-            arrive(schedule, sender, rank, message)
+    def with_freeze(network, sender, receiver, message, leaves_s, is_synchronous):
+        if message.round == 8 and message.kind == Kind.SUM and (sender, receiver) == (2, 0):
+            network.stop(Stop(2, LONG_S))
+            leaves_s += LONG_S
+        carry(network, sender, receiver, message, leaves_s, is_synchronous)
 
     expected = solved(quick(), 4)[0].results[0].params
-    monkeypatch.setattr(Schedule, "_arrive", with_freeze)
+    monkeypatch.setattr(Network, "carry", with_freeze)
     with spy(StandbySum, "compute_owed") as owed:
         ranks = solved(quick(), 4)
     assert owed.called

@@ -1,4 +1,4 @@
-"""The standby sum, driven by a script instead of MPI: an event queue gives times to computing and to messages."""
+"""The standby sum, on the simulated network."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from sum_script import Script, check_totals, random_script
+from network import LONG_S, Stop
+from sum_runs import random_totals, totals
 
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_n_pieces
 from goco_mpi.protocol.actions import Wait
@@ -27,21 +28,19 @@ from goco_mpi.protocol.standby.sum_messages import Kind, bytes_of_round
 @settings(max_examples=200)
 def test_totals_are_identical_whoever_is_slow(n_ranks: int, n_pieces: int, seconds: list[float]) -> None:
     turn = itertools.cycle(seconds)
-    check_totals(Script(n_pieces, n_ranks, 5, lambda rank, round_, now: next(turn)))
+    totals(n_pieces, n_ranks, 5, lambda rank, round_, now: next(turn))
 
 
 def test_equally_fast_ranks_compute_only_their_own_pieces() -> None:
-    script = Script(21, 7, 4, lambda rank, round_, now: 1e-3 * (1 + 0.2 * (rank == 2)))
-    check_totals(script)
+    script = totals(21, 7, 4, lambda rank, round_, now: 1e-3 * (1 + 0.2 * (rank == 2)))
     for number, rank in enumerate(script.ranks):
         assert rank.computed == 4 * list(script.holders.own(number))
-        assert rank.protocol.n_standby == 0
+        assert rank.rules.sums.n_standby == 0
 
 
 def test_a_slow_rank_delays_the_others_by_one_piece() -> None:
     n_ranks, piece_s = 8, 0.01
-    script = Script(7 * n_ranks, n_ranks, 6, lambda rank, round_, now: piece_s * (10 if rank == 3 else 1))
-    check_totals(script)
+    script = totals(7 * n_ranks, n_ranks, 6, lambda rank, round_, now: piece_s * (10 if rank == 3 else 1))
     fast = [rank for number, rank in enumerate(script.ranks) if number != 3]
     first = max(rank.ended_s[0] for rank in fast)
     # The first round also takes the wait for the slow rank.
@@ -54,8 +53,7 @@ def test_a_frozen_rank_takes_the_totals_of_missed_rounds() -> None:
     def piece_s(rank: int, round_: int, now: float) -> float:
         return 100.0 if rank == 1 and 0.05 < now < 1.0 else 1e-2
 
-    script = Script(12, 4, 20, piece_s)
-    check_totals(script)
+    script = totals(12, 4, 20, piece_s)
     assert max(script.ranks[0].ended_s) < 3.0
     assert script.ranks[1].ended_s[-1] == pytest.approx(100.0, abs=0.2)
     # It owns 3 pieces. Of the 20 rounds it only computes those around the freeze.
@@ -90,8 +88,7 @@ def test_groups_go_on_whoever_is_slow_frozen_or_fails(seed: int, monkeypatch: py
     monkeypatch.setattr(sum_messages, "MAX_WHOLE_SIZE", 25)  # the longer vectors are divided into parts
     rng = np.random.default_rng(seed)
     n_groups = int(rng.integers(2, 5))
-    script = random_script(seed, n_groups * int(rng.integers(3, 10)) + int(rng.integers(n_groups)), 8, n_groups)
-    check_totals(script)
+    random_totals(seed, n_groups * int(rng.integers(3, 10)) + int(rng.integers(n_groups)), 8, n_groups)
 
 
 @pytest.mark.parametrize(("seed", "n_ranks"), [(56, 55), (72, 38)])
@@ -99,42 +96,39 @@ def test_parts_that_a_failed_rank_has_not_sent_are_computed(
     monkeypatch: pytest.MonkeyPatch, seed: int, n_ranks: int
 ) -> None:
     monkeypatch.setattr(sum_messages, "MAX_WHOLE_SIZE", 25)
-    check_totals(random_script(seed, n_ranks, 4, 3))  # a rank fails when some of the others have their part of its sum
+    random_totals(seed, n_ranks, 4, 3)  # a rank fails when some of the others have their part of its sum
 
 
 @pytest.mark.parametrize("seed", range(18))
 def test_teams_of_one_group_go_on_whoever_is_disturbed(seed, monkeypatch):
     monkeypatch.setattr(sum_messages, "MAX_WHOLE_SIZE", 2)
-    check_totals(random_script(seed, 2 + seed % 9, 8))
+    random_totals(seed, 2 + seed % 9, 8)
 
 
 def vectors_sent(script):
     """Return the most that a rank has sent per round, in vectors."""
-    return max(rank.protocol.counts.bytes_sent for rank in script.ranks) / script.values[:, 0].nbytes
+    return max(rank.rules.sums.counts.bytes_sent for rank in script.ranks) / script.values[:, 0].nbytes
 
 
 @pytest.mark.parametrize("n_ranks", [2, 3, 5, 7, 8, 11, 16, 23, 32, 35])
 def test_bytes_of_long_sums_do_not_grow_with_ranks(n_ranks):
-    script = Script(default_n_pieces(n_ranks), n_ranks, 1, lambda *_: 1e-3, length=5003)
-    check_totals(script)
+    script = totals(default_n_pieces(n_ranks), n_ranks, 1, lambda *_: 1e-3, length=5003)
     assert vectors_sent(script) <= 5.0
-    sent = sum(rank.protocol.counts.bytes_sent for rank in script.ranks)
+    sent = sum(rank.rules.sums.counts.bytes_sent for rank in script.ranks)
     assert sent == bytes_of_round(script.values[0, 0], script.holders)
 
 
 def test_sparse_pieces_of_a_stopped_rank_are_sent_as_such():
     dense, sparse = (
-        Script(8, 2, 1, lambda rank, *_: 1e-3 + rank, length=3000, thread=True, sparse=kind) for kind in (False, True)
+        totals(8, 2, 1, lambda rank, *_: 1e-3 + rank, length=3000, thread=True, sparse=kind) for kind in (False, True)
     )
-    check_totals(sparse)
     assert vectors_sent(sparse) < vectors_sent(dense) - 1.0
 
 
 @pytest.mark.parametrize("n_ranks", [4, 8, 16])
 @pytest.mark.parametrize("stops_s", [0.0, 7.12e-3, 7.15e-3, 7.3e-3, 7.35e-3])
 def test_a_long_sum_ends_wherever_a_rank_stops(n_ranks, stops_s):
-    script = Script(7 * n_ranks, n_ranks, 3, lambda *_: 1e-3, {1: (stops_s, 100.0)}, length=2001, thread=True)
-    check_totals(script)
+    script = totals(7 * n_ranks, n_ranks, 3, lambda *_: 1e-3, [Stop(1, LONG_S, at_s=stops_s)], length=2001, thread=True)
     assert max(rank.ended_s[-1] for rank in script.ranks if rank.number != 1) < 3 * 2 * 7e-3
 
 
@@ -145,24 +139,23 @@ def test_patience_is_short_again_right_after_long_rounds(long_rounds):
     def piece_s(rank, round_, now):
         return 1.0 if round_ in long_rounds else 0.1 if (rank, round_) == (3, after) else 0.01
 
-    script = Script(56, 8, after + 1, piece_s)
+    script = totals(56, 8, after + 1, piece_s)
     assert np.diff(script.ranks[0].ended_s)[-1] < 0.07 * (1 + PATIENCE) + 0.02
 
 
 def test_slow_links_cause_no_lasting_standby_work():
-    early, all_ = (Script(56, 8, n, lambda *_: 1e-4, length=4000, thread=True, bytes_per_s=1e7) for n in (6, 12))
-    check_totals(all_)
-    assert [rank.protocol.n_standby for rank in all_.ranks] == [rank.protocol.n_standby for rank in early.ranks]
+    early, all_ = (totals(56, 8, n, lambda *_: 1e-4, length=4000, thread=True, bytes_per_s=1e7) for n in (6, 12))
+    assert [rank.rules.sums.n_standby for rank in all_.ranks] == [rank.rules.sums.n_standby for rank in early.ranks]
 
 
 def test_a_rank_that_is_just_late_sends_few_messages():
-    script = Script(15 * 16, 16, 1, lambda rank, *_: 1.55 if rank == 3 else 1.0, latency_s=0.01)
-    check_totals(script)
-    assert script.ranks[3].protocol.counts.messages_sent <= 2 * 15
+    script = totals(15 * 16, 16, 1, lambda rank, *_: 1.55 if rank == 3 else 1.0, latency_s=0.01)
+    assert script.ranks[3].rules.sums.counts.messages_sent <= 2 * 15
 
 
 def test_an_old_sum_leaves_a_rank_late():
-    protocol = Script(12, 4, 3, lambda *_: 1e-3, {1: (0.0, np.inf)}).ranks[0].protocol
+    protocol = totals(12, 4, 3, lambda *_: 1e-3, [Stop(1, LONG_S, at_s=0.0)]).ranks[0].rules.sums
+    protocol.late = {1}  # it has woken up since
     protocol.receive(1, Message(Kind.SUM, 0, 5, np.ones(3)))
     assert protocol.late == {1}
     protocol.receive(1, Message(Kind.SUM, 2, 5, np.ones(3)))

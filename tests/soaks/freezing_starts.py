@@ -34,6 +34,7 @@ def main(description: str, train: Train, runs_per_start: int, default_runs: int)
     parser.add_argument("--mpiexec", type=shlex.split, default=["mpiexec"])
     parser.add_argument("--kills", action="store_true", help="make one run per start, and kill a rank in it (ULFM)")
     parser.add_argument("--batch", type=int, help="train on the ranks of this job; used by the program itself")
+    parser.add_argument("--started-by", help="marks the ranks that this program may freeze; used by itself")
     options = parser.parse_args()
     if options.batch:
         train(options.seed, options.batch, options.kills)
@@ -65,9 +66,16 @@ def check_same_bits(checksums_of_ranks: Iterable[dict[int, int]]) -> None:
 def _start(seed: int, n_runs: int, mpiexec: list[str], kills: bool) -> int:
     """Start the ranks, and freeze one now and then until all have ended; return their number."""
     rng = np.random.default_rng(seed)
-    n_ranks, marker = int(rng.integers(2, 17)), f"--seed={seed}"
+    n_ranks, marker = int(rng.integers(2, 17)), f"--started-by={os.getpid()}"
     fault_tolerance = ["--with-ft", "ulfm"] if kills else []
-    program = [sys.executable, sys.argv[0], marker, f"--batch={n_runs}", *(["--kills"] if kills else [])]
+    program = [
+        sys.executable,
+        sys.argv[0],
+        f"--seed={seed}",
+        marker,
+        f"--batch={n_runs}",
+        *(["--kills"] if kills else []),
+    ]
     output = subprocess.PIPE if kills else None
     process = subprocess.Popen([*mpiexec, *fault_tolerance, "-n", str(n_ranks), *program], text=True, stdout=output)
     end = time.monotonic() + TIME_LIMIT_S

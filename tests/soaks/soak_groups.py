@@ -13,7 +13,7 @@ from pathlib import Path
 import numpy as np
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "protocol"))
-from sum_script import check_totals, random_script
+from sum_runs import random_totals
 
 from goco_mpi.protocol.standby import sum_messages
 from goco_mpi.simulate.timed.event_queue import rare_garbage_collection
@@ -26,9 +26,8 @@ def run(seed: int) -> tuple[int, bool]:
     """Return the number of ranks of a run, and whether data were lost."""
     sum_messages.MAX_WHOLE_SIZE = 25  # so that half of the vectors are divided into parts
     n_ranks = int(2 ** np.random.default_rng(seed).uniform(1.0, 10.0))
-    script = random_script(seed, n_ranks, N_ROUNDS)
-    check_totals(script)
-    return n_ranks, any(rank.protocol.lost() for rank in script.ranks)
+    script = random_totals(seed, n_ranks, N_ROUNDS)
+    return n_ranks, script.error is not None
 
 
 def main() -> None:

@@ -1,0 +1,27 @@
+"""The invariants of all protocols, wherever a rank freezes or fails. ``make soak SOAK=sweep`` has more ranks."""
+
+import pytest
+from mean_runs import MeanRun
+from network import Schedule
+from schedules import SAMPLED, SWEPT, sample, sweep
+
+pytestmark = pytest.mark.variants("all")
+
+
+@pytest.mark.parametrize("name", SWEPT)
+def test_a_rank_may_stop_after_any_send(name):
+    n_stops = [len(run.network.stopped) for run in sweep(SWEPT[name], 3, slow_ranks=[0])]
+    assert set(n_stops) == {1}
+
+
+@pytest.mark.parametrize("protocol", SAMPLED)
+def test_random_schedules_keep_the_invariants(protocol):
+    assert max(len(sample(protocol, seed, max_ranks=6).network.failed) for seed in range(60)) >= 2
+
+
+def test_a_violation_shows_its_schedule_and_messages():
+    run = MeanRun(Schedule(2, seed=7), n_steps=2).run()
+    run.states[1] += 1.0
+    with pytest.raises(AssertionError, match="the ends differ") as caught:
+        run.check()
+    assert all(text in caught.value.__notes__[0] for text in ("seed=7", "rank 0 -> 1", "PART"))

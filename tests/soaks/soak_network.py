@@ -1,0 +1,45 @@
+"""Check the invariants of gossip, exact sums and partial means on the simulated network.
+
+python tests/soaks/soak_network.py --sweep
+python tests/soaks/soak_network.py --runs 20000
+"""
+
+import argparse
+import itertools
+import sys
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "protocol"))
+from schedules import SAMPLED, SWEPT, sample, sweep
+
+
+def outcomes(task):
+    """Return how the runs of a task have ended, and print a violation."""
+    name, number = task
+    try:
+        runs = sweep(SWEPT[name[1]], number, [None, 0]) if name[0] == "sweep" else [sample(name[1], number)]
+        return Counter("result" if run.error is None else "message" for run in runs)
+    except Exception as error:
+        print(repr(error), *getattr(error, "__notes__", ()), sep="\n", flush=True)
+        return Counter(["violation"])
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--sweep", action="store_true", help="stop each of 2 to 5 ranks after each of its sends")
+    parser.add_argument("--runs", type=int, default=20_000, help="random schedules on up to 12 ranks")
+    options = parser.parse_args()
+    if options.sweep:
+        tasks = [(("sweep", name), n_ranks) for n_ranks in (5, 4, 3, 2) for name in SWEPT]
+    else:
+        tasks = [(("sample", name), seed) for seed, name in zip(range(options.runs), itertools.cycle(SAMPLED))]
+    with ProcessPoolExecutor() as pool:
+        counts = sum(pool.map(outcomes, tasks, chunksize=1 if options.sweep else 50), Counter())
+    print(dict(counts))
+    sys.exit(counts["violation"] > 0)
+
+
+if __name__ == "__main__":
+    main()
