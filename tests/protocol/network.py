@@ -54,6 +54,8 @@ class Schedule:
         Chance that a message on its way stays with a sender that stops, as a long one does on MPI.
     notice_s : tuple of float
         The times after which a rank may learn of a failure.
+    latency_s, is_uneven : float, bool
+        A message takes up to twice this time: at random, or else by its receiver.
     delay : callable (sender, receiver, message) -> seconds, optional
         Scripted further time of a message.
     """
@@ -68,6 +70,7 @@ class Schedule:
     withheld: float = 0.0
     notice_s: tuple[float, ...] = (1e-3, 0.02, 0.2)
     latency_s: float = 1e-4
+    is_uneven: bool = True
     bytes_per_s: float = math.inf
     delay: Callable | None = None
 
@@ -150,7 +153,7 @@ class Network:
     def carry(self, sender, receiver, message, leaves_s, is_synchronous):
         """Take a message from one rank to another."""
         schedule, chance = self.schedule, self.random.random
-        seconds = schedule.latency_s * (1.0 + chance())
+        seconds = schedule.latency_s * (1.0 + (chance() if schedule.is_uneven else receiver / schedule.n_ranks))
         if schedule.late_messages and chance() < schedule.late_messages:
             seconds = self.random.choice(schedule.late_s)
         if schedule.delay is not None:

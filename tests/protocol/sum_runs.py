@@ -251,7 +251,7 @@ def _unit(length, point, piece):
 
 def totals(n_pieces, n_ranks, n_rounds, piece_s, stops=(), bytes_per_s=math.inf, latency_s=1e-4, **options):
     """Return a checked run of `Totals`, in which a piece takes ``piece_s(rank, round, time)``."""
-    schedule = Schedule(n_ranks, tuple(stops), bytes_per_s=bytes_per_s, latency_s=latency_s)
+    schedule = Schedule(n_ranks, tuple(stops), bytes_per_s=bytes_per_s, latency_s=latency_s, is_uneven=False)
     return Totals(schedule, PieceHolders(n_pieces, n_ranks), n_rounds, piece_s, **options).run().check()
 
 
