@@ -278,7 +278,7 @@ class Transport:
     def take(self, parcel):
         """Return the message of a parcel, and complete its send."""
         if parcel.is_synchronous:
-            self.network.post(parcel.sender, self.network.now, parcel)
+            self.network.post(parcel.sender, self.network.now + 0.1 * self.network.schedule.latency_s, parcel)
         return parcel.message
 
     def send(self, receiver, message, n_bytes, is_synchronous=True):

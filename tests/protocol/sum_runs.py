@@ -249,9 +249,11 @@ def _unit(length, point, piece):
     return term
 
 
-def totals(n_pieces, n_ranks, n_rounds, piece_s, stops=(), bytes_per_s=math.inf, latency_s=1e-4, **options):
+def totals(
+    n_pieces, n_ranks, n_rounds, piece_s, stops=(), bytes_per_s=math.inf, latency_s=1e-4, is_uneven=False, **options
+):
     """Return a checked run of `Totals`, in which a piece takes ``piece_s(rank, round, time)``."""
-    schedule = Schedule(n_ranks, tuple(stops), bytes_per_s=bytes_per_s, latency_s=latency_s, is_uneven=False)
+    schedule = Schedule(n_ranks, tuple(stops), bytes_per_s=bytes_per_s, latency_s=latency_s, is_uneven=is_uneven)
     return Totals(schedule, PieceHolders(n_pieces, n_ranks), n_rounds, piece_s, **options).run().check()
 
 

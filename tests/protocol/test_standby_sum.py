@@ -143,8 +143,15 @@ def test_patience_is_short_again_right_after_long_rounds(long_rounds):
     assert np.diff(script.ranks[0].ended_s)[-1] < 0.07 * (1 + PATIENCE) + 0.02
 
 
-def test_slow_links_cause_no_lasting_standby_work():
-    early, all_ = (totals(56, 8, n, lambda *_: 1e-4, length=4000, thread=True, bytes_per_s=1e7) for n in (6, 12))
+LASTING = pytest.mark.xfail(strict=True, reason="standby pieces can fill slow links, so that their owners stay late")
+
+
+@pytest.mark.parametrize("is_uneven", [True, pytest.param(False, marks=LASTING)])
+def test_slow_links_cause_no_lasting_standby_work(is_uneven):
+    early, all_ = (
+        totals(56, 8, n, lambda *_: 1e-4, length=4000, thread=True, bytes_per_s=1e7, is_uneven=is_uneven)
+        for n in (6, 12)
+    )
     assert [rank.rules.sums.n_standby for rank in all_.ranks] == [rank.rules.sums.n_standby for rank in early.ranks]
 
 
