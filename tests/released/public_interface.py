@@ -67,6 +67,29 @@ def _default(value):
     return f"={value!r}" if isinstance(value, str | int | float | tuple | None) else "=..."
 
 
+def accepts_old_calls(old, new):
+    """Return whether the old parameters have their names, positions and defaults, and the new ones are optional."""
+    if old is None or new is None:
+        return old is None
+    before, now = ({one.lstrip("*").partition("=")[0]: one.partition("=")[2] for one in side} for side in (old, new))
+    ordered = [one.partition("=")[0] for one in old if not one.startswith("*")]
+    return (
+        [one.partition("=")[0] for one in new[: len(ordered)]] == ordered
+        and all(name in now and default in ("", now[name]) for name, default in before.items())
+        and all(default for name, default in now.items() if name not in before)
+    )
+
+
+def broken_names(released: dict[str, list[str] | None]) -> dict[str, object]:
+    """Return the names of a release that are gone, and the present parameters of those that refuse old calls."""
+    now = {}
+    for name in released:
+        if "." not in name.partition(":")[2]:
+            now |= members(name)
+    changed = {name: now[name] for name in released.keys() & now if not accepts_old_calls(released[name], now[name])}
+    return dict.fromkeys(released.keys() - now, "gone") | changed
+
+
 def flags():
     """Return each command, and each of its flags and positional arguments."""
     (commands,) = (action for action in parser()._actions if isinstance(action, argparse._SubParsersAction))

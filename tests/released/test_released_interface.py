@@ -5,24 +5,12 @@ from pathlib import Path
 
 import public_interface
 import pytest
+from public_interface import accepts_old_calls
 
 
 @pytest.fixture(params=["0.1.0", "3e35bb6", "0.2.0"])
 def released(request):
     return json.loads(Path(__file__).with_name(f"interface-{request.param}.json").read_text())
-
-
-def accepts_old_calls(old, new):
-    """Return whether the old parameters have their names, positions and defaults, and the new ones are optional."""
-    if old is None or new is None:
-        return old is None
-    before, now = ({one.lstrip("*").partition("=")[0]: one.partition("=")[2] for one in side} for side in (old, new))
-    ordered = [one.partition("=")[0] for one in old if not one.startswith("*")]
-    return (
-        [one.partition("=")[0] for one in new[: len(ordered)]] == ordered
-        and all(name in now and default in ("", now[name]) for name, default in before.items())
-        and all(default for name, default in now.items() if name not in before)
-    )
 
 
 def accepts_old_values(old, new):
@@ -37,12 +25,7 @@ def test_only_compatible_signatures_are_accepted():
 
 
 def test_documented_names_keep_their_import_paths_and_signatures(released):
-    now = {}
-    for name in released["names"]:
-        if "." not in name.partition(":")[2]:
-            now |= public_interface.members(name)
-    assert sorted(released["names"].keys() - now.keys()) == []
-    assert {name: now[name] for name, old in released["names"].items() if not accepts_old_calls(old, now[name])} == {}
+    assert public_interface.broken_names(released["names"]) == {}
 
 
 @pytest.mark.parametrize("part", ["flags", "keys"])
