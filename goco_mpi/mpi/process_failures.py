@@ -51,6 +51,18 @@ def finalize_unless_ranks_failed() -> None:
         wait(MPI.COMM_WORLD.Iagree(array("i", [1])), time.perf_counter() + END_LIMIT_S)
 
 
+def finalize_without_barrier() -> None:
+    """After a failure, let no finalize wait for the failed ranks: also not one that the program or mpi4py calls.
+
+    mpi4py finalizes MPI in a program that has imported it before goco_mpi. It is then too late to set Open MPI's
+    parameter ``async_mpi_finalize`` in the environment, so this sets its variable.
+    """
+    import ctypes
+
+    with contextlib.suppress(OSError, ValueError):  # another MPI, or a build that hides the variable
+        ctypes.c_bool.in_dll(ctypes.CDLL(MPI.__file__), "ompi_async_mpi_finalize").value = True
+
+
 def is_process_failure(error: MPI.Exception) -> bool:
     """Return whether an error reports that a rank has failed, or that another rank has noticed a failure."""
     return error.Get_error_class() in (MPI.ERR_PROC_FAILED, MPI.ERR_PROC_FAILED_PENDING, MPI.ERR_REVOKED)
@@ -105,5 +117,6 @@ class FailedRanks:
             ranks = failed.Translate_ranks(list(range(count)), self._group)
             new = sorted(set(ranks) - self.ranks)
             self.ranks.update(new)
+            finalize_without_barrier()
         failed.Free()
         return new

@@ -11,7 +11,7 @@ from mpi4py import MPI
 
 from goco_mpi.errors import GocoError
 from goco_mpi.mpi.polling import shutdown_timeout, wait
-from goco_mpi.mpi.process_failures import is_process_failure
+from goco_mpi.mpi.process_failures import finalize_without_barrier, is_process_failure
 from goco_mpi.mpi.session import Session
 
 T = TypeVar("T")
@@ -77,6 +77,7 @@ def shrink(session: Session, time_limit_s: float) -> None:
     RunError
         If the remaining ranks do not meet within ``time_limit_s``.
     """
+    finalize_without_barrier()
     end = time.perf_counter() + time_limit_s
     while True:
         try:

@@ -314,7 +314,7 @@ def test_without_fault_tolerance_a_failure_ends_the_job(mpiexec: list[str], tmp_
 
 
 STALLED_LOOP = """
-import os, sys, time
+import ctypes, os, sys, time
 from pathlib import Path
 import numpy as np
 from mpi4py import MPI
@@ -344,7 +344,10 @@ with partial_mean(state) as means:
         if means.average(gradient := np.ones(1)):
             state += gradient
             steps.append(means.step)
-os.write(1, f"{steps == sorted(set(steps)) and state[0] == 60 and (rank < 3 or not set(steps) & {20})}\\n".encode())
+is_right = steps == sorted(set(steps)) and state[0] == 60 and (rank < 3 or 20 not in steps)
+# mpi4py finalizes MPI, as it was imported first. With a barrier there, one job in ten would never end.
+has_no_barrier = ctypes.c_bool.in_dll(ctypes.CDLL(MPI.__file__), "ompi_async_mpi_finalize").value
+os.write(1, f"{is_right and has_no_barrier}\\n".encode())
 """
 
 
@@ -360,4 +363,5 @@ def test_stalled_ranks_undo_no_step_of_a_loop(fault_tolerant_python: str, tmp_pa
         timeout=LIMIT_S,
     )
     is_right = done.stdout.split() == ["True"] * (5 - len(killed))
-    assert is_right or "Too many ranks have failed at once" in done.stderr, done.stdout + done.stderr
+    has_refused = len(killed) > 2 and "Too many ranks have failed at once" in done.stderr
+    assert is_right or has_refused, done.stdout + done.stderr
