@@ -13,7 +13,7 @@ from goco_mpi.core.standby.terms import SparseTerm
 from goco_mpi.core.sums import Computation, Reached, Share, Sum, Team, agreed
 from goco_mpi.errors import RunError
 from goco_mpi.protocol.actions import Call, ComputePiece
-from goco_mpi.protocol.standby.agreement import voters
+from goco_mpi.protocol.standby.agreement import LOST_QUORUM, voters
 from goco_mpi.protocol.standby.computations import Computations
 from goco_mpi.protocol.standby.sum_messages import MAX_WHOLE_SIZE, Kind
 
@@ -135,8 +135,9 @@ class SumRun:
             for rank in self.living:
                 for number, value in rank.choices.items():
                     choices[number].add(self.identity(value))
-            assert all(len(values) == 1 for values in choices.values()), f"the ranks have chosen {dict(choices)}"
-            self.check_results()
+            if str(self.error) != LOST_QUORUM:
+                assert all(len(values) == 1 for values in choices.values()), f"the ranks have chosen {dict(choices)}"
+                self.check_results()
             if self.error is None:
                 self._check_progress()
             else:

@@ -2,13 +2,18 @@
 
 import itertools
 
+import numpy as np
 import pytest
-from network import Schedule
+from network import FOR_EVER, Schedule, Stop
 from sum_runs import Choices
 
+from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.core.sums import Computation, Sum
+from goco_mpi.protocol.actions import Call, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.quorum import Quorum
-from goco_mpi.protocol.standby.agreement import Agreement, _Proposal
+from goco_mpi.protocol.standby.agreement import LOST_QUORUM, Agreement, _Proposal
+from goco_mpi.protocol.standby.computations import Computations
 from goco_mpi.protocol.standby.sum_messages import Kind
 
 pytestmark = pytest.mark.variants("all")
@@ -79,3 +84,33 @@ def test_messages_of_any_delay_never_split_the_ranks(n_ranks):
 def test_two_ranks_with_a_cut_link_raise_an_error():
     run = Choices(Schedule(2, delay=lambda *_: 5.0), "own", "short").run()
     assert "lost contact" in str(run.error)
+
+
+def test_a_choice_that_only_failed_voters_have_accepted_ends_the_job():
+    failing, remaining = (0, 4, 8), (12, 16)  # the voters of 20 ranks; those that fail share no piece
+
+    def delay(sender, receiver, message):
+        """Let the remaining voters hear nothing of the failing ones' choices."""
+        return 1.0 * (sender in failing and receiver in remaining and message.kind >= Kind.PREPARE)
+
+    stops = tuple(Stop(rank, FOR_EVER, at_s=0.002) for rank in failing)
+    run = Choices(Schedule(20, stops, delay=delay, notice_s=(1e-3,)), "own", "short", n_groups=5).run()
+    assert run.ranks[1].choices[0][-1] == 1.0  # the point of rank 0
+    assert str(run.error) == LOST_QUORUM
+
+
+def test_terms_at_another_chosen_value_enter_no_sum():
+    def label_after(origin):
+        rules = Computations(1, PieceHolders(20, 20), lambda: 0.0, 1e-4)
+        rules.receive(0, Message(Kind.CHOSEN, 0, 0, _Proposal(origin, ("x", "value", 1.0), False, False).packed))
+        assert not list(rules.agree("x", 2.0))
+        computation = Computation("ones", lambda: (yield Sum("one", lambda _: np.ones(1))))
+        for action in rules.run(computation):
+            if isinstance(action, Wait):
+                return rules.outboxes[2][-1].label
+            if isinstance(action, Call):
+                action.function()
+            else:
+                action.value = np.ones(1)
+
+    assert label_after(0) == label_after(0) != label_after(4)

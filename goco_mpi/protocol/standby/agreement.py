@@ -4,7 +4,10 @@ The ranks make their choices in the same order. Each choice is one instance of P
 rank whose value was chosen last *leads* the next choice: it offers its value to the voters, and sends it to all ranks
 when a quorum of voters has accepted it. If that takes too long, the next rank asks the voters to accept no earlier
 offer any more. It offers the value that one of them has accepted, or else its own. So a chosen value never changes,
-whichever rank is slow or stopped, and however long a message takes, unless more than half of the voters fail.
+whichever rank is slow or stopped, and however long a message takes.
+
+If more than half of the voters fail, the rest may choose again what only the failed ones had accepted. A rank that
+knows the first value then ends the job when it hears of the second. Until then, `Agreement.history` keeps sums apart.
 
 A choice may *end* a computation. Ranks that are behind then skip the choices before it. If all ranks are likely to have
 the long arrays of the chosen value, those that do not vote only get an *outline* with their checksums.
@@ -20,6 +23,8 @@ from __future__ import annotations
 
 import math
 import pickle
+import zlib
+from array import array
 from collections import defaultdict, deque
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass, field
@@ -39,7 +44,7 @@ from goco_mpi.protocol.standby.patience import BYTES_PER_LATENCY, PATIENCE
 from goco_mpi.protocol.standby.sum_messages import Kind
 
 Packed = NDArray[np.uint16]
-"""A rank and its value, pickled, followed by 1 if the choice ends a computation."""
+"""A rank and its value, pickled. The rank follows again in four bytes, and then 1 if the choice ends a computation."""
 
 ANSWER_S = 4e-3
 """Time that a voter may take to answer while it computes."""
@@ -49,6 +54,14 @@ REPORT_BYTES, BYTES_PER_CHOICE = 1 << 22, 1 << 16
 """A rank reports its progress when the voters keep so many bytes for it. Each choice counts at least so many."""
 MIN_OUTLINED_BYTES = 1 << 17
 """Size from which an array is left out of an outline."""
+LOST_CONTACT = (
+    "The two ranks have lost contact for a second while both were running, and may have different models. "
+    "Run again, or use three ranks or more."
+)
+LOST_QUORUM = (
+    "Most of the ranks that decide for the others have failed, and the rest lack one of their decisions. "
+    "Run again, from the last checkpoint if there is one."
+)
 
 
 def voters(n_ranks: int, copies: int) -> list[int]:
@@ -101,11 +114,15 @@ class _Proposal:
 
     @cached_property
     def packed(self) -> Packed:
-        return _packed(pickle.dumps(self._content, 5) if self._long else self._short, self._is_end)
+        return self._pack(pickle.dumps(self._content, 5) if self._long else self._short)
 
     @property
     def outline(self) -> Packed | None:
-        return _packed(pickle.dumps((self._short, self._checksums)), self._is_end) if self._long else None
+        return self._pack(pickle.dumps((self._short, self._checksums))) if self._long else None
+
+    def _pack(self, data: bytes) -> Packed:
+        ending = bytes(len(data) % 2) + self._content[0].to_bytes(4) + bytes([self._is_end] * 2)
+        return np.frombuffer(data + ending, np.uint16)
 
     @cached_property
     def _checksums(self) -> list[int]:
@@ -134,6 +151,8 @@ class Agreement:
     ----------
     number : int
         The choice in progress, or the next one.
+    history : int
+        A checksum of the ranks whose values were chosen so far.
     outboxes : dict of int to deque of Message
     partner : PartnerWatch or None
         With two ranks.
@@ -149,9 +168,15 @@ class Agreement:
         self._last_end = self._last_outline = -1
         self._request = Message(Kind.PREPARE, -1)
         self._answers: dict[int, Message] = {}
-        self.number = 0
+        self._origins = array("i")  # for each choice the rank whose value was chosen, or -1
+        self.number = self.history = 0
         self.outboxes: dict[int, deque[Message]] = defaultdict(deque)
         self.partner = PartnerWatch(clock, self._ask_partner) if n_ranks == 2 else None
+
+    @property
+    def is_quorum_lost(self) -> bool:
+        """Whether more than half of the voters have failed."""
+        return self._quorum.is_lost
 
     @property
     def is_decided(self) -> bool:
@@ -192,6 +217,7 @@ class Agreement:
             assert choice.chosen is not None
             found, n_bytes = pickle.loads(choice.chosen.data), choice.chosen.nbytes
         self._leader, value = found
+        self.history = zlib.crc32(self._leader.to_bytes(4), self.history)
         self.number = self._number_of[self._rank] = self.number + 1
         self._unreported_bytes += max(n_bytes, BYTES_PER_CHOICE)
         if self._unreported_bytes >= REPORT_BYTES:
@@ -269,9 +295,11 @@ class Agreement:
         Raises
         ------
         RunError
-            If two ranks have each chosen a value alone.
+            If two values were chosen.
         """
         kind, number, ballot = message.kind, message.round, message.number
+        if kind in (Kind.CHOSEN, Kind.OUTLINE) and message.value is not None:
+            self._check_origin(number, message.value)  # also of a choice that this rank has forgotten
         if kind == Kind.PASSED:
             if sender in self._number_of:
                 self._number_of[sender] = number
@@ -309,16 +337,16 @@ class Agreement:
         return Message(Kind.ACCEPTANCE, request.round, ballot)
 
     def _learn(self, number: int, value: Packed) -> None:
+        self._check_origin(number, value)
         choice, self._n_known = self._choices[number], max(self._n_known, number + 1)
         if choice.chosen is None:
             choice.chosen, self._last_end = value, max(self._last_end, number if value[-1] else -1)
-        elif not np.array_equal(choice.chosen, value):
-            if self._quorum.is_lost:
-                raise self._quorum.loss("a value that these had chosen")
-            raise RunError(
-                "The two ranks have lost contact for a second while both were running, and may have different models. "
-                "Run again, or use three ranks or more."
-            )
+
+    def _check_origin(self, number: int, value: Packed) -> None:
+        self._origins.extend([-1] * (number + 1 - len(self._origins)))
+        if self._origins[number] not in (-1, _origin(value)):
+            raise RunError(LOST_CONTACT if self._n_ranks == 2 else LOST_QUORUM)
+        self._origins[number] = _origin(value)
 
     def ranks_failed(self, ranks: Iterable[int]) -> None:
         """Continue without ranks that have failed."""
@@ -352,5 +380,6 @@ def _is_answer(message: Message, request: Message) -> bool:
     return (message.kind, message.number) == (wanted, request.number)
 
 
-def _packed(data: bytes, is_end: bool) -> Packed:
-    return np.frombuffer(data + bytes([is_end] * (2 + len(data) % 2)), np.uint16)
+def _origin(value: Packed) -> int:
+    """Return the rank that has proposed a value. As each proposes one per choice, this tells two values apart."""
+    return int.from_bytes(value[-3:-1].tobytes())

@@ -27,7 +27,7 @@ from goco_mpi.errors import RunError
 from goco_mpi.protocol.actions import Call, ComputePiece, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
-from goco_mpi.protocol.standby.agreement import Agreement
+from goco_mpi.protocol.standby.agreement import LOST_QUORUM, Agreement
 from goco_mpi.protocol.standby.shares import Shares
 from goco_mpi.protocol.standby.standby_sum import StandbySum
 from goco_mpi.protocol.standby.sum_messages import Kind
@@ -88,9 +88,8 @@ class Computations:
         while (request := (yield from self.next_sum(computation))) is not None:
             self.shares.end_round()
             term, n_threads = request.of if request.is_sliced else None, 0 if request.is_custom else threads.count()
-            if (
-                total := (yield from self._unless_ended(self.sums.total(computation.label, term, n_threads)))
-            ) is not None:
+            total = yield from self._unless_ended(self.sums.total(self._label(computation), term, n_threads))
+            if total is not None:
                 return total
             yield from self._agree_on_result_or_state(computation)
         return None
@@ -106,7 +105,7 @@ class Computations:
                     continue
             else:
                 own_s = self._clock() - self._waited_until_s
-                value = yield from self._unless_ended(self.shares.share(request, computation.label, own_s))
+                value = yield from self._unless_ended(self.shares.share(request, self._label(computation), own_s))
                 if value is None:
                     yield from self._agree_on_result_or_state(computation)
                     continue
@@ -117,6 +116,10 @@ class Computations:
         """Return the value of one rank, between two computations."""
         self._waited_until_s = self._clock()
         return cast("T", (yield from self._choose(name, VALUE, value))[1])
+
+    def _label(self, computation: Computation[Any]) -> int:
+        """Return the label of the next sum or share. It differs on ranks that have taken different chosen values."""
+        return computation.label ^ self.agreement.history
 
     def _unless_ended(self, actions: Generator[ComputePiece | Wait, None, T]) -> Actions[T | None]:
         """Return the result of a sum or a share; None if ranks differ, or if the others have ended the computation."""
@@ -152,6 +155,8 @@ class Computations:
         self.shares.begin_series()
         if kind == RESULT:
             computation.end(value, is_agreed=True)
+        elif self.is_mixed and self.agreement.is_quorum_lost:
+            raise RunError(LOST_QUORUM)
         elif self.is_mixed:
             name = getattr(computation.request, "name", computation.name)
             raise RunError(f"Another rank takes another sum than {name!r}. All must make the same calls.")
