@@ -54,9 +54,9 @@ setup: $(READY)  ## create .venv with goco, an MPI and all tools
 run: $(READY)  ## train on real data with one rank ten times slower, and compare (NP=8)
 	@$(BIN)/python examples/demo.py --mpiexec '$(MPIEXEC)' -n $(NP)
 
-# Run one test worker per core, up to 8. On two cores use none: each would import all tests again.
-WORKERS ?= $(shell $(PYTHON) -c 'import os; n = os.cpu_count(); print(min(n, 8) if n > 2 else 0)')
-# The tests to run: short, all, or a part such as 0/20 (tests/conftest.py).
+# Run one test worker per core, up to 8.
+WORKERS ?= $(shell $(PYTHON) -c 'import os; n = os.cpu_count(); print(min(n, 8) if n > 1 else 0)')
+# The tests to run: short, medium, all, or a part such as 0/20 (tests/conftest.py).
 COMBINATIONS ?= short
 test-cluster test-torch: COMBINATIONS = all
 CHOICE = --goco-combinations=$(COMBINATIONS:few=short) --goco-mpiexec='$(MPIEXEC)' $(ARGS)

@@ -1,6 +1,7 @@
 """Choose the tests of a run by their markers, run them under mpiexec, and give them common fixtures.
 
-The short suite of ``make test`` has all tests but those marked ``long``. Of a parametrized test it has some variants:
+The short suite of ``make test`` has all tests but those marked ``medium`` or ``long``. CI also runs the former. Of a
+parametrized test, both have some variants:
 
 - of stacked parametrizations, those that bring a new value of some parameter;
 - of these at most n, if the test is marked ``variants(n)``; `_most_variants` has the defaults;
@@ -62,8 +63,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--goco-combinations",
         default="all",
-        metavar="all|short|K/N",
-        help="all tests, the short suite, or part K of N of the other tests",
+        metavar="all|short|medium|K/N",
+        help="all tests, the short suite, the tests marked medium, or part K of N of the other tests",
     )
 
 
@@ -132,12 +133,17 @@ def _choose(items: list[pytest.Item], which: str) -> list[pytest.Item]:
         if not item.get_closest_marker("long"):
             tests.setdefault(item.nodeid.partition("[")[0], []).append(item)
     short = {item for variants in tests.values() for item in _short_variants(variants)}
-    if which == "short":
-        for item in short:
+    if which in ("short", "medium"):
+        chosen = [item for item in items if item in short and _is_medium(item) == (which == "medium")]
+        for item in chosen:
             _use_few_examples(getattr(item, "function", None))
-        return [item for item in items if item in short]
+        return chosen
     part, n_parts = map(int, which.split("/"))
     return [item for item in items if item not in short and _checksum(item) % n_parts == part % n_parts]
+
+
+def _is_medium(item: pytest.Item) -> bool:
+    return item.get_closest_marker("medium") is not None
 
 
 def _short_variants(variants: list[pytest.Item]) -> list[pytest.Item]:

@@ -456,6 +456,7 @@ def test_empty_directory_can_be_used(experiment: Path) -> None:
     assert sorted(content(out)) == FILES
 
 
+@pytest.mark.medium
 @pytest.mark.variants(1)
 @pytest.mark.parametrize("place", ["small.toml/out", "x" * 300], ids=["below a file", "name too long"])
 def test_unwritable_directory_is_refused_before_training(experiment: Path, place: str) -> None:

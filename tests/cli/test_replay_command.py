@@ -170,6 +170,7 @@ def test_every_method_can_be_replayed(
     assert np.abs(np.load(out / "params.npy")).max() > 0.1  # something was learned
 
 
+@pytest.mark.medium
 def test_replay_uses_the_stated_rates_of_its_version(
     run_experiment: Runner, capsys: pytest.CaptureFixture[str]
 ) -> None:

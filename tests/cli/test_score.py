@@ -95,6 +95,7 @@ def best_constant(loss):
     return optimize.minimize_scalar(loss, (0, 1), tol=1e-12).fun
 
 
+@pytest.mark.variants(2)
 @pytest.mark.usefixtures("small_parts")
 @pytest.mark.parametrize(
     ("kind", "power", "key"),
@@ -170,6 +171,7 @@ def test_probabilities_in_parts_stay_with_their_keys(goco):
     np.testing.assert_allclose(found.iloc[:, 2:], special.softmax(outputs(new), axis=1))
 
 
+@pytest.mark.medium
 @pytest.mark.slow
 def test_three_ranks_print_the_scores_of_one_process(goco, mpiexec):
     train(goco, "softmax")

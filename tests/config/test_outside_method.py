@@ -131,6 +131,7 @@ def test_a_method_is_simulated_in_time_and_planned(
     assert "settings:" in capsys.readouterr().out
 
 
+@pytest.mark.medium
 def test_open_files_of_a_method_are_written_at_exit(tmp_path: Path) -> None:
     (tmp_path / "logged.py").write_text(f"{MODULE}\nlog = open('log.txt', 'w')\nlog.write('imported')\n")
     (tmp_path / "e.toml").write_text('rounds = 2\n[data]\nsource = "digits"\n[method]\nkind = "logged:Halved"\n')

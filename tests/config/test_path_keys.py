@@ -47,6 +47,7 @@ def test_folds_divide_each_phase_of_periodic_rows_evenly(period):
     assert np.abs(held.reshape(5, 1000, period).sum(axis=1) - 200).max() <= 10
 
 
+@pytest.mark.medium
 @pytest.mark.filterwarnings("ignore:The best C")
 def test_fit_interrupted_at_each_checkpoint_gives_equal_bits(tmp_path, monkeypatch, capsys):
     def interrupted(run, *arguments):

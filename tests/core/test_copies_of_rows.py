@@ -27,10 +27,11 @@ class TwoCopies(Problem):
         super().__init__(objective, rows, N_PIECES, intercept=True, copies_may_differ=True)
 
 
+@pytest.mark.parametrize("first", [0, 5, 10, 15])
 @pytest.mark.parametrize("l1", [0.0, 0.5])
-def test_float32_copies_in_turn_end_at_the_optimum(l1):
+def test_float32_copies_in_turn_end_at_the_optimum(l1, first):
     objective = LinearLoss("logistic", n_classes=2, l2=1.0, l1=l1).objective(X.shape[1], intercept=True)
-    for seed in range(20):
+    for seed in range(first, first + 5):
         rng = np.random.default_rng(seed)
         problem = TwoCopies(objective, rng)
         computation = Computation("fit", minimize, problem, Start(np.zeros(31)), 1e-7, 300)

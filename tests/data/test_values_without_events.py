@@ -90,6 +90,7 @@ def test_a_gap_gets_the_boolean_that_has_events(bad):
     assert rates[0] == pytest.approx(rates[1])
 
 
+@pytest.mark.medium
 def test_a_table_without_any_event_gets_a_warning():
     with pytest.warns(ConvergenceWarning, match="No training row has a target above 0"):
         PoissonRegressor(alpha=0.0).fit(X, 0 * TABLE.y, **NAMES)

@@ -22,7 +22,7 @@ def messages() -> list[str]:
             found.append("".join(str(part.value) if isinstance(part, ast.Constant) else "…" for part in node.values))
         elif isinstance(node, ast.Constant) and isinstance(node.value, str):
             found.append(node.value)
-    return found
+    return list(dict.fromkeys(found))
 
 
 @cache
@@ -47,7 +47,7 @@ def test_the_page_has_messages() -> None:
 
 @pytest.mark.parametrize("heading", HEADINGS)
 def test_a_heading_is_a_message(heading: str) -> None:
-    is_in_message = any(pattern(heading).search(message) for message in messages())
+    is_in_message = any(map(pattern(heading.strip("…")).search, messages()))
     assert is_in_message or any(pattern(sentence).fullmatch(heading) for sentence in sentences())
 
 

@@ -41,16 +41,17 @@ CHANGES = pytest.mark.parametrize("change", [named, swapped, unaligned])
 
 
 @CHANGES
-def test_fit_and_predictions_equal_those_of_plain_arrays(change):
+@pytest.mark.parametrize("dtype", [np.float64, np.float32])
+@pytest.mark.parametrize("layout", [np.asarray, sp.csr_array])
+def test_fit_and_predictions_equal_those_of_plain_arrays(change, layout, dtype):
     rng = np.random.default_rng(0)
     dense, weights = rng.normal(size=(200, 5)), rng.uniform(0.5, 2.0, 200)
     classes = rng.integers(3, size=200).astype(float)
     models = LogisticRegression(), Ridge(), Lasso(0.01), PoissonRegressor(), PCA(2), StandardScaler(with_mean=False)
-    for x in (dense, dense.astype(np.float32), sp.csr_array(dense), sp.csr_array(dense, dtype=np.float32)):
-        for model, y in [*((model, classes) for model in models), (LogisticRegression(), classes % 2)]:
-            found = results(model, changed(x, change), change(y), change(weights))
-            tolerance = 1e-9 if x.dtype == np.float64 else 1e-5
-            np.testing.assert_allclose(found, results(model, x, y, weights), atol=tolerance, err_msg=repr((model, x)))
+    x, tolerance = layout(dense, dtype=dtype), 1e-9 if dtype == np.float64 else 1e-5
+    for model, y in [*((model, classes) for model in models), (LogisticRegression(), classes % 2)]:
+        found = results(model, changed(x, change), change(y), change(weights))
+        np.testing.assert_allclose(found, results(model, x, y, weights), atol=tolerance, err_msg=repr((model, x)))
 
 
 @CHANGES

@@ -11,11 +11,18 @@ import goco_mpi as goco
 
 ESTIMATORS = [goco.LogisticRegression(), goco.Ridge(), goco.LinearRegression(), goco.PCA()]
 ESTIMATORS += [goco.ElasticNet(), goco.PoissonRegressor(), goco.StandardScaler()]
-ESTIMATORS += [goco.LogisticRegressionCV(Cs=2, cv=2), goco.LassoCV(alphas=2, cv=2), goco.RidgeCV([1.0], cv=2)]
-ESTIMATORS += [goco.PoissonRegressorCV(alphas=2, cv=2)]
+ESTIMATORS += [goco.RidgeCV([1.0], cv=2)]
+PATHS = [goco.LogisticRegressionCV(Cs=2, cv=2), goco.LassoCV(alphas=2, cv=2), goco.PoissonRegressorCV(alphas=2, cv=2)]
 
 
 @pytest.mark.filterwarnings("ignore")
 @parametrize_with_checks(ESTIMATORS)
 def test_estimators_pass_the_checks_of_scikit_learn(estimator: Any, check: Any) -> None:
+    check(estimator)
+
+
+@pytest.mark.medium
+@pytest.mark.filterwarnings("ignore")
+@parametrize_with_checks(PATHS)
+def test_paths_pass_the_checks_of_scikit_learn(estimator: Any, check: Any) -> None:
     check(estimator)

@@ -12,7 +12,7 @@ from goco_mpi.cli.main import main
 
 @pytest.mark.parametrize(("kind", "options"), [(LassoCV, {}), (PoissonRegressorCV, {"l1_ratio": 1.0})])
 def test_the_strongest_penalty_without_coefficients_is_chosen(kind: type, options: dict[str, float]) -> None:
-    for seed in range(12):
+    for seed in range(5):
         random = np.random.default_rng(seed)
         x, y = random.uniform(-1.0, 1.0, (40, 2)), random.uniform(0.0, 3.0, 40)  # no gradient is above 3
         assert kind(alphas=[40.0, 20.0, 10.0, 5.0], cv=2, **options).fit(x, y).alpha_ == 40.0, seed

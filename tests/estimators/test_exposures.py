@@ -20,6 +20,7 @@ X, NAMES, COUNTS = TABLE.drop(columns="y"), {"exposure": "years", "offset": "bon
 POISSON = {"kind": "poisson"}
 
 
+@pytest.mark.variants(2)
 @pytest.mark.parametrize(
     "method",
     [

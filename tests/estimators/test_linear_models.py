@@ -44,6 +44,11 @@ def test_estimators_work_in_pipelines_and_searches() -> None:
     search = GridSearchCV(make_pipeline(StandardScaler(), LogisticRegression()), {"logisticregression__C": [0.01, 1.0]})
     search.fit(features, labels)
     assert search.best_params_ == {"logisticregression__C": 1.0}
+
+
+@pytest.mark.medium
+def test_estimators_fit_in_the_processes_of_joblib() -> None:
+    features, labels = load_iris(return_X_y=True)
     assert cross_val_score(LogisticRegression(), features, labels, n_jobs=2).mean() > 0.95
 
 

@@ -41,7 +41,7 @@ def test_an_outlier_does_not_hide_its_column(outlier, n_classes, tol):
         np.testing.assert_allclose(found, of_others(x, labels), atol=max(20 * tol, 1e-6))
 
 
-@pytest.mark.parametrize("outlier", [1e6, 1e20])
+@pytest.mark.parametrize("outlier", [1e6, pytest.param(1e20, marks=pytest.mark.medium)])
 def test_an_outlier_among_many_rows_or_columns(outlier):
     x, labels = classes(0, outlier, n_rows=120_000)
     np.testing.assert_allclose(LogisticRegression().fit(x, labels).coef_, of_others(x, labels), atol=1e-6)
@@ -60,7 +60,11 @@ def test_an_outlier_does_not_hide_its_effect_on_counts():
 
 @pytest.mark.parametrize(
     ("n_classes", "layout", "options"),
-    [(2, np.asarray, {}), (3, np.asarray, {"l1_ratio": 1}), (2, widened, {"l1_ratio": 0.1, "C": 10})],
+    [
+        (2, np.asarray, {}),
+        (3, np.asarray, {"l1_ratio": 1}),
+        pytest.param(2, widened, {"l1_ratio": 0.1, "C": 10}, marks=pytest.mark.medium),
+    ],
 )
 def test_a_fill_value_is_named_if_it_hides_its_column(n_classes, layout, options):
     for seed in SEEDS if layout is np.asarray else [0]:

@@ -54,6 +54,7 @@ def test_a_script_needs_only_another_import(tmp_path: Path, mpiexec: list[str], 
     assert found.stdout.count(score_of_scikit_learn) == 3
 
 
+@pytest.mark.medium
 def test_a_script_without_a_launcher_needs_no_mpi(tmp_path: Path, score_of_scikit_learn: str) -> None:
     found = run(tmp_path, [], SCRIPT + "import sys\nassert 'mpi4py' not in sys.modules\n")
     assert found.returncode == 0, found.stderr

@@ -32,8 +32,9 @@ def close(found, expected, tolerance=1e-6):
     np.testing.assert_allclose(found, expected, rtol=0, atol=tolerance * np.abs(expected).max())
 
 
-def test_exact_goco_misses_no_untidy_optimum_in_silence(tmp_path):
-    verdicts = {seed: untidy_problems.judge(seed, tmp_path, "goco") for seed in (*range(24), 61, 63, 403, 1017)}
+@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 24), marks=pytest.mark.medium)])
+def test_exact_goco_misses_no_untidy_optimum_in_silence(tmp_path, seeds):
+    verdicts = {seed: untidy_problems.judge(seed, tmp_path, "goco") for seed in (*seeds, 61, 63, 403, 1017)}
     doubted = {seed: verdict.partition(":")[0] for seed, verdict in verdicts.items() if verdict != "right"}
     assert set(doubted.values()) == {"warning"}
     assert not any(untidy_problems.make(seed).intercept for seed in doubted)  # offsets can only be centred with one
@@ -77,7 +78,7 @@ def test_complete_categories_get_the_smallest_coefficients(layout):
     close(LinearRegression().fit(layout(x), y).coef_, lapack(x, y), 1e-9)
 
 
-@pytest.mark.parametrize("n_columns", [100, 2500])
+@pytest.mark.parametrize("n_columns", [100, pytest.param(2500, marks=pytest.mark.medium)])
 @pytest.mark.parametrize("alpha", [0.0, 1e-8])
 def test_more_columns_than_rows_get_the_smallest_coefficients(n_columns, alpha):
     x, y, _, rng = sample(30, n_columns)
@@ -103,6 +104,7 @@ def categories(n_rows=12_000):
     return sp.hstack([x, time], format="csr"), sp.hstack([x, time + 1.7e9], format="csr"), outputs
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("n_classes", [2, 3])
 def test_wide_categories_beside_a_time_reach_the_optimum(n_classes):
     tidy, untidy, outputs = categories()

@@ -86,6 +86,7 @@ def test_no_abort_comes_near_the_start_of_a_second(aborted):
     assert 0.04 < min(parts) < max(parts) < 0.71
 
 
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(
     "statement",
     ["raise RunError('no way on')", "job_end.abort('no way on')"],

@@ -44,6 +44,7 @@ def cores_of_threads(program, variables, given=CORES):
     return json.loads(output(program + REPORT, variables, given))
 
 
+@pytest.mark.medium
 @needs_cores
 def test_fit_gets_all_cores_after_scikit_learn_has_bound():
     program = f"import os, sklearn, goco_mpi\nassert os.sched_getaffinity(0) == {{{FIRST}}}\n"
@@ -70,6 +71,7 @@ def test_cores_that_the_program_chooses_are_kept():
     assert cores_of_threads(program, SPREAD) == [[FIRST]]
 
 
+@pytest.mark.medium
 @needs_cores
 def test_check_reports_the_cores_of_a_fit(tmp_path):
     program = LOAD + f"from goco_mpi.cli.main import main; main(['info', '--check', '--out', '{tmp_path}/run'])"

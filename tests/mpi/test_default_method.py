@@ -39,6 +39,7 @@ def test_ranks_with_different_processors_reach_the_optimum(mpiexec: list[str], t
     assert result["loss"] - result["loss_optimum"] < 1e-8
 
 
+@pytest.mark.medium
 def test_many_fits_on_mixed_processors_have_equal_bits(mpiexec):
     words = "-m", "mpi4py", mixed_fits.__file__, "--fits", "15", "--ranks"
     ended = subprocess.run(mixed_fits.command(mpiexec, 2, *words), capture_output=True, text=True, timeout=300)

@@ -58,6 +58,7 @@ def test_the_others_converge_while_a_rank_is_frozen(session, tmp_path, monkeypat
         assert ranks[-1]["gradients"] < ranks[0]["gradients"]
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_a_resumed_run_converges_replays_and_has_a_report(session, tmp_path, capsys):
     out, tables = session.comm.bcast(tmp_path) / "run", {**EXACT, "inject": {"kind": "bernoulli", "probability": 0.3}}

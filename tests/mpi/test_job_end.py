@@ -54,6 +54,7 @@ def test_an_error_code_ends_ranks_that_compute(mpiexec, before):
     assert run(mpiexec, before, "sys.exit(3)", "time.sleep(600)").returncode != 0
 
 
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("before", ["", "start()", "call(); call()"])
 def test_a_rank_may_work_after_the_others_have_ended(mpiexec, before):
     caught = "try: sys.exit(2)\n    except SystemExit as end: sys.exit(end.code - 2)"

@@ -41,6 +41,7 @@ def experiment(table, kind, **path):
     return {"data": data, "model": {"kind": kind}, "path": {"tolerance": 1e-8, **path}}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("cv", "splits"), [(3, spread(3)), (0.3, spread(1, 0.3))], ids=["folds", "held out"])
 def test_file_and_uneven_parts_have_the_same_folds(session, table, cv, splits):
     theirs = linear_model.LassoCV(alphas=5, cv=splits, tol=1e-12, max_iter=10_000).fit(X, Y)
@@ -59,6 +60,7 @@ def test_all_ranks_take_the_random_folds_of_one(session):
     assert model.best_score_ == pytest.approx(theirs.best_score_, rel=1e-9)
 
 
+@pytest.mark.medium
 def test_l1_path_of_a_run_is_that_of_lasso(session, table):
     tables = experiment(table, "least_squares", penalty="l1", count=6, folds=3) | {"record": {"optimum": True}}
     result = goco.train(tables, out=table.with_name("run"))

@@ -76,6 +76,7 @@ def test_other_rows_are_refused_and_a_copy_is_not(kind, session, folder):
     assert found.history[0]["round"] == 2 and found.fun < first.fun
 
 
+@pytest.mark.medium
 def test_every_row_counts_whichever_rank_reads_it(session, folder, monkeypatch):
     monkeypatch.setattr(text_files, "BLOCK_BYTES", 400)
     data = session.from_root(lambda: write("csv", folder))

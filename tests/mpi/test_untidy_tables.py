@@ -68,6 +68,7 @@ def outcome(capsys, *arguments):
     return found, "\n".join([said, capsys.readouterr().err, *(str(one.message) for one in caught)])
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=3)
 def test_order_form_cut_and_ranks_change_no_prediction(session, capsys, monkeypatch):
     world, faults, n_right = session.comm, [], 0

@@ -31,6 +31,7 @@ def short_slices(monkeypatch):
     monkeypatch.setattr("goco_mpi.core.solvers.hessian_plan.MIN_HEAD", 130)
 
 
+@pytest.mark.medium
 @pytest.mark.mpi
 def test_threads_on_ranks_give_the_models_of_scikit_learn(session, monkeypatch):
     monkeypatch.setattr(threads, "_n_threads", 3)
@@ -59,6 +60,7 @@ def test_an_unfinished_fit_continues_with_the_same_bits(session, tmp_path, monke
     assert (model.coef_.tobytes(), model.n_iter_) == (expected.coef_.tobytes(), expected.n_iter_)
 
 
+@pytest.mark.medium
 @pytest.mark.mpi
 def test_a_run_stops_resumes_and_replays(session, tmp_path):
     out = session.comm.bcast(tmp_path) / "run"

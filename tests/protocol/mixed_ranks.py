@@ -107,10 +107,11 @@ def solve(problems, n_ranks, mixed=False, stops=(), n_groups=0, **options):
     )
 
 
-def judge(seed):
+def judge(seed, max_ranks=40):
     """Run a random schedule of two problems, and return whether its ranks have found that they are mixed."""
     rng = np.random.default_rng(seed)
     n_ranks = int(rng.integers(*[(2, 4), (4, 9), (9, 20), (20, 41)][rng.choice(4, p=[0.5, 0.35, 0.1, 0.05])]))
+    n_ranks = min(n_ranks, max_ranks)
     n_own = int(rng.integers(1, 4 if n_ranks < 9 else 2))
     holders = PieceHolders(n_own * n_ranks, n_ranks, copies=int(rng.choice([2, 2, 3])))
     processors = [

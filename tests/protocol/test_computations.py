@@ -14,7 +14,7 @@ from goco_mpi.errors import RunError
 
 @pytest.mark.parametrize("seed", range(3 * len(PROBLEMS)))
 def test_random_schedules_end_at_the_optimum_with_equal_bits(seed):
-    judge(seed)
+    judge(seed, max_ranks=9)
 
 
 @pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])

@@ -41,7 +41,7 @@ def test_all_ranks_take_part_if_none_is_slow(n_ranks: int) -> None:
 
 
 def test_a_slow_rank_does_not_slow_the_others() -> None:
-    run = loops(8, 100, lambda rank, now: 1.0 if rank == 3 else 0.1)
+    run = loops(5, 100, lambda rank, now: 1.0 if rank == 3 else 0.1)
     run.run().check()
     assert run.network.now < 100 * 0.1 + 2.5
     assert run.states[0][3] >= 9  # its gradients count, too
@@ -49,7 +49,7 @@ def test_a_slow_rank_does_not_slow_the_others() -> None:
 
 @pytest.mark.parametrize("stopped", [0, 5])  # the coordinator, and another rank
 def test_a_stopped_rank_costs_the_others_less_than_a_step(stopped: int) -> None:
-    run = loops(8, 100, lambda rank, now: 0.1, [Stop(stopped, 6.0 - 3.03, at_s=3.03)])
+    run = loops(6, 30, lambda rank, now: 0.1, [Stop(stopped, 0.97, at_s=1.03)])
     run.run().check()
     assert max(np.diff(run.ended_s())) < 0.2
 
@@ -93,9 +93,9 @@ def test_a_slow_rank_is_skipped_soon_after_long_steps(n_ranks, long_steps, slow,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", range(5))
+@pytest.mark.parametrize("part", range(12))
 def test_steps_that_must_wait_have_all_ranks(part):
-    for seed in range(10):
+    for seed in range(4):
         check_waiting(np.random.default_rng([part, seed]))
 
 

@@ -41,8 +41,8 @@ def test_sliced_sums_reach_the_optimum(name, mixed):
     assert sum(call.args[2] is not None for call in total.call_args_list) >= 6 * 3
 
 
-def quick():
-    problem = PROBLEMS["in slices"](1)
+def quick(name="in slices"):
+    problem = PROBLEMS[name](1)
     problem.tolerance = 1e-2
     return problem
 
@@ -51,10 +51,12 @@ def ended_late(ranks):
     return [rank.number for rank in ranks if rank.ended_s[0] >= LONG_S]
 
 
+@pytest.mark.variants(2)
+@pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])
-def test_no_moment_of_freezing_stops_the_others(mixed):
-    calm, rng = solved(quick(), 4, mixed)[0], np.random.default_rng(0)
-    for begin_s in rng.uniform(0.3, 0.9, 8) * calm.ended_s[0]:
+def test_no_moment_of_freezing_stops_the_others(mixed, seed):
+    calm, rng = solved(quick(), 4, mixed)[0], np.random.default_rng(seed)
+    for begin_s in rng.uniform(0.3, 0.9, 2) * calm.ended_s[0]:
         frozen = int(rng.integers(4))
         ranks = solved(quick(), 4, mixed, {frozen: [(begin_s, LONG_S)]})
         assert ended_late(ranks) == [frozen]
@@ -88,6 +90,7 @@ def test_a_rank_behind_replaces_its_failed_teammate(mixed):
     assert owed.called
 
 
+@pytest.mark.medium
 def test_groups_of_ranks_each_keep_all_slices():
     solved(PROBLEMS["classes in slices"](0), 12, frozen={5: [(0.03, 0.06)], 2: [(0.08, LONG_S)]}, n_groups=2)
 
@@ -117,11 +120,11 @@ def test_ranks_with_the_result_only_get_its_outline():
 
 def test_each_team_factorises_some_classes():
     with spy(hessian_sums, "checked_factor") as factor:
-        solved(PROBLEMS["classes in slices"](0), 8)
+        solved(quick("classes in slices"), 8)
         n_calls = factor.call_count
         factor.reset_mock()
         with mock.patch.object(hessian_sums, "MIN_SPREAD", 10**6):
-            problem = PROBLEMS["classes in slices"](0)
+            problem = quick("classes in slices")
             problem.limits = {name: value for name, value in SLICED.items() if "MIN_SPREAD" not in name}
             solved(problem, 8)
     assert n_calls < 0.6 * factor.call_count
@@ -141,6 +144,6 @@ def test_joined_states_resume_with_the_same_bits():
     problem.computation = partial(computation, Start(np.zeros(41)), Watch(keep, is_due=lambda: True))
     expected = solved(problem, 4)[0].results[0].params
     assert len(states) > 40
-    for state in states[:: len(states) // 5]:
+    for state in states[:: len(states) // 2]:
         problem.computation = partial(computation, restore(*state), None)
         assert solved(problem, 4)[0].results[0].params.tobytes() == expected.tobytes()

@@ -139,11 +139,13 @@ class TestOnThreeRanks:
         if rank == 0:
             assert_same_model(RELEASE, f"{run}-again", run)
 
+    @pytest.mark.medium
     @pytest.mark.variants(3)
     @pytest.mark.parametrize("checkpoint", RELEASE.checkpoints)
     def test_a_checkpoint_resumes_to_the_same_model(self, checkpoint: str, rank: int) -> None:
         self.check_resumed(checkpoint, checkpoint.partition("@")[0], rank)
 
+    @pytest.mark.medium
     def test_a_stopped_path_continues_with_its_folds(self, rank: int) -> None:
         self.check_resumed("stopped", "path_l2", rank)
 

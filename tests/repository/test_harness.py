@@ -150,6 +150,9 @@ def test_limited(a): ...
 @mark.parametrize("a", range(7))
 def test_slow(a): ...
 
+@mark.medium
+def test_medium(): ...
+
 @mark.long
 def test_long(): ...
 """
@@ -168,8 +171,9 @@ def test_short_suite_and_parts_run_every_variant_once(tmp_path: Path) -> None:
     # The first row and the first column of the product have every value.
     assert Counter(name.partition("[")[0] for name in short) == {"product": 13, "limited": 3, "slow": 1}
     assert "slow[0]" in short
-    every = short + chosen("0/2") + chosen("3/2")
-    assert len(every) == len(set(every)) == 49 + 7 + 7 + 1
+    assert chosen("medium") == ["medium"]
+    every = [*short, "medium", *chosen("0/2"), *chosen("3/2")]
+    assert len(every) == len(set(every)) == 49 + 7 + 7 + 2
 
 
 @pytest.mark.long

@@ -35,6 +35,7 @@ def built(clone, script, flags=""):
     return subprocess.check_output([sys.executable, "-c", REPORT], cwd=clone, text=True).splitlines()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("script", "reason"),
     [

@@ -58,6 +58,7 @@ def test_every_model_converges_with_few_fast_ranks(name, model):
     assert error < (1e-4 if model == "least_squares" else 0.08)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("inject", [slow(3), {"kind": "bernoulli", "probability": 0.3}])
 def test_moderate_lateness_costs_little_progress(inject):
     calm, late = (remaining_error(in_time(experiment(table), 8)) for table in ({}, inject))

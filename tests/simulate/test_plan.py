@@ -200,6 +200,7 @@ def test_tolerated_failures_are_those_of_the_best_placement(communication_bound)
     assert communication_bound.loss_probability[0.05] == survival_odds.loss_probability(placement, 0.05)
 
 
+@pytest.mark.medium
 def test_a_plan_reports_that_no_candidate_reaches_the_gap(tmp_path):
     raw = {
         "rounds": 1,

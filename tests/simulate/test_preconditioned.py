@@ -103,6 +103,7 @@ def test_units_offsets_and_useless_columns_change_nothing(experiment):
     np.testing.assert_allclose(*predictions, atol=1e-5)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_mixed", [False, True])
 def test_a_rare_column_or_direction_is_stable(experiment, is_mixed):
     x, outputs, rng = correlated(6400)
@@ -176,6 +177,7 @@ def test_simulated_time_has_the_sums_and_no_slow_rank(experiment):
     assert 8 < first_s / config.simulate.gradient_s < 30
 
 
+@pytest.mark.medium
 def test_a_plan_keeps_the_preconditioner(experiment):
     x, y, _ = correlated(160)
     plan = Planner(experiment(x, y, "least_squares", 4, inject={}), 2).plan()

@@ -42,6 +42,7 @@ def test_a_tolerance_ends_an_exact_method_near_the_optimum(simulate):
     assert outcome.history[-1]["loss"] <= (1 + 1e-8) * outcome.loss_optimum
 
 
+@pytest.mark.medium
 def test_rest_at_a_biased_point_is_no_convergence():
     outcome = simulate_experiment(config("diabetes", "least_squares", 5000, tolerance=2e-3), 8)
     assert outcome.history[-1]["loss"] > (1 + 1e-5) * outcome.loss_optimum

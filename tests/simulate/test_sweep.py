@@ -337,6 +337,7 @@ def alive(pid: int) -> bool:
     return bool(state) and not state.startswith("Z")
 
 
+@pytest.mark.medium
 @pytest.mark.variants(1)
 @pytest.mark.skipif(not shutil.which("ps"), reason="needs ps")
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGKILL])

@@ -185,6 +185,7 @@ def test_a_trace_file_without_seconds_is_a_one_line_error(tmp_path, text, rule):
         read_traces(tmp_path / "trace.txt")
 
 
+@pytest.mark.medium
 def test_a_real_run_can_be_simulated_with_its_costs(tmp_path, mpiexec):
     work_s = 5e-3
     settings = [
