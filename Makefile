@@ -70,7 +70,7 @@ test-all:  ## all variants of all tests, serially and on 1, 2, 3 and 8 ranks
 	$(MAKE) --keep-going COMBINATIONS=all WORKERS=auto test-serial test-1 test-2 test-3 test-8
 
 test-serial: $(READY)
-	$(PYTEST) -q -n $(WORKERS) --dist worksteal -m "not mpi" $(CHOICE)
+	$(PYTEST) -q -n $(WORKERS) --dist loadfile -m "not mpi" $(CHOICE)
 
 test-docs: $(READY)
 	$(PYTEST) -q -n $(WORKERS) --goco-mpiexec='$(MPIEXEC)' tests/docs $(ARGS)

@@ -602,6 +602,7 @@ def test_frozen_rank_is_named_and_ends_the_job(experiment: Path, mpiexec: list[s
     assert not (experiment.parent / "runs").exists()
 
 
+@pytest.mark.medium
 def test_interrupt_ends_without_traceback(experiment: Path) -> None:
     directory = experiment.parent
     (directory / "pids").mkdir()

@@ -85,6 +85,7 @@ def test_schema_describes_all_keys_of_all_methods(capsys: pytest.CaptureFixture[
             assert name == "kind" or "$ref" in key or key["description"]
 
 
+@pytest.mark.medium
 def test_schema_accepts_an_experiment_and_refuses_a_wrong_one() -> None:
     schema = json_schema()
     jsonschema.Draft202012Validator.check_schema(schema)

@@ -278,6 +278,7 @@ def test_a_block_that_needs_a_scheduler_says_so(tmp_path: Path) -> None:
         reader.sh("true", "on a cluster")
 
 
+@pytest.mark.medium
 @pytest.mark.variants(2)
 @pytest.mark.parametrize(
     ("text", "title"),

@@ -45,6 +45,7 @@ def test_the_page_has_messages() -> None:
     assert len(HEADINGS) > 5
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("heading", HEADINGS)
 def test_a_heading_is_a_message(heading: str) -> None:
     is_in_message = any(map(pattern(heading.strip("…")).search, messages()))

@@ -37,6 +37,7 @@ def test_each_kind_of_method_reaches_the_expected_counts(tmp_path, method):
     np.testing.assert_allclose(load_model(run).predict(X), COUNTS, rtol=1e-6)
 
 
+@pytest.mark.medium
 def test_minibatches_keep_the_offsets_of_their_rows(tmp_path):
     run, _ = simulated(tmp_path, TABLE, KEYS, POISSON, method={"kind": "goco", "batch_size": 30}, rounds=100)
     np.testing.assert_allclose(load_model(run).predict(X), COUNTS, rtol=0.1)

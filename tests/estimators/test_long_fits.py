@@ -27,6 +27,7 @@ FITS = {
 }
 
 
+@pytest.mark.variants(2)
 @pytest.mark.parametrize("name", FITS)
 def test_a_fit_interrupted_at_each_checkpoint_gives_equal_bits(tmp_path, monkeypatch, name):
     def interrupted(run, *arguments):

@@ -35,6 +35,7 @@ def run(mpiexec, before, end, after="call()", grace_s=1):
     )
 
 
+@pytest.mark.variants(3)
 @pytest.mark.parametrize("before", ["", "start()", "call()"])
 @pytest.mark.parametrize(
     "end", ["raise OSError('no data')", "sys.exit('no data')", "sys.exit()", "raise SystemExit(3)"]

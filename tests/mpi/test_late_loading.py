@@ -37,6 +37,7 @@ def table(session, tmp_path, monkeypatch):
     return write
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("slow", "joins", "rounds"), [(0, False, 100), (1, False, 4), (1, True, 100)])
 def test_a_late_rank_does_not_change_the_result(session, table, tmp_path, monkeypatch, slow, joins, rounds):
     experiment, out = table() | {"rounds": rounds}, session.comm.bcast(tmp_path) / "run"
@@ -86,6 +87,7 @@ def test_the_only_holder_of_a_shard_is_never_late(table, monkeypatch):
     assert train(table() | {"placement": {"replication": 1}}).success
 
 
+@pytest.mark.medium
 def test_parsing_in_shared_tasks_finds_the_same_rows(table, monkeypatch):
     expected = train(table())
     monkeypatch.setattr(parsed_source, "TASK_BYTES", 100)

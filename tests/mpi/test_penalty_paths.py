@@ -105,6 +105,7 @@ def test_stopped_path_has_no_model_and_resumes(session, table, capsys):
     )
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 def test_others_score_the_rows_of_a_slow_rank(session, table):
     tables = experiment(table, "least_squares", penalty="l2", values=[1.0, 0.01], folds=2)

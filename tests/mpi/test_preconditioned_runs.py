@@ -45,6 +45,7 @@ def test_a_resumed_run_continues_and_replays(session, tmp_path):
         assert replay(read_run(out)).agrees
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 def test_observed_rates_converge_across_a_checkpoint(session, tmp_path):
     tables = {

@@ -32,6 +32,7 @@ def test_a_run_with_exposures_reaches_the_optimum(session, monkeypatch, reading)
             train(experiment, out=run, resume=True)
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 def test_gossip_with_exposures_resumes_and_replays(session):
     with common_directory(session) as directory:

@@ -54,6 +54,7 @@ def resume(folder, data, rounds):
     return train({"rounds": rounds, **tables}, out=folder / "run", resume=True)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["csv", "npy", "npz", "store"])
 def test_other_rows_are_refused_and_a_copy_is_not(kind, session, folder):
     data = session.from_root(lambda: write(kind, folder / "first"))

@@ -46,6 +46,7 @@ def test_threads_on_ranks_give_the_models_of_scikit_learn(session, monkeypatch):
         np.testing.assert_allclose(model.coef_, wanted, atol=2e-5)
 
 
+@pytest.mark.medium
 @pytest.mark.mpi
 def test_an_unfinished_fit_continues_with_the_same_bits(session, tmp_path, monkeypatch):
     def late_to_join(state, made_whole=SlicedState.made_whole):

@@ -12,7 +12,13 @@ from goco_mpi.core.sums import Computation, Sum, agreed, checksum
 from goco_mpi.errors import RunError
 
 
-@pytest.mark.parametrize("seed", range(3 * len(PROBLEMS)))
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(seed, marks=[pytest.mark.medium] * name.endswith("in slices"))
+        for seed, name in enumerate(3 * list(PROBLEMS))
+    ],
+)
 def test_random_schedules_end_at_the_optimum_with_equal_bits(seed):
     judge(seed, max_ranks=9)
 

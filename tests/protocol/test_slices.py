@@ -95,6 +95,7 @@ def test_groups_of_ranks_each_keep_all_slices():
     solved(PROBLEMS["classes in slices"](0), 12, frozen={5: [(0.03, 0.06)], 2: [(0.08, LONG_S)]}, n_groups=2)
 
 
+@pytest.mark.medium
 def test_a_rank_gets_only_the_columns_of_its_rows():
     problem = Linear("logistic", 0, shape=(48, 400), limits=SLICED)
     problem.tolerance = 1e-2
