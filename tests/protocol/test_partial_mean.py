@@ -12,7 +12,7 @@ from network import FOR_EVER, Schedule, Stop
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.mean import step_sum
 from goco_mpi.protocol.mean.partial_mean import PartialMean
-from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Waiting
+from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Report, Waiting
 
 pytestmark = pytest.mark.variants(1)
 
@@ -220,3 +220,19 @@ def test_only_a_current_order_is_taken(term, answer, is_taken):
     mean.receive(term, Message(Kind.ORDER, 0, term, order.encoded()))
     next(actions)
     assert mean.n_orders == is_taken
+
+
+def test_the_last_order_needs_all_ranks_to_know_of_the_end():
+    def report(rank, number, finishing, needs_all):
+        own = Report(number, 0, 0, 0, 0.1, finishing, (0, 0, 0), Waiting.USUAL, 3, 0, 3, needs_all)
+        mean.receive(rank, Message(Kind.READY, 0, 0, own.encoded()))
+
+    mean = PartialMean(0, 3, np.zeros(3), lambda: 0.0)
+    actions = mean.average(np.ones(3))
+    report(1, 1, finishing=True, needs_all=True)
+    report(2, 1, finishing=False, needs_all=False)  # it may still take the order of another coordinator
+    next(actions, None)
+    assert not mean.finished
+    report(2, 2, finishing=False, needs_all=True)
+    next(actions, None)
+    assert mean.finished

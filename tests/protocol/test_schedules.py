@@ -1,6 +1,7 @@
 """The invariants of all protocols, wherever a rank freezes or fails. ``make soak SOAK=sweep`` has more ranks."""
 
 import pytest
+from gossip_runs import GossipRun
 from mean_runs import MeanRun
 from network import Schedule
 from schedules import SAMPLED, SWEPT, sample, sweep
@@ -17,6 +18,12 @@ def test_a_rank_may_stop_after_any_send(name):
 @pytest.mark.parametrize("protocol", SAMPLED)
 def test_random_schedules_keep_the_invariants(protocol):
     assert max(len(sample(protocol, seed, max_ranks=6).network.failed) for seed in range(60)) >= 2
+
+
+@pytest.mark.parametrize("late_gradients", ["drop", "wait"])
+def test_a_stop_of_gossip_reaches_all_ranks(late_gradients):
+    run = GossipRun(Schedule(6), 50, late_gradients, stops_run={0: 2}).run().check()
+    assert max(rank.rounds.round for rank in run.ranks) <= 2 + 6
 
 
 def test_a_violation_shows_its_schedule_and_messages():
