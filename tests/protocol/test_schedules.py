@@ -32,3 +32,13 @@ def test_a_violation_shows_its_schedule_and_messages():
     with pytest.raises(AssertionError, match="the ends differ") as caught:
         run.check()
     assert all(text in caught.value.__notes__[0] for text in ("seed=7", "rank 0 -> 1", "PART"))
+
+
+@pytest.mark.parametrize(
+    ("seed", "failed"),
+    [(4398, {0}), (14412, {2, 3})],
+    ids=["only some get the last order before any step", "a member has ended a step of a newer order"],
+)
+def test_a_loop_ends_after_a_rare_schedule(seed, failed):
+    run = sample("mean", seed)
+    assert (run.network.failed, run.error) == (failed, None)

@@ -113,9 +113,12 @@ class StepAgreement:
         return self._left_s
 
     def has_left(self, rank: int, version: float = math.inf) -> bool:
-        """Return whether a rank has asked for another order than the last one, without having reached a version."""
+        """Return whether a rank has asked for another order than the last one, without having made a version's step.
+
+        A state from a newer order does not show that it has made that step.
+        """
         number, term, reached = self._latest.get(rank, (0, 0, 0))
-        return (number, term) > self._answered[rank] and reached < version
+        return (number, term) > self._answered[rank] and (reached < version or reached // STEPS > version // STEPS)
 
     def is_deserted(self, members: Iterable[int], version: int) -> bool:
         """Return whether a member has left a step for another reason than a usual deadline."""
@@ -191,6 +194,7 @@ class StepAgreement:
         # If this rank was left out, the others first end their step.
         others_s = 0.0 if self._rank in self.regulars else 3.0 * self._times.gradient_s
         give_up_s = max(self._clock(), self._left_s + self._times.gradient_s) + patience_s + others_s
+        n_failed = len(self.failed)
         while True:
             if self._report is not None and not needs_all and self.finishers - self.failed:
                 self._n_reports, needs_all = self._n_reports + 1, True
@@ -202,6 +206,8 @@ class StepAgreement:
                 self.n_orders += 1
                 return order
             now = self._clock()
+            if needs_all and len(self.failed) > n_failed:  # the failed rank may have given the last order to only some
+                n_failed, give_up_s = len(self.failed), now
             if self._coordinator in self.failed or now >= give_up_s:
                 if self._coordinator != self._rank and (not needs_all or self._coordinator in self.failed):
                     self._turn_to_next()
