@@ -144,8 +144,8 @@ def _read_sparse(source: Source, parts: Sequence[Rows], intercept: bool, last_us
 
     n_rows, n_columns = sum(map(count, parts)), source.n_features + intercept
     lengths, positions = np.empty(n_rows, np.int64), np.empty(n_rows, np.intp)
-    # Extended by `resize` as rows arrive: the system moves large arrays without copying them.
-    data, indices = np.empty(0, source.dtype), np.empty(0, np.int32)
+    # Extended as rows arrive: the system moves large blocks without copying them, which `resize` of numpy 2.5 does not.
+    data, indices = bytearray(), bytearray()
     row = stored = 0
 
     def extended(part: _Range, block: Any) -> tuple[Any, ...]:
@@ -156,19 +156,15 @@ def _read_sparse(source: Source, parts: Sequence[Rows], intercept: bool, last_us
         return part, values, columns, np.diff(block.indptr) + intercept
 
     for part, values, columns, sizes in _each_range(source, parts, last_use, extended):
-        end = stored + len(values)
-        if end > len(data):
-            for array in (data, indices):
-                array.resize(end + end // 16, refcheck=False)
-        data[stored:end], indices[stored:end] = values, columns
+        data += np.ascontiguousarray(values, source.dtype).data
+        indices += np.ascontiguousarray(columns, np.int32).data
         rows = slice(row, row + len(sizes))
         lengths[rows], positions[rows] = sizes, np.r_[part.positions]
-        row, stored = rows.stop, end
-    for array in (data, indices):
-        array.resize(stored, refcheck=False)
+        row, stored = rows.stop, stored + len(values)
     indptr = np.concatenate([[0], np.cumsum(lengths)])
     if stored <= np.iinfo(np.int32).max:
         indptr = indptr.astype(np.int32)
-    matrix = sp.csr_array((data, indices, indptr), shape=(n_rows, n_columns))
+    arrays = np.frombuffer(data, source.dtype), np.frombuffer(indices, np.int32), indptr
+    matrix = sp.csr_array(arrays, shape=(n_rows, n_columns))
     ascending = bool((np.diff(positions) == 1).all())
     return matrix if ascending else matrix[np.argsort(positions)]
