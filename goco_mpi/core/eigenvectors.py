@@ -25,8 +25,10 @@ def all_eigenvectors(covariance: Array) -> tuple[Array, Array]:
     order, deviations = np.argsort(-variances, kind="stable"), np.sqrt(variances)
     divisors = np.where(variances > 0.0, deviations, np.inf)
     values, columns = np.linalg.eigh(covariance / divisors / divisors[:, None])
-    _, singular, rows = np.linalg.svd((np.sqrt(np.maximum(values, 0.0))[:, None] * columns.T * deviations)[:, order])
-    return singular**2, rows[:, np.argsort(order)]
+    root = (np.sqrt(np.maximum(values, 0.0))[:, None] * columns.T * deviations)[:, order]
+    # LAPACK keeps the digits of small singular values if the rows of the matrix fall in size, and it is triangular.
+    columns, singular, _ = np.linalg.svd(np.linalg.qr(root, "r").T)
+    return singular**2, columns.T[:, np.argsort(order)]
 
 
 class LeadingEigenvectors:
