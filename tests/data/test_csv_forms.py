@@ -51,7 +51,7 @@ GERMAN = str.maketrans(".,", ",.")
 FORMS = {
     "clean": CLEAN,
     **{f"separator {mark}": saved(delimiter=mark) for mark in ";\t|"},
-    **{f"line end {end}": saved(lineterminator=end) for end in ("\r\n", "\r", ",\n", "\n\n", "\n  \n", "\n,,,\n")},
+    **{f"line end {end}": saved().replace("\n", end) for end in ("\r\n", "\r", ",\n", "\n\n", "\n  \n", "\n,,,\n")},
     **{f"gap {mark}": saved(gap=mark) for mark in ("NA", " ? ", "\\N", "#DIV/0!", "-")},
     **{f"date {form}": saved(day=form) for form in ("%d.%m.%Y", "%m/%d/%y", "%d %b %Y", "%Y-%m-%dT01:00:00+01:00")},
     **{name: CLEAN.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-be", "utf-32", "cp1252")},

@@ -37,13 +37,17 @@ CASES = [
 @pytest.mark.filterwarnings("ignore:::sklearn")
 @pytest.mark.parametrize(("name", "parameters", "target"), CASES)
 def test_attributes_and_predictions_are_those_of_scikit_learn(name, parameters, target):
-    wanted, y = getattr(sklearn.linear_model, name)(**parameters), TARGETS[target]
+    kind, y, theirs = getattr(sklearn.linear_model, name), TARGETS[target], dict(parameters)
+    if "penalty" not in kind().get_params() and theirs.pop("penalty", None) == "l1":  # scikit-learn 1.10 or newer
+        theirs["l1_ratio"] = 1.0
+    wanted = kind(**theirs)
     exact = {"tol": 1e-9, "max_iter": 5000, "random_state": 0}
     wanted.set_params(**{key: exact[key] for key in wanted.get_params() if key in exact}).fit(X, y, WEIGHTS)
     found = getattr(goco_mpi, name)(**parameters).fit(X, y, WEIGHTS)
-    assert wanted.get_params().keys() - found.get_params().keys() <= {"multi_class"}
+    lacking = {"multi_class", "alpha"} if name == "LogisticRegression" else set()
+    assert wanted.get_params().keys() - found.get_params().keys() <= lacking
     for key in (key for key in vars(wanted) if key.endswith("_") and key[0] != "_"):
-        value = getattr(found, key)
+        value = getattr(found, key) if key != "solver_" or name == "Ridge" else None
         if key not in ("n_iter_", "solver_"):
             assert np.shape(value) == np.shape(getattr(wanted, key)), key
             np.testing.assert_allclose(value, getattr(wanted, key), atol=2e-5, err_msg=key)

@@ -43,6 +43,10 @@ def weights():
 def test_logistic_scores_and_model_are_those_of_scikit_learn(n_classes, options):
     x, y = rows(n_classes)
     options = {"Cs": [0.3, 0.01, 5.0, 0.05], "cv": 3, "tol": 1e-9, "max_iter": 5000, "solver": "newton-cg"} | options
+    if not hasattr(linear_model.LogisticRegression(), "penalty"):  # scikit-learn 1.10 or newer
+        if "class_weight" in options:
+            pytest.skip("this scikit-learn also weighs the held-out rows by their classes")
+        options = {"use_legacy_attributes": False} | options  # its default
     ours = goco.LogisticRegressionCV(**options).fit(x, y, weights())
     theirs = linear_model.LogisticRegressionCV(**options).fit(x, y, weights())
     for name in ("scores_", "coefs_paths_", "C_", "Cs_", "coef_", "intercept_"):
