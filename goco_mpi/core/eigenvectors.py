@@ -27,7 +27,7 @@ def all_eigenvectors(covariance: Array) -> tuple[Array, Array]:
     values, columns = np.linalg.eigh(covariance / divisors / divisors[:, None])
     root = (np.sqrt(np.maximum(values, 0.0))[:, None] * columns.T * deviations)[:, order]
     # LAPACK keeps the digits of small singular values if the rows of the matrix fall in size, and it is triangular.
-    columns, singular, _ = np.linalg.svd(np.linalg.qr(root, "r").T)
+    columns, singular, _ = np.linalg.svd(np.asarray(np.linalg.qr(root, mode="r")).T)
     return singular**2, columns.T[:, np.argsort(order)]
 
 
