@@ -104,7 +104,8 @@ def test_every_rank_is_a_named_thread(recorded: Path, events: list[Event]) -> No
 def test_step_has_slices_compute_wait_and_mix(recorded: Path, events: list[Event], rank: int) -> None:
     table = read_tables(recorded, "events")[rank][:-1]  # the last row is not a step
     found = slices(events, rank)
-    assert len(table) > 5
+    assert len(table) > 0  # on a busy machine any rank may skip most rounds, but some rank makes each
+    assert sum(len(rows) - 1 for rows in read_tables(recorded, "events")) >= ROUNDS
     assert [event["name"] for event in found] == SLICES * len(table)
     for step, (round_, point, *used) in enumerate(table.tolist()):
         compute, wait, mix = (event["args"] for event in found[3 * step : 3 * step + 3])
