@@ -99,6 +99,11 @@ def test_steps_that_must_wait_have_all_ranks(part):
         check_waiting(np.random.default_rng([part, seed]))
 
 
+def test_a_rank_ends_a_waiting_step_although_others_are_further():
+    """Rank 2 lacks a late confirmation of rank 1, while rank 0 reports the state of a later order."""
+    check_waiting(np.random.default_rng([4, 3]))
+
+
 def check_waiting(rng):
     """Check a run with late messages, in which some steps wait and one rank damages its state."""
     n_ranks = int(rng.integers(2, 7))

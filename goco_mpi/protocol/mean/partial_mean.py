@@ -361,18 +361,18 @@ class PartialMean:
             return [rank for rank in voters if rank not in step_sum.holders]
 
         deadline_s = now + margin_s + (self._catch_up_s() if len(voters) > len(donors) else 0.0)
-        yield from self._until(lambda: not lacking(), order, order.members, deadline_s)
+        yield from self._until(lacking, order, order.members, deadline_s)
         if not quorum.is_met_by(step_sum.holders):
             yield from self._wait_for(lacking, order, deadline_s, now)
         return quorum.is_met_by(step_sum.holders)
 
     def _wait_for(self, lacking: Callable[[], list[int]], order: Order, deadline_s: float, since_s: float) -> Actions:
         """Wait until no member's message is lacking, and note which ones are late; return whether all have arrived."""
-        if (yield from self._until(lambda: not lacking(), order, order.members, deadline_s)):
+        if (yield from self._until(lacking, order, order.members, deadline_s)):
             return True
         late = lacking() if self._clock() >= deadline_s or self.failed else []
         deadline_s += self._times.grace_s(self._agreement.waiting)
-        has_all = yield from self._until(lambda: not lacking(), order, order.members, deadline_s)
+        has_all = yield from self._until(lacking, order, order.members, deadline_s)
         if not self._others_went_on:  # otherwise this rank is late, and must not turn away from a working coordinator
             if self._clock() >= deadline_s:
                 self._agreement.ranks_missed(lacking())
@@ -385,7 +385,11 @@ class PartialMean:
         """Wait for the state that the others had before this step."""
         parts = self._states[order.version]
         limit_s = self._clock() + self._catch_up_s() + (0.0 if order.finishing else self._times.grace_s(order.waiting))
-        if not (yield from self._until(lambda: len(parts) == len(donors), order, donors, limit_s)):
+
+        def lacking() -> list[int]:
+            return [rank for place, rank in enumerate(donors) if place not in parts]
+
+        if not (yield from self._until(lacking, order, donors, limit_s)):
             return False
         take_over(self._state, parts)
         self.version, self.step, self._counted = order.base, order.step, order.counted
@@ -417,13 +421,13 @@ class PartialMean:
         """Return whether the others continue from the state before this step."""
         return self._others_went_on and self._agreement.newest_base < order.version
 
-    def _until(self, condition: Callable[[], bool], order: Order, ranks: Sequence[int], deadline_s: float) -> Actions:
-        """Wait for a condition that needs these ranks; return whether it holds before the deadline."""
-        while not condition():
+    def _until(self, lacking: Callable[[], list[int]], order: Order, ranks: Sequence[int], deadline_s: float) -> Actions:
+        """Wait for the messages of a step that needs these ranks; return whether none is lacking by the deadline."""
+        while awaited := lacking():
             is_left = self._is_given_up(order) if self.waited_for_all else self._others_went_on
             if is_left or self._clock() >= deadline_s or self.failed.intersection(ranks):
                 return False
-            if self._agreement.is_deserted(ranks, order.version):
+            if self._agreement.is_deserted(ranks, awaited, order.version):
                 return False
             self._wait.until = deadline_s
             yield self._wait

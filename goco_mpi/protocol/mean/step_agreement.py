@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping
 from dataclasses import replace
 from statistics import median
 from typing import Any
@@ -112,17 +112,19 @@ class StepAgreement:
         """The time at which this rank has ended its last step."""
         return self._left_s
 
-    def has_left(self, rank: int, version: float = math.inf) -> bool:
+    def has_left(self, rank: int, version: float = math.inf, is_lacking: bool = False) -> bool:
         """Return whether a rank has asked for another order than the last one, without having made a version's step.
 
-        A state from a newer order does not show that it has made that step.
+        A rank with the state of a newer order has skipped that step if its message of the step ``is_lacking``.
         """
         number, term, reached = self._latest.get(rank, (0, 0, 0))
-        return (number, term) > self._answered[rank] and (reached < version or reached // STEPS > version // STEPS)
+        has_skipped = is_lacking and reached // STEPS > version // STEPS
+        return (number, term) > self._answered[rank] and (reached < version or has_skipped)
 
-    def is_deserted(self, members: Iterable[int], version: int) -> bool:
+    def is_deserted(self, members: Iterable[int], lacking: Collection[int], version: int) -> bool:
         """Return whether a member has left a step for another reason than a usual deadline."""
-        return any(self.has_left(rank, version) for rank in members if self.waiting or rank in self._unusual)
+        watched = (rank for rank in members if self.waiting or rank in self._unusual)
+        return any(self.has_left(rank, version, rank in lacking) for rank in watched)
 
     # --- what happens to this rank ---
 
