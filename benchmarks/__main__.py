@@ -42,6 +42,7 @@ ON_REQUEST = (
     "exact_goco",
     "exact_goco_calm",
     "error_estimates",
+    "verdicts",
     "tables",
     "real_tables",
     "network_sizes",

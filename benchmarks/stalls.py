@@ -79,13 +79,19 @@ class _StallingRank(TimedRank):
         super()._at(self._after(now, time_s - now) if kind is Kind.FINISH else self._after(time_s, 0.0), kind, function)
 
 
-class _StallingNetwork(Network):
-    rank_class = _StallingRank
+def stalling(stalls: Callable[[int], Stalls]) -> type[Network]:
+    """Return the class of a network in which each rank has its ``stalls``."""
 
-    def stall(self, stalls: Callable[[int], Stalls]) -> None:
-        for number, rank in enumerate(self._ranks):
-            assert isinstance(rank, _StallingRank)
-            rank.stalls = stalls(number)
+    class Stalling(Network):
+        rank_class = _StallingRank
+
+        def __init__(self, *arguments: Any, **options: Any) -> None:
+            super().__init__(*arguments, **options)
+            for number, rank in enumerate(self._ranks):
+                assert isinstance(rank, _StallingRank)
+                rank.stalls = stalls(number)
+
+    return Stalling
 
 
 def time_to(
@@ -96,8 +102,7 @@ def time_to(
     config, start, found = simulation.config, np.zeros(simulation.problem.objective.n_params), [math.inf, math.inf]
     cost, pacing = cost_model(config, simulation.problem.train.n_rows / n_ranks), Pacing("drop", math.inf)
     parts = simulation.contexts, simulation.mixings, simulation.step_size, simulation.layout.stragglers
-    network = _StallingNetwork(simulation.method, *parts, cost, pacing, config.rounds, start)
-    network.stall(stalls)
+    network = stalling(stalls)(simulation.method, *parts, cost, pacing, config.rounds, start)
 
     def observe(round_: int, now: float, stacked_params: Any, spent: object) -> bool:
         if (simulation.evaluate(stacked_params)["loss"] or math.inf) <= target:

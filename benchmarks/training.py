@@ -23,7 +23,8 @@ from numpy.typing import NDArray
 import goco_mpi
 from benchmarks.freezing import Freeze
 from benchmarks.measuring import Row, Setup
-from goco_mpi.core.solvers import optimum
+from goco_mpi.core.remaining_error import solving
+from goco_mpi.core.sums import in_one_piece
 from goco_mpi.data.problem import PooledProblem, load_problem
 
 if TYPE_CHECKING:
@@ -152,7 +153,7 @@ class Gaps:
 
     def __init__(self, problem: PooledProblem) -> None:
         self._problem = problem
-        self.optimum = optimum.minimize(problem.objective, problem.pooled_rows())[0]
+        self.optimum = in_one_piece(solving(problem.whole(), np.zeros(problem.objective.n_params))).params
         self._least, self._start = self._losses(np.stack([self.optimum, np.zeros_like(self.optimum)]))
 
     def __call__(self, points: Array) -> Array:

@@ -31,16 +31,20 @@ def print_result(out: Path) -> None:
     """Print the result in a run directory in one line, and how to go on."""
     from goco_mpi.record.checkpoint_files import STOPPED_EARLY, directory_of, newest_number
     from goco_mpi.record.outcome import needs_more_rounds
+    from goco_mpi.record.problems import left_out_text
     from goco_mpi.record.run_directory import read_run, score_number, score_text
 
     run = read_run(out)
     config, result, round_ = run.run["config"], run.run["result"], int(run.history["round"][-1])
     facts = [f"loss {result['loss']:.6g}"]
+    left = (
+        "of a constant's error left" if result.get("error_relative_to") == "constant" else "of the initial error left"
+    )
     if result["suboptimality"] is not None:
-        facts.append(f"{100 * result['suboptimality']:.3g} % of the initial error left")
+        facts.append(f"{100 * result['suboptimality']:.3g} % {left}")
     elif (estimate := result.get("estimated_suboptimality")) is not None:
         amount = f"about {100 * estimate:.2g}" if estimate >= LEAST_ESTIMATE else f"under {100 * LEAST_ESTIMATE:g}"
-        facts.append(f"{amount} % of the initial error left")
+        facts.append(f"{amount} % {left}")
     if (score := score_text(config, result["test_score"])) is not None:
         baseline = score_number(config, result.get("test_baseline"))
         constant = "a constant rate" if config["data"].get("exposure") else "a constant"
@@ -55,6 +59,8 @@ def print_result(out: Path) -> None:
             print(choice)
     seconds = "" if result["wall_s"] is None else f" in {result['wall_s']:.3g} s"
     print(f"{_ending(config, result, round_).format(rounds=f'{round_} rounds{seconds}')}: {', '.join(facts)}")
+    if "left_out" in result:
+        print(left_out_text(result["left_out"]))
     if advice := _advice(config, result):
         print(advice)
     print(f"record in {out}")

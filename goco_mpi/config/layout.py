@@ -113,6 +113,14 @@ class Layout:
         graph = topology.complete(self.n_workers) if self.method.exchange == "standby" else self.topology
         return survivors(self._weights, self.placement, self.completion_rates, self.encoding_weights, graph, failed)
 
+    def makes_up_for(self, silent: Collection[int]) -> bool:
+        """Return whether the other workers minimise the whole loss while these stand still."""
+        follows_rates = self.config.method.rates != "stated" and not self.method.restarts  # these lose a part of a sum
+        if not (follows_rates or _takes_over(self.config, self.placement, self.stragglers)):
+            return False
+        rest = self.without(silent)
+        return rest.connected and not rest.lost_shards
+
     def context(self, worker: int, local: LocalObjective, n_samples: int = 0) -> WorkerContext:
         """Return what the method of a worker knows of it, of its neighbours and of the number of training samples."""
         shards = self.placement.shards_of(worker)
@@ -202,7 +210,20 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
         graph, standby = _topology(config, n_workers), method.exchange == "standby"
         holders = _piece_holders(config, n_workers).placement() if standby else _placement(config, n_workers)
     code = codes.build(config.placement.kind, holders, config.seed) if method.exact else None
+    stragglers = StragglerModel(
+        config.inject,
+        n_workers,
+        config.seed,
+        paired_links=options.late_messages == "pairwise",
+        abandons=method.exchange == "central" and _abandons(config, code, n_workers),
+    )
+    if rates_version > 1:
+        stragglers = with_deadlines(stragglers, config)
     chosen = method.from_options(options, graph, config.seed)
+    if rates_version > 2 and _takes_over(config, holders, stragglers):
+        from goco_mpi.core.methods.push_pull import TakeOver
+
+        chosen = TakeOver(n_workers)
     if config.path.penalty is not None:
         chosen = _with_path(config, config.path.penalty)
     if options.rates != "stated":
@@ -218,18 +239,16 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
         from goco_mpi.core.methods.averaged import Averaged
 
         chosen = Averaged(chosen)
-    stragglers = StragglerModel(
-        config.inject,
-        n_workers,
-        config.seed,
-        paired_links=options.late_messages == "pairwise",
-        abandons=method.exchange == "central" and _abandons(config, code, n_workers),
-    )
-    if rates_version > 1:
-        stragglers = with_deadlines(stragglers, config)
     layout = Layout(config, graph, holders, stragglers, chosen, code, grid, rates_version)
     _ = layout.encoding_weights  # which raises an error if a shard would never be used
     return layout
+
+
+def _takes_over(config: RunConfig, holders: Placement, stragglers: StragglerModel) -> bool:
+    """Return whether this is ``push_pull`` with a working copy for every shard, and ranks that do not wait."""
+    if config.method.kind != "push_pull" or config.method.late_gradients == "wait":
+        return False
+    return bool(holders.replication.min() > 1 and stragglers.completion_rates().all())
 
 
 def _with_path(config: RunConfig, penalty: str) -> Method[Any]:

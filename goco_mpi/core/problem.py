@@ -367,6 +367,13 @@ def measure_columns(problem: Problem) -> Sums[Columns]:
     return columns
 
 
+def best_intercept(objective: Objective, columns: Columns) -> float:
+    """Return the intercept with which a regression predicts the mean target; 0 for other models, or without one."""
+    if not columns.has_intercept:
+        return 0.0
+    return columns.target_shift + (0.0 if objective.quadratic else objective.first_intercept(columns.mean_target))
+
+
 def column_sums(rows: WeightedRows) -> Array:
     """Return the weighted sums of ``rows.matrix.columns`` and of their squares, shape (2, n_columns)."""
     return moments(LeastSquares(1, 0.0), np.zeros((rows.matrix.n_columns, 1)), rows)[:, :, 0]

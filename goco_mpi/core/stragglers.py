@@ -23,9 +23,10 @@ from goco_mpi.errors import InputError, check_range
 KINDS = ("none", "slow", "delays", "bernoulli", "persistent")
 DISTRIBUTIONS = ("exponential", "pareto", "constant")
 
-RATES_VERSION = 2
+RATES_VERSION = 3
 """Version of the rules for completion rates. In version 1 stated rates ignored most deadlines, the learning rate of a
-preconditioned classification ignored the weights, and there was no `StepLimit`. A replay needs its run's version."""
+preconditioned classification ignored the weights, and there was no `StepLimit`. In version 2 the copies of
+``push_pull`` did not take over from a silent rank. A replay needs its run's version."""
 
 Array = NDArray[np.float64]
 

@@ -29,7 +29,7 @@ import numpy as np
 
 from goco_mpi.core import threads
 from goco_mpi.core.standby.column_terms import Mask
-from goco_mpi.core.standby.terms import Term, read_only
+from goco_mpi.core.standby.terms import Term, dense, read_only
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import InputError
 
@@ -244,6 +244,11 @@ def computed_alone(computation: Computation[T], total: Callable[[Callable[[int],
     while computation.request is not None:
         computation.answer(read_only(total(computation.term)))
     return computation.result()
+
+
+def in_one_piece(computation: Computation[T]) -> T:
+    """Return the result of a computation on rows that are all in piece 0."""
+    return computed_alone(computation, lambda term: dense(term(0)))
 
 
 class _ValuePickler(pickle.Pickler):

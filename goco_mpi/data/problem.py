@@ -17,6 +17,8 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.core.objectives import Objective, WeightedRows
 from goco_mpi.core.preparation import Preparation
+from goco_mpi.core.problem import Problem
+from goco_mpi.core.sums import in_one_piece
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.samples import Samples, prepare
@@ -158,6 +160,8 @@ class PooledProblem:
     shards : sequence of ndarray
         For each shard, row numbers in ``train``.
     preparation : Preparation
+    intercept : bool
+        Whether the last column is an intercept.
     """
 
     objective: Objective
@@ -165,6 +169,7 @@ class PooledProblem:
     test: WeightedRows
     shards: Sequence[NDArray[np.intp]]
     preparation: Preparation
+    intercept: bool = False
 
     @property
     def sizes(self) -> list[int]:
@@ -197,11 +202,16 @@ class PooledProblem:
             mean_square += float(gradient @ gradient) / n_shards
         return metrics.gradient_dissimilarity(mean_square, mean)
 
-    def optimum(self) -> float:
-        """Return F at the optimum, found by scipy's L-BFGS on all training samples."""
-        from goco_mpi.core.solvers.optimum import minimize
+    def whole(self) -> Problem:
+        """Return the problem with all training samples in one piece, for `goco_mpi.core.sums.in_one_piece`."""
+        rows = self.pooled_rows()
+        return Problem(self.objective, lambda _: rows, 1, self.intercept)
 
-        return minimize(self.objective, self.pooled_rows())[1]
+    def optimum(self) -> float:
+        """Return the lowest loss that the exact solver finds."""
+        from goco_mpi.core.remaining_error import solving
+
+        return in_one_piece(solving(self.whole(), np.zeros(self.objective.n_params))).lowest
 
 
 def problem_of(config: RunConfig, source: Source) -> PooledProblem:
@@ -217,7 +227,7 @@ def problem_of(config: RunConfig, source: Source) -> PooledProblem:
     _prepare_scores(samples, test, ReaderGroup())
     preparation = samples.standardize(train, test, dict(enumerate(samples.split.shards)), ReaderGroup())
     shards = [np.r_[positions] for positions in samples.split.shards]
-    return PooledProblem(samples.objective, train, test, shards, preparation)
+    return PooledProblem(samples.objective, train, test, shards, preparation, config.data.intercept)
 
 
 def load_problem(config: RunConfig, recorded: Scaling | None = None) -> PooledProblem:

@@ -23,7 +23,7 @@ from goco_mpi.estimators.logistic_regression import LogisticRegression
 from goco_mpi.estimators.row_offsets import named_roles, take_roles
 from goco_mpi.estimators.table_input import classes_of, describe_columns
 from goco_mpi.record import fit_directory
-from goco_mpi.record.run_directory import PREPARATION, read_params, read_run
+from goco_mpi.record.run_directory import PREPARATION, read_result_params, read_run
 
 Model = LogisticRegression | LinearRegressor
 
@@ -128,7 +128,7 @@ def read_model(directory: Path) -> TrainedModel:
                 f"The run {str(directory)!r} has no model yet: it stopped before it chose its penalty. Continue it "
                 "with --resume."
             )
-        config, params = parse_config(run["config"]), read_params(directory).mean(axis=0)
+        config, params = parse_config(run["config"]), read_result_params(directory)
         kind, options, intercept = config.model.kind, config.model.options, config.data.intercept
     preparation = read_preparation(directory)
     model: Any = fitted(kind, params, preparation, intercept, **options)

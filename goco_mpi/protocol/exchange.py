@@ -157,6 +157,9 @@ class VectorExchange(Exchange):
         """Whether earlier messages have to leave before the next one is sent."""
         return False
 
+    is_muted = False
+    """Whether gossip leaves out the sending, as the rank's parameters are far behind."""
+
     @property
     def n_hops(self) -> int:
         """Number of vectors that the rank sends in a round, each to other neighbours."""

@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.attendance import Attendance, Comeback
 from goco_mpi.core.methods import Encoding, Method, State, WorkerContext
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.standby.terms import Term
@@ -155,6 +156,8 @@ class RankRounds:
         self._compute_action = Compute()
         self._wait_action = Wait()
         self._started_s = 0.0
+        averages = worker.method.exchange == "gossip" and not worker.method.has_standby_holders
+        self._comeback = Comeback(1.0 - float(worker.mixing.weights.sum())) if averages else None
 
     @property
     def params(self) -> Array:
@@ -165,6 +168,11 @@ class RankRounds:
     def result(self) -> Array:
         """The parameters that this rank would end with: `params`, or their average over the late rounds."""
         return self.worker.method.result(self._state)
+
+    @property
+    def attendance(self) -> Attendance:
+        """The rounds that this rank has skipped; none if the method does not average the parameters of neighbours."""
+        return Attendance() if self._comeback is None else self._comeback.attendance
 
     def method_loss(self) -> float | None:
         """Return the method's own estimate of F, if it has one."""
@@ -268,6 +276,7 @@ class RankRounds:
         return {
             "round": self.round,
             "params": self.params,
+            "attendance": tuple(self.attendance),
             "state": self._state,
             "gradients": self.worker.gradients.state_dict(),
             "counts": counts,
@@ -280,6 +289,8 @@ class RankRounds:
         """Restore what `state_dict` returned, before `run`."""
         self._state = self.worker.method.resumed(state["state"], self.worker.context)
         self.round = state["round"] - self.worker.method.repeated_rounds(state["state"])
+        if self._comeback is not None:
+            self._comeback.attendance = Attendance(*state.get("attendance", [self.round]))
         self.counts = state["counts"]
         self.worker.gradients.load_state_dict(state["gradients"])
         vars(self.worker.deadline).update(vars(state["deadline"]))
@@ -397,6 +408,7 @@ class RankRounds:
             yield from self._await_messages(wait)
         else:
             vector = None if gradient is None else gradient.gradient
+            vectors.is_muted = self._comeback is not None and self._comeback.step(self.round)
             method.send(self._state, vector, step_size, self.round, vectors.send_buffer())
             last.sent_s = yield from self._hop(vectors, wait)
             for hop in range(1, vectors.n_hops):

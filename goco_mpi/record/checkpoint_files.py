@@ -15,6 +15,7 @@ of a killed job may still write while the next one begins.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -27,6 +28,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import RunConfig, to_dict
+from goco_mpi.core import attendance
 from goco_mpi.errors import InputError
 from goco_mpi.record import data_identity
 from goco_mpi.record.atomic_files import atomic_file, companion
@@ -377,7 +379,7 @@ def read_rank(path: Path, rank: int, like: object = None, job: str | None = None
 
 
 def mean_params(directory: Path) -> NDArray[np.float64] | None:
-    """Return the mean parameters of all ranks in the newest complete checkpoint; None if there is none.
+    """Return the mean parameters in the newest complete checkpoint, without ranks far behind; None if there is none.
 
     Raises
     ------
@@ -389,16 +391,18 @@ def mean_params(directory: Path) -> NDArray[np.float64] | None:
         return None
     newest = checkpoints[0]
     _check_document(newest)
-    n_ranks = newest.document["n_ranks"]
-    return np.asarray(sum(_params(newest.path / _file(rank)) for rank in range(n_ranks)) / n_ranks)
+    files = [newest.path / _file(rank) for rank in range(newest.document["n_ranks"])]
+    counts = attendance.counted([_params(file)[1] for file in files])
+    return np.asarray(sum(_params(file)[0] for file in itertools.compress(files, counts)) / counts.sum())
 
 
-def _params(file: Path) -> NDArray[np.float64]:
-    """Read only the parameters from a rank's file. This works for any method, also one that is not installed."""
+def _params(file: Path) -> tuple[NDArray[np.float64], attendance.Attendance]:
+    """Read the parameters and their age from a rank's file. This works also for a method that is not installed."""
     content = _read(file)
     try:
         items = dict(json.decode(content[_STATE].tobytes())["dict"])
-        return np.asarray(content["array" + items["params"]["array"]], dtype=np.float64)
+        params = np.asarray(content["array" + items["params"]["array"]], dtype=np.float64)
+        return params, attendance.Attendance(*items.get("attendance", {}).get("tuple", ()))
     except (ValueError, KeyError, TypeError) as error:
         raise DamagedError(f"{str(file)!r} is damaged: {error}") from None
 

@@ -1,34 +1,71 @@
-"""Judge a gossip run by the estimate of its remaining error, and name the remedy."""
+"""Judge a run by the ranks that took part in it and by its remaining error, and name the remedy."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
+from itertools import compress
 
-from goco_mpi.config.layout import gossip_tolerance
+from goco_mpi.config.layout import Layout, gossip_tolerance
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.core import attendance
 from goco_mpi.core.methods import method_class
-from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE, allowed_error
+from goco_mpi.core.remaining_error import Assessment, is_below
+from goco_mpi.core.survivors import ranks_text
 from goco_mpi.record.outcome import Outcome
 
+NO_OPTIMUM = "record.optimum is unknown: the exact solver did not reach it. Run method.kind = 'lbfgs' for the cause."
+NO_ESTIMATE = (
+    "The remaining error is unknown: the exact solver did not converge from this result. Run method.kind = 'lbfgs' for "
+    "the cause."
+)
 
-def judged(config: RunConfig, outcome: Outcome, error: float | None) -> Outcome:
-    """Return the outcome with this estimate of F - F*, and with a warning if it is above the tolerance.
+
+def with_attendance(layout: Layout, outcome: Outcome, attendances: Sequence[attendance.Attendance]) -> Outcome:
+    """Return the outcome without the ranks that are far behind, and with a warning if their shards were missed."""
+    ranks = [int(row["rank"]) for row in outcome.ranks]
+    outcome = replace(outcome, left_out=list(compress(ranks, ~attendance.counted(attendances))))
+    absent = list(compress(ranks, attendance.absent(attendances)))
+    if not absent or layout.makes_up_for([*absent, *(failure.rank for failure in outcome.failures)]):
+        return outcome
+    warning = (
+        f"The result may be biased: {ranks_text(absent)} stood still for much of the run, and the others could not "
+        "make up for that. Run it again. With copies of all shards, goco and push_pull can do without a rank."
+    )
+    return replace(outcome, is_biased=True, warning=warning)
+
+
+def judged(config: RunConfig, outcome: Outcome, found: Assessment | None) -> Outcome:
+    """Return the outcome with its optimum and its remaining error, and with a warning if that is above the tolerance.
 
     Gossip that has come to rest above its tolerance has made ``no_progress``. Exact GOCO has judged itself.
     """
-    if error is None:
+    if found is None:
         return outcome
-    outcome, reason = replace(outcome, remaining_error=max(error, 0.0)), outcome.stopped_by
+    outcome = replace(outcome, loss_constant=found.constant, loss_optimum=found.optimum, remaining_error=found.error)
+    outcome = _with_convergence(config, outcome, found)
+    lowest = min(row["loss"] for row in outcome.history)
+    if config.record.optimum and (found.optimum is None or is_below(lowest, found.optimum, outcome.reference_loss)):
+        return replace(outcome, loss_optimum=None, warning=outcome.warning or NO_OPTIMUM)
+    return outcome
+
+
+def _with_convergence(config: RunConfig, outcome: Outcome, found: Assessment) -> Outcome:
+    reason = outcome.stopped_by
+    if found.allowed is None:
+        return outcome
     if method_class(config.method.kind).has_standby_holders:
         return replace(outcome, converged=reason == "tolerance")
-    first_loss, tolerance = outcome.first_loss if outcome.first_params is None else None, gossip_tolerance(config)
-    if error <= allowed_error(tolerance or DEFAULT_TOLERANCE, outcome.history[-1]["loss"], first_loss):
-        return replace(outcome, converged=True, stopped_by="tolerance" if tolerance and reason == "rounds" else reason)
+    if found.error is not None and found.error <= found.allowed:
+        reason = "tolerance" if gossip_tolerance(config) and reason == "rounds" else reason
+        warning = None if outcome.is_biased else outcome.warning
+        return replace(outcome, converged=True, stopped_by=reason, is_biased=False, warning=warning)
     if reason not in ("rounds", "tolerance"):  # the user has chosen another end
         return replace(outcome, converged=False)
     has_settled = reason == "tolerance"
-    remedy = _remedy(config, outcome.stacked_params.shape[1], has_settled)
-    return replace(outcome, converged=False, stopped_by="no_progress" if has_settled else reason, warning=remedy)
+    remedy = NO_ESTIMATE if found.error is None else _remedy(config, outcome.stacked_params.shape[1], has_settled)
+    warning = outcome.warning if outcome.is_biased else remedy
+    return replace(outcome, converged=False, stopped_by="no_progress" if has_settled else reason, warning=warning)
 
 
 def _remedy(config: RunConfig, n_params: int, has_settled: bool) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.attendance import mean_of
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
 from goco_mpi.record.data_identity import DataIdentity
@@ -92,6 +94,12 @@ class Outcome:
         The test score of the best constant.
     path : dict, optional
         The scores by which the penalty is chosen; see `goco_mpi.core.paths.plan`.
+    left_out : sequence of int
+        The ranks that are too far behind to count in the result (`goco_mpi.core.attendance`).
+    is_biased : bool
+        Whether ranks were absent, the others could not make up for them, and nothing shows that the result is right.
+    loss_constant : float
+        For a regression whose remaining error is known: F at the best constant.
     """
 
     history: TableRows
@@ -117,6 +125,19 @@ class Outcome:
     data: DataIdentity | None = None
     test_baseline: float | None = None
     path: dict[str, Any] | None = None
+    left_out: Sequence[int] = ()
+    is_biased: bool = False
+    loss_constant: float = math.inf
+
+    @property
+    def params(self) -> NDArray[np.float64]:
+        """The result: the mean of the parameters of the ranks that are not left out."""
+        return mean_of(self.stacked_params, np.array([row["rank"] not in self.left_out for row in self.ranks]))
+
+    @property
+    def reference_loss(self) -> float:
+        """F at which the remaining error is 1: at the first parameters, or at the best constant if that is lower."""
+        return min(self.first_loss, self.loss_constant)
 
     @property
     def first_loss(self) -> float:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.compatibility import has_own_steps
+from goco_mpi.config.layout import gossip_tolerance
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.core.remaining_error import ROUNDING
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, ranks_text
 from goco_mpi.errors import divergence_advice
 from goco_mpi.record.run_directory import ASKED_TO_STOP
 
-ROUNDING = 1e-10
-"""Relative difference of two losses at the same parameters, whose rows were added up in another order."""
+MAX_RISE = 2.0
+"""Factor by which the loss of a preconditioned regression may exceed that of the best constant, at which it begins."""
 
 
 def find_problem(config: RunConfig, result: dict[str, Any], out: Path) -> str | None:
@@ -36,14 +39,29 @@ def find_problem(config: RunConfig, result: dict[str, Any], out: Path) -> str | 
             "Resume from the last checkpoint with --resume, or run again with a topology.kind of more edges, such as "
             f"'exponential'. {record}"
         )
-    if result["stopped_by"] not in (*ASKED_TO_STOP, "tolerance") and _has_risen(result["loss_start"], result["loss"]):
+    if result["stopped_by"] in ASKED_TO_STOP or is_proven(config, result["stopped_by"], result.get("converged")):
+        return None
+    loss, first = result["loss"], result["loss_start"]
+    if has_diverged(config, loss, first, reference := result.get("loss_reference", first)):
         advice = divergence_advice(None if has_own_steps(config) else result["step_size"], config.method)
+        first = first if loss > first else reference
         return (
-            f"The run did not converge: the loss went from {result['loss_start']:.4g} to {result['loss']:.4g}. "
-            f"{advice} {record}"
+            f"The run diverged, and did not converge: the loss went from {first:.4g} to {loss:.4g}. {advice} {record}"
         )
     return None
 
 
-def _has_risen(first: float, last: float) -> bool:
-    return not last <= first + ROUNDING * abs(first)
+def is_proven(config: RunConfig, stopped_by: str, converged: bool | None) -> bool:
+    """Return whether a run has ended within its tolerance. A settled loss of gossip alone does not show that."""
+    return stopped_by == "tolerance" and (gossip_tolerance(config) is None or bool(converged))
+
+
+def has_diverged(config: RunConfig, loss: float, first_loss: float, reference_loss: float) -> bool:
+    """Return whether the last loss of a run is higher than that of the parameters at which its rounds began."""
+    limit = min(first_loss, MAX_RISE * reference_loss) if config.method.preconditioned else first_loss
+    return not loss <= limit + ROUNDING * abs(limit)
+
+
+def left_out_text(ranks: Sequence[int]) -> str:
+    """Return a sentence that names the ranks that a result leaves out."""
+    return f"The result leaves out {ranks_text(ranks)}, which fell far behind."

@@ -5,6 +5,7 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.attendance import Attendance
 from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds
@@ -31,6 +32,7 @@ class Snapshots(Observer):
     times_s : list of float
     params : list of ndarray
     costs : list of CumulativeCost
+    attendances : list of Attendance
     errors : dict of int to float
         The method's own estimate of the remaining error in each of the rounds; infinite if it has none.
     """
@@ -41,6 +43,7 @@ class Snapshots(Observer):
         self.times_s: list[float] = []
         self.params: list[Array] = []
         self.costs: list[CumulativeCost] = []
+        self.attendances: list[Attendance] = []
         self.errors: dict[int, float] = {}
 
     def start(self, rank: RankRounds) -> None:
@@ -59,7 +62,7 @@ class Snapshots(Observer):
     def replace_last(self, round_: int, rank: RankRounds) -> None:
         """Keep the final parameters as those of the last round, in place of snapshots of that round or later ones."""
         while self.rounds and self.rounds[-1] >= round_:
-            for values in (self.rounds, self.times_s, self.params, self.costs):
+            for values in (self.rounds, self.times_s, self.params, self.costs, self.attendances):
                 values.pop()
         self._append(round_, rank.counts.wall_s, rank)
 
@@ -71,6 +74,7 @@ class Snapshots(Observer):
         self.times_s = [self.times_s[i] for i in keep]
         self.params = [self.params[i] for i in keep]
         self.costs = [self.costs[i] for i in keep]
+        self.attendances = [self.attendances[i] for i in keep]
         self.errors = {round_: self.errors[round_] for round_ in self.rounds}
 
     def _append(self, round_: int, time_s: float, rank: RankRounds) -> None:
@@ -78,6 +82,7 @@ class Snapshots(Observer):
         self.times_s.append(time_s)
         self.params.append(rank.result.copy())
         self.costs.append(rank.cost())
+        self.attendances.append(rank.attendance)
         self.errors[round_] = -rank.merit()[1]
 
 

@@ -43,7 +43,7 @@ class Result:
     Attributes
     ----------
     x : ndarray of shape (n_params,)
-        The mean of all ranks' parameters.
+        The mean of the ranks' parameters, without those that are ``left_out``.
     fun : float
         F(x), over all shards.
     nit : int
@@ -52,7 +52,8 @@ class Result:
         Rounds that the experiment allows.
     success : bool
         Whether the run reached the goal in ``[stop]``, or completed its rounds if there is none, and the loss is not
-        higher than at the start. False if the run was stopped from outside.
+        higher than at the start. False if the run was stopped from outside, or if ranks stood still whose shards the
+        others could not make up for.
     status : int
         The reason for which the run ended: 0 after all rounds, otherwise a number of `STATUS`.
     message : str
@@ -78,6 +79,8 @@ class Result:
         Accuracy, R2 or D2 of ``x`` on the test data, and that of the best constant. Rows count by their weights.
     path : dict or None
         With ``[path]``: its scores as in ``run.json``. The penalty is ``path["chosen"]``.
+    left_out : tuple of int
+        The ranks of gossip that were too far behind to count in ``x``.
     """
 
     x: NDArray[np.float64]
@@ -97,15 +100,21 @@ class Result:
     test_score: float | None = None
     test_baseline: float | None = None
     path: dict[str, Any] | None = None
+    left_out: tuple[int, ...] = ()
 
 
 def result_of(config: RunConfig, outcome: Outcome) -> Result:
     """Return the part of a result that is the same on every rank."""
+    from goco_mpi.record.problems import has_diverged, is_proven, left_out_text
     from goco_mpi.record.run_directory import ASKED_TO_STOP
 
     status, message = STATUS[outcome.stopped_by]
+    is_converged = is_proven(config, outcome.stopped_by, outcome.converged)
+    if outcome.stopped_by == "tolerance" and not is_converged:
+        message = "The loss has settled within method.tolerance. Its distance from the optimum is unknown."
     has_tolerance = config.method.tolerance is not None
-    if (outcome.warning and (has_tolerance or outcome.converged is not False)) or outcome.stopped_by == "no_progress":
+    is_relevant = has_tolerance or outcome.is_biased or outcome.converged is not False
+    if (outcome.warning and is_relevant) or outcome.stopped_by == "no_progress":
         message += f" {outcome.warning or 'Compare the gradient with the loss.'}"
     has_goal = has_tolerance or config.stop.target_loss is not None or config.stop.gradient_norm is not None
     reached = outcome.stopped_by in ("target_loss", "gradient_norm", "callback", "tolerance")
@@ -113,16 +122,21 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         message += f" The goal in {'method.tolerance' if has_tolerance else '[stop]'} was not reached."
     if outcome.lost is not None:
         message += f" Lost data: {outcome.lost}."
+    if outcome.left_out:
+        message += f" {left_out_text(outcome.left_out)}"
     loss, score = outcome.history[-1]["loss"], outcome.history[-1].get("test_score")
+    is_diverged = not is_converged and has_diverged(config, loss, outcome.first_loss, outcome.reference_loss)
+    if is_diverged:
+        message += " The run diverged: the loss has risen."
     return Result(
-        x=outcome.stacked_params.mean(axis=0),
+        x=outcome.params,
         fun=loss,
         nit=int(max(row["rounds"] for row in outcome.ranks)),
         n_rounds=config.rounds,
         success=(reached or not has_goal)
         and outcome.stopped_by not in ASKED_TO_STOP
         and outcome.lost is None
-        and (loss <= outcome.first_loss or outcome.stopped_by == "tolerance"),
+        and not (outcome.is_biased or is_diverged),
         status=status,
         message=message,
         wall_s=outcome.wall_s or 0.0,
@@ -132,6 +146,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         test_score=score,
         test_baseline=None if score is None else outcome.test_baseline,
         path=outcome.path,
+        left_out=tuple(outcome.left_out),
     )
 
 

@@ -144,9 +144,9 @@ def write_run(
         If it cannot be written. An earlier run directory then stays unchanged.
     """
     check_output(out, force)
-    loss_start = outcome.first_loss
+    loss_start, reference = outcome.first_loss, outcome.reference_loss
     history = [
-        {**row, "suboptimality": _suboptimality(row["loss"], loss_start, outcome.loss_optimum)}
+        {**row, "suboptimality": _suboptimality(row["loss"], reference, outcome.loss_optimum)}
         for row in outcome.history
     ]
     resumed = outcome.resumed_from
@@ -162,10 +162,16 @@ def write_run(
         "resumed_from": None if resumed is None else {"checkpoint": resumed.path.name, "rounds": resumed.rounds},
         "events_sha256": None if outcome.events is None else events_checksum(outcome.events),
     }
-    if outcome.remaining_error is not None:
-        lowest = result["loss"] - outcome.remaining_error
-        estimate = metrics.suboptimality(result["loss"], loss_start, lowest)
+    if outcome.converged is not None:
+        lowest = None if outcome.remaining_error is None else result["loss"] - outcome.remaining_error
+        estimate = _suboptimality(result["loss"], reference, lowest)
         result |= {"estimated_suboptimality": estimate, "converged": outcome.converged}
+    if outcome.converged is not None or outcome.loss_optimum is not None:
+        result |= {"error_relative_to": "start" if reference == loss_start else "constant", "loss_reference": reference}
+    if outcome.left_out:
+        result["left_out"] = list(outcome.left_out)
+    if outcome.is_biased:
+        result["biased"] = True
     if outcome.test_baseline is not None:
         result["test_baseline"] = outcome.test_baseline
     if outcome.path is not None:
@@ -312,6 +318,9 @@ def read_outcome(run: RunRecord) -> Outcome:
         loss_start=result["loss_start"],
         test_baseline=result.get("test_baseline"),
         path=result.get("path"),
+        left_out=result.get("left_out", ()),
+        is_biased=result.get("biased", False),
+        loss_constant=result.get("loss_reference", math.inf),
     )
 
 
@@ -329,6 +338,20 @@ def read_params(path: Path) -> NDArray[np.float64]:
         return np.asarray(np.load(file.name, mmap_mode="c") if is_large else np.load(file, allow_pickle=False))
 
     return _load(path / "params.npy", read)
+
+
+def read_result_params(path: Path) -> NDArray[np.float64]:
+    """Read the result of a run: the mean of the parameters, without the ranks that its record leaves out.
+
+    Raises
+    ------
+    InputError
+        If they are missing or damaged.
+    """
+    stacked_params, file = read_params(path), path / "run.json"
+    if file.exists() and _load(file, lambda stream: json.load(stream)["result"].get("left_out")):
+        return read_outcome(read_run(path)).params
+    return np.asarray(stacked_params.mean(axis=0))
 
 
 def read_first_params(path: Path) -> NDArray[np.float64] | None:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from goco_mpi import __version__
+from goco_mpi.core.survivors import ranks_text
 from goco_mpi.errors import InputError
 from goco_mpi.record import fit_directory
 from goco_mpi.record.atomic_files import atomic_file
@@ -155,6 +156,8 @@ def _end(run: RunReport) -> str:
         **{name: f"stopped {text}" for name, text in ASKED_TO_STOP.items()},
     }
     end = texts.get(stopped_by, str(stopped_by).replace("_", " "))
+    if left_out := run.result.get("left_out"):
+        end += f"; far behind and left out: {ranks_text(left_out)}"
     return end + (f"; failed: {', '.join(f'rank {rank}' for rank in failed)}" if failed else "")
 
 
@@ -221,7 +224,9 @@ def _missing(run: RunReport) -> list[str]:
     _ = run.activity, run.age_fractions  # these properties fill run.missing
     notes = [f"{names[key]}: {reason}" for key, reason in run.missing.items() if key in names]
     if run.measure == "loss":
-        notes.append("Remaining error: The run was made with record.optimum = false.")
+        asked = run.record.run["config"].get("record", {}).get("optimum")
+        reason = "The optimum was not found." if asked else "The run was made with record.optimum = false."
+        notes.append(f"Remaining error: {reason}")
     return notes
 
 

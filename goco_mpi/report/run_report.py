@@ -216,11 +216,11 @@ class RunReport:
             "optimum_known": self.measure == "suboptimality",
             "n_ranks": self.n_ranks,
             "stopped_by": result.get("stopped_by", "rounds"),
-            "estimate": result.get("estimated_suboptimality", math.nan),
+            "estimate": math.nan if (estimate := result.get("estimated_suboptimality")) is None else estimate,
             "converged": result.get("converged"),
             "warning": result.get("warning", ""),
         }
-        start, optimum = result.get("loss_start"), result.get("loss_optimum")
+        start, optimum = result.get("loss_reference", result.get("loss_start")), result.get("loss_optimum")
         if start is not None and optimum is not None:
             facts["scale"] = start - optimum
         if (dissimilarity := result.get("gradient_dissimilarity")) is not None:

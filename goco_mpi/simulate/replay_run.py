@@ -10,6 +10,7 @@ import dataclasses
 import zipfile
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -17,7 +18,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.layout import batch, lay_out, step_schedule
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.methods import State, WorkerContext
+from goco_mpi.core.methods import Method, State, WorkerContext
 from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.step_size import StepSchedule
@@ -166,7 +167,7 @@ def _parameters(
         path = run.path / START
         if run.run["result"].get("resumed_from") is None:
             return None
-        return [_start(path, context, layout.method.start(start, context)) for context in contexts]
+        return [_start(path, layout.method, context, start) for context in contexts]
 
     if layout.method.exchange == "standby":
         if isinstance(contexts[0].problem, Problem) and run.run["environment"].get("solver") == SIMILAR_SOLVER:
@@ -175,9 +176,7 @@ def _parameters(
 
         def first_state() -> State:
             found = starts()
-            state: State = layout.method.start(start, contexts[0])
-            if found is not None:
-                state = layout.method.resumed(max(found, key=_round).state, contexts[0])
+            state: State = layout.method.start(start, contexts[0]) if found is None else max(found, key=_round).state
             return state
 
         found = replay_sums(layout.method, contexts, first_state(), events)
@@ -213,10 +212,10 @@ def _parameters(
     return found, found
 
 
-def _start(path: Path, context: WorkerContext, initial: State) -> Start:
+def _start(path: Path, method: Method[Any], context: WorkerContext, params: Array) -> Start:
     """Return the state in which a rank of a resumed run started."""
     try:
-        stored = read_rank(path, context.worker, initial)
+        stored = read_rank(path, context.worker, method.start(params, context))
     except DamagedError as error:
         raise InputError(f"{error}.") from None
     received = [
@@ -225,7 +224,8 @@ def _start(path: Path, context: WorkerContext, initial: State) -> Start:
         else (channel["vector_step"], channel["vector_round"], channel["vector"])
         for channel in stored["exchange"].get("channels", [])
     ]
-    return Start(stored["state"], stored["counts"].rounds, received, stored["gradients"]["last"], stored["round"])
+    state = method.resumed(stored["state"], context)
+    return Start(state, stored["counts"].rounds, received, stored["gradients"]["last"], stored["round"])
 
 
 def _round(start: Start) -> int:

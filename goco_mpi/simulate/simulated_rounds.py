@@ -24,10 +24,8 @@ from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.placement import Placement
-from goco_mpi.core.problem import Problem
-from goco_mpi.core.remaining_error import LossChecks, lowest_loss
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.sums import computed_alone
+from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE, Ended, LossChecks, assess
+from goco_mpi.core.sums import in_one_piece
 from goco_mpi.data.named_warnings import explained
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
@@ -136,23 +134,21 @@ class Simulation:
         """Return whether gossip with a tolerance ends in this round."""
         if self._checks is None or not self._checks.is_due(round_):
             return False
-        losses = (self.problem.objective.loss(factor * stacked_params.mean(axis=0), self._pooled) for factor in (1, 0))
+        first = np.zeros_like(self.start)
+        if self.preconditioner_set_up is not None and not self.start.any():
+            first = self.preconditioner_set_up.method.matrix.first_params(first)
+        losses = (self.problem.objective.loss(params, self._pooled) for params in (stacked_params.mean(axis=0), first))
         return self._checks.has_settled(round_, *losses)
 
-    def judged(self, outcome: Outcome) -> Outcome:
-        """Return the outcome with the warnings about its data, and for gossip an estimate of its remaining error."""
-        outcome = self._with_remaining_error(outcome)
+    def judged(self, outcome: Outcome, needs_error: bool = True) -> Outcome:
+        """Return the outcome with its optimum, the warnings about its data, and for gossip its remaining error."""
+        needs_error &= self.layout.method.exchange == "gossip"
+        if needs_error or self.config.record.optimum:
+            ended = Ended(outcome.params, outcome.history[-1]["loss"], outcome.first_loss, bool(self.start.any()))
+            tolerance = gossip_tolerance(self.config) or DEFAULT_TOLERANCE if needs_error else None
+            found = assess(self.problem.whole(), in_one_piece, ended, tolerance, self.config.record.optimum)
+            outcome = judged(self.config, outcome, found)
         return replace(outcome, warning=explained(outcome.warning, outcome.preparation))
-
-    def _with_remaining_error(self, outcome: Outcome) -> Outcome:
-        if self.layout.method.exchange != "gossip":
-            return outcome
-        problem = Problem(self.problem.objective, lambda _: self._pooled, 1, self.config.data.intercept)
-        try:
-            lowest = computed_alone(lowest_loss(problem, outcome.stacked_params.mean(axis=0)), PieceHolders(1, 1).total)
-        except InputError:
-            return outcome
-        return judged(self.config, outcome, outcome.history[-1]["loss"] - lowest)
 
     def gradient_dissimilarity(self) -> float | None:
         """Return how much the shards' gradients at 0 differ; None if the method does not depend on it."""
@@ -293,7 +289,7 @@ def simulate_experiment(
         stacked_params=stacked_params,
         step_size=simulation.step_size(0),
         wall_s=None,
-        loss_optimum=simulation.problem.optimum() if config.record.optimum else None,
+        loss_optimum=None,
         stopped_by=simulation.end_reason or ("tolerance" if has_settled else "rounds"),
         gradient_dissimilarity=simulation.gradient_dissimilarity(),
         preparation=simulation.problem.preparation,

@@ -13,14 +13,14 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.layout import batch
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.core.attendance import counted
 from goco_mpi.core.cost_model import CostModel
-from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.protocol.counters import CumulativeCost
+from goco_mpi.record.convergence import with_attendance
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.simulate.simulated_rounds import Simulation
-from goco_mpi.simulate.timed import Network, Pacing, TimedRun
-from goco_mpi.simulate.timed.network import Observe
+from goco_mpi.simulate.timed import Network, Pacing
 from goco_mpi.simulate.traces import read_traces
 
 Array = NDArray[np.float64]
@@ -68,6 +68,7 @@ def simulate_in_time(
     cost: CostModel | None = None,
     measured: bool = False,
     judged: bool = True,
+    network: Callable[..., Network] = Network,
 ) -> TimedOutcome:
     """Run an experiment on simulated workers in simulated time.
 
@@ -88,6 +89,8 @@ def simulate_in_time(
         only affect the encoding weights.
     judged : bool
         Whether the outcome of gossip gets an estimate of its remaining error.
+    network : callable
+        Takes the arguments of `Network`. Its ranks may be driven in another way, such as with stalls.
 
     Raises
     ------
@@ -131,7 +134,18 @@ def simulate_in_time(
                 reason = "tolerance"
         return reason == "rounds"
 
-    run = _run(simulation, stragglers, cost, observe)
+    run = network(
+        simulation.method,
+        simulation.contexts,
+        simulation.mixings,
+        simulation.step_size,
+        stragglers,
+        cost,
+        Pacing(config.method.late_gradients, config.method.gradient_deadline_s, config.method.message_deadline_s),
+        config.rounds,
+        simulation.start.copy(),
+        batch=batch(config),
+    ).run(observe, config.record.every)
     if not math.isfinite(set_up_s + run.wall_s):
         raise RunError("The run never ends: all workers wait for one that never finishes its gradient.")
     last_round = history[-1]["round"] if run.stopped else run.last_round
@@ -140,7 +154,7 @@ def simulate_in_time(
         history.pop()
     ends = [rank["wall_s"] for rank in run.ranks]
     spent = CumulativeCost(*(float(np.mean([rank[name] for rank in run.ranks])) for name in CumulativeCost._fields))
-    history.append(row(last_round, float(np.median(ends)), run.stacked_params, spent))
+    history.append(row(last_round, float(np.median(ends)), run.stacked_params[counted(run.attendances)], spent))
     outcome = Outcome(
         history=history,
         ranks=[
@@ -150,7 +164,7 @@ def simulate_in_time(
         stacked_params=run.stacked_params,
         step_size=simulation.step_size(0),
         wall_s=set_up_s + run.wall_s,
-        loss_optimum=simulation.problem.optimum() if config.record.optimum else None,
+        loss_optimum=None,
         stopped_by=reason,
         gradient_dissimilarity=simulation.gradient_dissimilarity(),
         preparation=simulation.problem.preparation,
@@ -158,22 +172,6 @@ def simulate_in_time(
         warning=run.warning,
         first_params=simulation.start if simulation.start.any() else None,
     )
-    return TimedOutcome(simulation.judged(outcome) if judged else outcome, run.n_events)
-
-
-def _run(simulation: Simulation, stragglers: StragglerModel, cost: CostModel, observe: Observe) -> TimedRun:
-    config, method = simulation.config, simulation.method
-    start, every = simulation.start.copy(), config.record.every
-    network = Network(
-        method,
-        simulation.contexts,
-        simulation.mixings,
-        simulation.step_size,
-        stragglers,
-        cost,
-        Pacing(config.method.late_gradients, config.method.gradient_deadline_s, config.method.message_deadline_s),
-        config.rounds,
-        start,
-        batch=batch(config),
+    return TimedOutcome(
+        simulation.judged(with_attendance(simulation.layout, outcome, run.attendances), judged), run.n_events
     )
-    return network.run(observe, every)

@@ -5,6 +5,7 @@ from collections import deque
 
 import numpy as np
 import pytest
+import scipy_optimum
 from hessians import hessian
 
 from goco_mpi.config.layout import lay_out, synchronous_curvature
@@ -17,7 +18,6 @@ from goco_mpi.core.methods.allreduce import GradientDescent
 from goco_mpi.core.methods.allreduce_lbfgs import Pairs, times
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.solvers import optimum
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
 from goco_mpi.record.events import NONE, Events
@@ -76,7 +76,7 @@ class Bundled:
         self.largest = objectives.curvature(
             lambda v: self.objective.hessian_product(start, self.pooled, v), self.objective.n_params
         )
-        self.by_scipy = optimum.minimize(self.objective, self.pooled)[0]
+        self.by_scipy = scipy_optimum.minimize(self.objective, self.pooled)[0]
         self.best = self.by_scipy
         for _ in range(2):  # Newton steps from the result of L-BFGS
             gradient = self.objective.gradient(self.best, self.pooled)

@@ -1,6 +1,7 @@
 import numpy as np
 import pytest
 import scipy.sparse as sp
+import scipy_optimum
 from scipy.optimize import nnls
 from scipy.special import expit, softmax
 from sklearn import datasets, linear_model
@@ -10,7 +11,7 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.core import objectives
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.problem import Problem
-from goco_mpi.core.solvers import l1_solver, optimum
+from goco_mpi.core.solvers import l1_solver
 from goco_mpi.core.solvers.state import Ending
 from goco_mpi.errors import InputError
 
@@ -167,7 +168,7 @@ def test_the_recorded_optimum_includes_the_penalty(positive):
     model = linear_model.Lasso(0.05, positive=positive, tol=1e-12).fit(x, y)
     expected = 0.5 * np.square(model.predict(x) - y).sum() + 15.0 * np.abs(model.coef_).sum()
     terms = terms_of("least_squares", x, y, 15.0, positive=positive)
-    _, value = optimum.minimize(terms.objective, WeightedRows(x, y, np.ones(300), 1.0, True))
+    _, value = scipy_optimum.minimize(terms.objective, WeightedRows(x, y, np.ones(300), 1.0, True))
     found = terms.objective.loss(solved(terms).params, WeightedRows(x, y, np.ones(300), 1.0, True))
     assert [value, found] == pytest.approx([expected] * 2, rel=1e-10)
 

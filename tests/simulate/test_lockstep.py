@@ -2,10 +2,10 @@
 
 import numpy as np
 import pytest
+import scipy_optimum
 from experiment_tables import changed
 
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core.solvers import optimum
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.errors import RunError
 from goco_mpi.simulate.lockstep import run_in_lockstep
@@ -124,7 +124,7 @@ def test_lbfgs_on_exact_gradients_reaches_the_optimum(tables):
     simulation = Simulation(parse_config({**LOGISTIC, **tables, "rounds": 80}), 5)
     spreads = []
     found = simulation.run(lambda t, x: spreads.append(np.ptp(x, axis=0).max()) is None)
-    best = optimum.minimize(simulation.problem.objective, simulation.problem.pooled_rows())[0]
+    best = scipy_optimum.minimize(simulation.problem.objective, simulation.problem.pooled_rows())[0]
     assert np.abs(best).max() > 0.1
     # scipy stops at gradients of 1e-10, and the curvature is at least l2.
     np.testing.assert_allclose(found, np.tile(best, (5, 1)), rtol=0, atol=1e-7)

@@ -13,6 +13,12 @@ sum_i y_i + (the parts under way) = sum_i m_i.
 When a worker fails, its y_j and the parts under way are lost. The others restart with y_i = m_i and all sums at zero,
 and then use messages only from workers that have restarted too. Among these the sums are equal again.
 
+A worker that stands still would keep its old m_j in the sum, and swallow its part of every u_i. `TakeOver` removes it:
+
+    h_j   the newest known round of worker j, sent with each message; j is silent if that is long ago
+    y_i = m_i - sum_j (sigma_i - rho_ij)         above over all neighbours j, here over those that are not silent
+    a_ik = 1 / (holders of shard k that are not silent)
+
 References
 ----------
 Tian, Sun & Scutari, "ASY-SONATA", arXiv 1803.10359; Pu, Shi, Xu & Nedic, "Push-pull gradient
@@ -23,13 +29,14 @@ Dominguez-Garcia, "Robust distributed average consensus via exchange of running 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Annotated
 
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
+from goco_mpi.core.attendance import longest_pause
+from goco_mpi.core.methods.base import Array, Encoding, Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import GossipOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.table import one_of
@@ -102,7 +109,7 @@ class PushPull(Method[PushPullState]):
         np.add(u, state.inflow, out=state.tracker)
         state.inflow[:] = 0.0
         np.subtract(state.params, step_size * state.tracker, out=out[:n])
-        out[n:] = state.sigma
+        out[n : 2 * n] = state.sigma
 
     def receive(
         self, state: PushPullState, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float
@@ -115,5 +122,80 @@ class PushPull(Method[PushPullState]):
         mixing.mix(own[:n], halves, state.params)
         for received, rho in zip(inbox, state.rho, strict=True):
             if received.value is not None:
-                state.inflow += received.value[n:] - rho
-                np.copyto(rho, received.value[n:])
+                state.inflow += received.value[n : 2 * n] - rho
+                np.copyto(rho, received.value[n : 2 * n])
+
+
+@dataclass
+class TakeOverState(PushPullState):
+    """Also h, the workers that have not failed, the neighbours in the sum, and the weights while a holder is silent."""
+
+    context: WorkerContext
+    heard: Array
+    alive: NDArray[np.bool_]
+    linked: NDArray[np.bool_]
+    round: int = field(default=-1, init=False)
+    encoding: Encoding | None = field(default=None, init=False)
+
+
+class TakeOver(PushPull):
+    """Push-pull in which the other holders of its shards take over from a silent worker; see the module."""
+
+    def __init__(self, n_workers: int) -> None:
+        self._n_workers = n_workers
+
+    def message_size(self, n_params: int) -> int:
+        """Return the length of v, sigma and h."""
+        return 2 * n_params + self._n_workers
+
+    def start(self, params: Array, context: WorkerContext) -> PushPullState:
+        """Return a state in which no worker is silent."""
+        return self.resumed(super().start(params, context), context)
+
+    def resumed(self, state: PushPullState, context: WorkerContext) -> PushPullState:
+        """Add h to the state of an earlier release."""
+        if isinstance(state, TakeOverState):
+            return state
+        alive, linked = np.ones(context.n_workers, np.bool_), np.ones(state.degree, np.bool_)
+        return TakeOverState(**vars(state), context=context, heard=np.zeros(len(alive)), alive=alive, linked=linked)
+
+    def lose(self, state: PushPullState, context: WorkerContext, alive: NDArray[np.bool_]) -> None:
+        """Restart with all neighbours that have not failed."""
+        assert isinstance(state, TakeOverState)
+        super().lose(state, context, alive)
+        state.alive, state.linked, state.encoding = alive, alive[list(context.neighbors)], None
+
+    def encoding(self, state: PushPullState) -> Encoding | None:
+        """Return the weights that make up for silent holders; None while there is none."""
+        assert isinstance(state, TakeOverState)
+        return state.encoding
+
+    def send(self, state: PushPullState, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
+        """Append h to the message."""
+        assert isinstance(state, TakeOverState)
+        state.heard[state.context.worker if state.round >= 0 else slice(None)] = state.round = round_
+        super().send(state, gradient, step_size, round_, out)
+        out[-self._n_workers :] = state.heard
+
+    def receive(
+        self, state: PushPullState, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float
+    ) -> None:
+        """Take silent workers out of the sum and the weights, and those that are back in again."""
+        assert isinstance(state, TakeOverState)
+        context, pause = state.context, longest_pause(state.round)
+        for value in (one.value for one in inbox if one.value is not None):
+            np.maximum(state.heard, value[-self._n_workers :], out=state.heard)
+        working = state.alive & (state.round - state.heard <= pause + self._n_workers)  # news needs a round per edge
+        is_recent = np.array([one.value is not None and one.age <= pause for one in inbox], np.bool_)
+        linked = working[list(context.neighbors)] & (state.linked | is_recent)
+        for place in np.flatnonzero(linked != state.linked):
+            state.inflow += (-1.0 if linked[place] else 1.0) * (state.sigma - state.rho[place])
+        state.linked, state.degree = linked, int(linked.sum())
+        messages = [one if is_linked else Received(None, 0) for one, is_linked in zip(inbox, linked, strict=True)]
+        super().receive(state, own, messages, mixing, step_size)
+        if not context.held[state.alive & ~working].any():
+            state.encoding = None
+            return
+        weights = state.alive.sum() / context.n_shards / context.held[working].sum(axis=0)
+        if state.encoding is None or not np.array_equal(weights, state.encoding.weights):
+            state.encoding = Encoding(weights)

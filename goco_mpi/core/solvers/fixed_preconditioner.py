@@ -19,7 +19,7 @@ import numpy as np
 
 from goco_mpi.core import threads
 from goco_mpi.core.objectives import LeastSquares, Objective, WeightedRows
-from goco_mpi.core.problem import Columns, Piece, Problem, measure_columns
+from goco_mpi.core.problem import Columns, Piece, Problem, best_intercept, measure_columns
 from goco_mpi.core.random_streams import Purpose, stream
 from goco_mpi.core.solvers.hessian_plan import plan_hessian
 from goco_mpi.core.solvers.hessian_sums import preconditioner
@@ -114,14 +114,11 @@ def fixed_preconditioner(problem: Problem, spread: float) -> Sums[tuple[FixedPre
     InputError
         If no model can be fitted to these features.
     """
-    objective, intercept = problem.objective, 0.0
+    objective = problem.objective
     columns = yield from measure_columns(problem)
     if not len(columns.used):
         raise InputError("method.preconditioned = true needs a feature that is not 0. Check data.source.")
-    if columns.has_intercept:
-        intercept = columns.target_shift + (
-            0.0 if objective.quadratic else objective.first_intercept(columns.mean_target)
-        )
+    intercept = best_intercept(objective, columns)
     columns = replace(columns, target_shift=0.0)
 
     def rows(shard: int) -> WeightedRows:

@@ -8,6 +8,7 @@ import numpy as np
 from mpi4py import MPI
 from numpy.typing import NDArray
 
+from goco_mpi.core import attendance
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.mpi.session import Session
 from goco_mpi.record.recorders import Snapshots
@@ -29,10 +30,10 @@ def history(
 
     Known ``losses`` by round, the same on every rank, are not computed again.
 
-    A rank without a snapshot of that round counts with its newest older one, and with its costs until then. With a
-    method that keeps the parameters of all ranks ``equal`` in each round, such a rank was late, and only the parameters
-    of the others count; of exact GOCO, those with the smallest estimated error. The time of a row is that at which
-    the median rank reached the round.
+    A rank without a snapshot of that round counts with its newest older one, unless that is far behind
+    (`goco_mpi.core.attendance`), and with its costs until then. With a method that keeps the parameters of all ranks
+    ``equal`` in each round, such a rank was late, and only the parameters of the others count; of exact GOCO, those
+    with the smallest estimated error. The time of a row is that at which the median rank reached the round.
 
     Returns
     -------
@@ -50,6 +51,10 @@ def history(
     counted = np.array([np.isin(rounds, own) | (not equal) for own, _ in of_ranks])
     errors = np.array([[own.get(round_, np.inf) for round_ in rounds] for *_, own in gathered])
     counted &= ~(errors > np.where(counted, errors, np.inf).min(axis=0))
+    if not equal:
+        of_rows = comm.allgather(np.array(snapshots.attendances)[newest])
+        for row, column in enumerate(np.stack(of_rows, axis=1).tolist()):
+            counted[:, row] = attendance.counted([attendance.Attendance(*one) for one in column])
     counts, n_counted = counted[comm.Get_rank()], counted.sum(axis=0)
     median_times = 0.5 * (times[(size - 1) // 2] + times[size // 2])  # numpy.median imports numpy.ma
     # Many rows per collective operation: each operation may cost a time slice where ranks share cores.
@@ -73,13 +78,13 @@ def history(
             "round": int(round_),
             "wall_s": float(time_s),
             "loss": float(loss),
-            "consensus_distance": float(np.sqrt(squares / size)),
+            "consensus_distance": float(np.sqrt(squares / n_ranks)),
             "test_score": float(scores / n_test) if n_test else None,
             "bytes_sent": float(n_bytes / size),
             "shard_gradients": float(n_gradients / size),
         }
-        for round_, time_s, (loss, squares, scores, n_test, n_bytes, n_gradients) in zip(
-            rounds, median_times, totals, strict=True
+        for round_, time_s, n_ranks, (loss, squares, scores, n_test, n_bytes, n_gradients) in zip(
+            rounds, median_times, n_counted, totals, strict=True
         )
     ]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -11,9 +12,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.compatibility import has_own_steps
+from goco_mpi.config.layout import gossip_tolerance
 from goco_mpi.config.schema import to_dict
-from goco_mpi.core import threads
+from goco_mpi.core import attendance, threads
 from goco_mpi.core.local_objective import RowObjective
+from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE, Assessment, Ended
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
 from goco_mpi.errors import RunError, divergence
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
@@ -40,6 +43,7 @@ class _End(NamedTuple):
     warning: str | None
     is_mixed: bool
     merit: tuple[bool, float]
+    attendance: attendance.Attendance
 
 
 def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: Path | None) -> Outcome | None:
@@ -65,6 +69,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
             rank.warning(),
             rank.exchange.is_mixed,
             rank.merit(),
+            rank.attendance,
         )
     )
     if run.tolerance_check is not None:
@@ -101,14 +106,11 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         recorders.checkpoints.clean_up()  # all ranks have written their parts
     loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(problem.start))
     events = [] if recorders.events is None else list(one_by_one(session.comm, recorders.events.table()))
-    loss_optimum = None
-    if config.record.optimum and isinstance(local, RowObjective) and not lost:  # without a shard F is different
-        from goco_mpi.mpi.run.distributed_optimum import optimum
-
-        loss_optimum = optimum(session, local, problem.loading.problem)
-    error = None
-    if layout.method.exchange == "gossip" and not failed and stopped_by not in STOPPED_EARLY:  # its job may end soon
-        error = _remaining_error(session, run, ends[newest], history[-1]["loss"])
+    found = None
+    if isinstance(local, RowObjective) and not lost:  # without a shard F is different
+        first_loss = history[0]["loss"] if loss_start is None else loss_start
+        is_judged = layout.method.exchange == "gossip" and stopped_by not in STOPPED_EARLY  # its job may end soon
+        found = _assessed(session, run, ends, (history[-1]["loss"], first_loss), is_judged)
     times = []
     if recorders.timeline is not None:
         times = list(one_by_one(session.comm, recorders.timeline.table(rank.exchange.degree, run.clock_offset_s)))
@@ -123,7 +125,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         stacked_params=stacked_params,
         step_size=rank.worker.step_size(0),
         wall_s=max(row["wall_s"] for row in ranks),
-        loss_optimum=loss_optimum,
+        loss_optimum=None,
         stopped_by=stopped_by,
         warning=ends[newest].warning,
         mixed_ranks=any(end.is_mixed for end in ends),
@@ -139,9 +141,9 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         first_params=problem.start if problem.start.any() else None,
         test_baseline=local.objective.test_baseline if isinstance(local, RowObjective) else None,
     )
-    from goco_mpi.record.convergence import judged  # the other ranks do not need it
+    from goco_mpi.record.convergence import judged, with_attendance  # the other ranks do not need them
 
-    outcome = judged(config, outcome, error)
+    outcome = judged(config, with_attendance(layout, outcome, [end.attendance for end in ends]), found)
     if outcome.preparation is None or (outcome.warning is None and outcome.preparation.warning is None):
         return outcome
     from goco_mpi.data.named_warnings import explained
@@ -161,16 +163,23 @@ def _take_penalty(run: Run, strength: float) -> None:
         local.preparation = replace(local.preparation, warning=None, category_counts=None, category_starts=None)
 
 
-def _remaining_error(session: Session, run: Run, best: _End, loss: float) -> float | None:
-    """Return an estimate of F - F* at the result of gossip, whose loss is given; None without one. Collective."""
-    if run.problem.layout.grid is not None and best.reason == "tolerance":
-        return -best.merit[1]
-    if not isinstance(run.problem.local, RowObjective):
+def _assessed(
+    session: Session, run: Run, ends: Sequence[_End], losses: tuple[float, float], is_judged: bool
+) -> Assessment | None:
+    """Return what the exact solver finds about the result, given its last and its first loss. Collective."""
+    layout, ranks = run.problem.layout, [end.rank for end in ends]
+    if not (is_judged or layout.config.record.optimum):
         return None
-    from goco_mpi.mpi.run.remaining_error import estimated_optimum
+    from goco_mpi.mpi.run.remaining_error import assessed
 
-    lowest = estimated_optimum(session, run.problem.layout, run.rank.worker.context, run.rank.result)
-    return None if lowest is None else loss - lowest
+    counts, total = attendance.counted([end.attendance for end in ends]), np.empty_like(run.rank.result)
+    session.comm.Allreduce(run.rank.result * counts[ranks.index(session.rank)], total)
+    ended = Ended(total / counts.sum(), *losses, is_warm=bool(run.problem.start.any()))
+    best = max(ends, key=lambda end: (end.merit, end.round))
+    has_own_error = layout.grid is not None and best.reason == "tolerance"
+    tolerance = gossip_tolerance(layout.config) or DEFAULT_TOLERANCE if is_judged and not has_own_error else None
+    found = assessed(session, layout, run.rank.worker.context, ranks, ended, tolerance)
+    return replace(found, error=-best.merit[1], allowed=math.inf) if has_own_error else found
 
 
 def _check_divergence(session: Session, run: Run, ends: Sequence[_End]) -> None:

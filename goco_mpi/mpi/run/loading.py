@@ -12,7 +12,7 @@ from typing import Any
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
-from goco_mpi.data.problem import PooledProblem, load_share, problem_of
+from goco_mpi.data.problem import load_share, problem_of
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_source, shared_bytes
 from goco_mpi.data.source import Source
@@ -46,8 +46,6 @@ class Loading:
     source : Source or None
     load_s : float
         Duration in seconds.
-    problem : PooledProblem or None
-        All data, on rank 0 if it has read them and the optimum is to be computed.
     late : frozenset of int
         Ranks that read their shards while the others begin the rounds.
     """
@@ -55,7 +53,6 @@ class Loading:
     sizes: list[int] | None = None
     source: Source | None = None
     load_s: float = 0.0
-    problem: PooledProblem | None = None
     late: frozenset[int] = frozenset()
 
     @property
@@ -85,11 +82,10 @@ def load(
             if not source.on_root:  # sparse rows may take less than row_bytes
                 check_rows(config.data.source, source.row_bytes * source.n_samples // (1 + source.sparse), group.gather)
             source.keeps_first_scaling = keeps_first_scaling
-            problem: PooledProblem | None = None
             local: RowObjective
             late: frozenset[int] = frozenset()
             if source.on_root:
-                local, sizes, problem = _distribute(session, layout, source)
+                local, sizes = _distribute(session, layout, source)
             elif late := late_loading.late_ranks(source, layout, group):
                 local, sizes = late_loading.load_without(late, session, source, layout)
                 stack.push(opened.pop_all())
@@ -98,8 +94,7 @@ def load(
                 local, sizes = load_share(source, layout, session.rank, group, defer)
                 if defer:
                     stack.push(opened.pop_all())
-            all_data = problem if config.record.optimum else None
-            return local, Loading(sizes, source, time.perf_counter() - start, all_data, late)
+            return local, Loading(sizes, source, time.perf_counter() - start, late)
     except InputError as error:  # all ranks raise the same
         raise session.agreed(error) from None
 
@@ -113,15 +108,13 @@ def _reader_group(session: Session) -> ReaderGroup:
     return replace(late_loading.reader_group(session.comm), share=share)
 
 
-def _distribute(
-    session: Session, layout: Layout, source: Source
-) -> tuple[ModelObjective, list[int], PooledProblem | None]:
+def _distribute(session: Session, layout: Layout, source: Source) -> tuple[ModelObjective, list[int]]:
     """Send every rank the rows of its shards from rank 0, which has all data. Collective."""
     problem = session.on_all_ranks(lambda: problem_of(layout.config, source) if session.rank == 0 else None)
     sizes: list[int] = session.comm.bcast(None if problem is None else problem.sizes)
     if problem is None:
         local: ModelObjective = large_messages.receive(session.comm, 0)
-        return local, sizes, None
+        return local, sizes
     for dest in range(1, session.size):
         large_messages.send(session.comm, problem.local_objective(layout, dest), dest)
-    return problem.local_objective(layout, 0), sizes, problem
+    return problem.local_objective(layout, 0), sizes

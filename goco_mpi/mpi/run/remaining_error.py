@@ -1,8 +1,10 @@
-"""``method.tolerance`` of gossip on MPI: end the rounds without a barrier, and estimate the error after them."""
+"""``method.tolerance`` of gossip on MPI: end the rounds without a barrier, and assess the result after them."""
 
 from __future__ import annotations
 
+import copy
 import time
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
@@ -11,11 +13,12 @@ from mpi4py import MPI
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.methods import WorkerContext
+from goco_mpi.core.placement import Placement
 from goco_mpi.core.problem import Problem
-from goco_mpi.core.remaining_error import LossChecks, lowest_loss
+from goco_mpi.core.remaining_error import Assessment, Ended, LossChecks, assess
 from goco_mpi.core.standby.piece_holders import shard_holders
+from goco_mpi.core.sums import Computation
 from goco_mpi.core.vectors import Array
-from goco_mpi.errors import InputError
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.process_failures import is_process_failure
 from goco_mpi.mpi.session import Session
@@ -23,9 +26,12 @@ from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds
 
+WEIGHT_BEHIND = 1e-12
+"""Weight in the mean of a rank that is far behind. It is above 0, as all ranks may be."""
+
 
 class ToleranceCheck(Observer):
-    """Ends the run when the loss at the mean of all ranks has settled. Collective.
+    """Ends the run when the loss at the mean of the ranks has settled. Collective.
 
     Two nonblocking sums give the mean and then its loss. The rounds go on meanwhile, so that a slow rank only delays
     the check. After a rank has failed there are no more checks.
@@ -42,11 +48,13 @@ class ToleranceCheck(Observer):
         self._checks = LossChecks(tolerance)
         self._request: MPI.Request | None = None
         self._total = np.empty(0)
-        self._n_sums, self._first_loss, self._has_failed = 0, 0.0, False
+        self._n_sums, self._has_failed = 0, False
+        self._first_loss: float | None = None
 
-    def start(self, rank: RankRounds) -> None:
-        """Compute this rank's part of the loss at 0."""
-        self._first_loss = 0.0 if self._start.any() else rank.local_loss(self._start)
+    def before_round(self, rank: RankRounds) -> None:
+        """Compute this rank's part of the first loss. A preconditioner has moved a regression to its best constant."""
+        if self._first_loss is None:
+            self._first_loss = rank.local_loss(self._start if rank.round else rank.params)
 
     def after_round(self, rank: RankRounds) -> None:
         """Go on with the check as far as that needs no waiting."""
@@ -55,7 +63,8 @@ class ToleranceCheck(Observer):
         try:
             if self._request is None:
                 if self._checks.is_due(rank.round):
-                    self._begin_sum(np.append(rank.result, rank.round))
+                    weight = WEIGHT_BEHIND if rank.attendance.is_behind(rank.round) else 1.0
+                    self._begin_sum(weight * np.append(rank.result, [rank.round, 1.0]))
             elif self._request.Test():
                 self._take_sum(rank)
         except MPI.Exception as error:
@@ -66,8 +75,8 @@ class ToleranceCheck(Observer):
     def _take_sum(self, rank: RankRounds) -> None:
         self._request, total = None, self._total
         if self._n_sums % 2:
-            loss = rank.local_loss(total[:-1] / self._size)
-            self._begin_sum(np.array([total[-1] / self._size**2, loss, self._first_loss]))
+            mean = total[:-1] / total[-1]
+            self._begin_sum(np.array([mean[-1] / self._size, rank.local_loss(mean[:-1]), self._first_loss]))
         elif self._checks.has_settled(float(total[0]), float(total[1]), None if self._start.any() else float(total[2])):
             rank.stop("tolerance")
 
@@ -84,30 +93,38 @@ class ToleranceCheck(Observer):
             if self._n_sums == n_sums:
                 self._comm.Free()
                 return
-            self._begin_sum(np.zeros(3 if self._n_sums % 2 else len(self._start) + 1))
+            self._begin_sum(np.zeros(3 if self._n_sums % 2 else len(self._start) + 2))
 
     def state_dict(self) -> dict[str, Any]:
         """Return the checks so far."""
-        return {"checks": self._checks.checks}
+        return {"checks": self._checks.checks, "first_loss": self._first_loss}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore what `state_dict` returned."""
-        self._checks.checks = state.get("checks", [])
+        self._checks.checks, self._first_loss = state.get("checks", []), state.get("first_loss")
 
 
-def estimated_optimum(session: Session, layout: Layout, context: WorkerContext, params: Array) -> float | None:
-    """Return an estimate of F* from this rank's result; None for an objective of the user's own. Collective."""
-    if not isinstance(of_shards := context.terms, Problem):
-        return None
-    holders, mean = shard_holders(layout.placement), np.empty_like(params)
-    session.comm.Allreduce(params, mean)
+def assessed(
+    session: Session,
+    layout: Layout,
+    context: WorkerContext,
+    ranks: Sequence[int],
+    ended: Ended,
+    tolerance: float | None,
+) -> Assessment:
+    """Return `goco_mpi.core.remaining_error.assess` on the shards of the ``ranks`` that remain. Collective."""
+    of_shards = context.terms
+    assert isinstance(of_shards, Problem)  # the model is built in
+    holders, remaining = shard_holders(Placement(layout.placement.held[list(ranks)])), copy.copy(session)
+    remaining.rank, remaining.size = ranks.index(session.rank), len(ranks)
     problem = Problem(
         of_shards.objective, lambda piece: of_shards.rows(holders.shards[piece]), holders.n_pieces, of_shards.intercept
     )
-    computation, driver = lowest_loss(problem, mean / session.size), SumDriver(session, holders)
-    try:
-        found = driver.run(computation, partial(driver.compute, term=computation.term))
-    except InputError:  # all ranks have the same one
-        found = None
+    driver = SumDriver(remaining, holders)
+
+    def run(computation: Computation[Any]) -> Any:
+        return driver.run(computation, partial(driver.compute, term=computation.term))
+
+    found = assess(problem, run, ended, tolerance, layout.config.record.optimum)
     driver.close(time_limit_s=layout.config.stop.shutdown_s)
     return found

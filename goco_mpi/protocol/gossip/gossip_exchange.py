@@ -198,7 +198,7 @@ class GossipExchange(VectorExchange):
         self._round, self._next_round = round_, round_ + 1
         if self._postpones:
             self._take_in_postponed()
-        self._send(self._partners, round_, step)
+        self._send(() if self.is_muted else self._partners, round_, step)
 
     def _send(self, neighbors: Sequence[Neighbor], round_: int, step: int, **flags: bool) -> None:
         message = self._message
@@ -424,7 +424,8 @@ class GossipExchange(VectorExchange):
         """Restore what `state_dict` returned, as if the messages had just arrived."""
         for neighbor, channel, detector in zip(self.neighbors, state["channels"], state["detectors"], strict=True):
             vars(neighbor.detector).update(vars(detector))
-            if channel is not None:
+            # The messages of push_pull were shorter in earlier releases. It does not need the last one.
+            if channel is not None and np.shape(channel["vector"]) in ((), self._message.params.shape):
                 neighbor.receive.load_state_dict(channel)
                 self.newest_round = max(self.newest_round, neighbor.receive.newest_round)
         vars(self._options.deadline).update(vars(state["deadline"]))

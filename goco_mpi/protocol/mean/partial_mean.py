@@ -421,7 +421,9 @@ class PartialMean:
         """Return whether the others continue from the state before this step."""
         return self._others_went_on and self._agreement.newest_base < order.version
 
-    def _until(self, lacking: Callable[[], list[int]], order: Order, ranks: Sequence[int], deadline_s: float) -> Actions:
+    def _until(
+        self, lacking: Callable[[], list[int]], order: Order, ranks: Sequence[int], deadline_s: float
+    ) -> Actions:
         """Wait for the messages of a step that needs these ranks; return whether none is lacking by the deadline."""
         while awaited := lacking():
             is_left = self._is_given_up(order) if self.waited_for_all else self._others_went_on

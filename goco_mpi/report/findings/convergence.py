@@ -58,6 +58,8 @@ def progress(facts: RunFacts) -> list[Finding]:
 
 def _by_estimate(facts: RunFacts) -> Finding:
     text = f"An estimated {percent(facts.estimate)} of the initial error was left."
+    if math.isnan(facts.estimate):
+        text = "There is no estimate of the remaining error."
     if facts.converged:
         return Finding("good", "The run came near the optimum", text)
     tries: tuple[str, ...]

@@ -21,6 +21,8 @@ from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core import survival_odds
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.methods import method_class
+from goco_mpi.core.remaining_error import constant_loss
+from goco_mpi.core.sums import in_one_piece
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError, check_range
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
@@ -88,6 +90,7 @@ class Planner:
         first = self._problem.objective.loss(
             self._problem.preparation.first_params(self._problem.objective.n_params), pooled
         )
+        first = min(first, in_one_piece(constant_loss(self._problem.whole())))
         self._target = optimum + gap * (first - optimum)
         self._tried: dict[Choice, Candidate] = {}
 

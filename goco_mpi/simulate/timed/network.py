@@ -11,6 +11,7 @@ from typing import Any, cast
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.attendance import Attendance, counted
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
@@ -78,6 +79,7 @@ class TimedRun:
         Number of events in the queue, as a measure of the effort.
     events : list of Events or None
         The events of each worker, for a replay. None if they were not recorded, or if the run was stopped.
+    attendances : list of Attendance
     """
 
     stacked_params: Array
@@ -89,6 +91,7 @@ class TimedRun:
     stopped: bool
     n_events: int
     events: list[Events] | None
+    attendances: list[Attendance]
 
 
 class Network:
@@ -267,8 +270,8 @@ class Network:
         Parameters
         ----------
         observe : callable (round, seconds, stacked parameters, costs) -> bool
-            Called when half of the workers have reached a round that is a multiple of ``every``, with all parameters at
-            that time. If it returns False the run ends.
+            Called when half of the workers have reached a round that is a multiple of ``every``, with the parameters of
+            all that are not far behind. If it returns False the run ends.
         every : int, optional
             Default: the number of rounds.
 
@@ -284,7 +287,8 @@ class Network:
         while not stopped:
             if self._due and self._queue.next_s > self._queue.now:  # after all events of this time
                 due, self._due = self._due, []
-                stopped = not all(observe(round_, self._queue.now, self._stacked(), self._spent()) for round_ in due)
+                stacked = self._stacked()[counted([rank.rounds.attendance for rank in self._ranks])]
+                stopped = not all(observe(round_, self._queue.now, stacked, self._spent()) for round_ in due)
                 continue
             action = self._queue.next()
             if action is None:
@@ -325,4 +329,5 @@ class Network:
             stopped=stopped,
             n_events=self._queue.n_done,
             events=events if events and not stopped else None,
+            attendances=[rank.rounds.attendance for rank in self._ranks],
         )

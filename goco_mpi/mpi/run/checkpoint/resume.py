@@ -250,7 +250,7 @@ def _other_data(checkpoint: CompleteCheckpoint, before: int, now: int) -> InputE
 
 
 def warm_start(session: Session, source: Path, n_params: int) -> Array:
-    """Return the mean of another run's parameters, the same on every rank. Collective.
+    """Return the parameters that another run has reached, the same on every rank. Collective.
 
     Parameters
     ----------
@@ -267,11 +267,11 @@ def warm_start(session: Session, source: Path, n_params: int) -> Array:
     """
 
     def mean() -> Array:
-        from goco_mpi.record.run_directory import read_params
+        from goco_mpi.record.run_directory import read_result_params
 
         params: Array | None
         if (source / "params.npy").exists():
-            params = np.asarray(read_params(source).mean(axis=0))
+            params = read_result_params(source)
         else:
             try:
                 params = checkpoint_files.mean_params(source)

@@ -1,4 +1,4 @@
-"""Compute the optimum F* of the pooled problem, the reference for the remaining error of a run."""
+"""Compute the optimum of an objective with scipy, as an oracle for the package's solvers."""
 
 from __future__ import annotations
 

@@ -1,0 +1,173 @@
+"""What runs say about their results, beside the truth from scikit-learn, with frozen ranks and wrong learning rates.
+
+All methods run on four ranks in simulated time. The numeric columns of six tables of R are used as they are.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+from scipy.special import logsumexp
+from sklearn.linear_model import LogisticRegression, TweedieRegressor
+from sklearn.metrics import mean_tweedie_deviance
+from sklearn.preprocessing import scale
+
+from benchmarks.measuring import Row, Setup
+from benchmarks.real_tables import rdatasets
+from benchmarks.stalls import stalling
+from goco_mpi.config.reading import parse_config
+from goco_mpi.core.methods import method_class
+from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE
+from goco_mpi.core.vectors import Array
+from goco_mpi.errors import RunError
+from goco_mpi.record.result import Result, result_of
+from goco_mpi.simulate.simulated_rounds import simulate_experiment
+from goco_mpi.simulate.simulated_seconds import simulate_in_time
+
+TABLES = {
+    ("modeldata", "hpc_data"): ("class", "softmax", "by_label"),
+    ("modeldata", "ames"): ("Sale_Price", "gamma", "random"),
+    ("modeldata", "attrition"): ("Attrition", "logistic", "by_label"),
+    ("modeldata", "credit_data"): ("Status", "logistic", "random"),
+    ("AER", "NMES1988"): ("visits", "poisson", "by_label"),
+    ("AER", "HousePrices"): ("price", "least_squares", "random"),
+}
+POWERS = {"least_squares": 0, "poisson": 1, "gamma": 2}
+N_RANKS, ROUNDS, GRADIENT_S = 4, 200, 0.01
+GOSSIP = {"preconditioned": True, "average": True, "tolerance": DEFAULT_TOLERANCE}
+METHODS: dict[str, dict[str, Any]] = {
+    **{kind: {"kind": kind, **GOSSIP} for kind in ("goco", "dgd", "push_sum", "choco", "qg_momentum")},
+    **{kind: {"kind": kind, "preconditioned": True} for kind in ("push_pull", "exact_diffusion", "chebyshev")},
+    "goco with momentum": {"kind": "goco", "momentum": 0.7, **GOSSIP},
+    "goco without a preconditioner": {"kind": "goco", "tolerance": DEFAULT_TOLERANCE},
+    **{kind: {"kind": kind} for kind in ("goco_exact", "lbfgs", "allreduce", "gradient_coding", "sgc")},
+}
+SITUATIONS = {
+    "calm": None,
+    "slow": None,
+    "frozen": (2, 3, 10 * ROUNDS),
+    "frozen and back": (2, 3, 0.8 * ROUNDS),
+    "rank 0 frozen": (0, 3, 10 * ROUNDS),
+}
+"""The rank that stands still, from when and until when, in the times of a gradient."""
+SCALES = (0.1, 0.3, 1.0, 3.0, 10.0)
+ROUNDING = 1e-11
+
+
+@dataclass(frozen=True, eq=False)
+class Truth:
+    """A table, and its losses by formulas and solvers of scikit-learn."""
+
+    features: Array
+    targets: Array
+    kind: str
+
+    def loss(self, params: Array) -> float:
+        """Return the mean loss of the parameters of a run."""
+        table = params.reshape(self.features.shape[1] + 1, -1)
+        outputs = self.features @ table[:-1] + table[-1]
+        if self.kind in POWERS:
+            means = np.exp(np.clip(outputs[:, 0], -200, 200)) if POWERS[self.kind] else outputs[:, 0]
+            return float(mean_tweedie_deviance(self.targets, means, power=POWERS[self.kind]) / 2)
+        outputs = outputs if self.kind == "softmax" else np.column_stack([np.zeros(len(outputs)), outputs])
+        return float(np.mean(logsumexp(outputs, axis=1) - outputs[np.arange(len(outputs)), self.targets.astype(int)]))
+
+    def bounds(self) -> tuple[float, float]:
+        """Return the lowest loss, and that at which the remaining error is 1."""
+        scaled, y = scale(self.features), self.targets
+        if self.kind not in POWERS:
+            model = LogisticRegression(C=np.inf, solver="newton-cg", tol=1e-12, max_iter=1000).fit(scaled, y)
+            chances = model.predict_proba(scaled)
+            return -float(np.log(chances[np.arange(len(y)), y.astype(int)]).mean()), math.log(chances.shape[1])
+        power = POWERS[self.kind]
+        model = TweedieRegressor(power=power, alpha=1e-13, solver="newton-cholesky", tol=1e-12).fit(scaled, y)
+        best, constant = model.predict(scaled), np.full(len(y), y.mean())
+        return mean_tweedie_deviance(y, best, power=power) / 2, mean_tweedie_deviance(y, constant, power=power) / 2
+
+
+class Verdict(NamedTuple):
+    """One run: its error over the tolerated one if it is called converged, and over that of the median working rank."""
+
+    is_converged: bool
+    over_tolerated: float
+    over_median: float
+    is_risen_success: bool
+
+
+def verdict(result: Result, stacked_params: Array, truth: Truth, bounds: tuple[float, float], idle: int) -> Verdict:
+    """Compare a result with the truth. The rank ``idle`` does not count as working."""
+    (lowest, reference), loss = bounds, truth.loss(result.x)
+    error, floor = loss - lowest, ROUNDING * reference
+    errors = [truth.loss(params) - lowest for rank, params in enumerate(stacked_params) if rank != idle]
+    is_converged = bool(result.converged or (result.success and result.status == 10))
+    tolerated = DEFAULT_TOLERANCE**2 * min(loss, max(reference - loss, 0.0)) + floor
+    return Verdict(
+        is_converged,
+        error / tolerated if is_converged else 0.0,
+        error / max(float(np.median(errors)), floor) if result.success or loss < reference else 0.0,
+        result.success and loss > result.history[0]["loss"] * (1.0 + ROUNDING),
+    )
+
+
+def experiments(directory: Path) -> Iterator[tuple[Truth, dict[str, Any]]]:
+    """Yield each table, and the keys of an experiment for its file."""
+    for (package, name), (target, kind, partition) in TABLES.items():
+        frame = rdatasets().data(package, name).drop(columns="rownames").dropna(axis="columns")
+        column = frame.pop(target)
+        targets = column.to_numpy(float) if kind in POWERS else np.unique(column, return_inverse=True)[1].astype(float)
+        truth = Truth(frame.select_dtypes("number").to_numpy(float), targets, kind)
+        np.savez(directory / f"{name}.npz", features=truth.features, targets=targets)
+        data = {"source": str(directory / f"{name}.npz"), "test_fraction": 0.0, "partition": partition, "shards": 8}
+        yield truth, {"rounds": ROUNDS, "data": data, "model": {"kind": kind, "l2": 0.0}, "record": {"every": 5}}
+
+
+def simulated(tables: dict[str, Any], situation: str) -> tuple[Result, Array] | None:
+    """Return the result of a run and the parameters of its ranks; None if it has ended with an error."""
+    if situation == "slow":
+        tables = {**tables, "inject": {"kind": "slow", "ranks": [2], "work_s": GRADIENT_S}}
+    config = parse_config({**tables, "simulate": {"gradient_s": GRADIENT_S}})
+    idle, begin, end = SITUATIONS[situation] or (-1, 0, 0)
+    network = stalling(lambda rank: [(begin * GRADIENT_S, end * GRADIENT_S)] if rank == idle else [])
+    try:
+        if method_class(config.method.kind).exchange == "central":  # it has no simulation in time
+            outcome = simulate_experiment(config, N_RANKS)
+        else:
+            outcome = simulate_in_time(config, N_RANKS, network=network).outcome
+    except RunError:
+        return None
+    return result_of(config, outcome), outcome.stacked_params
+
+
+def verdicts(method: dict[str, Any], truth: Truth, tables: dict[str, Any]) -> Iterator[Verdict | None]:
+    """Yield the verdict of a method on a table, in each situation and with each learning rate."""
+    kind, bounds = method_class(method["kind"]), truth.bounds()
+    situations = list(SITUATIONS)[: 2 if kind.exchange == "central" else None]
+    for situation, factor in itertools.product(situations, [1.0] if kind.has_standby_holders else SCALES):
+        options = method if kind.has_standby_holders else {**method, "learning_rate_scale": factor}
+        found = simulated({**tables, "method": options}, situation)
+        yield found and verdict(*found, truth, bounds, (SITUATIONS[situation] or [-1])[0])
+
+
+def measure(setup: Setup) -> Iterator[Row]:
+    """Yield a row for each method."""
+    with tempfile.TemporaryDirectory() as directory, np.errstate(all="ignore"):
+        tables = list(experiments(Path(directory)))
+        for name, method in METHODS.items():
+            runs = [one for truth, own in tables for one in verdicts(method, truth, own)]
+            ended = [one for one in runs if one is not None]
+            yield {
+                "method": name,
+                "runs": str(len(runs)),
+                "ended with an error": str(len(runs) - len(ended)),
+                "converged": str(sum(one.is_converged for one in ended)),
+                "their largest error / tolerated": f"{max(one.over_tolerated for one in ended):.2f}",
+                "largest error / median rank's": f"{max(one.over_median for one in ended):.2f}",
+                "successes above the first loss": str(sum(one.is_risen_success for one in ended)),
+            }

@@ -1,0 +1,107 @@
+"""Decide which ranks of gossip are so far behind that a result must do without them.
+
+A rank that stands still skips the rounds that the others make meanwhile. Its parameters are then old, whatever the
+number of its round is. One rule serves the result, its history, warm starts and the check of the tolerance:
+
+    A rank that has skipped over a tenth of the run is *behind*, until it has been back for as long as it was away.
+
+After a long gap it is also *absent* for that time: other ranks must have computed its shards, or the result is biased.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.core.vectors import Array
+
+MIN_GAP, GAP_PER_ROUND = 5, 0.1
+"""A gap counts if it has more than so many rounds, and more than this part of the rounds so far."""
+LONG_GAP = 30
+"""Rounds after which the neighbours no longer use a rank's parameters, by default."""
+OLD_PART = 1e-6
+"""Weight of its old parameters in those of a rank, below which it sends them again after a long gap."""
+
+
+def longest_pause(round_: float) -> float:
+    """Return the most rounds that a rank can have skipped by this round without a long gap."""
+    return max(LONG_GAP, GAP_PER_ROUND * round_)
+
+
+class Attendance(NamedTuple):
+    """The round after a rank's last step, and those until which it is behind and absent.
+
+    Examples
+    --------
+    >>> Attendance(2).at(100), Attendance(90).at(110), Attendance(98).at(100)
+    (Attendance(reached=100, behind_until=198, absent_until=198), Attendance(reached=110, behind_until=130, \
+absent_until=0), Attendance(reached=100, behind_until=0, absent_until=0))
+    """
+
+    reached: int = 0
+    behind_until: int = 0
+    absent_until: int = 0
+
+    def at(self, round_: int) -> Attendance:
+        """Return the attendance of a rank that skips all rounds up to this one."""
+        gap, (_, behind_until, absent_until) = round_ - self.reached, self
+        if gap > max(MIN_GAP, GAP_PER_ROUND * round_):
+            behind_until = max(behind_until, round_ + gap)
+            if gap > min(LONG_GAP, round_ / 2):
+                absent_until = max(absent_until, round_ + gap)
+        return Attendance(max(self.reached, round_), behind_until, absent_until)
+
+    def is_behind(self, round_: int) -> bool:
+        """Return whether the parameters of the rank are too old for a result of this round."""
+        return round_ < self.at(round_).behind_until
+
+
+def counted(ranks: Sequence[Attendance]) -> NDArray[np.bool_]:
+    """Return which ranks count in a result: those that are not behind the newest one, or all if there is none."""
+    newest = max(one.reached for one in ranks)
+    found = np.array([not one.is_behind(newest) for one in ranks])
+    return found if found.any() else ~found
+
+
+def absent(ranks: Sequence[Attendance]) -> NDArray[np.bool_]:
+    """Return which ranks are absent at the end of a run."""
+    newest = max(one.reached for one in ranks)
+    return np.array([newest < one.at(newest).absent_until for one in ranks])
+
+
+def mean_of(stacked_params: Array, counts: NDArray[np.bool_]) -> Array:
+    """Return the mean of the rows that count. The array may be mapped from a file, and is not copied."""
+    return np.asarray(stacked_params.mean(axis=0, where=True if counts.all() else counts[:, None]))
+
+
+class Comeback:
+    """Follows the steps of one rank, and keeps it from sending old parameters after a long gap.
+
+    They would draw its neighbours back. The rank mixes their messages until little of its own past is left. A rank
+    whose next gap is long again is slow rather than frozen, and sends: otherwise its shards would never count.
+
+    Parameters
+    ----------
+    own_weight : float
+        The weight of the rank's own vector in the mixing.
+
+    Attributes
+    ----------
+    attendance : Attendance
+    """
+
+    def __init__(self, own_weight: float) -> None:
+        self.attendance = Attendance()
+        self._n_steps = math.ceil(math.log(OLD_PART) / math.log(own_weight)) if 0.0 < own_weight < 1.0 else 0
+        self._n_muted = 0
+
+    def step(self, round_: int) -> bool:
+        """Count a step in a round, and return whether its message must not be sent."""
+        is_long = round_ - self.attendance.reached > longest_pause(round_)
+        self._n_muted = (0 if self._n_muted else self._n_steps) if is_long else max(self._n_muted - 1, 0)
+        self.attendance = self.attendance.at(round_)._replace(reached=round_ + 1)
+        return self._n_muted > 0
