@@ -33,11 +33,11 @@ from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
 TABLES = {
     ("modeldata", "hpc_data"): ("class", "softmax", "by_label"),
-    ("modeldata", "ames"): ("Sale_Price", "gamma", "random"),
+    ("modeldata", "ames"): ("Sale_Price", "gamma", "iid"),
     ("modeldata", "attrition"): ("Attrition", "logistic", "by_label"),
-    ("modeldata", "credit_data"): ("Status", "logistic", "random"),
+    ("modeldata", "credit_data"): ("Status", "logistic", "iid"),
     ("AER", "NMES1988"): ("visits", "poisson", "by_label"),
-    ("AER", "HousePrices"): ("price", "least_squares", "random"),
+    ("AER", "HousePrices"): ("price", "least_squares", "iid"),
 }
 POWERS = {"least_squares": 0, "poisson": 1, "gamma": 2}
 N_RANKS, ROUNDS, GRADIENT_S = 4, 200, 0.01
@@ -52,11 +52,11 @@ METHODS: dict[str, dict[str, Any]] = {
 SITUATIONS = {
     "calm": None,
     "slow": None,
-    "frozen": (2, 3, 10 * ROUNDS),
-    "frozen and back": (2, 3, 0.8 * ROUNDS),
-    "rank 0 frozen": (0, 3, 10 * ROUNDS),
+    "frozen": (2, 2, 10 * ROUNDS),
+    "frozen and back": (2, 2, 0.8 * ROUNDS),
+    "rank 0 frozen": (0, 2, 10 * ROUNDS),
 }
-"""The rank that stands still, from when and until when, in the times of a gradient."""
+"""The rank that stands still, from when and until when, in the times of a round."""
 SCALES = (0.1, 0.3, 1.0, 3.0, 10.0)
 ROUNDING = 1e-11
 
@@ -134,9 +134,11 @@ def simulated(tables: dict[str, Any], situation: str) -> tuple[Result, Array] | 
         tables = {**tables, "inject": {"kind": "slow", "ranks": [2], "work_s": GRADIENT_S}}
     config = parse_config({**tables, "simulate": {"gradient_s": GRADIENT_S}})
     idle, begin, end = SITUATIONS[situation] or (-1, 0, 0)
-    network = stalling(lambda rank: [(begin * GRADIENT_S, end * GRADIENT_S)] if rank == idle else [])
+    kind = method_class(config.method.kind)
+    round_s = GRADIENT_S * (2 if kind.coded else 1)
+    network = stalling(lambda rank: [(begin * round_s, end * round_s)] if rank == idle else [])
     try:
-        if method_class(config.method.kind).exchange == "central":  # it has no simulation in time
+        if kind.exchange == "central":  # it has no simulation in time
             outcome = simulate_experiment(config, N_RANKS)
         else:
             outcome = simulate_in_time(config, N_RANKS, network=network).outcome

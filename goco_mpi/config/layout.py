@@ -16,7 +16,9 @@ from goco_mpi.config.compatibility import has_own_steps, with_ranks
 from goco_mpi.config.late_ranks import with_deadlines
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import codes, encoding, mixing, mixing_matrix, objectives, placement, step_size, topology
+from goco_mpi.core.attendance import LONG_GAP
 from goco_mpi.core.codes import Code
+from goco_mpi.core.completion_rates import SILENT_ROUNDS
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import Method, WorkerContext, method_class
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE, common_option
@@ -113,10 +115,14 @@ class Layout:
         graph = topology.complete(self.n_workers) if self.method.exchange == "standby" else self.topology
         return survivors(self._weights, self.placement, self.completion_rates, self.encoding_weights, graph, failed)
 
-    def makes_up_for(self, silent: Collection[int]) -> bool:
-        """Return whether the other workers minimise the whole loss while these stand still."""
-        follows_rates = self.config.method.rates != "stated" and not self.method.restarts  # these lose a part of a sum
-        if not (follows_rates or _takes_over(self.config, self.placement, self.stragglers)):
+    def makes_up_for(self, silent: Collection[int], n_rounds: int) -> bool:
+        """Return whether the other workers minimise the whole loss for most of a run in which these stand still."""
+        soon, rates = LONG_GAP + self.n_workers, self.config.method.rates
+        if self.method.restarts:  # a silent worker swallows a part of the sum that such a method conserves
+            delay = soon if _takes_over(self.config, self.placement, self.stragglers) else math.inf
+        else:
+            delay = {"recent": soon, "live": SILENT_ROUNDS}.get(str(rates), math.inf)
+        if n_rounds < 2 * delay:
             return False
         rest = self.without(silent)
         return rest.connected and not rest.lost_shards
@@ -230,7 +236,8 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
         from goco_mpi.core.methods.adaptive_weights import AdaptiveWeights
 
         limits = _max_growth(config), _max_first_growth(config) if rates_version > 1 else None
-        chosen = AdaptiveWeights(chosen, options.weights, str(options.rates), n_workers, *limits)
+        takes_over = rates_version > 2 and options.rates == "recent"
+        chosen = AdaptiveWeights(chosen, options.weights, str(options.rates), n_workers, *limits, takes_over)
     if options.preconditioned:
         from goco_mpi.core.methods.preconditioned import RecentParams
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -30,6 +30,11 @@ OLD_PART = 1e-6
 def longest_pause(round_: float) -> float:
     """Return the most rounds that a rank can have skipped by this round without a long gap."""
     return max(LONG_GAP, GAP_PER_ROUND * round_)
+
+
+def is_silent(heard: NDArray[np.number[Any]], round_: int) -> NDArray[np.bool_]:
+    """Return which ranks are in a long gap, by their newest known rounds. News needs a round for each edge."""
+    return np.asarray(round_ - heard > longest_pause(round_) + len(heard))
 
 
 class Attendance(NamedTuple):

@@ -25,8 +25,8 @@ DISTRIBUTIONS = ("exponential", "pareto", "constant")
 
 RATES_VERSION = 3
 """Version of the rules for completion rates. In version 1 stated rates ignored most deadlines, the learning rate of a
-preconditioned classification ignored the weights, and there was no `StepLimit`. In version 2 the copies of
-``push_pull`` did not take over from a silent rank. A replay needs its run's version."""
+preconditioned classification ignored the weights, and there was no `StepLimit`. In version 2 the copies took
+over from a silent rank only slowly, and in ``push_pull`` never. A replay needs its run's version."""
 
 Array = NDArray[np.float64]
 

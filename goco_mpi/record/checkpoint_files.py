@@ -19,6 +19,7 @@ import itertools
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
+from json import loads
 from pathlib import Path
 from typing import Any
 
@@ -400,7 +401,7 @@ def _params(file: Path) -> tuple[NDArray[np.float64], attendance.Attendance]:
     """Read the parameters and their age from a rank's file. This works also for a method that is not installed."""
     content = _read(file)
     try:
-        items = dict(json.decode(content[_STATE].tobytes())["dict"])
+        items = dict(loads(content[_STATE].tobytes())["dict"])  # unlike msgspec, it reads infinite deadlines
         params = np.asarray(content["array" + items["params"]["array"]], dtype=np.float64)
         return params, attendance.Attendance(*items.get("attendance", {}).get("tuple", ()))
     except (ValueError, KeyError, TypeError) as error:

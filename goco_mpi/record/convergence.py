@@ -26,11 +26,12 @@ def with_attendance(layout: Layout, outcome: Outcome, attendances: Sequence[atte
     ranks = [int(row["rank"]) for row in outcome.ranks]
     outcome = replace(outcome, left_out=list(compress(ranks, ~attendance.counted(attendances))))
     absent = list(compress(ranks, attendance.absent(attendances)))
-    if not absent or layout.makes_up_for([*absent, *(failure.rank for failure in outcome.failures)]):
+    silent = [*absent, *(failure.rank for failure in outcome.failures)]
+    if not absent or layout.makes_up_for(silent, outcome.history[-1]["round"]):
         return outcome
     warning = (
         f"The result may be biased: {ranks_text(absent)} stood still for much of the run, and the others could not "
-        "make up for that. Run it again. With copies of all shards, goco and push_pull can do without a rank."
+        "make up for that. Run it again, or with more rounds of goco or push_pull and copies of all shards."
     )
     return replace(outcome, is_biased=True, warning=warning)
 

@@ -131,8 +131,8 @@ class Simulation:
         }
 
     def has_settled(self, round_: int, stacked_params: Array) -> bool:
-        """Return whether gossip with a tolerance ends in this round."""
-        if self._checks is None or not self._checks.is_due(round_):
+        """Return whether gossip with a tolerance ends in this round. As on MPI, a missing worker delays the check."""
+        if self._checks is None or not self._checks.is_due(round_) or len(stacked_params) < self.layout.n_workers:
             return False
         first = np.zeros_like(self.start)
         if self.preconditioner_set_up is not None and not self.start.any():

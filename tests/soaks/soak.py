@@ -1,8 +1,9 @@
 """Whole runs one after another, each of another random configuration: make soak.
 
 Every run is ``mpiexec -n N python -m goco_mpi run ...`` as a user starts it. It has to end in time, with
-exit code 0 and by a condition that it was given; to leave no process behind; and to end where its replay
-ends. What run R draws comes from the seed S + R alone: ``--seed S+R --runs 1`` is that run once more.
+exit code 0 and by a condition that it was given; to leave no process behind; to end where its replay
+ends; and to say the truth about its result.
+What run R draws comes from the seed S + R alone: ``--seed S+R --runs 1`` is that run once more.
 """
 
 from __future__ import annotations
@@ -28,14 +29,16 @@ from typing import Any
 
 import numpy as np
 from sklearn.datasets import load_breast_cancer
+from sklearn.linear_model import LogisticRegression
 
 from goco_mpi.config.compatibility import has_effect
 from goco_mpi.config.keys import keys_of, names_in
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import flat, parse_config, put
 from goco_mpi.core.methods import method_class, method_kinds
+from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import GocoError, InputError
-from goco_mpi.record.run_directory import read_params, read_run
+from goco_mpi.record.run_directory import RunRecord, read_params, read_result_params, read_run
 from goco_mpi.simulate.replay_run import replay
 
 TIME_LIMIT_S = 60.0
@@ -56,6 +59,7 @@ ENDLESS = 1_000_000
 """Rounds of a run that something else is to end."""
 DATA = "breast_cancer.npz"
 """The samples of every run, in its directory: a file is read sooner than scikit-learn, whose set it is, is imported."""
+L2 = 1e-3
 SHOWN = 20_000
 """Characters of a failed run's output."""
 
@@ -158,7 +162,7 @@ def _draw_tables(rng: np.random.Generator, n_ranks: int) -> Tables:
         "seed": int(rng.integers(2**31)),
         **end,
         "data": {"source": DATA, "standardize": True, "shards": int(rng.integers(1, 25))},
-        "model": {"kind": "logistic", "l2": 1e-3},
+        "model": {"kind": "logistic", "l2": L2},
         "topology": {
             "kind": str(rng.choice(kinds)),
             "degree": int(rng.integers(1, n_ranks)),
@@ -373,13 +377,35 @@ def _expect_sound(out: Path, plan: Plan) -> tuple[int, str]:
         allowed.add("tolerance")
     elif "tolerance" in method:
         allowed |= {"tolerance", "no_progress"}
-    if method["kind"] == "goco_exact" and stopped_by == "tolerance":
-        result, allowed_error = run.run["result"], method.get("tolerance", 1e-7) ** 2 + 1e-9
-        if not result["loss"] <= result["loss_optimum"] * (1.0 + allowed_error):
-            raise SoakError(f"it claims to have converged at the loss {result['loss']}, not {result['loss_optimum']}")
     if stopped_by not in allowed:
         raise SoakError(f"it was stopped by {stopped_by}, and only {', '.join(allowed)} could")
+    with contextlib.chdir(out.parent):
+        _expect_true_result(run, method)
     return found.n_steps, stopped_by
+
+
+def _expect_true_result(run: RunRecord, method: Tables) -> None:
+    """Check the saved model, and what the record says about it, against scikit-learn."""
+    result, rows = run.run["result"], load_problem(parse_config(run.run["config"])).train
+    features, signs, weights = rows.features[:, :-1], rows.targets, rows.weights
+
+    def loss(params: np.ndarray) -> float:
+        margins = signs * (features @ params[:-1] + params[-1])
+        return float(weights @ np.logaddexp(0.0, -margins) + 0.5 * L2 * params[:-1] @ params[:-1])
+
+    best = LogisticRegression(C=1.0 / L2, solver="newton-cholesky", tol=1e-12).fit(features, signs, weights)
+    lowest, found = loss(np.append(best.coef_, best.intercept_)), loss(read_result_params(run.path))
+    if abs(found - result["loss"]) > 1e-9:
+        raise SoakError(f"its model has the loss {found}, and its record says {result['loss']}")
+    tolerance = method.get("tolerance", 1e-7 if method["kind"] in ("lbfgs", "goco_exact") else 0.03)
+    is_converged = result.get("converged") or result["stopped_by"] == "tolerance"
+    if is_converged and found > lowest + 1.1 * tolerance**2 * found + 1e-9 * lowest:
+        raise SoakError(f"it claims to have converged at the loss {found}, not {lowest}")
+    # The loss is convex, so that a mean is no worse than its ranks are on average.
+    left_out = result.get("left_out", [])
+    counted = [loss(params) for rank, params in enumerate(read_params(run.path)) if rank not in left_out]
+    if found > np.mean(counted) + 1e-12:
+        raise SoakError(f"its result has the loss {found}, and the ranks that count have {counted}")
 
 
 def summary(ended: Sequence[Ended], n_failed: int = 0) -> str:

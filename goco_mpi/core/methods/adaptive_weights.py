@@ -21,6 +21,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core import completion_rates, encoding
+from goco_mpi.core.attendance import is_silent
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods.base import Array, Encoding, Gradient, Method, State, WorkerContext, Wrapper
 from goco_mpi.core.mixing import Mixing, Received
@@ -60,6 +61,8 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         Of the weights of a worker that finishes every gradient. Infinite for a given learning rate.
     max_first_growth : float, optional
         The same at the first learning rate, for a `StepLimit`.
+    takes_over : bool
+        Whether the rate of a worker is 0 as soon as it is silent (`goco_mpi.core.attendance`).
 
     Raises
     ------
@@ -75,6 +78,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         n_workers: int,
         max_growth: float = np.inf,
         max_first_growth: float | None = None,
+        takes_over: bool = False,
     ) -> None:
         if type(inner).needs_gradient is not Method.needs_gradient:
             raise InputError(
@@ -87,6 +91,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         self._kind = kind
         self._max_growth = max_growth
         self._max_first_growth = max_first_growth
+        self._takes_over = takes_over
         self._table_size = 2 * n_workers
 
     def _inner_state(self, state: AdaptiveWeightsState) -> State:
@@ -110,6 +115,8 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         context, of_steps = state.context, state.estimate.of_steps
         said, known = state.table.entries
         present = completion_rates.present(self._kind, known, said, state.round)
+        if self._takes_over:
+            present[is_silent(said, state.round)] = 0.0
         held, me, n_alive = context.held, context.worker, context.n_workers
         if state.alive is not None:
             held, present = held[state.alive], present[state.alive]

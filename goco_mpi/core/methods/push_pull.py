@@ -35,7 +35,7 @@ from typing import Annotated
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.attendance import longest_pause
+from goco_mpi.core.attendance import is_silent, longest_pause
 from goco_mpi.core.methods.base import Array, Encoding, Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import GossipOptions
 from goco_mpi.core.mixing import Mixing, Received
@@ -185,7 +185,7 @@ class TakeOver(PushPull):
         context, pause = state.context, longest_pause(state.round)
         for value in (one.value for one in inbox if one.value is not None):
             np.maximum(state.heard, value[-self._n_workers :], out=state.heard)
-        working = state.alive & (state.round - state.heard <= pause + self._n_workers)  # news needs a round per edge
+        working = state.alive & ~is_silent(state.heard, state.round)
         is_recent = np.array([one.value is not None and one.age <= pause for one in inbox], np.bool_)
         linked = working[list(context.neighbors)] & (state.linked | is_recent)
         for place in np.flatnonzero(linked != state.linked):

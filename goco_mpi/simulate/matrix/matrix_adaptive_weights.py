@@ -10,6 +10,7 @@ from collections.abc import Callable
 import numpy as np
 from scipy.special import betaln
 
+from goco_mpi.core.attendance import is_silent
 from goco_mpi.simulate.matrix.base import Array, Finished, Links, StackedMethod
 
 Weigh = Callable[[int, Array, float], Array]
@@ -56,7 +57,7 @@ class StackedAdaptiveWeights(StackedMethod):
         if self.kind == "live":
             q[t - 1 - self.updated[worker] > 200] = 0.0
         elif self.kind == "recent":
-            q *= 0.99**missing
+            q *= 0.99**missing * ~is_silent(self.updated[worker], t - 1)
         else:
             q *= (self.updated[worker] + 2) / (self.updated[worker] + 2 + missing)
         q[worker] = max(q[worker], self.own[worker])
