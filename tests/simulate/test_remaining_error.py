@@ -1,108 +1,94 @@
-"""What simulated runs say about their remaining error, against scikit-learn."""
+"""Gossip estimates its remaining error, ends by a tolerance, and averages its late rounds."""
 
 import json
 
 import numpy as np
 import pytest
-from sklearn.linear_model import LogisticRegression
-from sklearn.metrics import log_loss, r2_score
 
+from goco_mpi.cli.main import main
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core import remaining_error
-from goco_mpi.core.sums import Computation
-from goco_mpi.record.problems import find_problem
-from goco_mpi.record.result import result_of
-from goco_mpi.record.run_directory import write_run
-from goco_mpi.simulate.simulated_rounds import simulate_experiment
+from goco_mpi.core.methods.goco import Descent
+from goco_mpi.core.methods.options import GossipOptions
+from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
+from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
-GOCO = {"kind": "goco", "preconditioned": True, "average": True}
+LATE = {"kind": "bernoulli", "probability": 0.3}
 
 
-def recorded(folder, features, targets, kind, method=GOCO, **tables):
-    """Return the result of a run on four ranks, its table in ``run.json``, and the reason for exit code 1."""
-    np.savez(folder / "rows.npz", features=features, targets=targets)
-    data = {"source": str(folder / "rows.npz"), "test_fraction": 0.0}
-    config = parse_config({"data": data, "model": {"kind": kind, "l2": 0.0}, "method": method, **tables})
-    outcome = simulate_experiment(config, 4)
-    write_run(folder / "run", config, {}, outcome, force=True)
-    record = json.loads((folder / "run" / "run.json").read_text())["result"]
-    return result_of(config, outcome), record, find_problem(config, record, folder)
+def config(source, model, rounds=60, inject=None, partition="by_label", **method):
+    data = {"source": source, "standardize": True, "partition": partition}
+    tables = {"rounds": rounds, "data": data, "model": {"kind": model, "l2": 0.01}, "inject": inject or {}}
+    return parse_config({**tables, "method": {"kind": "goco", **method}, "record": {"optimum": True}})
 
 
-def classes():
-    rng = np.random.default_rng(0)
-    features = rng.normal(size=(400, 4))
-    return features, (features @ [1, 1, -2, 1] + rng.logistic(size=400) > 0).astype(int)
+@pytest.mark.parametrize(
+    ("source", "model", "preconditioned"),
+    [("breast_cancer", "logistic", True), ("diabetes", "poisson", True), ("digits", "softmax", False)],
+)
+def test_the_estimate_is_near_the_error_that_scipy_finds(source, model, preconditioned):
+    outcome = simulate_experiment(config(source, model, 20, LATE, preconditioned=preconditioned), 4)
+    assert outcome.remaining_error == pytest.approx(outcome.history[-1]["loss"] - outcome.loss_optimum, rel=0.2)
+    assert (outcome.stopped_by, outcome.converged) == ("rounds", False)
+    assert ("method.preconditioned = true" in outcome.warning) != preconditioned
 
 
-def test_a_diverged_run_is_not_converged():
-    method = {**GOCO, "tolerance": 0.03, "learning_rate_scale": 3}
-    data = {"source": "breast_cancer", "standardize": True}
-    config = parse_config({"data": data, "model": {"kind": "logistic", "l2": 0.01}, "method": method})
-    result = result_of(config, simulate_experiment(config, 8))
-    assert result.fun > 1e50
-    assert (result.converged, result.success) == (False, False)
-    assert "diverged" in result.message
+@pytest.mark.parametrize("simulate", [simulate_experiment, lambda *arguments: simulate_in_time(*arguments).outcome])
+def test_a_tolerance_ends_an_exact_method_near_the_optimum(simulate):
+    outcome = simulate(
+        config("diabetes", "least_squares", 900, kind="push_pull", preconditioned=True, tolerance=1e-4), 4
+    )
+    assert (outcome.stopped_by, outcome.converged, outcome.warning) == ("tolerance", True, None)
+    assert outcome.history[-1]["round"] <= 200
+    assert outcome.history[-1]["loss"] <= (1 + 1e-8) * outcome.loss_optimum
 
 
-def test_a_regression_far_above_its_constant_has_diverged(tmp_path):
-    features, _ = classes()
-    method = {**GOCO, "learning_rate": 2.5}
-    result, record, problem = recorded(tmp_path, features, 1e6 + features[:, 0], "least_squares", method, rounds=8)
-    assert 10 * features[:, 0].var() < result.fun < record["loss_start"]
-    assert not result.success
-    assert "diverged" in problem
+@pytest.mark.medium
+def test_rest_at_a_biased_point_is_no_convergence():
+    outcome = simulate_experiment(config("diabetes", "least_squares", 5000, tolerance=2e-3), 8)
+    assert outcome.history[-1]["loss"] > (1 + 1e-5) * outcome.loss_optimum
+    assert (outcome.stopped_by, outcome.converged) == ("no_progress", False)
+    assert "goco_exact" in outcome.warning
 
 
-def test_the_optimum_is_right_beside_a_timestamp(tmp_path):
-    features, targets = classes()
-    best = log_loss(targets, LogisticRegression(C=1e12, tol=1e-12).fit(features, targets).predict_proba(features))
-    raw = features * [1e7, 2e4, 0.1, 1] + [1.7e9, 5e4, 0.5, 0]
-    _, record, _ = recorded(tmp_path, raw, targets, "logistic", rounds=2, record={"optimum": True})
-    assert record["loss_optimum"] == pytest.approx(best, rel=1e-7)
-    assert (record["error_relative_to"], record["loss_reference"]) == ("start", pytest.approx(np.log(2)))
+def test_the_average_weighs_the_same_steps_by_their_round():
+    steps = []
+    plain, averaged = (
+        config("diabetes", "least_squares", 80, LATE, "iid", preconditioned=True, average=on) for on in (False, True)
+    )
+    Simulation(plain, 4).run(lambda round_, stacked_params: steps.append(stacked_params) or True)
+    outcome, weights = simulate_experiment(averaged, 4), np.diff(np.arange(81.0) ** 7)
+    np.testing.assert_allclose(outcome.stacked_params, np.average(steps[1:], axis=0, weights=weights), rtol=1e-9)
+    errors = [Simulation(plain, 4).evaluate(step)["loss"] - outcome.loss_optimum for step in steps[-9:]]
+    assert outcome.history[-1]["loss"] - outcome.loss_optimum < 0.5 * np.mean(errors)
 
 
-@pytest.mark.parametrize("optimum", [False, True])
-@pytest.mark.parametrize(("kind", "origin"), [("gamma", 0.0), ("least_squares", 3e7), ("poisson", 0.0)])
-def test_the_error_is_the_same_in_any_unit(tmp_path, kind, origin, optimum):
-    features, _ = classes()
-    targets = np.random.default_rng(1).gamma(2, np.exp(features @ [0.3, 0.2, -0.1, 0.0]) / 2)
-    tables = {"rounds": 2, "record": {"optimum": optimum}, "method": {**GOCO, "learning_rate_scale": 0.3}}
-    first, second = (recorded(tmp_path, features, y, kind, **tables)[1] for y in (targets, origin + 2e5 * targets))
-    key = "suboptimality" if optimum else "estimated_suboptimality"
-    assert second[key] == pytest.approx(first[key], rel=1e-3)
-    assert second["error_relative_to"] == "constant"
+@pytest.mark.parametrize(
+    ("method", "ending", "converged"), [("goco", "not converged after 200", False), ("goco_exact", "converged", True)]
+)
+def test_the_file_of_init_reports_its_error(method, ending, converged, tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert main(["init", "breast_cancer", "--method", method]) == 0
+    (tmp_path / "e.toml").write_text(capsys.readouterr().out)
+    assert main(["simulate", "e.toml", "--ranks", "4", "--out", "run"]) == 0
+    printed, result = capsys.readouterr().out, json.loads((tmp_path / "run/run.json").read_text())["result"]
+    assert printed.startswith(ending)
+    assert "% of the initial error left" in printed
+    assert ("'goco_exact' reaches the optimum" in printed) != converged
+    assert result["converged"] is converged
+    assert (result["estimated_suboptimality"] < 1e-3) is converged
 
 
-def test_the_error_of_least_squares_is_the_missing_part_of_r2(tmp_path):
-    features, targets = classes()
-    method = {**GOCO, "learning_rate_scale": 0.3}
-    result, record, _ = recorded(tmp_path, features, 50.0 + targets, "least_squares", method, rounds=2)
-    rows = np.column_stack([features, np.ones(400)])
-    best = np.linalg.lstsq(rows, 50.0 + targets, rcond=None)[0]
-    found, highest = (r2_score(50.0 + targets, rows @ params) for params in (result.x, best))
-    assert record["estimated_suboptimality"] == pytest.approx(1.0 - found / highest, rel=1e-6)
+class OwnOptions(GossipOptions, frozen=True):
+    tolerance: float = 0.9
+    average: int = 3
 
 
-def fake_solver(monkeypatch, lowest, error):
-    def found(problem, params, *_):
-        yield from ()
-        return remaining_error.Found(params, lowest(problem.objective.loss(params, problem.rows(0))), error)
-
-    monkeypatch.setattr(remaining_error, "solving", lambda *arguments: Computation("fake", found, *arguments))
+class OwnMethod(Descent):
+    options = OwnOptions
 
 
-def test_a_solver_without_progress_proves_nothing(tmp_path, monkeypatch):
-    fake_solver(monkeypatch, lambda loss: loss, np.inf)
-    result, record, _ = recorded(tmp_path, *classes(), "logistic", {**GOCO, "tolerance": 0.03})
-    assert (record["estimated_suboptimality"], record["converged"], result.success) == (None, False, False)
-    assert "remaining error is unknown" in result.message
-
-
-def test_an_optimum_above_the_loss_is_reported(tmp_path, monkeypatch):
-    fake_solver(monkeypatch, lambda loss: 0.675, 0.0)
-    tables = {"method": {"kind": "lbfgs"}, "record": {"optimum": True}}
-    _, record, _ = recorded(tmp_path, *classes(), "logistic", **tables)
-    assert (record["loss_optimum"], record["suboptimality"]) == (None, None)
-    assert "record.optimum is unknown" in record["warning"]
+def test_a_method_keeps_its_own_options_of_these_names():
+    own, plain = (config("diabetes", "least_squares", kind=kind) for kind in (f"{__name__}:OwnMethod", "goco"))
+    outcome = simulate_experiment(own, 1)
+    assert outcome.stopped_by == "rounds"
+    np.testing.assert_allclose(outcome.stacked_params, simulate_experiment(plain, 1).stacked_params, rtol=1e-9)
