@@ -39,6 +39,7 @@ ON_REQUEST = (
     "slowed_job",
     "data_check",
     "gossip",
+    "momentum",
     "exact_goco",
     "exact_goco_calm",
     "error_estimates",

@@ -3,6 +3,7 @@
     python examples/demo.py --mpiexec mpiexec -n 8
 
 The allreduce is the default method without copies: the same L-BFGS and preconditioner, in sums that wait for all ranks.
+GOCO runs with momentum and a preconditioner, which are our additions to the paper's method.
 Gradients sleep for most of their time, so that ranks on few cores behave like nodes. All times include the
 preconditioner. A pass for a Hessian lasts longer by its cost, and a gradient of GOCO by its number of copies.
 """
@@ -35,7 +36,7 @@ PADDING = 8.0
 TIMED_ROUNDS = 20
 LINES = {
     "allreduce, which waits for the slow node": "#0072b2",
-    "GOCO": "#d55e00",
+    "GOCO with our momentum": "#d55e00",
     "exact GOCO": "#cc79a7",
     "default method": "#009e73",
 }
@@ -84,7 +85,7 @@ def draw(runs: list[Path], path: Path) -> None:
         axes.semilogy(seconds, error, color=color, linewidth=2.0, label=label)
     axes.set(xlabel="seconds", ylabel="remaining error", title="Training while one of the nodes is ten times slower")
     axes.set_xlim(left=0.0)
-    figure.legend(frameon=False, loc="outside lower center", ncols=len(LINES))
+    figure.legend(frameon=False, loc="outside lower center", ncols=2)
     axes.grid(alpha=0.3)
     axes.spines[["top", "right"]].set_visible(False)
     figure.savefig(path, dpi=120)
@@ -113,6 +114,7 @@ def main() -> int:
         return out
 
     print(f"{options.n} ranks; rank 3 is ten times slower, the others are held up now and then", flush=True)
+    print("GOCO runs with momentum and a preconditioner, our additions to the paper's method", flush=True)
     chosen = variants(options.experiment, options.n)
     with Progress(TextColumn("{task.description:>13}"), BarColumn(), TextColumn("{task.fields[state]}")) as bars:
         runs = [launch(name, overrides, bars) for name, overrides in chosen.items()]

@@ -33,12 +33,14 @@ REASONS = {
     "skip_unlabelled": "some rows have no target",
     "test_fraction": "kept for the score that is printed at the end",
     "preconditioned": "far fewer rounds than the plain form",
+    "momentum": "fewer rounds for most classifiers; our addition to the paper's method",
     "average": "of the late rounds; less noisy than the last one",
     "tolerance": "far below the statistical error of so many rows; the default of 1e-7 takes more rounds",
 }
 GOSSIP_REASONS = REASONS | {"tolerance": "end at a remaining error of about 0.1 %"}
 EXACT = ("lbfgs", "goco_exact")
 CHOSEN = ("source", "target", "ignore", "skip_unlabelled", "test_fraction")
+MOMENTUM = 0.7
 MIN_ROWS_FOR_TOLERANCE = 100_000
 SHOWN_LABELS = 5
 SHOWN_COLUMNS = 30
@@ -48,6 +50,7 @@ def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     launcher.limit_threads(launcher.inspect())
     from goco_mpi.config.reading import data_keys, flat, parse_config
+    from goco_mpi.core.objectives import is_regression
     from goco_mpi.data.first_look import look_at
     from goco_mpi.data.readers import keys_of_source
 
@@ -58,6 +61,8 @@ def run(options: argparse.Namespace) -> int:
     found = look_at(keys_of_source(options.data, options.target, **given), options.model)
     if method.get("kind", "lbfgs") in EXACT:
         method |= _tolerance(found.n_samples / (1.0 - found.left_out))
+    if method.get("kind") == "goco" and not is_regression(found.model):
+        method["momentum"] = MOMENTUM
     parse_config({"model": {"kind": found.model}, "method": method})
     if method.get("kind") == "goco_exact":
         from goco_mpi.core.share_models.held_shares import check_size

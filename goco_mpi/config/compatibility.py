@@ -10,6 +10,7 @@ import numpy as np
 from goco_mpi.config.schema import PathConfig, PlacementConfig, RunConfig, TopologyConfig, replace
 from goco_mpi.core import codes
 from goco_mpi.core.methods import method_class
+from goco_mpi.core.methods.goco import Goco, momentum_of
 from goco_mpi.core.standby.piece_holders import default_n_pieces
 from goco_mpi.errors import InputError, check_range
 
@@ -216,10 +217,15 @@ def _check_method(config: RunConfig) -> None:
             f"checkpoint.every_s does not go with {kind}, whose ranks must be saved in the same round. Got "
             f"{config.checkpoint.every_s:g}. Use checkpoint.every, in rounds."
         )
-    along_gradient = method.steps_along_gradient and not (has_own_steps(config) or config.method.preconditioned)
+    momentum = momentum_of(config.method)
+    if momentum and method is not Goco:
+        raise InputError(f"method.momentum has no effect with {kind}. Got {momentum:g}. Leave it out, or use 'goco'.")
+    has_other_steps = has_own_steps(config) or config.method.preconditioned or momentum
+    along_gradient = method.steps_along_gradient and not has_other_steps
     if config.stop.gradient_norm is not None and not along_gradient:
         solver = f" and method.solver = '{config.method.solver}'" if config.method.solver else ""
         solver += " and method.preconditioned = true" if config.method.preconditioned else ""
+        solver += f" and method.momentum = {momentum:g}" if momentum else ""
         raise InputError(
             f"stop.gradient_norm does not go with {kind}{solver}: it is estimated from steps along the gradient, and "
             f"these are not. Got {config.stop.gradient_norm:g}. Use stop.target_loss."

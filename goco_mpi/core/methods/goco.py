@@ -17,6 +17,10 @@ the sum over the neighbours         ``mixing.py``
 `goco_mpi.protocol.rounds` has the deadlines. ``late_gradients`` decides what happens to a gradient that is late. A
 worker with a late gradient still gossips.
 
+``momentum`` is our addition (`GocoWithMomentum`). A step with a gradient then adds min(beta, t / (t + 3)) m_i to v_i,
+unless the worker has skipped rounds. m_i is the change of x_i in the round before, times 1 minus the w_ij of the older
+messages that were mixed in that round. Without this factor, late messages make the parameters oscillate and grow.
+
 Three options wrap the method, so that the experiment of ``goco init --method goco`` runs
 ``Preconditioned(Averaged(RecentParams(AdaptiveWeights(Goco))))``. With ``rates`` the a_ik follow observed completion
 rates (``adaptive_weights.py``). With ``preconditioned`` the step is along P^-1 g_i (``preconditioned.py``). With
@@ -29,13 +33,26 @@ Li & Skoglund, "Gradient coding in decentralized learning for evading stragglers
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Any
 
+import msgspec
 import numpy as np
 
+from goco_mpi.core import mixing_matrix
 from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
-from goco_mpi.core.methods.options import GossipOptions, Rates, Weights
+from goco_mpi.core.methods.options import GossipOptions, MethodOptions, Rates, Weights
 from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.table import Number
+from goco_mpi.core.topology import Topology
+
+if TYPE_CHECKING:
+    import scipy.sparse as sp
+
+MAX_OSCILLATION = 0.9
+"""Limit of (1 + 2 beta) s in `stable_momentum`, with a margin below 1."""
 
 
 class Descent(Method[State]):
@@ -68,9 +85,78 @@ class GocoOptions(GossipOptions, frozen=True):
     """Source of the completion rates: the table [inject] (``stated``), or observation over all rounds (``counted``) or
     recent ones (``recent``), or only of whether a rank still sends messages (``live``). Default:
     ``stated`` if [inject] makes ranks late, else ``live`` with late_gradients = "reuse" and ``recent`` without."""
+    momentum: Annotated[Number, msgspec.Meta(ge=0.0, lt=1.0)] = 0.0
+    """Part of a rank's last move that its next step repeats. Most classifiers need fewer rounds with 0.7. It is our
+    addition to the paper's method."""
+
+
+def momentum_of(options: MethodOptions) -> float:
+    """Return the momentum of `GocoOptions`; 0 if the method has no such option, or one with its own meaning."""
+    owner = next((kind for kind in type(options).__mro__ if "momentum" in inspect.get_annotations(kind)), None)
+    return options.momentum if isinstance(options, GocoOptions) and owner is GocoOptions else 0.0
 
 
 class Goco(Descent):
     """A step along the coded gradient, if it is in time, and then the average with the neighbours."""
 
     options = GocoOptions
+
+    @classmethod
+    def from_options(cls, options: Any, topology: Topology, seed: int) -> Method[Any]:
+        """Return the method, or `GocoWithMomentum` if the options ask for it."""
+        if not (beta := momentum_of(options)):
+            return cls()
+        return GocoWithMomentum(stable_momentum(beta, mixing_matrix.build(options.mixing_matrix, topology)))
+
+
+def stable_momentum(beta: float, matrix: sp.csr_array) -> float:
+    """Return the momentum, lowered as far as a mixing matrix needs it.
+
+    With an eigenvalue -s of the matrix, the workers oscillate against each other unless (1 + 2 beta) s < 1.
+
+    Examples
+    --------
+    >>> from goco_mpi.core.topology import ring, torus
+    >>> [round(stable_momentum(0.7, mixing_matrix.metropolis(graph)), 2) for graph in (ring(16), torus(16))]
+    [0.7, 0.25]
+    """
+    s = mixing_matrix.laplacian_norm(matrix) - 1.0
+    return beta if (1.0 + 2.0 * beta) * s <= MAX_OSCILLATION else max((MAX_OSCILLATION / s - 1.0) / 2.0, 0.0)
+
+
+@dataclass
+class MoveState(State):
+    """The vector m of the module, the round of the last message, and the round of m."""
+
+    move: Array
+    sent_round: int = -1
+    moved_round: int = -1
+
+
+class GocoWithMomentum(Method[MoveState]):
+    """GOCO whose steps repeat a part of the last move; see the module."""
+
+    def __init__(self, beta: float) -> None:
+        self.beta = beta
+
+    def start(self, params: Array, context: WorkerContext) -> MoveState:
+        """Return a state without a move."""
+        return MoveState(params.copy(), np.zeros_like(params))
+
+    def send(self, state: MoveState, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
+        """Send v_i. The move stays, as a checkpoint may be written now and the resumed run then repeats this step."""
+        Descent().send(state, gradient, step_size, round_, out)
+        state.sent_round = round_
+        if gradient is not None and round_ == state.moved_round + 1:
+            out += min(self.beta, round_ / (round_ + 3)) * state.move
+
+    def receive(
+        self, state: MoveState, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float
+    ) -> None:
+        """Average with the neighbours, and keep the move of this round."""
+        np.copyto(state.move, state.params)
+        used = mixing.mix(own, inbox, state.params)
+        older = sum(w for w, one, is_used in zip(mixing.weights, inbox, used, strict=True) if is_used and one.age > 0)
+        np.subtract(state.params, state.move, out=state.move)
+        state.move *= 1.0 - older
+        state.moved_round = state.sent_round

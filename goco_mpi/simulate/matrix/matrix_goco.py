@@ -2,11 +2,22 @@
 
 from __future__ import annotations
 
-from goco_mpi.simulate.matrix.base import Array, Finished, StackedMethod
+from typing import Any
+
+import numpy as np
+
+from goco_mpi.core.methods.goco import momentum_of, stable_momentum
+from goco_mpi.simulate.matrix.base import Array, Finished, Links, StackedMethod
 
 
 class StackedGoco(StackedMethod):
     """Gradient step, then mixing: X <- W (X - eta G)."""
+
+    @classmethod
+    def from_options(cls, x: Array, links: Links, options: Any) -> StackedMethod:
+        """Return the method, or `StackedGocoWithMomentum` if the options ask for it."""
+        beta = momentum_of(options)
+        return StackedGocoWithMomentum(x, links, stable_momentum(beta, links.matrix)) if beta else cls(x, links)
 
     def advance(self, g: Array, finished: Finished, eta: float, t: int) -> None:
         """Compute one round."""
@@ -14,3 +25,20 @@ class StackedGoco(StackedMethod):
         if not self.links.perfect:
             self.links.deliver(v, t)
         self.x = self.links.mix(v, t)
+
+
+class StackedGocoWithMomentum(StackedGoco):
+    """X+ = W (X + beta_t M - eta G) ; M <- (1 - weight of the older messages) (X+ - X)."""
+
+    def __init__(self, x: Array, links: Links, beta: float) -> None:
+        super().__init__(x, links)
+        self.beta = beta
+        self.m = np.zeros_like(x)
+
+    def advance(self, g: Array, finished: Finished, eta: float, t: int) -> None:
+        """Compute one round. A worker without a gradient does not apply its momentum either."""
+        before, links = self.x, self.links
+        self.x = before + min(self.beta, t / (t + 3)) * (finished | g.any(axis=1))[:, None] * self.m
+        super().advance(g, finished, eta, t)
+        is_older = (links.last_round < t) & (t - links.last_round <= links.max_age)
+        self.m = (1.0 - links.collect((links.weight * is_older)[:, None])) * (self.x - before)

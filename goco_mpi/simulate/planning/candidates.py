@@ -21,6 +21,7 @@ from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core import survival_odds
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.methods import method_class
+from goco_mpi.core.methods.goco import momentum_of
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError, check_range
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
@@ -211,6 +212,8 @@ class Planner:
         given = {name: value for name, value in kept.items() if value is not None}
         if method.preconditioned:  # its learning rates mean nothing to an allreduce
             given = {**given, "preconditioned": True} if choice.gossips else {}
+        if choice.kind == "goco" and (momentum := momentum_of(method)):
+            given["momentum"] = momentum
         return {**given, "learning_rate_scale": method.learning_rate_scale * scale}
 
     def _with(self, settings: dict[str, Any]) -> RunConfig:
