@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
+import io
 import json
 import math
 import sys
@@ -10,6 +12,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from goco_mpi.data.tasks import notify
+from goco_mpi.errors import GocoError
 from goco_mpi.mpi import launcher
 
 if TYPE_CHECKING:
@@ -33,7 +36,7 @@ REASONS = {
     "skip_unlabelled": "some rows have no target",
     "test_fraction": "kept for the score that is printed at the end",
     "preconditioned": "far fewer rounds than the plain form",
-    "momentum": "fewer rounds for most classifiers; our addition to the paper's method",
+    "momentum": "as a short trial without it did not converge; our addition to the paper's method",
     "average": "of the late rounds; less noisy than the last one",
     "tolerance": "far below the statistical error of so many rows; the default of 1e-7 takes more rounds",
 }
@@ -41,6 +44,10 @@ GOSSIP_REASONS = REASONS | {"tolerance": "end at a remaining error of about 0.1 
 EXACT = ("lbfgs", "goco_exact")
 CHOSEN = ("source", "target", "ignore", "skip_unlabelled", "test_fraction")
 MOMENTUM = 0.7
+TRY_MOMENTUM = f"# momentum = {MOMENTUM}  # try it if the run takes many rounds; our addition to the paper's method"
+TRIAL_ROUNDS, TRIAL_RANKS = 20, 8
+MAX_TRIAL_SIZE = 10**7
+"""Largest product of rows, features and classes for a trial, which then takes a few seconds."""
 MIN_ROWS_FOR_TOLERANCE = 100_000
 SHOWN_LABELS = 5
 SHOWN_COLUMNS = 30
@@ -50,7 +57,6 @@ def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     launcher.limit_threads(launcher.inspect())
     from goco_mpi.config.reading import data_keys, flat, parse_config
-    from goco_mpi.core.objectives import is_regression
     from goco_mpi.data.first_look import look_at
     from goco_mpi.data.readers import keys_of_source
 
@@ -61,7 +67,7 @@ def run(options: argparse.Namespace) -> int:
     found = look_at(keys_of_source(options.data, options.target, **given), options.model)
     if method.get("kind", "lbfgs") in EXACT:
         method |= _tolerance(found.n_samples / (1.0 - found.left_out))
-    if method.get("kind") == "goco" and not is_regression(found.model):
+    if method.get("kind") == "goco" and _needs_momentum(found, method):
         method["momentum"] = MOMENTUM
     parse_config({"model": {"kind": found.model}, "method": method})
     if method.get("kind") == "goco_exact":
@@ -88,6 +94,24 @@ def _method_keys(kind: str) -> dict[str, Any]:
         return {"kind": kind}
     averaged = {} if method.reaches_optimum else {"average": True}
     return {"kind": kind, "preconditioned": True, **averaged, "tolerance": DEFAULT_TOLERANCE}
+
+
+def _needs_momentum(found: FirstLook, method: dict[str, Any]) -> bool:
+    """Return whether a classifier does not converge in a short simulation. Momentum slows down those that do."""
+    from goco_mpi.config.reading import parse_config
+    from goco_mpi.config.schema import replace
+    from goco_mpi.core.objectives import is_regression
+    from goco_mpi.simulate.simulated_rounds import simulate_experiment
+
+    size = found.n_samples * found.n_features * max(len(found.labels), 2)
+    if is_regression(found.model) or found.left_out or size > MAX_TRIAL_SIZE:
+        return False
+    trial = parse_config({"rounds": TRIAL_ROUNDS, "model": {"kind": found.model}, "method": method})
+    try:
+        with contextlib.redirect_stderr(io.StringIO()):  # the run itself prints the notices about its data
+            return simulate_experiment(replace(trial, data=found.config), TRIAL_RANKS).converged is False
+    except GocoError:  # such as too few rows for these ranks
+        return False
 
 
 def _tolerance(n_rows: float) -> dict[str, float]:
@@ -140,6 +164,8 @@ def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> I
     yield f'kind = "{found.model}"' + (f"  # {MODELS[found.model]}" if found.model in MODELS else "")
     yield PENALTY_OF_NUMBERS if is_regression(found.model) else PENALTY_OF_CLASSES
     yield from ("", "[method]", *_keys(method)) if method else ()
+    if method.get("kind") == "goco" and "momentum" not in method and not is_regression(found.model):
+        yield TRY_MOMENTUM
     yield from ("", "[checkpoint]", "every = 10  # rounds; after a failure continue with goco run --resume")
 
 

@@ -86,8 +86,8 @@ class GocoOptions(GossipOptions, frozen=True):
     recent ones (``recent``), or only of whether a rank still sends messages (``live``). Default:
     ``stated`` if [inject] makes ranks late, else ``live`` with late_gradients = "reuse" and ``recent`` without."""
     momentum: Annotated[Number, msgspec.Meta(ge=0.0, lt=1.0)] = 0.0
-    """Part of a rank's last move that its next step repeats. Most classifiers need fewer rounds with 0.7. It is our
-    addition to the paper's method."""
+    """Part of a rank's last move that its next step repeats. 0.7 speeds up classifiers that need many rounds, and
+    slows down the others. It is our addition to the paper's method."""
 
 
 def momentum_of(options: MethodOptions) -> float:
