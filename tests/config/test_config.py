@@ -159,6 +159,7 @@ def test_errors_have_key_rule_and_value(key, value, rule, shown):
 
 
 METHOD_VALUES = [
+    ("goco", "momentum", 1.0, "must be at least 0 and below 1"),
     ("qg_momentum", "momentum", 1.0, "must be above 0 and below 1"),
     ("qg_momentum", "momentum", NAN, "must be above 0 and below 1"),
     ("choco", "compression", "zip", "must be one of quantize, top_k, random_k"),
@@ -399,7 +400,8 @@ def test_methods_that_wait_have_no_deadlines():
 def test_an_option_of_other_methods_is_refused_with_their_names():
     message = refusal({"method": {"kind": "dgd", "momentum": 0.5}})
     assert message == (
-        "method.momentum is no option of this method. These have it: qg_momentum. Leave it out, or change method.kind."
+        "method.momentum is no option of this method. These have it: goco, qg_momentum. Leave it out, or change "
+        "method.kind."
     )
     assert refusal({"method": {"kind": "allreduce", "late_gradients": "drop"}}).startswith(
         "method.late_gradients is no"

@@ -75,6 +75,7 @@ METHODS: dict[str, dict[str, Any]] = {
         "inject": {"message_loss": 0.0},
     },
     "momentum": {"method": {"kind": "qg_momentum", "momentum": 0.8, "learning_rate": 0.05, "decay_rounds": 20.0}},
+    "goco with momentum": {"method": {"momentum": 0.7, "rates": "recent", "average": True, "max_age": 2}},
     "top_k": {"method": {"kind": "choco", "compression": "top_k", "compression_ratio": 0.3, "max_age": 2}},
     "quantize": {"method": {"kind": "choco", "compression": "quantize", "late_gradients": "reuse"}},
     "rates": {"method": {"rates": "recent", "late_gradients": "partial"}},

@@ -34,8 +34,10 @@ def test_a_run_ends_as_its_simulation(session):
 
 
 @pytest.mark.mpi(min_size=2)
-def test_a_resumed_run_continues_and_replays(session, tmp_path):
+@pytest.mark.parametrize("momentum", [0.0, 0.7])
+def test_a_resumed_run_continues_and_replays(session, tmp_path, momentum):
     out, tables = session.comm.bcast(tmp_path) / "run", {**SCRIPTED, "checkpoint": {"every": 4}}
+    tables["method"] = {**SCRIPTED["method"], "momentum": momentum}
     train({**tables, "rounds": 6}, comm=session.comm, out=out)
     train(tables, comm=session.comm, out=out, resume=True)
     if session.root:

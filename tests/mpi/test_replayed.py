@@ -299,7 +299,13 @@ def test_compressed_messages(session: Session, method: dict[str, Any], late: str
 @pytest.mark.parametrize("late", ["drop", "partial", "reuse"])
 @pytest.mark.parametrize(
     "method",
-    [{}, {"kind": "choco", "compression": "quantize"}, {"kind": "allreduce"}, {"kind": "qg_momentum", "momentum": 0.8}],
+    [
+        {},
+        {"momentum": 0.7},
+        {"kind": "choco", "compression": "quantize"},
+        {"kind": "allreduce"},
+        {"kind": "qg_momentum", "momentum": 0.8},
+    ],
     ids=str,
 )
 def test_minibatches(session: Session, method: dict[str, Any], late: str) -> None:

@@ -37,6 +37,8 @@ GOSSIP = [
     {**method, "late_gradients": late}
     for method, policies in (
         *(({"late_messages": rule}, ("partial", *WHOLE)) for rule in ("use_older", "skip", "pairwise")),
+        *(({"momentum": 0.7, "late_messages": rule}, ("partial", *WHOLE)) for rule in ("use_older", "skip")),
+        ({"momentum": 0.7, "rates": "recent"}, ("drop",)),
         ({"kind": "push_sum"}, ("partial", *WHOLE)),
         ({"kind": "dgd"}, ("drop", "reuse")),
         *(({"kind": "push_pull", "late_messages": rule}, WHOLE) for rule in ("use_older", "skip", "pairwise")),

@@ -1,0 +1,150 @@
+"""The option momentum of goco, against its equations, and where plain momentum would diverge."""
+
+import copy
+import tomllib
+
+import numpy as np
+import pytest
+from experiment_tables import changed
+
+from goco_mpi.cli import init
+from goco_mpi.cli.main import main
+from goco_mpi.config.layout import lay_out
+from goco_mpi.config.reading import parse_config
+from goco_mpi.config.schema import to_dict
+from goco_mpi.core.methods import Gradient, State
+from goco_mpi.core.methods.goco import Goco, GocoOptions
+from goco_mpi.core.mixing import Mixing
+from goco_mpi.errors import InputError
+from goco_mpi.record.checkpoint_files import check_same_experiment
+from goco_mpi.simulate.planning.candidates import Planner
+from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
+from goco_mpi.simulate.simulated_seconds import simulate_in_time
+
+LOGISTIC = {
+    "rounds": 12,
+    "data": {"source": "breast_cancer", "standardize": True},
+    "model": {"kind": "logistic", "l2": 1e-2},
+    "method": {"kind": "goco", "momentum": 0.7, "learning_rate": 0.1},
+    "topology": {"kind": "ring"},
+    "record": {"every": 1},
+}
+
+
+def experiment(**tables):
+    return parse_config(changed(LOGISTIC, **tables))
+
+
+@pytest.mark.parametrize("form", ["matrix", "lockstep", "timed"])
+@pytest.mark.parametrize(("graph", "n_ranks", "beta"), [("ring", 4, 0.7), ("torus", 16, 0.25)])
+def test_rounds_follow_the_equations(form, graph, n_ranks, beta):
+    """The torus has the eigenvalue -0.6, which lowers the momentum."""
+    waiting = {"gradient_deadline_s": "inf", "message_deadline_s": "inf"}
+    config = experiment(topology={"kind": graph}, method=waiting, inject={"kind": "bernoulli", "probability": 0.3})
+    simulation = Simulation(config, n_ranks)
+    x = before = np.zeros((n_ranks, 31))
+    for t in range(config.rounds):
+        g = np.array([local.gradient(row) for local, row in zip(simulation.local_objectives, x, strict=True)])
+        step = -0.1 * g + min(beta, t / (t + 3)) * (x - before)
+        x, before = simulation.layout.mixing_matrix @ (x + simulation.layout.stragglers.finishing(t)[:, None] * step), x
+    if form == "timed":
+        found = simulate_in_time(config, n_ranks, judged=False).outcome.stacked_params
+    else:
+        found = (simulation.run if form == "matrix" else simulation.run_method)(lambda *_: True)
+    np.testing.assert_allclose(found, x, rtol=0, atol=1e-10)
+
+
+@pytest.mark.parametrize(
+    ("rounds", "expected"),
+    [((20, 21), -1.7), ((20, 22), -1.0), ((20, 20), -1.0)],
+    ids=["next round", "skipped round", "after an exchange within the gradient"],
+)
+def test_only_the_next_round_repeats_a_move(rounds, expected):
+    method, out, gradient = lay_out(experiment(method={"rates": "stated"}), 1).method, np.empty(1), np.ones(1)
+    state = method.start(np.full(1, 5.0), None)
+    method.send(state, Gradient(gradient, state.params), 1.0, rounds[0], out)
+    method.receive(state, out, [], Mixing(np.empty(0), 0), 1.0)
+    for _ in range(2):  # a checkpoint after sending repeats the step
+        state = copy.deepcopy(state)
+        method.send(state, Gradient(gradient, state.params), 1.0, rounds[1], out)
+        assert out[0] - 4.0 == pytest.approx(expected)
+
+
+@pytest.mark.medium
+def test_messages_that_are_always_late_do_not_oscillate():
+    """Nothing damps the parameters where the steps are short, so that the full momentum would grow."""
+    method = {"message_deadline_s": 0.0, "learning_rate": 0.01}
+    tables = {"topology": {"kind": "complete"}, "simulate": {"gradient_s": 0.02, "latency_s": 0.005}}
+    history = simulate_in_time(experiment(rounds=60, method=method, **tables), 8, judged=False).outcome.history
+    assert history[-1]["loss"] < history[30]["loss"] < history[0]["loss"]
+    assert history[-1]["consensus_distance"] < 1e-3
+
+
+@pytest.mark.medium
+def test_almost_separable_classes_need_a_third_of_the_rounds():
+    lowest = simulate_experiment(parse_config({key: LOGISTIC[key] for key in ("data", "model")}), 1).history[-1]["loss"]
+
+    def error(rounds, momentum):
+        method = {"kind": "goco", "preconditioned": True, "average": True, "momentum": momentum}
+        history = simulate_experiment(parse_config({**LOGISTIC, "rounds": rounds, "method": method}), 4).history
+        return (history[-1]["loss"] - lowest) / (history[0]["loss"] - lowest)
+
+    assert error(16, 0.7) < 1e-3 < error(48, 0.0)
+
+
+def test_an_experiment_without_the_key_resumes_as_before():
+    config = experiment(method={"momentum": 0.0, "rates": "stated"})
+    assert type(lay_out(config, 2).method.start(np.zeros(1), None)) is State
+    stored = to_dict(config)
+    del stored["method"]["momentum"]
+    check_same_experiment("It", {"config": stored}, 2, config, 2)
+    with pytest.raises(InputError, match=r"method\.momentum was 0\.0\. Got 0\.7"):
+        check_same_experiment("It", {"config": stored}, 2, experiment(method={"rates": "stated"}), 2)
+
+
+def test_momentum_does_not_go_with_a_gradient_norm():
+    with pytest.raises(InputError, match=r"^stop\.gradient_norm does not go with .* and method\.momentum = 0\.7: "):
+        experiment(stop={"gradient_norm": 0.1})
+
+
+class Derived(Goco):
+    pass
+
+
+class OwnOptions(GocoOptions, frozen=True):
+    momentum: float = 2.0
+
+
+class WithOwnMomentum(Goco):
+    options = OwnOptions
+
+
+def test_derived_methods_keep_their_steps_and_options():
+    for method in (Derived, WithOwnMomentum):
+        config = parse_config({"method": {"kind": f"{__name__}:{method.__name__}", "rates": "stated"}})
+        assert type(lay_out(config, 2).method) is method
+    with pytest.raises(InputError, match=r"^method\.momentum has no effect with method\.kind"):
+        experiment(method={"kind": f"{__name__}:Derived"})
+
+
+@pytest.mark.medium
+def test_a_plan_keeps_the_momentum_for_goco():
+    candidates = Planner(experiment(rounds=2), 2).plan().candidates
+    kept = {(one.choice.kind, one.options["momentum"]) for one in candidates if "momentum" in one.options}
+    assert kept == {("goco", 0.7)}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("n_rows", "noise", "max_size", "momentum"),
+    [(2000, 0.0, 10**7, 0.7), (2000, 3.0, 10**7, None), (2000, 0.0, 1000, None), (12, 0.0, 10**7, None)],
+    ids=["separable", "overlapping", "too large for a trial", "too small for a trial"],
+)
+def test_init_writes_momentum_only_after_a_slow_trial(n_rows, noise, max_size, momentum, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(init, "MAX_TRIAL_SIZE", max_size)
+    x = np.random.default_rng(0).standard_normal((n_rows, 4))
+    np.savez(tmp_path / "rows.npz", features=x[:, :3], targets=1.0 * (x[:, 0] > noise * x[:, 3]))
+    assert main(["init", str(tmp_path / "rows.npz"), "--method", "goco"]) == 0
+    printed = capsys.readouterr().out
+    assert tomllib.loads(printed)["method"].get("momentum") == momentum
+    assert ("\n# momentum = 0.7" in printed) == (momentum is None)
