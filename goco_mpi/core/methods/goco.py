@@ -116,8 +116,8 @@ def stable_momentum(beta: float, matrix: sp.csr_array) -> float:
 
     Examples
     --------
-    >>> from goco_mpi.core.topology import ring, torus
-    >>> [round(stable_momentum(0.7, mixing_matrix.metropolis(graph)), 2) for graph in (ring(16), torus(16))]
+    >>> from goco_mpi.core.topology import build
+    >>> [round(stable_momentum(0.7, mixing_matrix.metropolis(build(kind, 16))), 2) for kind in ("ring", "torus")]
     [0.7, 0.25]
     """
     s = mixing_matrix.laplacian_norm(matrix) - 1.0
