@@ -14,7 +14,7 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
 from goco_mpi.core.methods import Gradient, State
 from goco_mpi.core.methods.goco import Goco, GocoOptions
-from goco_mpi.core.mixing import Mixing
+from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.errors import InputError
 from goco_mpi.record.checkpoint_files import check_same_experiment
 from goco_mpi.simulate.planning.candidates import Planner
@@ -70,14 +70,15 @@ def test_only_the_next_round_repeats_a_move(rounds, expected):
         assert out[0] - 4.0 == pytest.approx(expected)
 
 
-@pytest.mark.medium
 def test_messages_that_are_always_late_do_not_oscillate():
-    """Nothing damps the parameters where the steps are short, so that the full momentum would grow."""
-    method = {"message_deadline_s": 0.0, "learning_rate": 0.01}
-    tables = {"topology": {"kind": "complete"}, "simulate": {"gradient_s": 0.02, "latency_s": 0.005}}
-    history = simulate_in_time(experiment(rounds=60, method=method, **tables), 8, judged=False).outcome.history
-    assert history[-1]["loss"] < history[30]["loss"] < history[0]["loss"]
-    assert history[-1]["consensus_distance"] < 1e-3
+    """All 8 ranks of a complete graph are alike, and the loss is flat. The full momentum would diverge."""
+    method, mixing = lay_out(experiment(method={"rates": "stated"}), 1).method, Mixing(np.full(7, 1 / 8), 30)
+    state, sent = method.start(np.ones(1), None), [np.zeros(1)]
+    for t in range(100):
+        sent.append(np.empty(1))
+        method.send(state, Gradient(np.zeros(1), state.params), 1.0, t, sent[-1])
+        method.receive(state, sent[-1], [Received(sent[-2], 1)] * 7, mixing, 1.0)
+    assert abs(sent[-1] - sent[-2]) < 1e-2
 
 
 @pytest.mark.medium
