@@ -4,11 +4,14 @@ import json
 
 import numpy as np
 import pytest
+import scipy_optimum
 
 from goco_mpi.cli.main import main
 from goco_mpi.config.reading import parse_config
+from goco_mpi.config.schema import RecordConfig, replace
 from goco_mpi.core.methods.goco import Descent
 from goco_mpi.core.methods.options import GossipOptions
+from goco_mpi.data.problem import load_problem
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
@@ -26,8 +29,10 @@ def config(source, model, rounds=60, inject=None, partition="by_label", **method
     [("breast_cancer", "logistic", True), ("diabetes", "poisson", True), ("digits", "softmax", False)],
 )
 def test_the_estimate_is_near_the_error_that_scipy_finds(source, model, preconditioned):
-    outcome = simulate_experiment(config(source, model, 20, LATE, preconditioned=preconditioned), 4)
-    assert outcome.remaining_error == pytest.approx(outcome.history[-1]["loss"] - outcome.loss_optimum, rel=0.2)
+    tables = config(source, model, 20, LATE, preconditioned=preconditioned)
+    problem, outcome = load_problem(tables), simulate_experiment(replace(tables, record=RecordConfig()), 4)
+    lowest = scipy_optimum.minimize(problem.objective, problem.pooled_rows())[1]
+    assert outcome.remaining_error == pytest.approx(outcome.history[-1]["loss"] - lowest, rel=0.2)
     assert (outcome.stopped_by, outcome.converged) == ("rounds", False)
     assert ("method.preconditioned = true" in outcome.warning) != preconditioned
 
@@ -68,7 +73,7 @@ def test_the_average_weighs_the_same_steps_by_their_round():
 def test_the_file_of_init_reports_its_error(method, ending, converged, tmp_path, capsys, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert main(["init", "breast_cancer", "--method", method]) == 0
-    (tmp_path / "e.toml").write_text(capsys.readouterr().out)
+    (tmp_path / "e.toml").write_text(capsys.readouterr().out.replace("\nmomentum", "\n# momentum"))
     assert main(["simulate", "e.toml", "--ranks", "4", "--out", "run"]) == 0
     printed, result = capsys.readouterr().out, json.loads((tmp_path / "run/run.json").read_text())["result"]
     assert printed.startswith(ending)

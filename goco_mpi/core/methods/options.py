@@ -79,10 +79,10 @@ class NeighborOptions(DescentOptions, frozen=True, kw_only=True):
     """The result is an average of the parameters of the late rounds, which is less noisy than the last ones."""
 
 
-def common_option(options: MethodOptions, name: str) -> Any:
-    """Return an option of `NeighborOptions`; None if the method has none of that name, or one with its own meaning."""
+def common_option(options: MethodOptions, name: str, of_class: type[MethodOptions] = NeighborOptions) -> Any:
+    """Return an option of a class; None if the method has none of that name, or one with its own meaning."""
     owner = next((kind for kind in type(options).__mro__ if name in inspect.get_annotations(kind)), None)
-    return getattr(options, name) if owner is NeighborOptions else None
+    return getattr(options, name) if owner is of_class else None
 
 
 class DeadlineOptions(NeighborOptions, frozen=True):

@@ -209,7 +209,8 @@ def _stop_name(stopped_by: str) -> str:
 
 def _quicker_rounds(facts: RunFacts) -> Sequence[str]:
     if facts.exchange == "gossip":
-        momentum = ('momentum: `method.kind = "qg_momentum"`',) if facts.method in ("goco", "dgd") else ()
+        key = {"goco": "method.momentum = 0.7", "dgd": 'method.kind = "qg_momentum"'}.get(str(facts.method))
+        momentum = (f"momentum: `{key}`",) if key else ()
         return ("a larger learning rate: `method.learning_rate_scale`", *momentum)
     if facts.exchange == "allreduce" and facts.solver != "lbfgs":
         return ('a solver that needs fewer rounds: `method.solver = "lbfgs"`',)
