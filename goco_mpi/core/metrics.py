@@ -59,7 +59,7 @@ def sampled_dissimilarity(dissimilarity: float, n_shards: int, n_sampled: int) -
 
 
 def suboptimality(loss: float, loss_start: float, loss_optimum: float) -> float | None:
-    """Return the remaining error (F - F*) / (F(0) - F*): 1 at the start, 0 at the optimum.
+    """Return the remaining error (F - F*) / (F_0 - F*): 1 at ``loss_start``, 0 at the optimum.
 
     None if the run started at the optimum and has left it, as there is then nothing to compare with.
 
@@ -68,6 +68,6 @@ def suboptimality(loss: float, loss_start: float, loss_optimum: float) -> float 
     >>> suboptimality(1.5, 3.0, 1.0), suboptimality(1.0 - 1e-15, 3.0, 1.0)
     (0.25, 0.0)
     """
-    if loss <= loss_optimum:  # F* is itself the result of a solver
+    if loss <= loss_optimum:  # by rounding; a record has no optimum that is clearly above a loss
         return 0.0
     return (loss - loss_optimum) / (loss_start - loss_optimum) if loss_start > loss_optimum else None

@@ -46,7 +46,7 @@ def find_problem(config: RunConfig, result: dict[str, Any], out: Path) -> str | 
         advice = divergence_advice(None if has_own_steps(config) else result["step_size"], config.method)
         first = first if loss > first else reference
         return (
-            f"The run diverged, and did not converge: the loss went from {first:.4g} to {loss:.4g}. {advice} {record}"
+            f"The run did not converge: the loss went from {first:.4g} to {loss:.4g}, so it diverged. {advice} {record}"
         )
     return None
 

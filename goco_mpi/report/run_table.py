@@ -78,6 +78,13 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
             "--set record.optimum=true.",
             soft_wrap=True,
         )
+    known = [run.run["result"] for run in runs if run.run["result"]["suboptimality"] is not None]
+    if len({result.get("error_relative_to", "start") for result in known}) > 1:
+        console.print(
+            "These remaining errors cannot be compared: some are relative to the best constant, and others to the "
+            "start, as after a warm start or in an earlier release.",
+            soft_wrap=True,
+        )
     baselines = [score_number(run.run["config"], run.run["result"].get("test_baseline")) for run in runs]
     if any(baselines):
         each = [f"{text} for {run.name}" for run, text in zip(runs, baselines, strict=True) if text]

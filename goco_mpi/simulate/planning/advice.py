@@ -104,7 +104,7 @@ class Plan:
     ----------
     n_workers : int
     gap : float
-        The target: a remaining error (F - F*) / (F(0) - F*).
+        The target: a remaining error (F - F*) / (F_0 - F*).
     candidates : list of Candidate
         In the order in which they were simulated.
     best : Candidate or None

@@ -58,7 +58,7 @@ class Planner:
     cost : CostModel or None
         Measured in a recorded run. Default: built from the config.
     gap : float
-        The target: a remaining error (F - F*) / (F(0) - F*) in (0, 1).
+        The target: a remaining error (F - F*) / (F_0 - F*) in (0, 1).
     progress : callable (str) -> None
         Called with the description of each candidate before its simulation.
 
@@ -78,7 +78,7 @@ class Planner:
     ) -> None:
         check_range("--ranks", n_workers, 2, 2**31, "A plan is for several ranks.")
         if not 0.0 < gap < 1.0:
-            raise InputError(f"--gap must be above 0 and below 1. Got {gap:g}. It is a fraction of F(0) - F*.")
+            raise InputError(f"--gap must be above 0 and below 1. Got {gap:g}. It is a fraction of the initial error.")
         self._config = config
         self._n_workers = n_workers
         self._gap = gap
