@@ -9,6 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.local_objective import LocalObjective
+from goco_mpi.core.step_size import difference_step
 from goco_mpi.errors import InputError
 
 Array = NDArray[np.float64]
@@ -72,6 +73,22 @@ class CustomObjective(LocalObjective):
             self._term *= self.weights[index]
             out += self._term
             yield
+
+    def is_rounded(self, params: Array) -> bool:
+        """Return whether the gradient of the first shard is computed in single precision, judged by its digits."""
+
+        def single(point: Array) -> NDArray[np.float32] | None:
+            self._compute_term(point, self._shards[0])
+            with np.errstate(over="ignore"):
+                rounded = self._term.astype(np.float32)
+            return rounded if np.array_equal(rounded, self._term) else None
+
+        if not self.n_shards:
+            return False
+        # Round numbers prove nothing at the start. Beside it, a penalty in double precision may add digits.
+        at_start = single(params)
+        has_all_digits = at_start is not None and bool((at_start.view(np.uint32) & 0xFF).any())
+        return has_all_digits or single(params + difference_step(params)) is not None
 
     def _compute_term(self, params: Array, shard: Any) -> None:
         """Write the gradient of a shard into the buffer, whether the objective writes or returns it."""

@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 from goco_mpi.core.objectives import Objective, WeightedRows
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.problem import CustomProblem, Problem
+from goco_mpi.core.step_size import difference_step
 from goco_mpi.errors import InputError
 
 Array = NDArray[np.float64]
@@ -112,12 +113,12 @@ class LocalObjective(ABC):
     def hessian_product(self, params: Array, direction: Array) -> Array:
         """Return the derivative of the coded gradient at ``params`` along ``direction``.
 
-        By central differences, with a step size that balances rounding and truncation errors.
+        It is computed by central differences.
         """
         size = float(np.linalg.norm(direction))
         if size == 0.0:
             return np.zeros_like(params)
-        step = (np.finfo(np.float64).eps ** (1.0 / 3.0)) * (1.0 + float(np.linalg.norm(params))) / size
+        step = difference_step(params) / size
         difference = self.gradient(params + step * direction) - self.gradient(params - step * direction)
         return difference / (2.0 * step)
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import dataclasses
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -23,11 +24,12 @@ from goco_mpi.config.layout import (
 )
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import objectives
+from goco_mpi.core.custom_objective import CustomObjective
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.objectives import kernel_check
-from goco_mpi.core.step_size import StepSchedule
+from goco_mpi.core.step_size import StepSchedule, noisy_curvature
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.run.checkpoint import resume
@@ -256,19 +258,24 @@ def _curvature(session: Session, problem: RankInput) -> float:
     """
     layout, start = problem.layout, problem.start
     local = layout.decoded(session.rank, problem.local)
+    hessian_product = partial(local.hessian_product, start)
 
-    def hessian_product(direction: Array) -> Array:
-        return local.hessian_product(start, direction)
-
-    def mean(direction: Array) -> Array:
-        total = np.empty_like(direction)
-        session.comm.Allreduce(hessian_product(direction), total)
+    def mean(function: Callable[[Array], Array], vector: Array) -> Array:
+        total = np.empty_like(vector)
+        session.comm.Allreduce(function(vector), total)
         return total / session.size
 
     if layout.method.exchange != "gossip":
         first = session.comm.bcast  # ranks may round differently, so the numbers of rank 0 count
-        return float(first(synchronous_curvature(layout.config, mean, local.n_params, local.quadratic, first)))
+        product = partial(mean, hessian_product)
+        found = synchronous_curvature(layout.config, product, local.n_params, local.quadratic, first)
+        if isinstance(local, CustomObjective):
+            is_rounded = session.comm.allreduce(local.is_rounded(start), MPI.LOR)
+            found = noisy_curvature(partial(mean, local.gradient), start, found, is_rounded, first)
+        return float(first(found))
     own = objectives.curvature(hessian_product, local.n_params)
+    if isinstance(local, CustomObjective):
+        own = noisy_curvature(local.gradient, start, own, local.is_rounded(start))
     return float(session.comm.allreduce(own, MPI.MAX))
 
 
