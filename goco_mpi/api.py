@@ -177,7 +177,8 @@ def minimize(
     callback : callable (round, x) -> None, optional
         Called on each rank after each of its rounds. Raise StopIteration in it to stop the run on all ranks.
     **tables
-        ``rounds``, ``seed``, ``method``, ``stop``, ``inject`` and ``record`` as in an experiment file.
+        ``rounds``, ``seed``, ``method``, ``stop``, ``inject`` and ``record`` as in an experiment file. Values may be
+        numpy's scalars and arrays. Of ``record``, only ``every`` has an effect.
 
     Returns
     -------
@@ -197,7 +198,7 @@ def minimize(
     is gossip (``goco``).
 
     The default learning rate of gossip is the inverse of the objective's curvature at ``x0``. Choose a learning rate if
-    the curvature is larger elsewhere, such as ``method={"learning_rate": 0.1}``.
+    the curvature is larger elsewhere, such as ``method={"learning_rate": 0.1}``. Gradients may be random.
 
     Messages are received between the gradients of two shards. If the gradient of one shard takes longer than the other
     ranks wait, ``method={"progress_thread": True}`` receives messages during the gradient.
@@ -220,6 +221,7 @@ def minimize(
     with StopSignals() as signals, Session(comm) as session:
         from goco_mpi.config.compatibility import with_ranks
         from goco_mpi.config.layout import lay_out
+        from goco_mpi.config.notices import records_without_effect
         from goco_mpi.mpi.run.setup import Control, RankInput
         from goco_mpi.mpi.run.training import minimize_problem
         from goco_mpi.mpi.stop.stop_requests import StopRequests
@@ -228,6 +230,8 @@ def minimize(
         config, start = session.on_all_ranks(
             lambda: _check_arguments(objective, x0, shards, placement, topology, tables)
         )
+        for notice in records_without_effect(config.record) if session.root else ():
+            print(f"goco: {notice}", file=sys.stderr, flush=True)
         ranks_per_node = session.ranks_per_node()
         layout = session.on_all_ranks(lambda: lay_out(with_ranks(config, session.size, ranks_per_node), session.size))
         session.check_identical("minimize's arguments, or x0,", layout.fingerprint() ^ zlib.crc32(start.tobytes()))
@@ -256,10 +260,7 @@ def _check_arguments(
             raise InputError(f"minimize takes no table {name!r}. Use objective and shards instead.")
     if not (hasattr(shards, "__len__") and hasattr(shards, "__getitem__")):
         raise InputError(f"shards must be a sequence, such as a list. Got a {type(shards).__name__}.")
-    raw = {
-        **{key: dict(value) if isinstance(value, Mapping) else value for key, value in tables.items()},
-        "data": {"shards": len(shards)},
-    }
+    raw = {**tables, "data": {"shards": len(shards)}}
     for name, value in (("placement", placement), ("topology", topology)):
         if value is not None:
             raw[name] = _table(name, value)
@@ -275,8 +276,8 @@ def _resolve(
     from goco_mpi.config.schema import RunConfig, to_dict
 
     if isinstance(config, str | Path):
-        return read_config(config, overrides, quiet=not verbose)
-    if overrides:
+        return read_config(config, list(overrides), quiet=not verbose)
+    if len(overrides):
         raise InputError("overrides need the path of an experiment file. Got an experiment. Change its tables instead.")
     if isinstance(config, RunConfig):  # it may have been created without the checks
         return parse_config(to_dict(config))
@@ -313,7 +314,9 @@ def _check_out_given(config: RunConfig, out: str | Path | None, resume: bool) ->
 
 
 def _table(name: str, value: str | Mapping[str, Any]) -> dict[str, Any]:
-    if isinstance(value, str):
+    from goco_mpi.config.schema import builtin
+
+    if isinstance(builtin(value), str):
         return {"kind": value}
     if not isinstance(value, Mapping):
         raise InputError(f"{name} must be a kind or a table, such as {{'kind': ...}}. Got {value!r}.")

@@ -1,4 +1,4 @@
-"""Decide from the deadlines of an experiment which gradients the table ``[inject]`` makes late."""
+"""Decide how long the table ``[inject]`` makes the gradients of an experiment, and which ones it makes late."""
 
 from __future__ import annotations
 
@@ -6,9 +6,19 @@ import math
 from dataclasses import replace
 
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.core import table
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
-from goco_mpi.core.stragglers import StragglerModel
+from goco_mpi.core.stragglers import Injection, StragglerModel
+
+
+def injection(config: RunConfig, n_ranks: int) -> Injection:
+    """Return ``[inject]`` with the ``work_s`` of a whole gradient. Standby holders compute one copy at a time."""
+    inject = config.inject
+    if not inject.per_copy or method_class(config.method.kind).has_standby_holders:
+        return inject
+    copies = config.placement.replication or min(2, n_ranks)
+    return table.replace(inject, work_s=inject.work_s * copies, per_copy=False)
 
 
 def with_deadlines(stragglers: StragglerModel, config: RunConfig) -> StragglerModel:
@@ -17,7 +27,8 @@ def with_deadlines(stragglers: StragglerModel, config: RunConfig) -> StragglerMo
     A slow rank is only late if other ranks continue without it. A delay only costs a gradient if it passes the
     deadline, or if the others finish a round meanwhile.
     """
-    method, options, inject = method_class(config.method.kind), config.method, config.inject
+    method, options, inject = method_class(config.method.kind), config.method, injection(config, stragglers.n_workers)
+    stragglers = replace(stragglers, injection=inject)
     if inject.kind not in ("slow", "delays") or method.exact or method.exchange not in ("gossip", "central"):
         return stragglers
     deadline_s = options.gradient_deadline_s

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from goco_mpi.config.schema import RunConfig
+from goco_mpi.config.schema import RecordConfig, RunConfig
 from goco_mpi.config.store_manifest import is_store
 from goco_mpi.core.stragglers import Injection
 
@@ -40,6 +40,15 @@ def slowness_without_effect(inject: Injection) -> list[str]:
     if inject.kind == "slow" and inject.ranks and inject.work_s == 0.0:
         return ["No rank will be slower: inject.factor multiplies inject.work_s, which is 0. Set inject.work_s."]
     return []
+
+
+def records_without_effect(record: RecordConfig) -> list[str]:
+    """Return a sentence for each key of ``[record]`` that `minimize` cannot follow."""
+    reasons = {
+        "optimum": "it needs a built-in model. For the optimum, call minimize with method={'kind': 'lbfgs'}",
+        "timeline": "it needs a run directory. Result.ranks has the times of each rank",
+    }
+    return [f"minimize ignores record.{key}: {reason}." for key, reason in reasons.items() if getattr(record, key)]
 
 
 def _injected(inject: Injection) -> list[str]:

@@ -11,6 +11,7 @@ import math
 import operator
 import os
 import re
+import reprlib
 import sys
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -24,7 +25,7 @@ from goco_mpi.config.data_source import NO_PATHS, matches, split_source
 from goco_mpi.config.default_method import default_method
 from goco_mpi.config.keys import Key, allowed, keys_of, value_of
 from goco_mpi.config.renamed_keys import refuse_old_names
-from goco_mpi.config.schema import ROUNDS_OF_EXACT_GOCO, MethodOptions, RunConfig, replace
+from goco_mpi.config.schema import ROUNDS_OF_EXACT_GOCO, MethodOptions, RunConfig, builtin, replace
 from goco_mpi.config.store_manifest import is_store, read_manifest
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.table import Table
@@ -94,7 +95,7 @@ def read_toml(path: Path, what: str) -> dict[str, Any]:
 
 
 def parse_config(raw: dict[str, Any]) -> RunConfig:
-    """Convert the tables of an experiment to a checked `RunConfig`.
+    """Convert the tables of an experiment to a checked `RunConfig`. They may have numpy's scalars and arrays.
 
     Raises
     ------
@@ -106,6 +107,7 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     >>> parse_config({"rounds": 5, "method": {"kind": "dgd"}}).placement.kind
     'uncoded'
     """
+    raw = builtin(raw)
     refuse_old_names(flat(raw))
     options = options_class(raw)
     refuse_unknown_keys(raw, [options])
@@ -336,7 +338,8 @@ def _check_goes_with(name: str, key: Key, config: RunConfig) -> None:
     if value not in key.needs_values:
         values = " or ".join(map(repr, key.needs_values))
         raise InputError(
-            f"{name} goes with {key.needs_key} = {values}. Got {key.needs_key} = {value!r}. Leave {name} out."
+            f"{name} goes with {key.needs_key} = {values}. Got {key.needs_key} = {value!r}. Set {key.needs_key} "
+            f"{'to one of these' if key.needs_values[1:] else f'= {values}'}, or leave {name} out."
         )
 
 
@@ -380,7 +383,7 @@ def _explain(message: str, tables: dict[str, Any], kind: type[Table]) -> str:
         rule += f" of length {expected[3]}" if expected[3] else ""
     else:
         rule = f"must be {allowed(hint)}"
-    return f"{where} {rule}. Got {value!r}."
+    return f"{where} {rule}. Got {reprlib.repr(value) if isinstance(value, list) else repr(value)}."
 
 
 def flat(tables: dict[str, Any], prefix: str = "") -> dict[str, Any]:

@@ -7,9 +7,11 @@ docs/hooks.py makes the reference of the experiment file from these classes.
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping, Set
 from typing import Annotated, Any
 
 import msgspec
+import numpy as np
 
 from goco_mpi.config.data_keys import DataConfig, SyntheticConfig
 from goco_mpi.core import objectives, placement, topology
@@ -188,6 +190,23 @@ class RunConfig(Table, frozen=True):
     checkpoint: CheckpointConfig = CheckpointConfig()
 
 
+def builtin(value: Any) -> Any:
+    """Return a value from Python with the types of a file: numpy's scalars as numbers, arrays and tuples as lists.
+
+    Examples
+    --------
+    >>> builtin({"seed": np.int64(1), "edges": (np.arange(2), [np.int8(1), 2]), "average": np.array(True)})
+    {'seed': 1, 'edges': [[0, 1], [1, 2]], 'average': True}
+    """
+    if isinstance(value, np.floating):  # tolist keeps a longdouble
+        return float(value)
+    if isinstance(value, list | tuple | range | Set):  # the edges of networkx are a set, and also a mapping
+        return [builtin(item) for item in value]
+    if isinstance(value, Mapping):
+        return {key.item() if isinstance(key, np.generic) else key: builtin(item) for key, item in value.items()}
+    return builtin(value.tolist()) if hasattr(type(value), "tolist") else value
+
+
 def to_dict(config: RunConfig) -> dict[str, Any]:
     """Return the config as plain tables. JSON has no infinite numbers, so they become ``"inf"``."""
 
@@ -196,7 +215,7 @@ def to_dict(config: RunConfig) -> dict[str, Any]:
             return {key: plain(item) for key, item in value.items()}
         return "inf" if isinstance(value, float) and math.isinf(value) else value
 
-    tables: dict[str, Any] = plain(msgspec.to_builtins(config))
+    tables: dict[str, Any] = plain(msgspec.to_builtins(config, enc_hook=builtin))
     return tables
 
 
@@ -214,6 +233,7 @@ __all__ = [
     "StopConfig",
     "SyntheticConfig",
     "TopologyConfig",
+    "builtin",
     "replace",
     "to_dict",
 ]

@@ -53,6 +53,9 @@ class Injection(Table, frozen=True):
     """Distribution of the delays."""
     message_loss: Annotated[Probability | tuple[Probability, ...], only_with("inject.kind", *KINDS[1:])] = 0.0
     """Probability that a message is lost: one number, or a list with one for each sending rank."""
+    per_copy: Annotated[bool, only_with("inject.kind", *KINDS[1:])] = False
+    """Whether ``work_s`` is the time for one copy of a rank's share of the rows. A gradient over d copies, as in
+    ``goco``, then takes d times as long. Set it to compare methods, or numbers of copies."""
 
     @property
     def makes_late(self) -> bool:

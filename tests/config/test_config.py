@@ -7,6 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import networkx as nx
+import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -425,7 +427,7 @@ def test_an_option_of_other_methods_is_refused_with_their_names():
 def test_a_key_without_effect_is_refused(raw, message):
     found = refusal(raw)
     assert found.startswith(message)
-    assert re.search(r"Leave [\w.]+ out\.$", found)
+    assert re.search(r"Set [\w.]+ .*, or leave [\w.]+ out\.$", found)
 
 
 def test_set_drops_options_that_the_new_method_lacks(tmp_path, capsys):
@@ -570,3 +572,44 @@ def test_options_have_docstrings_and_valid_defaults(kind: str) -> None:
     options = method_class(kind).options
     assert options.__doc__
     assert msgspec.convert(msgspec.to_builtins(options(kind=kind)), options) == options(kind=kind)
+
+
+def test_numpy_values_count_as_those_of_python():
+    def tables(whole, number, truth, text, sequence):
+        return {
+            "rounds": whole(5),
+            "method": {"kind": text("goco"), "learning_rate": number(0.5), "average": truth(True)},
+            "topology": {"kind": "edges", "edges": sequence([(whole(0), whole(1)), (1, 2)])},
+            "inject": {text("kind"): "slow", "ranks": sequence([whole(1)]), "probability": sequence([0.0, 0.5])},
+        }
+
+    expected = parse_config(tables(int, float, bool, str, list))
+    assert parse_config(tables(np.int64, np.float64, np.bool_, np.str_, np.array)) == expected
+    assert parse_config(tables(np.uint8, np.longdouble, np.array, np.str_, tuple)) == expected
+    assert parse_config(tables(np.array, np.float32, bool, str, list)) == expected
+    assert schema.to_dict(schema.replace(expected, rounds=np.int32(5))) == schema.to_dict(expected)
+
+
+def test_wrong_numpy_values_get_a_short_message():
+    assert refusal({"rounds": np.float64(2.5)}) == "rounds must be a whole number. Got 2.5."
+    assert len(refusal({"data": {"source": np.zeros((1000, 50))}})) < 400
+
+
+def test_edges_without_their_kind_are_advised_to_set_it():
+    assert "Set topology.kind = 'edges'" in refusal({"topology": {"edges": [[0, 1]]}})
+
+
+def test_edges_of_a_networkx_graph_are_accepted():
+    topology = {"kind": "edges", "edges": nx.path_graph(3).edges}
+    assert parse_config({"topology": topology}).topology.edges == ((0, 1), (1, 2))
+
+
+@pytest.mark.parametrize(
+    ("kind", "copies", "n_ranks", "factor"),
+    [("goco", None, 4, 2), ("goco", None, 1, 1), ("sgc", 3, 4, 3), ("dgd", None, 4, 1), ("goco_exact", 2, 4, 1)],
+)
+@pytest.mark.parametrize("per_copy", [False, True])
+def test_padding_per_copy_grows_with_the_computed_copies(kind, copies, n_ranks, factor, per_copy):
+    inject = {"kind": "slow", "work_s": 0.5, "per_copy": per_copy}
+    config = parse_config({"method": {"kind": kind}, "placement": {"replication": copies}, "inject": inject})
+    assert lay_out(config, n_ranks).stragglers.duration_s(0, 0) == 0.5 * (factor if per_copy else 1)

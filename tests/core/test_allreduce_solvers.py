@@ -303,7 +303,7 @@ LBFGS = {"kind": "allreduce", "solver": "lbfgs"}
         ({"method": {"solver": "lbfgs"}}, "method.solver is no option of this method. These have it: allreduce."),
         ({"method": {"kind": "allreduce", "solver": "newton"}}, "must be one of descent, lbfgs. Got 'newton'"),
         *(
-            ({"method": {**LBFGS, name: 9.0}}, f"method.{name} goes with method.solver = 'descent'.* Leave")
+            ({"method": {**LBFGS, name: 9.0}}, f"method.{name} goes with method.solver = 'descent'.* or leave")
             for name in ("learning_rate", "decay_rounds")
         ),
         (

@@ -457,3 +457,48 @@ def test_errors_in_the_setup_are_raised_on_all_ranks(
             method={"learning_rate": 0.1, "progress_thread": True},
         )
     assert raised.value.agreed
+
+
+class Noisy(Quadratic):
+    """Only the gradients of the last rank are random."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.rng = np.random.default_rng(0)
+
+    def gradient(self, x: np.ndarray, shard: Any, out: np.ndarray) -> None:
+        super().gradient(x, shard, out)
+        if MPI.COMM_WORLD.rank == MPI.COMM_WORLD.size - 1:
+            out += 0.05 * self.rng.standard_normal(len(x))
+
+
+@pytest.mark.mpi(min_size=1)
+@pytest.mark.parametrize("method", [{"kind": "goco", "message_deadline_s": INF}, {"kind": "allreduce"}])
+def test_automatic_learning_rate_trains_with_random_gradients(method: dict[str, Any]) -> None:
+    problem = Noisy()
+    result = minimize(problem, np.zeros(3), shards=problem.shards, method=method, rounds=60)
+    assert np.linalg.norm(result.x - problem.minimum()) < 0.2 * np.linalg.norm(problem.minimum())
+
+
+@pytest.mark.mpi(min_size=2)
+def test_minimize_takes_numpy_values_as_options() -> None:
+    problem, ranks = Quadratic(), np.arange(MPI.COMM_WORLD.size)
+    result = minimize(
+        problem,
+        np.zeros(3),
+        shards=problem.shards,
+        rounds=np.int64(5),
+        seed=np.array(3),
+        placement=np.array("uncoded"),
+        topology={"kind": np.str_("edges"), "edges": np.column_stack([ranks[:-1], ranks[1:]])},
+        method={"learning_rate": np.float32(0.1), "average": np.False_},
+    )
+    assert result.n_rounds == 5
+
+
+@pytest.mark.mpi(min_size=1)
+@pytest.mark.parametrize("key", ["optimum", "timeline"])
+def test_minimize_names_the_records_that_it_ignores(key: str, capsys: pytest.CaptureFixture[str]) -> None:
+    problem = Quadratic()
+    assert minimize(problem, np.zeros(3), shards=problem.shards, record={key: True}).success
+    assert capsys.readouterr().err.count(f"minimize ignores record.{key}") == (MPI.COMM_WORLD.rank == 0)

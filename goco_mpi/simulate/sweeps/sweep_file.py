@@ -54,6 +54,8 @@ DONE, FAILED, MISSING = "done", "failed", "missing"
 """Values of the column ``status``."""
 RANKS = "ranks"
 """The only key of a grid or a variant that is not a key of the experiment file."""
+UNHASHED_IF_OFF = (("inject", "per_copy"),)
+"""Keys that are only in the checksum of a run if they are set, so that sweeps find runs stored without these keys."""
 
 
 @dataclass(frozen=True)
@@ -220,6 +222,10 @@ def _member(
         config = parse_config(raw)
     except InputError as error:
         return Member(variant, settings, workers, None, str(error), "")
-    document = {"mode": mode, "ranks": workers, "config": to_dict(config)}
+    tables = to_dict(config)
+    for table, key in UNHASHED_IF_OFF:
+        if not tables[table].get(key, True):
+            del tables[table][key]
+    document = {"mode": mode, "ranks": workers, "config": tables}
     identity = hashlib.sha256(json.dumps(document, sort_keys=True).encode()).hexdigest()[:16]
     return Member(variant, settings, workers, config, "", identity)
