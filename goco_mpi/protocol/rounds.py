@@ -114,6 +114,8 @@ class RankRounds:
         Weights that replace those of the local objective; set when ranks fail.
     step_scale : float
         Factor of the step size; set when ranks fail.
+    set_up_bytes : int
+        Bytes that this rank has sent for the set-up of its method, outside of the exchange.
     local_loss : callable (ndarray of shape (n_params,)) -> float
         This rank's part of F; the parts of all ranks add up to F.
     run_step, run_callback : callable (function, *arguments)
@@ -142,6 +144,7 @@ class RankRounds:
         self.diverged = self.is_idle = False
         self.encoding: Encoding | None = None
         self.step_scale = 1.0
+        self.set_up_bytes = 0
         self.local_loss = worker.context.local.loss
         self.run_step: Callable[..., Any] = operator.call
         self.run_callback: Callable[..., Any] = operator.call
@@ -180,7 +183,8 @@ class RankRounds:
 
     def cost(self) -> CumulativeCost:
         """Return the costs of this rank so far."""
-        return CumulativeCost(self.exchange.counts().bytes_sent, self.worker.gradients.counts.shard_gradients)
+        bytes_sent = self.set_up_bytes + self.exchange.counts().bytes_sent
+        return CumulativeCost(bytes_sent, self.worker.gradients.counts.shard_gradients)
 
     def loss_part(self) -> float:
         """Return this rank's part of F at its parameters, without computing it if the method knows F."""
@@ -212,6 +216,7 @@ class RankRounds:
             **dataclasses.asdict(self.worker.gradients.counts),
             **self.worker.method.counts(self._state),
             **dataclasses.asdict(self.exchange.counts()),
+            "bytes_sent": self.cost().bytes_sent,
         }
 
     def stop(self, reason: str) -> None:
@@ -271,6 +276,7 @@ class RankRounds:
             "state": self._state,
             "gradients": self.worker.gradients.state_dict(),
             "counts": counts,
+            "set_up_bytes": self.set_up_bytes,
             "deadline": self.worker.deadline,
             "exchange": self.exchange.state_dict(),
             "observers": {type(observer).__name__: observer.state_dict() for observer in self._observers},
@@ -280,7 +286,7 @@ class RankRounds:
         """Restore what `state_dict` returned, before `run`."""
         self._state = self.worker.method.resumed(state["state"], self.worker.context)
         self.round = state["round"] - self.worker.method.repeated_rounds(state["state"])
-        self.counts = state["counts"]
+        self.counts, self.set_up_bytes = state["counts"], state.get("set_up_bytes", 0)
         self.worker.gradients.load_state_dict(state["gradients"])
         vars(self.worker.deadline).update(vars(state["deadline"]))
         self.exchange.load_state_dict(state["exchange"])

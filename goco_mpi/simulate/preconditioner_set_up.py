@@ -17,6 +17,7 @@ from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.core.sums import computed_alone
 from goco_mpi.core.vectors import Array
+from goco_mpi.protocol.standby.sum_messages import bytes_of_round
 from goco_mpi.simulate.timed import Network, Pacing
 
 
@@ -27,12 +28,15 @@ class PreconditionerSetUp:
     ----------
     method : Preconditioned
     schedule : StepSchedule
+    bytes_sent : int
+        Bytes that all ranks together send for the sums, if none is late.
     """
 
     def __init__(self, layout: Layout, local_objectives: Sequence[ModelObjective], disturbed: bool = False) -> None:
         self._layout, self._local_objectives = layout, local_objectives
         self._holders = holders = shard_holders(layout.placement)
         self._sums: list[tuple[float, int]] = []
+        self.bytes_sent = 0
         problem = layout.contexts(local_objectives)[0].problem
         assert problem is not None  # the models are built in
         computation = layout.preconditioning(problem)
@@ -40,6 +44,7 @@ class PreconditionerSetUp:
         def add_up(term: Callable[[int], Term]) -> Array:
             total = holders.total(lambda piece: term(holders.shards[piece]))
             self._sums.append((computation.next_sum.work, total.size))
+            self.bytes_sent += bytes_of_round(total, holders)
             return np.nextafter(total, total * np.resize([0.0, 2.0], total.size)) if disturbed else total
 
         self.method = Preconditioned(layout.method)

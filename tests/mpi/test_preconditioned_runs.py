@@ -8,6 +8,7 @@ from whole_runs import INF, LOGISTIC, MANY_ROUNDS, EndOnSlowRank, assert_ends_as
 
 from goco_mpi import train
 from goco_mpi.config.reading import parse_config
+from goco_mpi.core import topology
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.run.setup import Control
 from goco_mpi.mpi.run.training import train_experiment
@@ -99,3 +100,17 @@ def test_all_ranks_refuse_features_that_overflow(session, tmp_path):
     data = {"source": str(session.comm.bcast(tmp_path) / "rows.npz")}
     with pytest.raises(InputError, match="must have smaller values"):
         train_experiment(session, parse_config({**SCRIPTED, "data": data}), Control())
+
+
+@pytest.mark.mpi(min_size=2)
+def test_bytes_include_the_set_up_once_after_resuming(session, tmp_path):
+    out, tables = session.comm.bcast(tmp_path) / "run", {**SCRIPTED, "checkpoint": {"every": 4}}
+    first = train({**tables, "rounds": 6}, comm=session.comm, out=out)
+    resumed = train(tables, comm=session.comm, out=out, resume=True)
+    rows = simulate_experiment(parse_config({**SCRIPTED, "record": {"every": 1}}), session.size).history
+    n_neighbors = len(topology.exponential(session.size).neighbors(0))
+    message = round((rows[2]["bytes_sent"] - rows[1]["bytes_sent"]) / n_neighbors)
+    before, after = ([row["bytes_sent"] - message * row["messages_sent"] for row in r.ranks] for r in (first, resumed))
+    assert sum(before) > 4 * len(first.x) ** 2 / 2
+    assert all(0 < late <= early for early, late in zip(before, after, strict=True))
+    assert resumed.history[-1]["bytes_sent"] == pytest.approx(np.mean([row["bytes_sent"] for row in resumed.ranks]))

@@ -25,7 +25,8 @@ class PreconditionerSetUp(Observer):
     """Takes the sums when the clock of the run has started, so that its times include them. Collective.
 
     A rank begins to gossip as soon as it has the result. This object then takes the place of the gossip's transport,
-    and also answers the ranks that do not have it yet.
+    and also answers the ranks that do not have it yet. The bytes of the run include the sums once: a resumed run takes
+    them again, and keeps the count of its checkpoint.
 
     Parameters
     ----------
@@ -48,6 +49,7 @@ class PreconditionerSetUp(Observer):
         self._all_have_result: Callable[[], bool] | None = None
         self._schedule = StepSchedule(1.0)
         self._error: InputError | None = None
+        self._counting: RankRounds | None = None
 
     def step_size(self, round_: int) -> float:
         """Return the learning rate of a round."""
@@ -76,11 +78,18 @@ class PreconditionerSetUp(Observer):
         finally:
             self._driver.stop_answering()
         self._all_have_result = self._driver.transport.barrier()
+        self._counting = None if rank.set_up_bytes else rank
+        self._count()
+
+    def _count(self) -> None:
+        if self._counting is not None:
+            self._counting.set_up_bytes = self._driver.rules.counts.bytes_sent
 
     def _answer(self) -> bool:
         """Answer late ranks; return whether there may still be one."""
         if self._all_have_result is not None:
             self._driver.take_in_all()
+            self._count()
             if self._all_have_result():
                 self._all_have_result = None
         return self._all_have_result is not None
