@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import numpy as np
 
+from goco_mpi.config.compatibility import with_ranks
+from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run
 from goco_mpi.report.curves import History, cost_to, measure, relative
+from goco_mpi.report.scaling import slowness_of
 from goco_mpi.simulate.sweeps.sweep_directory import is_sweep
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, OWN_COLUMNS, RESULTS
 
@@ -30,6 +34,9 @@ class Variant:
         Histories of the runs that succeeded.
     n_failed, n_missing : int
         Numbers of runs that failed, and that were not done yet.
+    method, slowness : str
+        Texts that are equal for variants that differ only in ``[inject]``, and for those with the same slow ranks.
+        Empty if unknown.
     """
 
     name: str
@@ -37,12 +44,58 @@ class Variant:
     histories: list[History] = field(default_factory=list)
     n_failed: int = 0
     n_missing: int = 0
+    method: str = ""
+    slowness: str = ""
 
     @property
     def label(self) -> str:
         """Name and settings in one line."""
         parts = [self.name] if self.name else []
-        return ", ".join([*parts, *(f"{key}={value}" for key, value in self.settings.items())]) or "base experiment"
+        return ", ".join([*parts, *(_setting(*item) for item in self.settings.items())]) or "base experiment"
+
+
+def _setting(key: str, value: str) -> str:
+    """Return a key and its value for a label.
+
+    Examples
+    --------
+    >>> _setting("seed", "1"), _setting("inject.ranks", "[]"), _setting("inject.ranks", "[0, 3]")
+    ('seed=1', 'no slow rank', 'ranks 0 and 3 slow')
+    """
+    if key != "inject.ranks" or not value.startswith("["):
+        return f"{key}={value}"
+    first, _, last = value.strip("[]").rpartition(", ")
+    return f"ranks {first} and {last} slow" if first else f"rank {last} slow" if last else "no slow rank"
+
+
+def history_of(run: RunRecord) -> History:
+    """Return the history of a run with the column ``passes``: the rows in its gradients, over the rows per rank.
+
+    Unlike ``shard_gradients``, it does not depend on the size of the shards or batches. It is NaN if that is unknown.
+    """
+    config, passes_per_shard = run.run["config"], np.nan
+    with contextlib.suppress(InputError, KeyError, ZeroDivisionError):
+        n_ranks = run.run["environment"]["n_ranks"]
+        n_shards = config["data"]["shards"] or with_ranks(parse_config(config), n_ranks).data.n_shards
+        drawn = 1.0
+        if batch_size := config["method"].get("batch_size"):
+            shards_held = n_shards * (config["placement"]["replication"] or min(2, n_ranks)) / n_ranks
+            drawn = min(batch_size * shards_held * len(run.ranks) / sum(rank["rows"] for rank in run.ranks), 1.0)
+        passes_per_shard = drawn * n_ranks / n_shards
+    return {**run.history, "passes": run.history["shard_gradients"] * passes_per_shard}
+
+
+def _identity(run: RunRecord, *left_out: str) -> str:
+    """Return a text that is equal for runs whose experiments differ only in the seed and the tables ``left_out``."""
+    config = {key: value for key, value in run.run["config"].items() if key not in ("seed", *left_out)}
+    environment = run.run["environment"]
+    return json.dumps([config, environment.get("n_ranks"), environment.get("simulated")], sort_keys=True)
+
+
+def _variant(name: str, runs: Sequence[RunRecord]) -> Variant:
+    """Return the variant of some runs that differ only in the seed."""
+    slowness = slowness_of(runs[0].run["config"]["inject"])
+    return Variant(name, {}, [history_of(run) for run in runs], method=_identity(runs[0], "inject"), slowness=slowness)
 
 
 def read_variants(paths: Sequence[Path]) -> list[Variant]:
@@ -82,13 +135,10 @@ def collect_advice(path: Path) -> str:
 
 
 def _group_runs(runs: Sequence[RunRecord]) -> list[Variant]:
-    groups: dict[str, Variant] = {}
+    groups: dict[str, list[RunRecord]] = {}
     for run in runs:
-        config = {key: value for key, value in run.run["config"].items() if key != "seed"}
-        environment = run.run["environment"]
-        identity = json.dumps([config, environment.get("n_ranks"), environment.get("simulated")], sort_keys=True)
-        groups.setdefault(identity, Variant(run.name)).histories.append(run.history)
-    return list(groups.values())
+        groups.setdefault(_identity(run), []).append(run)
+    return [_variant(group[0].name, group) for group in groups.values()]
 
 
 def _read_sweep(path: Path) -> list[Variant]:
@@ -110,21 +160,26 @@ def _read_sweep(path: Path) -> list[Variant]:
         groups.setdefault((member[0]["variant"], *(member[0][key] for key in varying)), []).append(member)
     try:
         return [
-            Variant(
-                name,
-                dict(zip(varying, values, strict=True)),
-                [
-                    {column: np.array([float(row[column] or "nan") for row in member]) for column in HISTORY}
-                    for member in group
-                    if member[0]["status"] == DONE
-                ],
-                sum(member[0]["status"] == FAILED for member in group),
-                sum(member[0]["status"] not in (DONE, FAILED) for member in group),
-            )
+            _variant_of_sweep(path.parent, name, dict(zip(varying, values, strict=True)), group)
             for (name, *values), group in groups.items()
         ]
     except ValueError as error:
         raise InputError(f"{str(path)!r} is damaged: {error}. {collect_advice(path.parent)}") from None
+
+
+def _variant_of_sweep(
+    out: Path, name: str, settings: dict[str, str], members: Sequence[Sequence[dict[str, str]]]
+) -> Variant:
+    """Return a variant from the rows of its members. Without their run directories, the passes are unknown."""
+    done = [rows for rows in members if rows[0]["status"] == DONE]
+    histories = [{key: np.array([float(row[key] or "nan") for row in rows]) for key in HISTORY} for rows in done]
+    variant = Variant(name, histories=[*histories])
+    with contextlib.suppress(InputError):
+        runs = [read_run(out / "runs" / rows[0]["run"]) for rows in done]
+        if runs:
+            variant = _variant(name, [replace(run, history=own) for run, own in zip(runs, histories, strict=True)])
+    n_failed = sum(rows[0]["status"] == FAILED for rows in members)
+    return replace(variant, settings=settings, n_failed=n_failed, n_missing=len(members) - len(done) - n_failed)
 
 
 def measure_variants(variants: Sequence[Variant]) -> str:

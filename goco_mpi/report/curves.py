@@ -1,4 +1,4 @@
-"""Compute the progress of runs against its cost, in rounds, seconds, bytes or gradients, and the cost to a target.
+"""Compute the progress of runs against its cost, in rounds, seconds, bytes or passes, and the cost to a target.
 
 The progress is the remaining error (F - F*) / (F(start) - F*), in the column ``suboptimality`` of a history. If the
 optimum F* is unknown it is the loss F / F(start).
@@ -13,13 +13,13 @@ from numpy.typing import NDArray
 
 Array = NDArray[np.float64]
 History = Mapping[str, Array]
-"""Columns of ``history.csv``."""
+"""Columns of ``history.csv``, and ``passes`` (`goco_mpi.report.comparison.history_of`)."""
 
 COSTS = {
     "round": ("rounds", 1.0),
     "wall_s": ("seconds", 1.0),
     "bytes_sent": ("MB sent per rank", 1e6),
-    "shard_gradients": ("shard gradients per rank", 1.0),
+    "passes": ("passes over a share", 1.0),
 }
 """Columns of a history that count costs, each with its title and unit."""
 LABELS = {
@@ -40,7 +40,7 @@ def measure(histories: Iterable[History]) -> str:
 
 def has_cost(history: History, cost: str) -> bool:
     """Return whether a run recorded a cost. A simulation without time has no seconds."""
-    return bool(np.isfinite(history[cost]).all())
+    return cost in history and bool(np.isfinite(history[cost]).all())
 
 
 def relative(history: History, column: str) -> Array:

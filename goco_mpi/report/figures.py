@@ -22,6 +22,7 @@ FORMATS = (".svg", ".png", ".pdf")
 COLORS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#56b4e9", "#e69f00")
 """Palette of Okabe and Ito, for all kinds of colour vision. Without black, which is invisible on a dark page."""
 LINE_STYLES = ("-", "--", ":", "-.")
+MARKERS = "sD^vP"
 FILE_STYLE = {"svg.hashsalt": "goco_mpi", "font.size": 9.5}
 """Style of a figure in a file. The ids in an SVG are constant."""
 MAX_POINTS = 600
@@ -43,7 +44,40 @@ def line_style(number: int) -> dict[str, Any]:
     }
 
 
-def plot_curves(axes: Axes, runs: Sequence[tuple[str, Sequence[History]]], cost: str, column: str) -> None:
+def study_styles(lines: Sequence[tuple[str, str]]) -> list[dict[str, Any]]:
+    """Return the style of each pair of method and slowness: one colour per method, and a line style per slowness.
+
+    Lines without slowness are solid. Methods beyond the palette also get a marker. A single method with more kinds of
+    slowness than line styles gets colours for them.
+
+    Examples
+    --------
+    >>> styles = study_styles([("goco", "1 slow"), ("goco", ""), ("dgd", "1 slow")])
+    >>> [(COLORS.index(style["color"]), style["linestyle"]) for style in styles]
+    [(0, '--'), (0, '-'), (1, '--')]
+    """
+    methods = list(dict.fromkeys(method for method, _ in lines))
+    # Equal pairs differ in something else, such as the number of the slow rank.
+    own = [(slowness, lines[:place].count((method, slowness))) for place, (method, slowness) in enumerate(lines)]
+    conditions = sorted(dict.fromkeys(own), key=lambda condition: bool(condition[0]))
+    if len(methods) == 1 and len(conditions) > len(LINE_STYLES):
+        return [line_style(number) for number in range(len(lines))]
+    dashes = [*LINE_STYLES, *((0, (5, 1.5, *(1, 1.5) * n_dots)) for n_dots in range(2, len(conditions)))]
+    styles = []
+    for (method, _), condition in zip(lines, own, strict=True):
+        turn, color = divmod(methods.index(method), len(COLORS))
+        marker = {"marker": MARKERS[(turn - 1) % len(MARKERS)], "markevery": 0.15, "markersize": 4} if turn else {}
+        styles.append({"color": COLORS[color], "linestyle": dashes[conditions.index(condition)], **marker})
+    return styles
+
+
+def plot_curves(
+    axes: Axes,
+    runs: Sequence[tuple[str, Sequence[History]]],
+    cost: str,
+    column: str,
+    styles: Sequence[dict[str, Any]] = (),
+) -> None:
     """Plot a column of the history against a cost, one curve for each label and its runs.
 
     The curve of several runs is their median, with a band for their range. Runs without this cost have no curve.
@@ -55,7 +89,7 @@ def plot_curves(axes: Axes, runs: Sequence[tuple[str, Sequence[History]]], cost:
         points, values = curves(histories, cost, column)
         chosen = np.unique(np.linspace(0, len(points) - 1, MAX_POINTS).astype(int))
         points, values = points[chosen] / unit, values[:, chosen]
-        style = line_style(number)
+        style = styles[number] if styles else line_style(number)
         axes.plot(
             points, np.median(values, axis=0) if len(values) > 1 else values[0], linewidth=1.7, label=label, **style
         )
@@ -138,13 +172,14 @@ def save_progress(variants: Sequence[Variant], path: Path, title: str = "", floo
         (variant.label + (f" ({variant.n_failed} failed)" if variant.n_failed else ""), variant.histories)
         for variant in drawn
     ]
+    styles = study_styles([(variant.method or variant.label, variant.slowness) for variant in drawn])
     with plt.rc_context(FILE_STYLE):
         figure, grid = plt.subplots(
             n_rows, n_columns, figsize=(1.5 + 3.6 * n_columns, 3.3 * n_rows + 0.6), sharey=True, squeeze=False
         )
         try:
             for axes, cost in zip(grid.flat, costs, strict=False):
-                plot_curves(axes, runs, cost, column)
+                plot_curves(axes, runs, cost, column, styles)
                 axes.grid(True, which="major", alpha=0.3)
             if floor > MIN_ERROR:
                 grid[0, 0].set_ylim(bottom=floor)  # all panels share this axis
@@ -160,11 +195,13 @@ def save_progress(variants: Sequence[Variant], path: Path, title: str = "", floo
 
 
 def add_legend(figure: Figure, axes: Axes) -> None:
-    """Put the legend of a panel below the figure, in up to three columns as its width allows."""
+    """Put the legend of a panel below the figure, in up to four columns as its width allows."""
     handles, labels = axes.get_legend_handles_labels()
-    for n_columns in (3, 2, 1):
-        legend = figure.legend(handles, labels, loc="outside lower center", ncols=n_columns, frameon=False)
-        if n_columns == 1 or legend.get_window_extent().width <= figure.bbox.width:
+    for n_columns in (4, 3, 2, 1):
+        legend = figure.legend(
+            handles, labels, loc="outside lower center", ncols=n_columns, frameon=False, columnspacing=1.2
+        )
+        if n_columns == 1 or legend.get_window_extent().width <= 0.96 * figure.bbox.width:
             return
         legend.remove()
 

@@ -59,10 +59,25 @@ class Point:
 
 @dataclass(frozen=True)
 class Line:
-    """Runs that differ only in the number of ranks, the size of the data and the seed."""
+    """Runs that differ only in the number of ranks, the size of the data and the seed.
 
-    label: str
+    Attributes
+    ----------
+    method : str
+        With the keys by which runs of the same method differ.
+    slowness : str
+        Empty without slow ranks.
+    points : list of Point
+    """
+
+    method: str
+    slowness: str
     points: list[Point]
+
+    @property
+    def label(self) -> str:
+        """Method and slowness in one line."""
+        return ", ".join(filter(None, (self.method, self.slowness)))
 
 
 @dataclass(frozen=True)
@@ -115,11 +130,11 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
     times: dict[tuple[str, str], dict[tuple[int, bool], list[float]]] = {}
     for run, label in zip(runs, _method_labels(runs), strict=True):
         place = (_n_ranks(run), bool(run.run["environment"].get("simulated")))
-        line = times.setdefault((label, _slowness(run.run["config"]["inject"])), {})
+        line = times.setdefault((label, slowness_of(run.run["config"]["inject"])), {})
         line.setdefault(place, []).append(_time_s(run, gap if known else None))
     medians = {line: {place: median(each) for place, each in times[line].items()} for line in sorted(times)}
     lines = [
-        Line(", ".join(filter(None, (label, slowness))), _points(own, medians.get((label, ""), own), weak))
+        Line(label, slowness, _points(own, medians.get((label, ""), own), weak))
         for (label, slowness), own in medians.items()
     ]
     shared = any(max(run.run["environment"].get("ranks_on_node", [1])) > 1 for run in runs)
@@ -196,12 +211,12 @@ def _mark_default_copies(runs: Sequence[tuple[RunRecord, dict[str, str]]]) -> No
                 settings[key] = "default"
 
 
-def _slowness(inject: Mapping[str, Any]) -> str:
+def slowness_of(inject: Mapping[str, Any]) -> str:
     """Return the injected slowness as text, without that of all ranks (``work_s``).
 
     Examples
     --------
-    >>> _slowness({"kind": "slow", "ranks": [0], "factor": 10.0, "work_s": 0.1})
+    >>> slowness_of({"kind": "slow", "ranks": [0], "factor": 10.0, "work_s": 0.1})
     '1 slow (10 x)'
     """
     parts = []

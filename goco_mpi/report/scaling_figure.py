@@ -9,18 +9,17 @@ from typing import TYPE_CHECKING, Any
 
 from goco_mpi.errors import InputError
 from goco_mpi.report.curves import percent
-from goco_mpi.report.figures import COLORS, FILE_STYLE, add_legend, pyplot, save
+from goco_mpi.report.figures import FILE_STYLE, add_legend, pyplot, save, study_styles
 from goco_mpi.report.scaling import Point, Study
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 IDEAL: dict[str, Any] = {"color": "0.6", "linewidth": 1.0, "zorder": 0.5}
-MARKERS = "osD^vP"
 
 
 def save_study(study: Study, path: Path, title: str = "") -> None:
-    """Draw a scaling study, and save the figure. Simulated runs have hollow markers and dashed lines.
+    """Draw a scaling study, and save the figure. Simulated runs have hollow markers and thin lines.
 
     Parameters
     ----------
@@ -44,15 +43,16 @@ def save_study(study: Study, path: Path, title: str = "") -> None:
     with plt.rc_context(FILE_STYLE):
         figure, (times, efficiencies) = plt.subplots(1, 2, figsize=(8.2, 3.9))
         try:
-            for number, (line, points) in enumerate(drawn):
+            styles = study_styles([(line.method, line.slowness) for line, _ in drawn])
+            for style, (line, points) in zip(styles, drawn, strict=True):
                 reached = [point for point in points if point.time_s < math.inf]
                 ranks = [point.n_ranks for point in reached]
                 times.plot(ranks, [point.time_s * point.efficiency for point in reached], **IDEAL)
-                _plot(times, number, line.label, [(point, point.time_s) for point in reached])
-                _plot(efficiencies, number, line.label, [(point, 100.0 * point.efficiency) for point in reached])
+                _plot(times, style, line.label, [(point, point.time_s) for point in reached])
+                _plot(efficiencies, style, line.label, [(point, 100.0 * point.efficiency) for point in reached])
             efficiencies.plot(sizes, [100.0] * len(sizes), label="ideal", **IDEAL)
             if any(point.simulated for _, points in drawn for point in points):
-                efficiencies.plot([], [], "o--", color="0.3", markerfacecolor="white", label="simulated")
+                efficiencies.plot([], [], "o", color="0.3", markerfacecolor="white", label="simulated")
             for axes in (times, efficiencies):
                 axes.set_xscale("log", base=2)
                 axes.set_xticks(sizes, [str(size) for size in sizes])
@@ -69,10 +69,10 @@ def save_study(study: Study, path: Path, title: str = "") -> None:
             plt.close(figure)
 
 
-def _plot(axes: Axes, number: int, label: str, values: Sequence[tuple[Point, float]]) -> None:
+def _plot(axes: Axes, style: dict[str, Any], label: str, values: Sequence[tuple[Point, float]]) -> None:
     """Plot the recorded and the simulated values of a line as two curves."""
-    style: dict[str, Any] = {"color": COLORS[number % len(COLORS)], "marker": MARKERS[number % len(MARKERS)]}
+    style = {"marker": "o", **style, "markevery": None, "markersize": 5}
     for simulated in (False, True):
         chosen = [(point.n_ranks, value) for point, value in values if point.simulated == simulated]
-        own = {"linestyle": "--", "markerfacecolor": "white", "zorder": 1.9} if simulated else {"label": label}
+        own = {"linewidth": 0.8, "markerfacecolor": "white", "zorder": 1.9} if simulated else {"label": label}
         axes.plot([size for size, _ in chosen], [value for _, value in chosen], **style, **own)

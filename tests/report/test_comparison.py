@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import math
+import shutil
 import sys
 from pathlib import Path
 
@@ -27,7 +28,7 @@ def history(gaps: list[float], bytes_each: float = 100.0, **columns: list[float]
     rounds = np.arange(len(gaps)) * 10.0
     found = {name: np.full(len(gaps), NAN) for name in HISTORY}
     found |= {"round": rounds, "loss": np.array(gaps) * 2.0 + 1.0, "suboptimality": np.array(gaps)}
-    found |= {"bytes_sent": rounds * bytes_each, "shard_gradients": rounds * 3.0}
+    found |= {"bytes_sent": rounds * bytes_each, "shard_gradients": rounds * 12.0, "passes": rounds * 3.0}
     return found | {name: np.array(values) for name, values in columns.items()}
 
 
@@ -292,3 +293,66 @@ def test_impossible_figure_is_refused(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     with pytest.raises(InputError, match="pip install matplotlib"):
         figures.save_progress([Variant("", histories=[history(FAST)])], tmp_path / "a.svg")
+
+
+STUDY = """\
+ranks = 4
+variant = [
+  { name = "goco", method.kind = "goco" },
+  { name = "few shards", method.kind = "goco", data.shards = 4 },
+  { name = "exact", method.kind = "goco_exact" },
+  { name = "allreduce", method.kind = "allreduce" },
+]
+[base]
+rounds = 2
+data = {source = "synthetic_classification", test_fraction = 0, synthetic = {n_samples = 320, n_features = 4}}
+model.kind = "logistic"
+inject.kind = "slow"
+record.every = 1
+[grid]
+inject.ranks = [[], [0]]
+"""
+
+
+@pytest.fixture(scope="module")
+def study(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    directory = tmp_path_factory.mktemp("study")
+    (directory / "study.toml").write_text(STUDY)
+    run_sweep(read_sweep(directory / "study.toml"), directory / "out", 1, [])
+    return directory / "out"
+
+
+def test_passes_do_not_depend_on_the_size_of_shards(study: Path, tmp_path: Path) -> None:
+    calm = read_variants([study])[::2]
+    assert [variant.histories[0]["shard_gradients"][1] for variant in calm] == [8, 2, 1, 4]
+    assert [variant.histories[0]["passes"][1] for variant in calm] == [2, 2, 1, 1]
+    shutil.copy(study / "results.csv", tmp_path)
+    assert math.isnan(median_cost(read_variants([tmp_path])[0], "passes", 1.0)[0])
+
+
+def test_passes_count_only_the_rows_of_a_batch(tmp_path: Path) -> None:
+    (tmp_path / "batches.toml").write_text(
+        'rounds = 4\nmethod = {kind = "goco", batch_size = 5}\nmodel.kind = "logistic"\n'
+        'data = {source = "synthetic_classification", test_fraction = 0, synthetic = {n_samples = 320, n_features = 4}}'
+    )
+    assert (
+        main(["simulate", str(tmp_path / "batches.toml"), "--ranks", "4", "--time", "--out", str(tmp_path / "r")]) < 2
+    )
+    (variant,) = read_variants([tmp_path / "r"])
+    assert variant.histories[0]["passes"][-1] == 4 * 2 * 5 / 20
+
+
+def test_figure_has_one_colour_per_method(study: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    pytest.importorskip("matplotlib")
+    lines = []
+    monkeypatch.setattr(figures, "save", lambda figure, path: lines.extend(figure.axes[0].lines))
+    figures.save_progress(read_variants([study]), tmp_path / "study.svg")
+    assert [line.get_label() for line in lines[:2]] == ["goco, no slow rank", "goco, rank 0 slow"]
+    assert [line.get_color() for line in lines] == [color for color in figures.COLORS[:4] for _ in range(2)]
+    assert [line.get_linestyle() for line in lines] == ["-", "--"] * 4
+
+
+@pytest.mark.parametrize(("n_methods", "n_conditions"), [(1, 7), (8, 2), (3, 6)])
+def test_all_lines_of_a_large_study_differ(n_methods: int, n_conditions: int) -> None:
+    lines = [(str(method), "slow" * (number > 0)) for method in range(n_methods) for number in range(n_conditions)]
+    assert len({str(style) for style in figures.study_styles(lines)}) == len(lines)
