@@ -273,11 +273,11 @@ def _resolve(
     config: RunConfig | Mapping[str, Any] | str | Path, overrides: Sequence[str] = (), verbose: bool = False
 ) -> RunConfig:
     from goco_mpi.config.reading import parse_config, read_config
-    from goco_mpi.config.schema import RunConfig, to_dict
+    from goco_mpi.config.schema import RunConfig, builtin, to_dict
 
     if isinstance(config, str | Path):
-        return read_config(config, list(overrides), quiet=not verbose)
-    if len(overrides):
+        return read_config(config, builtin(overrides), quiet=not verbose)
+    if builtin(overrides):
         raise InputError("overrides need the path of an experiment file. Got an experiment. Change its tables instead.")
     if isinstance(config, RunConfig):  # it may have been created without the checks
         return parse_config(to_dict(config))
