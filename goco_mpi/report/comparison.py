@@ -8,11 +8,12 @@ import json
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
 from goco_mpi.config.compatibility import with_ranks
-from goco_mpi.config.reading import parse_config
+from goco_mpi.config.reading import flat, parse_config
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run
 from goco_mpi.report.curves import History, cost_to, measure, relative
@@ -34,9 +35,10 @@ class Variant:
         Histories of the runs that succeeded.
     n_failed, n_missing : int
         Numbers of runs that failed, and that were not done yet.
-    method, slowness : str
-        Texts that are equal for variants that differ only in ``[inject]``, and for those with the same slow ranks.
-        Empty if unknown.
+    method : dict
+        The keys of the experiment that are not in ``[inject]``; empty if they are unknown.
+    slowness : str
+        The effect of ``[inject]`` as text; empty without one.
     """
 
     name: str
@@ -44,7 +46,7 @@ class Variant:
     histories: list[History] = field(default_factory=list)
     n_failed: int = 0
     n_missing: int = 0
-    method: str = ""
+    method: dict[str, Any] = field(default_factory=dict)
     slowness: str = ""
 
     @property
@@ -85,17 +87,17 @@ def history_of(run: RunRecord) -> History:
     return {**run.history, "passes": run.history["shard_gradients"] * passes_per_shard}
 
 
-def _identity(run: RunRecord, *left_out: str) -> str:
-    """Return a text that is equal for runs whose experiments differ only in the seed and the tables ``left_out``."""
-    config = {key: value for key, value in run.run["config"].items() if key not in ("seed", *left_out)}
-    environment = run.run["environment"]
-    return json.dumps([config, environment.get("n_ranks"), environment.get("simulated")], sort_keys=True)
+def _identity(run: RunRecord) -> dict[str, Any]:
+    """Return the keys of a run's experiment without the seed, its number of ranks, and whether it is simulated."""
+    keys = {key: value for key, value in flat(run.run["config"]).items() if key != "seed"}
+    return keys | {key: run.run["environment"].get(key) for key in ("n_ranks", "simulated")}
 
 
 def _variant(name: str, runs: Sequence[RunRecord]) -> Variant:
     """Return the variant of some runs that differ only in the seed."""
     slowness = slowness_of(runs[0].run["config"]["inject"])
-    return Variant(name, {}, [history_of(run) for run in runs], method=_identity(runs[0], "inject"), slowness=slowness)
+    method = {key: value for key, value in _identity(runs[0]).items() if not key.startswith("inject.")}
+    return Variant(name, {}, [history_of(run) for run in runs], method=method, slowness=slowness)
 
 
 def read_variants(paths: Sequence[Path]) -> list[Variant]:
@@ -137,7 +139,7 @@ def collect_advice(path: Path) -> str:
 def _group_runs(runs: Sequence[RunRecord]) -> list[Variant]:
     groups: dict[str, list[RunRecord]] = {}
     for run in runs:
-        groups.setdefault(_identity(run), []).append(run)
+        groups.setdefault(json.dumps(_identity(run), sort_keys=True), []).append(run)
     return [_variant(group[0].name, group) for group in groups.values()]
 
 
@@ -227,4 +229,5 @@ def best(variants: Sequence[Variant], key: str, target: float) -> list[Variant]:
         ends += [float("inf")] * variant.n_failed
         return median_cost(variant, "round", target, column)[0], sorted(ends)[(len(ends) - 1) // 2] if ends else np.inf
 
-    return [min(group, key=order) for group in groups.values()]
+    chosen = [min(group, key=order) for group in groups.values()]
+    return [replace(one, method={name: value for name, value in one.method.items() if name != key}) for one in chosen]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -172,7 +173,7 @@ def save_progress(variants: Sequence[Variant], path: Path, title: str = "", floo
         (variant.label + (f" ({variant.n_failed} failed)" if variant.n_failed else ""), variant.histories)
         for variant in drawn
     ]
-    styles = study_styles([(variant.method or variant.label, variant.slowness) for variant in drawn])
+    styles = study_styles([(json.dumps(one.method or one.label, sort_keys=True), one.slowness) for one in drawn])
     with plt.rc_context(FILE_STYLE):
         figure, grid = plt.subplots(
             n_rows, n_columns, figsize=(1.5 + 3.6 * n_columns, 3.3 * n_rows + 0.6), sharey=True, squeeze=False

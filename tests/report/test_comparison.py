@@ -356,3 +356,8 @@ def test_figure_has_one_colour_per_method(study: Path, tmp_path: Path, monkeypat
 def test_all_lines_of_a_large_study_differ(n_methods: int, n_conditions: int) -> None:
     lines = [(str(method), "slow" * (number > 0)) for method in range(n_methods) for number in range(n_conditions)]
     assert len({str(style) for style in figures.study_styles(lines)}) == len(lines)
+
+
+def test_best_value_does_not_separate_the_colours() -> None:
+    variants = [Variant(step, {"step": step}, [history(FAST)], method={"kind": "goco", "step": step}) for step in "12"]
+    assert [variant.method for variant in best(variants, "step", 0.1)] == [{"kind": "goco"}] * 2
