@@ -6,6 +6,7 @@ import signal
 import time
 from dataclasses import fields
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -502,3 +503,12 @@ def test_minimize_names_the_records_that_it_ignores(key: str, capsys: pytest.Cap
     problem = Quadratic()
     assert minimize(problem, np.zeros(3), shards=problem.shards, record={key: True}).success
     assert capsys.readouterr().err.count(f"minimize ignores record.{key}") == (MPI.COMM_WORLD.rank == 0)
+
+
+@pytest.mark.mpi(min_size=1)
+@pytest.mark.parametrize("kind", ["goco", "allreduce"])
+def test_without_curvature_all_ranks_ask_for_a_learning_rate(kind: str) -> None:
+    rng = np.random.default_rng(MPI.COMM_WORLD.rank % 2)
+    linear = SimpleNamespace(loss=lambda x, shard: x.sum(), gradient=lambda x, shard, out: 1 + rng.standard_normal(3))
+    with pytest.raises(InputError, match=r"Give method\.learning_rate"):
+        minimize(linear, np.zeros(3), shards=range(6), method={"kind": kind})

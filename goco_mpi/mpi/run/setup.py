@@ -247,7 +247,7 @@ def _step_schedule(session: Session, problem: RankInput, stored: dict[str, Any])
         return dataclasses.replace(step_schedule(config, 1.0), **stored)
     if not needs_curvature(config):
         return step_schedule(config, 1.0)
-    return step_schedule(config, _curvature(session, problem))
+    return session.on_all_ranks(partial(step_schedule, config, _curvature(session, problem)))
 
 
 def _curvature(session: Session, problem: RankInput) -> float:
