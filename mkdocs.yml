@@ -68,6 +68,7 @@ nav:
       - PyTorch loops: torch.md
       - Continue a PyTorch training: torch-checkpoints.md
       - An objective of your own: own-objective.md
+      - A graph of your own: own-graph.md
       - Sums without waiting: standby-sum.md
       - Gradients without waiting: partial-mean.md
       - "Slurm, PBS, LSF": clusters.md

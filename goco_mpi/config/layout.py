@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.compatibility import has_own_steps, with_ranks
-from goco_mpi.config.late_ranks import with_deadlines
+from goco_mpi.config.late_ranks import injection, with_deadlines
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import codes, encoding, mixing, mixing_matrix, objectives, placement, step_size, topology
 from goco_mpi.core.codes import Code
@@ -266,7 +266,7 @@ def _placement(config: RunConfig, n_workers: int) -> Placement:
 
 def _abandons(config: RunConfig, code: Code | None, n_workers: int) -> bool:
     """Return whether a master never waits for the gradients of the ranks that ``inject.kind = 'slow'`` names."""
-    deadline_s, slow = config.method.gradient_deadline_s, config.inject
+    deadline_s, slow = config.method.gradient_deadline_s, injection(config, n_workers)
     if code is not None:
         return code.decodable(~np.isin(np.arange(n_workers), slow.ranks))
     if deadline_s is None:

@@ -141,7 +141,7 @@ def _cost(cost: str, value: float) -> str:
         return "-"
     if cost == "wall_s":
         return f"{value:.2f}"
-    return f"{value / 1e6:.3g}" if cost == "bytes_sent" else f"{value:.0f}"
+    return f"{value / 1e6:.3g}" if cost == "bytes_sent" else f"{value:.3g}" if value < 100 else f"{value:.0f}"
 
 
 def _number(value: float | None, form: str) -> str:

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.report import rank_figures
 from goco_mpi.report.activity import SLOW_GRADIENT_RATIO, RankState
+from goco_mpi.report.comparison import history_of
 from goco_mpi.report.curves import COSTS, LABELS, has_cost, measure, relative
 from goco_mpi.report.figures import WIDTH, inline_svg, plot_curves
 from goco_mpi.report.run_report import RunReport
@@ -68,19 +69,20 @@ def progress(runs: Sequence[RunReport]) -> list[PageFigure]:
 
 def _progress(runs: Sequence[RunReport], cost: str, column: str, caption: str) -> PageFigure:
     title, unit = COSTS[cost]
-    known = [run for run in runs if has_cost(run.record.history, cost)]
+    histories = [(run.name, history_of(run.record)) for run in runs]
+    known = [(name, history) for name, history in histories if has_cost(history, cost)]
     if not known:
         return PageFigure(None, f"{caption}: not recorded.")
-    unknown = [run.name for run in runs if run not in known]
+    unknown = [name for name, history in histories if not has_cost(history, cost)]
     if unknown:
         caption += f". Not recorded by {', '.join(unknown)}"
     ends = []
-    for run in known:
-        values, spent = relative(run.record.history, column), run.record.history[cost][-1] / unit
-        ends.append(f"{run.name} from {values[0]:.2g} to {values[-1]:.2g} in {spent:.3g} {title}")
+    for name, history in known:
+        values, spent = relative(history, column), history[cost][-1] / unit
+        ends.append(f"{name} from {values[0]:.2g} to {values[-1]:.2g} in {spent:.3g} {title}")
 
     def fill(axes: Axes) -> None:
-        plot_curves(axes, [(run.name, [run.record.history]) for run in runs], cost, column)
+        plot_curves(axes, [(name, [history]) for name, history in histories], cost, column)
         axes.set_ylabel(LABELS[column])
 
     return PageFigure(_markup(inline_svg(f"{column}-{cost}", fill)), f"{caption}.", "; ".join(ends))

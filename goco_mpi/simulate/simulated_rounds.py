@@ -164,7 +164,9 @@ class Simulation:
 
     def bytes_sent(self, round_: int) -> int:
         """Return the number of bytes that all workers have sent before a round, headers included."""
-        return sum(self._sent_bytes[:round_]) if self._sent_bytes else round_ * self._bytes_per_round
+        in_rounds = sum(self._sent_bytes[:round_]) if self._sent_bytes else round_ * self._bytes_per_round
+        sums = self.preconditioner_set_up
+        return in_rounds + (sums.bytes_sent if sums is not None and round_ else 0)
 
     @functools.cached_property
     def _bytes_per_round(self) -> int:
@@ -289,7 +291,10 @@ def simulate_experiment(
         add_row(last_round, stacked_params)
     outcome = Outcome(
         history=history,
-        ranks=[{"rank": worker, "rounds": last_round} for worker in range(n_workers)],
+        ranks=[
+            {"rank": worker, "rounds": last_round, "rows": local.n_rows}
+            for worker, local in enumerate(simulation.local_objectives)
+        ],
         stacked_params=stacked_params,
         step_size=simulation.step_size(0),
         wall_s=None,

@@ -111,11 +111,13 @@ def simulate_in_time(
     reason = "rounds"
     sums = simulation.preconditioner_set_up
     set_up_s = 0.0 if sums is None else sums.seconds(stragglers, cost)
+    set_up_bytes = 0 if sums is None else sums.bytes_sent // n_workers
 
     def row(round_: int, now: float, stacked_params: Array, spent: CumulativeCost) -> dict[str, Any]:
         wall_s, params = (
             (set_up_s + now, stacked_params) if round_ else (now, np.tile(simulation.start, (len(stacked_params), 1)))
         )
+        spent = spent._replace(bytes_sent=spent.bytes_sent + set_up_bytes * bool(round_))
         return {"round": round_, "wall_s": wall_s, **simulation.evaluate(params), **spent._asdict()}
 
     def observe(round_: int, now: float, stacked_params: Array, spent: CumulativeCost) -> bool:
@@ -145,6 +147,7 @@ def simulate_in_time(
         history=history,
         ranks=[
             {**rank, "wall_s": set_up_s + rank["wall_s"], "rows": local.n_rows}
+            | {"bytes_sent": set_up_bytes + rank["bytes_sent"]}
             for rank, local in zip(run.ranks, simulation.local_objectives, strict=True)
         ],
         stacked_params=run.stacked_params,

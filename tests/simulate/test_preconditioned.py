@@ -12,7 +12,7 @@ from goco_mpi.core.methods import Gradient
 from goco_mpi.core.mixing import Received
 from goco_mpi.core.standby.piece_holders import shard_holders
 from goco_mpi.simulate.planning.candidates import Planner
-from goco_mpi.simulate.simulated_rounds import Simulation
+from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
 LATE = {"kind": "bernoulli", "probability": 0.3}
@@ -193,3 +193,12 @@ def test_each_shard_is_one_piece_with_its_holders(n_ranks, n_shards, copies):
         assert sorted(holders.holders(piece)) == placed.holders(shard)
         assert piece in holders.own(holders.owner(piece))
     assert max(len(holders.own(rank)) for rank in range(n_ranks)) == -(-n_shards // n_ranks)
+
+
+@pytest.mark.parametrize("simulate", [simulate_experiment, lambda *given: simulate_in_time(*given).outcome])
+def test_simulated_bytes_include_the_set_up(experiment, simulate):
+    x = np.random.default_rng(0).standard_normal((400, 60))
+    history = simulate(experiment(x, x.sum(axis=1), "least_squares", rounds=3, inject={}), 4).history
+    first, second, _ = np.diff([row["bytes_sent"] for row in history])
+    assert history[0]["bytes_sent"] == 0
+    assert first - second > 4 * 60 * 61 / 2

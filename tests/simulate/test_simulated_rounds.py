@@ -58,7 +58,7 @@ def test_history_has_all_columns_at_the_recorded_rounds():
         assert row["test_score"] < 1.0
     assert outcome.history[0]["consensus_distance"] == 0.0
     assert outcome.wall_s is None
-    assert outcome.ranks == [{"rank": worker, "rounds": 45} for worker in range(5)]
+    assert outcome.ranks == [{"rank": worker, "rounds": 45, "rows": 32} for worker in range(5)]
     assert outcome.stacked_params.shape == (5, 5)
 
 
@@ -206,7 +206,7 @@ def test_a_config_for_more_workers_is_rejected():
 
 
 def test_by_default_a_shard_has_two_holders():
-    assert run(1).ranks == [{"rank": 0, "rounds": 45}]
+    assert run(1).ranks == [{"rank": 0, "rounds": 45, "rows": 80}]
     layouts = [lay_out(parse_config({}), n_workers) for n_workers in (1, 2, 6)]
     assert [set(layout.placement.replication.tolist()) for layout in layouts] == [{1}, {2}, {2}]
 
