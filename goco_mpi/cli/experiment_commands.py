@@ -37,9 +37,7 @@ def print_result(out: Path) -> None:
     run = read_run(out)
     config, result, round_ = run.run["config"], run.run["result"], int(run.history["round"][-1])
     facts = [f"loss {result['loss']:.6g}"]
-    left = (
-        "of a constant's error left" if result.get("error_relative_to") == "constant" else "of the initial error left"
-    )
+    left = "of the initial error left" + " (from the best constant)" * (result.get("error_relative_to") == "constant")
     if result["suboptimality"] is not None:
         facts.append(f"{100 * result['suboptimality']:.3g} % {left}")
     elif (estimate := result.get("estimated_suboptimality")) is not None:

@@ -19,7 +19,6 @@ import itertools
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
-from json import loads
 from pathlib import Path
 from typing import Any
 
@@ -399,9 +398,11 @@ def mean_params(directory: Path) -> NDArray[np.float64] | None:
 
 def _params(file: Path) -> tuple[NDArray[np.float64], attendance.Attendance]:
     """Read the parameters and their age from a rank's file. This works also for a method that is not installed."""
+    from json import loads  # unlike msgspec, it reads the infinite deadlines that `flatten` writes
+
     content = _read(file)
     try:
-        items = dict(loads(content[_STATE].tobytes())["dict"])  # unlike msgspec, it reads infinite deadlines
+        items = dict(loads(content[_STATE].tobytes())["dict"])
         params = np.asarray(content["array" + items["params"]["array"]], dtype=np.float64)
         return params, attendance.Attendance(*items.get("attendance", {}).get("tuple", ()))
     except (ValueError, KeyError, TypeError) as error:

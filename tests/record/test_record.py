@@ -73,6 +73,8 @@ def test_result_contains_last_row_of_history(tmp_path):
         "test_score": 0.75,
         "loss_start": 2.0,
         "loss_optimum": 0.25,
+        "error_relative_to": "start",
+        "loss_reference": 2.0,
         "rounds": [4, 3],
         "wall_s": 1.5,
         "step_size": 0.1,

@@ -42,6 +42,8 @@ from goco_mpi.config.reading import (
 from goco_mpi.config.renamed_keys import refuse_old_names
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core.methods import method_class, method_kinds
+from goco_mpi.core.methods.goco import GocoOptions
+from goco_mpi.core.methods.options import common_option
 from goco_mpi.errors import InputError, check_one_of, check_range
 
 MODES = ("simulate", "mpi")
@@ -220,6 +222,12 @@ def _member(
         config = parse_config(raw)
     except InputError as error:
         return Member(variant, settings, workers, None, str(error), "")
-    document = {"mode": mode, "ranks": workers, "config": to_dict(config)}
+    tables = to_dict(config)
+    # Two keys are only in the checksum if they are set, so that sweeps find the runs that were stored without them.
+    if not config.inject.per_copy:
+        tables["inject"].pop("per_copy", None)
+    if common_option(config.method, "momentum", GocoOptions) == 0.0:
+        del tables["method"]["momentum"]
+    document = {"mode": mode, "ranks": workers, "config": tables}
     identity = hashlib.sha256(json.dumps(document, sort_keys=True).encode()).hexdigest()[:16]
     return Member(variant, settings, workers, config, "", identity)
