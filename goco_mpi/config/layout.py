@@ -253,7 +253,8 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
 
 def _takes_over(config: RunConfig, holders: Placement, stragglers: StragglerModel) -> bool:
     """Return whether this is ``push_pull`` with a working copy for every shard, and ranks that do not wait."""
-    if config.method.kind != "push_pull" or config.method.late_gradients == "wait":
+    options = config.method
+    if options.kind != "push_pull" or options.late_gradients == "wait" or options.message_deadline_s == math.inf:
         return False
     return bool(holders.replication.min() > 1 and stragglers.completion_rates().all())
 

@@ -12,6 +12,7 @@ from goco_mpi.core import attendance
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.remaining_error import Assessment, is_below
 from goco_mpi.core.survivors import ranks_text
+from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.outcome import Outcome
 
 NO_OPTIMUM = "record.optimum is unknown: the exact solver did not reach it. Run method.kind = 'lbfgs' for the cause."
@@ -27,7 +28,7 @@ def with_attendance(layout: Layout, outcome: Outcome, attendances: Sequence[atte
     outcome = replace(outcome, left_out=list(compress(ranks, ~attendance.counted(attendances))))
     absent = list(compress(ranks, attendance.absent(attendances)))
     silent = [*absent, *(failure.rank for failure in outcome.failures)]
-    if not absent or layout.makes_up_for(silent, outcome.history[-1]["round"]):
+    if not absent or outcome.stopped_by in STOPPED_EARLY or layout.makes_up_for(silent, outcome.history[-1]["round"]):
         return outcome
     warning = (
         f"The result may be biased: {ranks_text(absent)} stood still for much of the run, and the others could not "

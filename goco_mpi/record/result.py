@@ -122,7 +122,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         message += f" The goal in {'method.tolerance' if has_tolerance else '[stop]'} was not reached."
     if outcome.lost is not None:
         message += f" Lost data: {outcome.lost}."
-    if outcome.left_out:
+    if outcome.left_out and outcome.stopped_by not in ASKED_TO_STOP:
         message += f" {left_out_text(outcome.left_out)}"
     loss, score = outcome.history[-1]["loss"], outcome.history[-1].get("test_score")
     is_diverged = not is_converged and has_diverged(config, loss, outcome.first_loss, outcome.reference_loss)

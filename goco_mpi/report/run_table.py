@@ -78,8 +78,8 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
             "--set record.optimum=true.",
             soft_wrap=True,
         )
-    known = [run.run["result"] for run in runs if run.run["result"]["suboptimality"] is not None]
-    if len({result.get("error_relative_to", "start") for result in known}) > 1:
+    results = [run.run["result"] for run in runs if run.run["result"]["suboptimality"] is not None]
+    if len({result.get("error_relative_to", "start") for result in results}) > 1:
         console.print(
             "These remaining errors cannot be compared: some are relative to the best constant, and others to the "
             "start, as after a warm start or in an earlier release.",

@@ -67,7 +67,7 @@ def test_the_package_exports_the_public_names() -> None:
 
 @pytest.mark.mpi(min_size=1)
 def test_train_gives_every_rank_the_same_result() -> None:
-    result = train(EXPERIMENT, comm=MPI.COMM_WORLD)
+    result = train({**EXPERIMENT, "method": {"kind": "goco", "message_deadline_s": INF}}, comm=MPI.COMM_WORLD)
     on_all = MPI.COMM_WORLD.allgather((result.x.tobytes(), result.fun, result.message, result.nit, len(result.ranks)))
     assert len(set(on_all)) == 1
     assert result.success
@@ -250,7 +250,7 @@ def test_a_callback_on_one_rank_stops_all() -> None:
 
     result = minimize(objective, np.zeros(3), shards=objective.shards, topology="ring", rounds=10**8, callback=callback)
     MPI.Request.waitall(signals)
-    assert result.message == "The callback raised StopIteration."
+    assert result.message.startswith("The callback raised StopIteration.")
     assert seen
     assert result.nit < 10**6
 

@@ -364,7 +364,7 @@ def test_warm_start_from_a_run_with_another_layout(session: Session) -> None:
                 continue
             assert warm.first_params is not None
             if source == "run":
-                np.testing.assert_array_equal(warm.first_params, first.stacked_params.mean(axis=0))
+                np.testing.assert_array_equal(warm.first_params, first.params)
             assert warm.history[0]["loss"] < 0.9 * first.history[0]["loss"]
             assert_replays(directory, config, warm)
         smaller = real(session.size, data={"intercept": False})

@@ -4,12 +4,16 @@ import tarfile
 
 import numpy as np
 import pytest
+import write_take_over_states
 from sklearn.datasets import load_diabetes
-from sklearn.linear_model import PoissonRegressor
+from sklearn.linear_model import PoissonRegressor, Ridge
+from sklearn.preprocessing import scale
 from write_gossip_states import ARCHIVE, COMMON, EXPERIMENTS
 
 from goco_mpi import train
 from goco_mpi.config.reading import parse_config
+from goco_mpi.record.run_directory import read_run
+from goco_mpi.simulate.replay_run import replay
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
 
@@ -35,3 +39,24 @@ def test_stored_gossip_states_go_on_to_their_results(tmp_path):
         result = train({**EXPERIMENTS[name], "rounds": rounds}, out=folder / name, resume=True)
         assert result.history[0]["round"] == EXPERIMENTS[name]["rounds"]
         np.testing.assert_allclose(result.x, expected, atol=1e-7)
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.ranks(3)
+@pytest.mark.parametrize(("version", "name"), [(2, "push_pull"), (3, "push_pull"), (3, "momentum")])
+def test_runs_with_deadlines_replay_and_go_on(version, name, tmp_path):
+    from mpi4py import MPI
+
+    world = MPI.COMM_WORLD
+    if world.rank == 0:
+        with tarfile.open(ARCHIVE.with_name(f"files-rates-{version}.tar.xz")) as archive:
+            archive.extractall(tmp_path, filter="data")
+    out, (features, targets) = world.bcast(tmp_path / name), load_diabetes(return_X_y=True)
+    replayed = replay(read_run(out)).agrees
+    world.Barrier()
+    result = train({**write_take_over_states.EXPERIMENTS[version][name], "rounds": 400}, out=out, resume=True)
+    assert replayed
+    assert result.history[0]["round"] == 10
+    model = Ridge(0.5 * len(targets)).fit(scale(features), targets)
+    np.testing.assert_allclose(result.x, np.append(model.coef_, model.intercept_), atol=0.2)
+    assert replay(read_run(out)).agrees

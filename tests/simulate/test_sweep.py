@@ -69,6 +69,17 @@ def members(out: Path, status: str) -> list[tuple[str, str]]:
 ALL = [("coded", "3"), ("coded", "4"), ("uncoded", "3"), ("uncoded", "4")]
 
 
+def test_keys_that_are_off_leave_the_checksums_of_stored_sweeps(tmp_path):
+    """The checksums are those of version 0.2.0."""
+    content = 'base = {data = {source = "diabetes"}, model = {kind = "least_squares"}}\n'
+    content += 'grid = {method.kind = ["goco", "qg_momentum"]}'
+    (tmp_path / "stored.toml").write_text(content)
+    assert [member.identity for member in read_sweep(tmp_path / "stored.toml").members] == [
+        "f37623318c627ee1",
+        "65d21dbb8ba2dcca",
+    ]
+
+
 def test_members_are_every_combination_of_every_variant(tmp_path: Path) -> None:
     content = SMALL + "ranks = [4, 6]\ndata.synthetic.heterogeneity = [0.0]\n"
     sweep = sweep_of(tmp_path, content)
