@@ -1,15 +1,18 @@
 """What runs say about their results, beside the truth from scikit-learn, with frozen ranks and wrong learning rates.
 
-All methods run on four ranks in simulated time. The numeric columns of six tables of R are used as they are.
+All methods run on four ranks in simulated time, and a sample on real ones.
+The numeric columns of six tables of R are used as they are.
 """
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import math
 import tempfile
+import time
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -22,12 +25,14 @@ from sklearn.preprocessing import scale
 from benchmarks.measuring import Row, Setup
 from benchmarks.real_tables import rdatasets
 from benchmarks.stalls import stalling
+from goco_mpi import train
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import RunError
-from goco_mpi.record.result import Result, result_of
+from goco_mpi.record.result import Result, read_result, result_of
+from goco_mpi.record.run_directory import read_params
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
@@ -57,6 +62,7 @@ SITUATIONS = {
     "rank 0 frozen": (0, 2, 10 * ROUNDS),
 }
 """The rank that stands still, from when and until when, in the times of a round."""
+SLOW = {"kind": "slow", "ranks": [2], "work_s": GRADIENT_S}
 SCALES = (0.1, 0.3, 1.0, 3.0, 10.0)
 ROUNDING = 1e-11
 
@@ -131,7 +137,7 @@ def experiments(directory: Path) -> Iterator[tuple[Truth, dict[str, Any]]]:
 def simulated(tables: dict[str, Any], situation: str) -> tuple[Result, Array] | None:
     """Return the result of a run and the parameters of its ranks; None if it has ended with an error."""
     if situation == "slow":
-        tables = {**tables, "inject": {"kind": "slow", "ranks": [2], "work_s": GRADIENT_S}}
+        tables = {**tables, "inject": SLOW}
     config = parse_config({**tables, "simulate": {"gradient_s": GRADIENT_S}})
     idle, begin, end = SITUATIONS[situation] or (-1, 0, 0)
     kind = method_class(config.method.kind)
@@ -157,19 +163,57 @@ def verdicts(method: dict[str, Any], truth: Truth, tables: dict[str, Any]) -> It
         yield found and verdict(*found, truth, bounds, (SITUATIONS[situation] or [-1])[0])
 
 
+def real_runs(session: Any, directory: str, runs: list[tuple[dict[str, Any], str]]) -> None:
+    """Make some runs on real ranks. A rank stands still by sleeping, and gradients are padded by sleep."""
+    for number, (tables, situation) in enumerate(runs):
+        idle, begin, end = SITUATIONS[situation] or (-1, 0, 0)
+        pauses = [min(end, 1.5 * ROUNDS) * GRADIENT_S] if session.rank == idle else []
+
+        def pause(round_: int, params: Array, pauses: list[float] = pauses, begin: float = begin) -> None:
+            if pauses and round_ >= begin:
+                time.sleep(pauses.pop())
+
+        inject = SLOW if situation == "slow" else {"kind": "delays", "work_s": GRADIENT_S}
+        with contextlib.suppress(RunError):
+            train({**tables, "inject": inject}, out=Path(directory, str(number)), callback=pause)
+
+
+def real_verdicts(setup: Setup, tables: list[tuple[Truth, dict[str, Any]]], directory: str) -> Iterator[Verdict | None]:
+    """Yield the verdicts of each method with a frozen rank and in one more situation, on tables drawn at random."""
+    rng, truths, runs = np.random.default_rng(0), [], []
+    for method in METHODS.values():
+        for situation in ("frozen", str(rng.choice([name for name in SITUATIONS if name != "frozen"]))):
+            truth, own = tables[rng.integers(len(tables))]
+            has_rate = situation != "frozen" and not method_class(method["kind"]).has_standby_holders
+            options = {**method, "learning_rate_scale": float(rng.choice(SCALES))} if has_rate else method
+            truths.append(truth)
+            runs.append(({**own, "method": options}, situation))
+    replace(setup, n_ranks=N_RANKS).call(real_runs, directory=directory, runs=runs)
+    for number, (truth, (_, situation)) in enumerate(zip(truths, runs, strict=True)):
+        out, idle = Path(directory, str(number)), (SITUATIONS[situation] or [-1])[0]
+        yield verdict(read_result(out), read_params(out), truth, truth.bounds(), int(idle)) if out.exists() else None
+
+
+def row(name: str, runs: list[Verdict | None]) -> Row:
+    """Return the summary of some runs."""
+    ended = [one for one in runs if one is not None]
+    ratios = [one.over_median for one in ended]
+    return {
+        "method": name,
+        "runs": str(len(runs)),
+        "ended with an error": str(len(runs) - len(ended)),
+        "converged": str(sum(one.is_converged for one in ended)),
+        "their largest error / tolerated": f"{max(one.over_tolerated for one in ended):.2f}",
+        "error / median rank's: above 1.5": str(sum(ratio > 1.5 for ratio in ratios)),
+        "largest": f"{max(ratios):.2f}",
+        "successes above the first loss": str(sum(one.is_risen_success for one in ended)),
+    }
+
+
 def measure(setup: Setup) -> Iterator[Row]:
-    """Yield a row for each method."""
+    """Yield a row for a sample on real ranks, and one for each simulated method."""
     with tempfile.TemporaryDirectory() as directory, np.errstate(all="ignore"):
         tables = list(experiments(Path(directory)))
+        yield row("all, on real ranks", list(real_verdicts(setup, tables, directory)))
         for name, method in METHODS.items():
-            runs = [one for truth, own in tables for one in verdicts(method, truth, own)]
-            ended = [one for one in runs if one is not None]
-            yield {
-                "method": name,
-                "runs": str(len(runs)),
-                "ended with an error": str(len(runs) - len(ended)),
-                "converged": str(sum(one.is_converged for one in ended)),
-                "their largest error / tolerated": f"{max(one.over_tolerated for one in ended):.2f}",
-                "largest error / median rank's": f"{max(one.over_median for one in ended):.2f}",
-                "successes above the first loss": str(sum(one.is_risen_success for one in ended)),
-            }
+            yield row(name, [one for truth, own in tables for one in verdicts(method, truth, own)])

@@ -1,10 +1,14 @@
 """The result of gossip on MPI in which a rank stands still until the others are near their end."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 from mpi4py import MPI
 
 from goco_mpi import load_model, train
+from goco_mpi.core.attendance import Attendance
+from goco_mpi.mpi.run.remaining_error import ToleranceCheck
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
@@ -70,3 +74,20 @@ def test_a_warm_start_from_a_checkpoint_leaves_it_out(tmp_path):
     params = checkpoint_files.mean_params(checkpoint_files.directory_of(folder / "run"))
     assert 1 in result.left_out
     np.testing.assert_allclose(params, result.x)
+
+
+def test_the_check_of_the_tolerance_leaves_it_out(session):
+    is_frozen, points = session.rank == 1, []
+    params, check = np.full(2, 0.0 if is_frozen else 5.0), ToleranceCheck(session, 0.1, np.zeros(2))
+    rank = SimpleNamespace(
+        round=100,
+        result=params,
+        attendance=Attendance(2 if is_frozen else 100),
+        exchange=SimpleNamespace(n_failed=0),
+        local_loss=lambda point: points.append(point) or 1.0,
+    )
+    check.before_round(rank)
+    while len(points) < 2:
+        check.after_round(rank)
+    check.close(session, 60.0)
+    np.testing.assert_allclose(points[1], 5.0)

@@ -17,6 +17,7 @@ from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import StopConfig
 from goco_mpi.core import topology
+from goco_mpi.core.attendance import Attendance
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.goco import Goco
@@ -520,6 +521,7 @@ def rank_in(round_: int, bytes_sent: int, value: float) -> Any:
         round=round_,
         result=np.full(2, value),
         merit=lambda: (False, -np.inf),
+        attendance=Attendance(round_),
         counts=SimpleNamespace(wall_s=float(round_)),
         last=SimpleNamespace(mixed_s=float(round_)),
         elapsed_at=lambda time_s: time_s,
