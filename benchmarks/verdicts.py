@@ -134,6 +134,13 @@ def experiments(directory: Path) -> Iterator[tuple[Truth, dict[str, Any]]]:
         yield truth, {"rounds": ROUNDS, "data": data, "model": {"kind": kind, "l2": 0.0}, "record": {"every": 5}}
 
 
+def experiment(tables: dict[str, Any], method: dict[str, Any], factor: float) -> dict[str, Any]:
+    """Return the experiment of a method on a table, with a factor on its learning rate if it has one."""
+    kind = method_class(method["kind"])
+    tables = {**tables, "method": method if kind.has_standby_holders else {**method, "learning_rate_scale": factor}}
+    return {**tables, "placement": {"kind": "cyclic"}} if kind.exact else tables
+
+
 def simulated(tables: dict[str, Any], situation: str) -> tuple[Result, Array] | None:
     """Return the result of a run and the parameters of its ranks; None if it has ended with an error."""
     if situation == "slow":
@@ -158,8 +165,7 @@ def verdicts(method: dict[str, Any], truth: Truth, tables: dict[str, Any]) -> It
     kind, bounds = method_class(method["kind"]), truth.bounds()
     situations = list(SITUATIONS)[: 2 if kind.exchange == "central" else None]
     for situation, factor in itertools.product(situations, [1.0] if kind.has_standby_holders else SCALES):
-        options = method if kind.has_standby_holders else {**method, "learning_rate_scale": factor}
-        found = simulated({**tables, "method": options}, situation)
+        found = simulated(experiment(tables, method, factor), situation)
         yield found and verdict(*found, truth, bounds, (SITUATIONS[situation] or [-1])[0])
 
 
@@ -169,7 +175,7 @@ def real_runs(session: Any, directory: str, runs: list[tuple[dict[str, Any], str
         idle, begin, end = SITUATIONS[situation] or (-1, 0, 0)
         pauses = [min(end, 1.5 * ROUNDS) * GRADIENT_S] if session.rank == idle else []
 
-        def pause(round_: int, params: Array, pauses: list[float] = pauses, begin: float = begin) -> None:
+        def pause(round_: int, x: Array, pauses: list[float] = pauses, begin: float = begin) -> None:
             if pauses and round_ >= begin:
                 time.sleep(pauses.pop())
 
@@ -184,10 +190,9 @@ def real_verdicts(setup: Setup, tables: list[tuple[Truth, dict[str, Any]]], dire
     for method in METHODS.values():
         for situation in ("frozen", str(rng.choice([name for name in SITUATIONS if name != "frozen"]))):
             truth, own = tables[rng.integers(len(tables))]
-            has_rate = situation != "frozen" and not method_class(method["kind"]).has_standby_holders
-            options = {**method, "learning_rate_scale": float(rng.choice(SCALES))} if has_rate else method
+            factor = 1.0 if situation == "frozen" else float(rng.choice(SCALES))
             truths.append(truth)
-            runs.append(({**own, "method": options}, situation))
+            runs.append((experiment(own, method, factor), situation))
     replace(setup, n_ranks=N_RANKS).call(real_runs, directory=directory, runs=runs)
     for number, (truth, (_, situation)) in enumerate(zip(truths, runs, strict=True)):
         out, idle = Path(directory, str(number)), (SITUATIONS[situation] or [-1])[0]
