@@ -229,7 +229,7 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
     if rates_version > 2 and _takes_over(config, holders, stragglers):
         from goco_mpi.core.methods.push_pull import TakeOver
 
-        chosen = TakeOver(n_workers)
+        chosen = TakeOver(holders.held)
     if config.path.penalty is not None:
         chosen = _with_path(config, config.path.penalty)
     if options.rates != "stated":

@@ -7,8 +7,10 @@ from benchmarks.stalls import stalling
 from goco_mpi import load_model
 from goco_mpi.cli.experiment_commands import print_result
 from goco_mpi.config.reading import parse_config
+from goco_mpi.core.mixing import Received
 from goco_mpi.record.result import read_result, result_of
 from goco_mpi.record.run_directory import write_run
+from goco_mpi.simulate.simulated_rounds import Simulation
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
 ROUND_S = 0.02
@@ -29,7 +31,7 @@ def frozen(table, method, until=FOR_EVER, rank=1, rounds=170, **tables):
     """Return config and outcome of a run in which a rank stands still from its second round."""
     data = {"source": table[0], "test_fraction": 0.0, "shards": 8, "partition": "by_label"}
     common = {"data": data, "model": {"kind": "least_squares", "l2": 0.0}, "simulate": {"gradient_s": ROUND_S / 2}}
-    config = parse_config({**common, "rounds": rounds, "method": {"learning_rate": 0.1, **method}, **tables})
+    config = parse_config({**common, "rounds": rounds, "method": {"learning_rate": 0.2, **method}, **tables})
     network = stalling(lambda one: [(1.2 * ROUND_S, until * ROUND_S)] if one == rank else [])
     return config, simulate_in_time(config, 4, network=network).outcome
 
@@ -54,9 +56,28 @@ def test_the_copies_of_push_pull_reach_the_optimum(table, until):
     assert distance(result_of(*frozen(table, {"kind": "push_pull"}, until, rounds=260)).x, table) < 1e-6
 
 
+def test_push_pull_weighs_all_shards_equally_and_none_more():
+    """Larger weights make real runs oscillate, in which many messages are late."""
+    tables = {"data": {"source": "diabetes"}, "model": {"kind": "least_squares"}, "method": {"kind": "push_pull"}}
+    simulation, working = Simulation(parse_config(tables), 4), (0, 2, 3)
+    method, contexts, layout = simulation.method, simulation.contexts, simulation.layout
+    states = {rank: method.start(simulation.start, contexts[rank]) for rank in working}
+    sent = {rank: np.empty(method.message_size_in(contexts[rank])) for rank in working}
+    for round_ in range(40):
+        for rank, state in states.items():
+            method.send(state, None, 0.1, round_, sent[rank])
+        for rank, state in states.items():
+            inbox = [Received(sent.get(other), 0) for other in contexts[rank].neighbors]
+            method.receive(state, sent[rank], inbox, layout.mixing(rank), 0.1)
+    weights = np.zeros(layout.placement.held.shape)
+    for rank, state in states.items():
+        weights[rank, layout.placement.held[rank]] = method.encoding(state).weights * weights.shape[1] / 4
+    np.testing.assert_allclose(weights.sum(axis=0), 0.5)
+    assert (weights <= layout.encoding_weights + 1e-12).all()
+
+
 def test_the_copies_of_goco_take_over_soon(table):
-    """With one rank's weight missing, the optimum of these sorted shards is ten times as far away."""
-    method = {"kind": "goco", "learning_rate": 0.2}
+    method = {"kind": "goco"}
     assert distance(result_of(*frozen(table, method, rounds=80, topology={"kind": "complete"})).x, table) < 1e-4
 
 

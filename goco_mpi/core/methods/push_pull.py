@@ -17,7 +17,9 @@ A worker that stands still would keep its old m_j in the sum, and swallow its pa
 
     h_j   the newest known round of worker j, sent with each message; j is silent if that is long ago
     y_i = m_i - sum_j (sigma_i - rho_ij)         above over all neighbours j, here over those that are not silent
-    a_ik = 1 / (holders of shard k that are not silent)
+    a_ik = c / (holders of shard k that are not silent)      with the largest c for which no weight grows
+
+The optimum does not depend on c. Larger weights would make steps that are stable without a silent worker oscillate.
 
 References
 ----------
@@ -128,21 +130,27 @@ class PushPull(Method[PushPullState]):
 
 @dataclass
 class TakeOverState(PushPullState):
-    """Also h, the workers that have not failed, the neighbours in the sum, and the weights while a holder is silent."""
+    """Also h, the workers that have not failed, those that are not silent, the neighbours in the sum, and the a_ik."""
 
     context: WorkerContext
     heard: Array
     alive: NDArray[np.bool_]
+    working: NDArray[np.bool_]
     linked: NDArray[np.bool_]
     round: int = field(default=-1, init=False)
     encoding: Encoding | None = field(default=None, init=False)
 
 
 class TakeOver(PushPull):
-    """Push-pull in which the other holders of its shards take over from a silent worker; see the module."""
+    """Push-pull in which the other holders of its shards take over from a silent worker; see the module.
 
-    def __init__(self, n_workers: int) -> None:
-        self._n_workers = n_workers
+    Parameters
+    ----------
+    held : ndarray of shape (n_workers, n_shards), bool
+    """
+
+    def __init__(self, held: NDArray[np.bool_]) -> None:
+        self._held, self._n_workers = held, len(held)
 
     def message_size(self, n_params: int) -> int:
         """Return the length of v, sigma and h."""
@@ -157,13 +165,16 @@ class TakeOver(PushPull):
         if isinstance(state, TakeOverState):
             return state
         alive, linked = np.ones(context.n_workers, np.bool_), np.ones(state.degree, np.bool_)
-        return TakeOverState(**vars(state), context=context, heard=np.zeros(len(alive)), alive=alive, linked=linked)
+        return TakeOverState(
+            **vars(state), context=context, heard=np.zeros(len(alive)), alive=alive, working=alive, linked=linked
+        )
 
     def lose(self, state: PushPullState, context: WorkerContext, alive: NDArray[np.bool_]) -> None:
         """Restart with all neighbours that have not failed."""
         assert isinstance(state, TakeOverState)
         super().lose(state, context, alive)
-        state.alive, state.linked, state.encoding = alive, alive[list(context.neighbors)], None
+        state.alive = state.working = alive
+        state.linked, state.encoding = alive[list(context.neighbors)], None
 
     def encoding(self, state: PushPullState) -> Encoding | None:
         """Return the weights that make up for silent holders; None while there is none."""
@@ -193,9 +204,12 @@ class TakeOver(PushPull):
         state.linked, state.degree = linked, int(linked.sum())
         messages = [one if is_linked else Received(None, 0) for one, is_linked in zip(inbox, linked, strict=True)]
         super().receive(state, own, messages, mixing, step_size)
-        if not context.held[state.alive & ~working].any():
-            state.encoding = None
-            return
-        weights = state.alive.sum() / context.n_shards / context.held[working].sum(axis=0)
-        if state.encoding is None or not np.array_equal(weights, state.encoding.weights):
-            state.encoding = Encoding(weights)
+        if not np.array_equal(working, state.working):
+            state.working, state.encoding = working, self._weights(context, state.alive, working)
+
+    def _weights(self, context: WorkerContext, alive: NDArray[np.bool_], working: NDArray[np.bool_]) -> Encoding | None:
+        if np.array_equal(alive, working):
+            return None
+        n_alive, n_working = self._held[alive].sum(axis=0), self._held[working].sum(axis=0)
+        c = np.min(n_working / np.maximum(n_alive, 1), where=n_working > 0, initial=1.0)
+        return Encoding(alive.sum() / context.n_shards * c / n_working[list(context.shards)])
