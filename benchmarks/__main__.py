@@ -41,6 +41,7 @@ ON_REQUEST = (
     "gossip",
     "exact_goco",
     "exact_goco_calm",
+    "exact_goco_late",
     "error_estimates",
     "tables",
     "real_tables",

@@ -113,13 +113,16 @@ def expand(
         return _terms(objective, parts[place], anchor.table, earlier.outputs[place], curved_at[place], reach)
 
     yield from in_waves(of_part, range(len(parts)), lambda _, found: terms.append(found))
+    loss, distance = sum(own.loss for own in terms), sum(own.distance for own in terms)
+    if distance > loss:  # rows that are held back pull at the point, and a sample would lack their curvature
+        fraction = 1.0
     hessian = yield from next_hessian(objective, parts, earlier.hessian, [own.curved_at for own in terms], fraction)
-    zeros, distance = np.zeros(anchor.table.shape), sum(own.distance for own in terms)
+    zeros = np.zeros(anchor.table.shape)
     model = Model(
         stamp=0.0,
         n_shares=1.0,
         weight=sum(float(rows.weights.sum()) for rows in parts),
-        loss=sum(own.loss for own in terms),
+        loss=loss,
         distance=distance,
         laggard=Laggard(distance, 0.0, 0.0),
         anchor=anchor,
