@@ -25,6 +25,7 @@ from goco_mpi.core.share_models.steps import Steps, in_waves
 from goco_mpi.core.vectors import Array
 
 KEEP = 0.25
+MAX_REACH, SM, PLUS = 30.0, 1.0, 0.0
 PART_BYTES, PART_PER_HESSIAN = 4 << 20, 8
 """Size of the rows that a thread takes between two looks for messages; at least so many times the size of H."""
 MAX_CURVATURES = 1 << 24
@@ -147,7 +148,7 @@ def _terms(
         return _Terms(before, curved_at, loss, distance, gradient, slope)
     if not rows.weights.all():  # such rows may have fill values
         np.copyto(wanted, before, where=(rows.weights == 0.0)[:, None])
-    outputs = objective.nearest(wanted, before, reach)
+    outputs = _moved(objective, rows, wanted, before, reach)
     curved_at = _curved_at(objective, rows, outputs, before, curved_at)
     residuals = outputs.copy()
     loss = GradientPass.weigh(objective, residuals, rows)
@@ -163,6 +164,28 @@ def _terms(
         rises = np.clip(np.nan_to_num(there - here, nan=FAR), 0.0, FAR)
         distance = float(np.vdot(pulls[held_back], rests) + 2.0 * weights @ rises)
     return _Terms(outputs, curved_at, loss, distance, gradient + slope, slope)
+
+
+def _moved(objective: Objective, rows: WeightedRows, wanted: Array, before: Array, reach: float) -> Array:
+    outputs = objective.nearest(wanted, before, reach)
+    if reach and len(far := np.flatnonzero((outputs != wanted).any(axis=1))):
+        ends = objective.first_outputs(rows.targets)[far], before[far]
+        first, now = (objective.curvatures(objective.shaped(own), rows.targets[far]) for own in ends)
+        falls = np.log(first / now).reshape(len(far), -1) * (SM if objective.n_outputs > 1 else 1) + PLUS
+        outputs[far] = objective.nearest(wanted[far], before[far], np.fmax(np.minimum(falls, MAX_REACH), reach))
+    return outputs
+
+
+def taken_over(objective: Objective, earlier: Expansion, anchor: Point) -> Steps[Expansion]:
+    table, outputs = anchor.for_shift(earlier.shift).table, []
+
+    def of_part(place: int) -> Array:
+        rows = earlier.parts[place]
+        found = rows.add_offsets(rows.matrix.times(table[rows.matrix.columns]))
+        return np.where((rows.weights == 0.0)[:, None], earlier.outputs[place], found)
+
+    yield from in_waves(of_part, range(len(earlier.parts)), lambda _, found: outputs.append(found))
+    return replace(earlier, outputs=outputs)
 
 
 def _curved_at(objective: Objective, rows: WeightedRows, outputs: Array, before: Array, earlier: Array) -> Array:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods.base import Task, WorkerContext
 from goco_mpi.core.problem import Problem
-from goco_mpi.core.share_models.expansion import Expansion, expand, first_expansion
+from goco_mpi.core.share_models.expansion import Expansion, expand, first_expansion, taken_over
 from goco_mpi.core.share_models.hessian import sample_fraction
 from goco_mpi.core.share_models.minimum import Inverse, Minimum, inverse_of, minimum_of
 from goco_mpi.core.share_models.model import Laggard, Model, Point
@@ -18,6 +18,7 @@ MAX_PARAMS = 1000
 """A message then has 4 MB, and a factorisation takes some 20 ms on one core."""
 REACH = 3.0
 """Distance by which the output at which a row is expanded may move per round."""
+TRUST = 1.0
 WARM_ROUNDS = 10
 """Rounds whose reach the first model of a warm start has."""
 
@@ -104,7 +105,11 @@ class HeldShares:
         """Return the computation of a share at the point after a round. Without a point its rows do not move."""
         earlier, last_round = self._expansions.get(share, (None, self._first_round))
         n_rounds = max(round_ - last_round, 1) if has_point or self._first_round < -1 else 0
-        return Turn(self, share, point, round_, REACH * n_rounds, is_far, table, earlier)
+        if earlier is not None or self._first_round == -1:
+            n_rounds = min(n_rounds, 1)
+        m = table.get(share)
+        ok = m is not None and self.round_of(m.stamp) > last_round and m.distance <= TRUST * m.loss and not self.problem.objective.quadratic
+        return Turn(self, share, point, round_, REACH * n_rounds, is_far, table, earlier, None, m.anchor if ok else None)
 
     def finish(self, turn: Turn) -> Model:
         """Keep the rows' state of a finished turn, and return its model."""
@@ -151,6 +156,7 @@ class Turn(Task):
     table: Mapping[int, Model]
     expansion: Expansion | None
     model: Model | None = None
+    start: Point | None = None
 
     @property
     def shards(self) -> list[int]:
@@ -173,6 +179,8 @@ class Turn(Task):
         if earlier is None:
             rows = [problem.rows(shard) for shard in shares.grid.shards(self.share)]
             earlier = yield from first_expansion(problem.objective, rows, shares.has_intercept)
+        if self.start is not None:
+            earlier = yield from taken_over(problem.objective, earlier, self.start)
         fraction = (
             sample_fraction(problem.objective, earlier.parts, shares.grid.holders.n_ranks) if self.is_far else 1.0
         )
