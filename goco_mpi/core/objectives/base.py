@@ -119,7 +119,7 @@ class Objective(ABC):
         """Return the outputs at which Newton's method first expands the losses, shape (n_rows, n_outputs)."""
         return np.zeros((len(targets), self.n_outputs))
 
-    def nearest(self, outputs: Array, earlier: Array, reach: float) -> Array:
+    def nearest(self, outputs: Array, earlier: Array, reach: float | Array) -> Array:
         """Return the nearest outputs whose curvature is within a factor of about exp(reach) of that at earlier ones."""
         return np.minimum(np.maximum(outputs, earlier - reach), earlier + reach)
 

@@ -67,5 +67,10 @@ class Softmax(Objective):
         mean = np.sum(outputs * directions, axis=1, keepdims=True)
         return np.asarray(outputs * (directions - mean))
 
+    def nearest(self, outputs: Array, earlier: Array, reach: float | Array) -> Array:
+        """See `Objective`. Only the differences from the earlier most probable class count."""
+        common = np.take_along_axis(outputs - earlier, earlier.argmax(axis=1)[:, None], axis=1)
+        return super().nearest(outputs, earlier + common, reach)
+
     def _scores(self, outputs: Array, targets: Array) -> Array | None:
         return np.asarray(outputs.argmax(axis=1) == targets, dtype=np.float64)

@@ -12,6 +12,7 @@ import numpy as np
 
 from goco_mpi.core.objectives.base import Objective
 from goco_mpi.core.objectives.features import Array
+from goco_mpi.core.objectives.logistic import MAX_EXPONENT
 from goco_mpi.errors import check_one_of
 
 
@@ -45,11 +46,12 @@ class Tweedie(Objective):
         """See `Objective`. Each row predicts its own target, but at least a tenth of their mean."""
         return self.link(np.maximum(targets, 0.1 * float(np.maximum(targets, 0.0).mean()) or 0.5))[:, None]
 
-    def nearest(self, outputs: Array, earlier: Array, reach: float) -> Array:
+    def nearest(self, outputs: Array, earlier: Array, reach: float | Array) -> Array:
         """See `Objective`. Without a logarithm in the link, outputs move by factors and stay above 0."""
-        reach /= max(1.0, abs(2.0 * self._is_log - self.power))
+        reach = reach / max(1.0, abs(2.0 * self._is_log - self.power))
         if self._is_log:
-            return super().nearest(outputs, earlier, reach)
+            limit = MAX_EXPONENT / max(1.0, abs(1.0 - self.power), abs(2.0 - self.power))  # so that no power overflows
+            return np.clip(super().nearest(outputs, earlier, reach), -limit, limit)
         return np.clip(outputs, earlier * np.exp(-reach), earlier * np.exp(reach))
 
     def target_error(self, targets: Array) -> str | None:

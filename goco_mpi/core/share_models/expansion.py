@@ -3,7 +3,8 @@
     eta <- eta + clip(X x - eta, reach)      the polynomial of a row stays near the outputs that it has had
     c <- l''(eta), and H = X' c X changes    only in the rows that have moved by over `KEEP` since their c was set
 
-The limit on each row takes the place of a line search, which would need all ranks.
+The limit on each row takes the place of a line search, which would need all ranks. It holds for each model of a share,
+whichever holder computes it and however many rounds have passed.
 """
 
 from __future__ import annotations
@@ -25,7 +26,8 @@ from goco_mpi.core.share_models.steps import Steps, in_waves
 from goco_mpi.core.vectors import Array
 
 KEEP = 0.25
-MAX_REACH, SM, PLUS = 30.0, 1.0, 0.0
+MAX_REACH = 30.0
+"""The reach of a row that has lost its curvature, and that of the first model of a warm start."""
 PART_BYTES, PART_PER_HESSIAN = 4 << 20, 8
 """Size of the rows that a thread takes between two looks for messages; at least so many times the size of H."""
 MAX_CURVATURES = 1 << 24
@@ -103,22 +105,28 @@ def _shift(parts: Sequence[WeightedRows], n_columns: int) -> Steps[Array]:
 
 
 def expand(
-    objective: Objective, earlier: Expansion, point: Point, reach: float, fraction: float
+    objective: Objective, earlier: Expansion, point: Point, reach: float, fraction: float, origin: Point | None = None
 ) -> Steps[tuple[Expansion, Model]]:
-    """Return the expansion within ``reach`` of an earlier one, and its model. H may be from a ``fraction``."""
+    """Return the expansion within ``reach`` of an earlier one, and its model. H may be from a ``fraction``.
+
+    With an ``origin``, the reach counts from the outputs of that point instead.
+    """
     anchor, parts = point.for_shift(earlier.shift), earlier.parts
     curved_at = earlier.outputs if earlier.hessian is None else earlier.hessian.curved_at
     terms: list[_Terms] = []
 
     def of_part(place: int) -> _Terms:
-        return _terms(objective, parts[place], anchor.table, earlier.outputs[place], curved_at[place], reach)
+        rows, before = parts[place], earlier.outputs[place]
+        if origin is not None:
+            before = objective.nearest(_outputs(rows, origin.for_shift(earlier.shift).table, before), before, math.inf)
+        return _terms(objective, rows, anchor.table, before, curved_at[place], reach)
 
     yield from in_waves(of_part, range(len(parts)), lambda _, found: terms.append(found))
+    zeros = np.zeros(anchor.table.shape)
     loss, distance = sum(own.loss for own in terms), sum(own.distance for own in terms)
-    if distance > loss:  # rows that are held back pull at the point, and a sample would lack their curvature
+    if distance > loss:  # the error of a sample grows with the distance of the rows that are held back
         fraction = 1.0
     hessian = yield from next_hessian(objective, parts, earlier.hessian, [own.curved_at for own in terms], fraction)
-    zeros = np.zeros(anchor.table.shape)
     model = Model(
         stamp=0.0,
         n_shares=1.0,
@@ -140,14 +148,12 @@ def _terms(
 ) -> _Terms:
     """Move the outputs of a part towards those of a point, and return the derivatives of its model there."""
     matrix, shaped = rows.matrix, objective.shaped
-    wanted = rows.add_offsets(matrix.times(table[matrix.columns]))
+    wanted = _outputs(rows, table, before)
     gradient, slope, distance = np.zeros(table.shape), np.zeros(table.shape), 0.0
     if objective.quadratic:
         loss = GradientPass.weigh(objective, wanted, rows)
         gradient[matrix.columns] = matrix.pull_back(wanted)[0]
         return _Terms(before, curved_at, loss, distance, gradient, slope)
-    if not rows.weights.all():  # such rows may have fill values
-        np.copyto(wanted, before, where=(rows.weights == 0.0)[:, None])
     outputs = _moved(objective, rows, wanted, before, reach)
     curved_at = _curved_at(objective, rows, outputs, before, curved_at)
     residuals = outputs.copy()
@@ -166,26 +172,27 @@ def _terms(
     return _Terms(outputs, curved_at, loss, distance, gradient + slope, slope)
 
 
+def _outputs(rows: WeightedRows, table: Array, before: Array) -> Array:
+    """Return the outputs of a point. Rows without weight keep those from ``before``, as they may have fill values."""
+    outputs = rows.add_offsets(rows.matrix.times(table[rows.matrix.columns]))
+    if before.size and not rows.weights.all():
+        np.copyto(outputs, before, where=(rows.weights == 0.0)[:, None])
+    return outputs
+
+
 def _moved(objective: Objective, rows: WeightedRows, wanted: Array, before: Array, reach: float) -> Array:
+    """Return the outputs within reach that are nearest to the ``wanted`` ones.
+
+    A row whose curvature has fallen by the factor exp(r) since its first output has at least the reach r. An outlier so
+    doubles its distance with each model, and on its way back it stops where its curvature returns.
+    """
     outputs = objective.nearest(wanted, before, reach)
     if reach and len(far := np.flatnonzero((outputs != wanted).any(axis=1))):
         ends = objective.first_outputs(rows.targets)[far], before[far]
         first, now = (objective.curvatures(objective.shaped(own), rows.targets[far]) for own in ends)
-        falls = np.log(first / now).reshape(len(far), -1) * (SM if objective.n_outputs > 1 else 1) + PLUS
-        outputs[far] = objective.nearest(wanted[far], before[far], np.fmax(np.minimum(falls, MAX_REACH), reach))
+        falls = np.minimum(np.log(first / now), MAX_REACH).reshape(len(far), -1)
+        outputs[far] = objective.nearest(wanted[far], before[far], np.fmax(falls, reach))
     return outputs
-
-
-def taken_over(objective: Objective, earlier: Expansion, anchor: Point) -> Steps[Expansion]:
-    table, outputs = anchor.for_shift(earlier.shift).table, []
-
-    def of_part(place: int) -> Array:
-        rows = earlier.parts[place]
-        found = rows.add_offsets(rows.matrix.times(table[rows.matrix.columns]))
-        return np.where((rows.weights == 0.0)[:, None], earlier.outputs[place], found)
-
-    yield from in_waves(of_part, range(len(earlier.parts)), lambda _, found: outputs.append(found))
-    return replace(earlier, outputs=outputs)
 
 
 def _curved_at(objective: Objective, rows: WeightedRows, outputs: Array, before: Array, earlier: Array) -> Array:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods.base import Task, WorkerContext
 from goco_mpi.core.problem import Problem
-from goco_mpi.core.share_models.expansion import Expansion, expand, first_expansion, taken_over
+from goco_mpi.core.share_models.expansion import MAX_REACH, Expansion, expand, first_expansion
 from goco_mpi.core.share_models.hessian import sample_fraction
 from goco_mpi.core.share_models.minimum import Inverse, Minimum, inverse_of, minimum_of
 from goco_mpi.core.share_models.model import Laggard, Model, Point
@@ -17,10 +17,7 @@ from goco_mpi.errors import InputError
 MAX_PARAMS = 1000
 """A message then has 4 MB, and a factorisation takes some 20 ms on one core."""
 REACH = 3.0
-"""Distance by which the output at which a row is expanded may move per round."""
-TRUST = 1.0
-WARM_ROUNDS = 10
-"""Rounds whose reach the first model of a warm start has."""
+"""Distance by which the output at which a row is expanded may move from one model of its share to the next."""
 
 
 def check_size(n_params: int, name: str = "method.kind = 'goco_exact'", other: str = "method.kind = 'lbfgs'") -> None:
@@ -70,7 +67,7 @@ class HeldShares:
         self.shape = objective.n_features, objective.n_outputs
         self.has_intercept = self.problem.intercept and objective.penalty.is_free(-1)
         self._places = {shard: place for place, shard in enumerate(context.shards)}
-        self._first_round = -1 - WARM_ROUNDS if is_warm else -1
+        self._first_reach = MAX_REACH if is_warm else 0.0
         self._expansions: dict[int, tuple[Expansion, int]] = {}
         self._inverse: Inverse | None = None
         self.n_unfinished = 0
@@ -102,14 +99,18 @@ class HeldShares:
     def turn(
         self, share: int, point: Point, round_: int, table: Mapping[int, Model], has_point: bool, is_far: bool
     ) -> Turn:
-        """Return the computation of a share at the point after a round. Without a point its rows do not move."""
-        earlier, last_round = self._expansions.get(share, (None, self._first_round))
-        n_rounds = max(round_ - last_round, 1) if has_point or self._first_round < -1 else 0
-        if earlier is not None or self._first_round == -1:
-            n_rounds = min(n_rounds, 1)
-        m = table.get(share)
-        ok = m is not None and self.round_of(m.stamp) > last_round and m.distance <= TRUST * m.loss and not self.problem.objective.quadratic
-        return Turn(self, share, point, round_, REACH * n_rounds, is_far, table, earlier, None, m.anchor if ok else None)
+        """Return the computation of a share at the point after a round. Without a point its rows do not move.
+
+        If another holder has computed the share since, the rows go on from the anchor of that model, unless they were
+        held far back from it.
+        """
+        (earlier, last_round), newest = self._expansions.get(share, (None, -2)), table.get(share)
+        origin = None
+        if newest is not None and self.round_of(newest.stamp) > last_round and newest.distance <= newest.loss:
+            origin = None if self.problem.objective.quadratic else newest.anchor
+        return Turn(
+            self, share, point, round_, REACH if has_point else self._first_reach, origin, is_far, table, earlier
+        )
 
     def finish(self, turn: Turn) -> Model:
         """Keep the rows' state of a finished turn, and return its model."""
@@ -137,6 +138,8 @@ class Turn(Task):
     round : int
         The round that has given the point.
     reach : float
+    origin : Point or None
+        The point from whose outputs the reach counts, if not from those of the ``expansion``.
     is_far : bool
         Whether the point is far from the optimum.
     table : mapping of int to Model
@@ -152,11 +155,11 @@ class Turn(Task):
     point: Point
     round: int
     reach: float
+    origin: Point | None
     is_far: bool
     table: Mapping[int, Model]
     expansion: Expansion | None
     model: Model | None = None
-    start: Point | None = None
 
     @property
     def shards(self) -> list[int]:
@@ -179,12 +182,14 @@ class Turn(Task):
         if earlier is None:
             rows = [problem.rows(shard) for shard in shares.grid.shards(self.share)]
             earlier = yield from first_expansion(problem.objective, rows, shares.has_intercept)
-        if self.start is not None:
-            earlier = yield from taken_over(problem.objective, earlier, self.start)
         fraction = (
             sample_fraction(problem.objective, earlier.parts, shares.grid.holders.n_ranks) if self.is_far else 1.0
         )
-        self.expansion, model = yield from expand(problem.objective, earlier, self.point, self.reach, fraction)
-        self.work = 1.0 + (self.expansion.hessian.work if self.expansion.hessian else 0.0)
+        self.expansion, model = yield from expand(
+            problem.objective, earlier, self.point, self.reach, fraction, self.origin
+        )
+        self.work = (1.0 if self.origin is None else 1.5) + (
+            self.expansion.hessian.work if self.expansion.hessian else 0.0
+        )
         stamp = shares.stamp(self.share, self.round)
         self.model = replace(model, stamp=stamp, laggard=Laggard(model.distance, self.share, stamp))
