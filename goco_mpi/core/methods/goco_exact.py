@@ -180,6 +180,7 @@ class GocoExact(Method[ExactState]):
             state.point, state.params = minimum.point, minimum.point.params()
             held = {share: state.tables[0][share].at(state.point) for share in shares.held if share in state.tables[0]}
             state.progress.judge(shares, total, minimum, held, self.tolerance)
+        shares.sufficed.update((share, state.round) for share in held if share not in state.progress.lagging)
 
     def _take_in(self, state: ExactState, inbox: Sequence[Received], hop: int) -> None:
         table = state.tables[hop]

@@ -45,6 +45,8 @@ class HeldShares:
         Whether the last column is 1 in all rows, and has no penalty.
     n_unfinished : int
         Turns that have begun since the last one was finished.
+    sufficed : dict of int to int
+        For each share, the last round after which it needed no new model. Its holders have missed no turn until then.
 
     Raises
     ------
@@ -71,12 +73,14 @@ class HeldShares:
         self._expansions: dict[int, tuple[Expansion, int]] = {}
         self._inverse: Inverse | None = None
         self.n_unfinished = 0
+        self.sufficed: dict[int, int] = {}
 
     def next_of(self, wanted: Sequence[int], table: Mapping[int, Model], round_: int) -> int:
         """Return the share whose turn it is after a round: the own one, unless a copy is older and missed it."""
 
         def age(share: int) -> int:
-            return max(round_ - (self.round_of(table[share].stamp) if share in table else -2), 1)
+            computed = self.round_of(table[share].stamp) if share in table else -2
+            return max(round_ - max(computed, self.sufficed.get(share, -2)), 1)
 
         return max(wanted, key=lambda share: (age(share), share == self.rank))
 
