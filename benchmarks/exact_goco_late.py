@@ -11,6 +11,7 @@ from pathlib import Path
 
 import numpy as np
 import scipy.sparse as sp
+from scipy.linalg import orth
 from sklearn.linear_model import LogisticRegression, TweedieRegressor
 
 from benchmarks.gossip import Tables
@@ -20,7 +21,7 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import DivergenceError
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 
-REPEATS = 3
+REPEATS = 2
 TABLES = (
     ("ggplot2", "diamonds", "price", "poisson"),
     ("AER", "NMES1988", "visits", "poisson"),
@@ -35,25 +36,24 @@ TABLES = (
 )
 """Package, table, target and model."""
 RANKS = (4, 5, 8)
-MAX_EXCESS = 1e-9
-"""A run is right if it ends as converged, with a loss that exceeds that of scikit-learn by at most this fraction."""
+TOLERANCE = 1e-9
+"""A run is right if it ends by its tolerance, and its loss differs from that of scikit-learn by at most this part."""
 MAX_RATIO = 1.5
-FAINT_L2 = 1e-12
-"""Lets scikit-learn solve for columns that depend on each other."""
+NEWTON = {"solver": "newton-cholesky", "tol": 1e-10}
 
 
 def lowest_loss(tables: Tables) -> float:
     """Return the loss at the coefficients that scikit-learn finds for the training rows of an experiment."""
     problem = Simulation(parse_config(tables), 1).problem
     objective, rows = problem.objective, problem.pooled_rows()
-    x, l2 = sp.csr_array(rows.features).toarray()[:, :-1], max(objective.strengths[0], FAINT_L2)
-    options = {"solver": "newton-cholesky", "tol": 1e-10, "max_iter": 1000}
-    if objective.is_regression:
-        model = TweedieRegressor(power=getattr(objective, "power", 0.0), alpha=l2, **options)
+    x, basis = sp.csr_array(rows.features).toarray()[:, :-1], np.eye(objective.n_features - 1)
+    if objective.is_regression:  # these have no penalty, so columns that depend on each other must go
+        basis = orth((x - x.mean(axis=0)).T, rcond=1e-9)
+        model = TweedieRegressor(power=getattr(objective, "power", 0.0), alpha=0.0, **NEWTON)
     else:
-        model = LogisticRegression(C=1.0 / (l2 * len(x)), **options)
-    model.fit(x, rows.targets)
-    params = np.vstack([np.atleast_2d(model.coef_).T, model.intercept_])
+        model = LogisticRegression(C=1.0 / (objective.strengths[0] * len(x)), **NEWTON)
+    model.fit(x @ basis, rows.targets)
+    params = np.vstack([basis @ np.atleast_2d(model.coef_).T, model.intercept_])
     return objective.loss(params.reshape(-1), rows)
 
 
@@ -65,7 +65,8 @@ def rounds_to(lowest: float, tables: Tables, kind: str, n_ranks: int, late: floa
     except DivergenceError:
         return math.inf
     last = outcome.history[-1]
-    return float(last["round"]) if outcome.converged and last["loss"] <= lowest * (1.0 + MAX_EXCESS) else math.inf
+    is_right = outcome.stopped_by == "tolerance" and math.isclose(last["loss"], lowest, rel_tol=TOLERANCE)
+    return float(last["round"]) if is_right else math.inf
 
 
 def _row(name: str, runs: list[list[float]]) -> Row:
@@ -77,7 +78,7 @@ def _row(name: str, runs: list[list[float]]) -> Row:
         "table": name,
         **{title: f"{statistics.median(rounds):g} ({max(rounds):g})" for title, rounds in columns.items()},
         f"30 % late / lbfgs, aim <= {MAX_RATIO:g}": f"{ratio:.2f}" + ", missed" * (ratio > MAX_RATIO),
-        "not at the optimum": f"{np.isinf([calm, late, later]).sum()} of {3 * len(runs)}",
+        "not at the optimum": f"{np.isinf(runs).sum()} of {np.size(runs)}",
     }
 
 
