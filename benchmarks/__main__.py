@@ -42,6 +42,7 @@ ON_REQUEST = (
     "momentum",
     "exact_goco",
     "exact_goco_calm",
+    "exact_goco_late",
     "error_estimates",
     "verdicts",
     "tables",
