@@ -77,7 +77,7 @@ def divergence_advice(step_size: float | None, keys: LearningRate | None = None)
     ``step_size`` is None for methods without a learning rate. Without ``keys`` it counts as given by the user.
     """
     if step_size is None:
-        return "The loss is not convex enough for this method. Raise model.l2, or use method.kind = 'push_pull'."
+        return "The steps do not settle. Check the features for outliers, raise model.l2, or use another method.kind."
     if keys is not None and keys.learning_rate is None:
         way = f"learning_rate_scale = {min(keys.learning_rate_scale / 10.0, 1.0):g} or less"
     else:

@@ -143,6 +143,7 @@ class Layout:
             self.config.seed,
             self.piece_holders,
             grid=self.grid,
+            rates_version=self.rates_version,
         )
 
     def contexts(self, local_objectives: Sequence[LocalObjective], n_samples: int = 0) -> list[WorkerContext]:

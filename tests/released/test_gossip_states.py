@@ -60,3 +60,14 @@ def test_runs_with_deadlines_replay_and_go_on(version, name, tmp_path):
     model = Ridge(0.5 * len(targets)).fit(scale(features), targets)
     np.testing.assert_allclose(result.x, np.append(model.coef_, model.intercept_), atol=0.2)
     assert replay(read_run(out)).agrees
+
+
+@pytest.mark.parametrize("version", [2, 3])
+@pytest.mark.parametrize("name", write_take_over_states.EXACT)
+def test_exact_goco_replays_by_the_rules_of_its_run(version, name, tmp_path):
+    with tarfile.open(ARCHIVE.with_name(f"files-rates-{version}.tar.xz")) as archive:
+        archive.extractall(tmp_path, filter="data")
+    run = read_run(tmp_path / name)
+    assert replay(run).agrees
+    run.run["environment"]["stated_rates"] = 5 - version
+    assert not replay(run).agrees

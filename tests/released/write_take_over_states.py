@@ -1,9 +1,11 @@
-"""Write runs and checkpoints of push_pull with a deadline, and of GOCO with momentum.
+"""Write runs and checkpoints of push_pull with a deadline, of GOCO with momentum, and of late exact GOCO.
 
 The archive is named by the version of the completion rates. Release 0.2.0 has written that of version 2::
 
     mpiexec -n 3 python tests/released/write_take_over_states.py tests/released/files-rates-3.tar.xz
 """
+
+import shutil
 
 COMMON = {
     "rounds": 10,
@@ -12,16 +14,27 @@ COMMON = {
     "checkpoint": {"every": 1000},
 }
 PUSH_PULL = {"kind": "push_pull", "learning_rate": 0.05, "gradient_deadline_s": float("inf"), "message_deadline_s": 9.0}
+EXACT = {
+    f"exact_{kind}": {
+        "rounds": 6,
+        "data": {"source": source, "partition": "by_label"},
+        "model": {"kind": kind, "l2": 1e-4},
+        "method": {"kind": "goco_exact", "message_deadline_s": float("inf")},
+        "inject": {"kind": "bernoulli", "probability": 0.4},
+    }
+    for source, kind in (("breast_cancer", "logistic"), ("synthetic_classification", "softmax"))
+}
 EXPERIMENTS = {
-    2: {"push_pull": {**COMMON, "method": PUSH_PULL}},
+    2: {"push_pull": {**COMMON, "method": PUSH_PULL}, **EXACT},
     3: {
+        **EXACT,
         "push_pull": {**COMMON, "method": PUSH_PULL},
         "momentum": {**COMMON, "method": {**PUSH_PULL, "kind": "goco", "momentum": 0.5, "learning_rate": 0.01}},
     },
 }
 
 if __name__ == "__main__":
-    from write_files import archived
+    from write_files import archived, on_root
 
     import goco_mpi
     from goco_mpi.core.stragglers import RATES_VERSION
@@ -29,3 +42,5 @@ if __name__ == "__main__":
     with archived():
         for name, tables in EXPERIMENTS[RATES_VERSION].items():
             goco_mpi.train(tables, out=name)
+            if name in EXACT:
+                on_root(shutil.rmtree, f"{name}.checkpoints", True)

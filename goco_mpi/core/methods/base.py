@@ -18,6 +18,7 @@ from goco_mpi.core.methods.options import GossipOptions, MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.problem import CustomProblem, Problem
 from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.core.stragglers import RATES_VERSION
 from goco_mpi.core.sums import Computation
 from goco_mpi.core.topology import Topology
 
@@ -68,6 +69,8 @@ class WorkerContext:
         In a simulation: the problem with the pieces of all workers.
     grid : Grid, optional
         The groups and hops of exact GOCO.
+    rates_version : int
+        See `goco_mpi.core.stragglers.RATES_VERSION`.
     """
 
     worker: int
@@ -83,6 +86,7 @@ class WorkerContext:
     holders: PieceHolders | None = None
     problem: Problem | None = None
     grid: Grid | None = None
+    rates_version: int = RATES_VERSION
 
     @functools.cached_property
     def terms(self) -> Problem | CustomProblem:

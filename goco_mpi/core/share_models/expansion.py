@@ -59,6 +59,29 @@ class Expansion:
     hessian: Hessian | None = None
 
 
+class Reach(NamedTuple):
+    """The limit on the move of each row's output.
+
+    Attributes
+    ----------
+    size : float
+    origin : Point or None
+        The point from whose outputs it counts, if not from those of the earlier expansion.
+    is_plain : bool
+        For the replay of runs of release 0.2.0: the same limit holds for all rows and classes, and a Hessian may be
+        from a sample while rows are held back.
+    """
+
+    size: float
+    origin: Point | None = None
+    is_plain: bool = False
+
+    def nearest(self, objective: Objective, outputs: Array, earlier: Array, size: float) -> Array:
+        """Return `Objective.nearest` by these rules."""
+        kind = Objective if self.is_plain and objective.n_outputs > 1 else type(objective)
+        return kind.nearest(objective, outputs, earlier, size)
+
+
 class _Terms(NamedTuple):
     """The result of a pass over one part."""
 
@@ -105,26 +128,23 @@ def _shift(parts: Sequence[WeightedRows], n_columns: int) -> Steps[Array]:
 
 
 def expand(
-    objective: Objective, earlier: Expansion, point: Point, reach: float, fraction: float, origin: Point | None = None
+    objective: Objective, earlier: Expansion, point: Point, reach: Reach, fraction: float
 ) -> Steps[tuple[Expansion, Model]]:
-    """Return the expansion within ``reach`` of an earlier one, and its model. H may be from a ``fraction``.
-
-    With an ``origin``, the reach counts from the outputs of that point instead.
-    """
+    """Return the expansion within ``reach`` of an earlier one, and its model. H may be from a ``fraction``."""
     anchor, parts = point.for_shift(earlier.shift), earlier.parts
     curved_at = earlier.outputs if earlier.hessian is None else earlier.hessian.curved_at
     terms: list[_Terms] = []
 
     def of_part(place: int) -> _Terms:
         rows, before = parts[place], earlier.outputs[place]
-        if origin is not None:
+        if (origin := reach.origin) is not None:
             before = objective.nearest(_outputs(rows, origin.for_shift(earlier.shift).table, before), before, math.inf)
         return _terms(objective, rows, anchor.table, before, curved_at[place], reach)
 
     yield from in_waves(of_part, range(len(parts)), lambda _, found: terms.append(found))
     zeros = np.zeros(anchor.table.shape)
     loss, distance = sum(own.loss for own in terms), sum(own.distance for own in terms)
-    if distance > loss:  # the error of a sample grows with the distance of the rows that are held back
+    if distance > loss and not reach.is_plain:  # the error of a sample grows with the distance of held rows
         fraction = 1.0
     hessian = yield from next_hessian(objective, parts, earlier.hessian, [own.curved_at for own in terms], fraction)
     model = Model(
@@ -144,7 +164,7 @@ def expand(
 
 
 def _terms(
-    objective: Objective, rows: WeightedRows, table: Array, before: Array, curved_at: Array, reach: float
+    objective: Objective, rows: WeightedRows, table: Array, before: Array, curved_at: Array, reach: Reach
 ) -> _Terms:
     """Move the outputs of a part towards those of a point, and return the derivatives of its model there."""
     matrix, shaped = rows.matrix, objective.shaped
@@ -155,7 +175,7 @@ def _terms(
         gradient[matrix.columns] = matrix.pull_back(wanted)[0]
         return _Terms(before, curved_at, loss, distance, gradient, slope)
     outputs = _moved(objective, rows, wanted, before, reach)
-    curved_at = _curved_at(objective, rows, outputs, before, curved_at)
+    curved_at = _curved_at(objective, rows, outputs, before, curved_at, reach)
     residuals = outputs.copy()
     loss = GradientPass.weigh(objective, residuals, rows)
     gradient[matrix.columns] = matrix.pull_back(residuals)[0]
@@ -180,24 +200,26 @@ def _outputs(rows: WeightedRows, table: Array, before: Array) -> Array:
     return outputs
 
 
-def _moved(objective: Objective, rows: WeightedRows, wanted: Array, before: Array, reach: float) -> Array:
+def _moved(objective: Objective, rows: WeightedRows, wanted: Array, before: Array, reach: Reach) -> Array:
     """Return the outputs within reach that are nearest to the ``wanted`` ones.
 
     A row whose curvature has fallen by the factor exp(r) since its first output has at least the reach r. An outlier so
     doubles its distance with each model, and on its way back it stops where its curvature returns.
     """
-    outputs = objective.nearest(wanted, before, reach)
-    if reach and len(far := np.flatnonzero((outputs != wanted).any(axis=1))):
+    outputs = reach.nearest(objective, wanted, before, reach.size)
+    if reach.size and not reach.is_plain and len(far := np.flatnonzero((outputs != wanted).any(axis=1))):
         ends = objective.first_outputs(rows.targets)[far], before[far]
         first, now = (objective.curvatures(objective.shaped(own), rows.targets[far]) for own in ends)
         falls = np.minimum(np.log(first / now), MAX_REACH).reshape(len(far), -1)
-        outputs[far] = objective.nearest(wanted[far], before[far], np.fmax(falls, reach))
+        outputs[far] = objective.nearest(wanted[far], before[far], np.fmax(falls, reach.size))
     return outputs
 
 
-def _curved_at(objective: Objective, rows: WeightedRows, outputs: Array, before: Array, earlier: Array) -> Array:
+def _curved_at(
+    objective: Objective, rows: WeightedRows, outputs: Array, before: Array, earlier: Array, reach: Reach
+) -> Array:
     """Return the outputs at which the curvatures are set: the ``earlier`` array if no row has moved by over `KEEP`."""
-    has_moved = (objective.nearest(outputs, earlier, KEEP) != outputs).any(axis=1, keepdims=True)
+    has_moved = (reach.nearest(objective, outputs, earlier, KEEP) != outputs).any(axis=1, keepdims=True)
     if not has_moved.any():
         return earlier
     curved_at = np.where(has_moved, outputs, earlier)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods.base import Task, WorkerContext
 from goco_mpi.core.problem import Problem
-from goco_mpi.core.share_models.expansion import MAX_REACH, Expansion, expand, first_expansion
+from goco_mpi.core.share_models.expansion import MAX_REACH, Expansion, Reach, expand, first_expansion
 from goco_mpi.core.share_models.hessian import sample_fraction
 from goco_mpi.core.share_models.minimum import Inverse, Minimum, inverse_of, minimum_of
 from goco_mpi.core.share_models.model import Laggard, Model, Point
@@ -69,7 +69,7 @@ class HeldShares:
         self.shape = objective.n_features, objective.n_outputs
         self.has_intercept = self.problem.intercept and objective.penalty.is_free(-1)
         self._places = {shard: place for place, shard in enumerate(context.shards)}
-        self._first_reach = MAX_REACH if is_warm else 0.0
+        self._is_warm, self._has_plain_reach = is_warm, context.rates_version < 3
         self._expansions: dict[int, tuple[Expansion, int]] = {}
         self._inverse: Inverse | None = None
         self.n_unfinished = 0
@@ -109,12 +109,13 @@ class HeldShares:
         held far back from it.
         """
         (earlier, last_round), newest = self._expansions.get(share, (None, -2)), table.get(share)
-        origin = None
-        if newest is not None and self.round_of(newest.stamp) > last_round and newest.distance <= newest.loss:
-            origin = None if self.problem.objective.quadratic else newest.anchor
-        return Turn(
-            self, share, point, round_, REACH if has_point else self._first_reach, origin, is_far, table, earlier
-        )
+        reach = Reach(REACH if has_point else MAX_REACH * self._is_warm)
+        if self._has_plain_reach:  # it grew with the rounds since this rank's last model; a warm start counted ten
+            n_rounds = max(round_ - (-1 - 10 * self._is_warm if earlier is None else last_round), 1)
+            reach = Reach(REACH * n_rounds * (has_point or self._is_warm), is_plain=True)
+        elif newest is not None and self.round_of(newest.stamp) > last_round and newest.distance <= newest.loss:
+            reach = Reach(reach.size, None if self.problem.objective.quadratic else newest.anchor)
+        return Turn(self, share, point, round_, reach, is_far, table, earlier)
 
     def finish(self, turn: Turn) -> Model:
         """Keep the rows' state of a finished turn, and return its model."""
@@ -141,9 +142,7 @@ class Turn(Task):
     point : Point
     round : int
         The round that has given the point.
-    reach : float
-    origin : Point or None
-        The point from whose outputs the reach counts, if not from those of the ``expansion``.
+    reach : Reach
     is_far : bool
         Whether the point is far from the optimum.
     table : mapping of int to Model
@@ -158,8 +157,7 @@ class Turn(Task):
     share: int
     point: Point
     round: int
-    reach: float
-    origin: Point | None
+    reach: Reach
     is_far: bool
     table: Mapping[int, Model]
     expansion: Expansion | None
@@ -189,11 +187,8 @@ class Turn(Task):
         fraction = (
             sample_fraction(problem.objective, earlier.parts, shares.grid.holders.n_ranks) if self.is_far else 1.0
         )
-        self.expansion, model = yield from expand(
-            problem.objective, earlier, self.point, self.reach, fraction, self.origin
-        )
-        self.work = (1.0 if self.origin is None else 1.5) + (
-            self.expansion.hessian.work if self.expansion.hessian else 0.0
-        )
+        self.expansion, model = yield from expand(problem.objective, earlier, self.point, self.reach, fraction)
+        passes = 1.0 if self.reach.origin is None else 1.5
+        self.work = passes + (self.expansion.hessian.work if self.expansion.hessian else 0.0)
         stamp = shares.stamp(self.share, self.round)
         self.model = replace(model, stamp=stamp, laggard=Laggard(model.distance, self.share, stamp))
