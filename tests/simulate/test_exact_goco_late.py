@@ -132,3 +132,18 @@ def test_rows_stop_before_their_derivatives_overflow(power):
     residuals = objective.nearest(wanted, np.zeros((1, 1)), np.inf)[:, 0]
     objective.residuals(residuals, targets, None)
     assert residuals == pytest.approx([float(power == 2.0)])
+
+
+def test_an_old_model_is_renewed_while_others_keep_changing():
+    """The ranks may have different models of a frozen holder, and would then compute another share for ever."""
+    tables = {"data": {"source": "diabetes"}, "model": {"kind": "least_squares"}, "method": {"kind": "goco_exact"}}
+    simulation = Simulation(parse_config(tables), 2)
+    method, context = simulation.method, simulation.contexts[0]
+    state, message = method.start(simulation.start, context), np.empty(method.message_size_in(context))
+    for round_ in range(17):
+        task = method.task(state, state.shares.places_of(int(round_ == 1)))
+        list(task.blocks())
+        method.send(state, Gradient(state.params, state.params, task=task), 0.0, round_, message)
+        method.receive(state, message, [Received(None, 0)], simulation.mixings[0], 0.0)
+        assert round_ in (0, 16) or method.task(state) is None
+    assert method.task(state).share == 1

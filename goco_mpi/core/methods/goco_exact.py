@@ -43,9 +43,9 @@ from goco_mpi.core.topology import Topology
 
 N_LABELS = 2
 """Numbers before the model in a message: its hop, and its cell."""
-MAX_ROUNDS_AT_REST = 16
-"""Rounds without a new sum after which a rank computes in any case. A frozen holder may have left a poor model with
-some ranks, which only a newer stamp replaces."""
+MAX_AGE = 16
+"""Rounds after which a share gets a new model in any case. A holder that froze while it sent one has left the ranks
+with different models, and so with different points. Only a newer stamp replaces them."""
 
 
 class GocoExactOptions(MethodOptions, frozen=True):
@@ -73,8 +73,8 @@ class ExactState(State):
     tables : list of dict of int to Model
         For each hop, the newest model of each cell.
     progress : Progress
-    round, round_of_step : int
-        Those of the last message, and of the last new sum.
+    round : int
+        That of the last message.
     has_news : bool
         Whether a model has arrived from another rank since this rank's last turn.
     shard_passes : float
@@ -86,7 +86,6 @@ class ExactState(State):
     tables: list[dict[int, Model]]
     progress: Progress = field(default_factory=Progress)
     round: int = -1
-    round_of_step: int = -1
     has_news: bool = False
     shard_passes: float = 0.0
 
@@ -131,8 +130,8 @@ class GocoExact(Method[ExactState]):
         wanted = [share for share in shares.held if share not in table]
         if progress.is_complete or state.has_news:  # a few shares alone would lead far away
             wanted += [share for share in progress.lagging if share not in wanted]
-        if state.round >= state.round_of_step + MAX_ROUNDS_AT_REST:
-            wanted = shares.held
+        known = (share for share in shares.held if share in table)
+        wanted = [share for share in known if shares.round_of(table[share].stamp) + MAX_AGE <= state.round] or wanted
         if shards is None and not wanted:
             return None
         share = shares.next_of(wanted, table, state.round) if shards is None else shares.share_with(shards)
@@ -171,7 +170,7 @@ class GocoExact(Method[ExactState]):
         self._take_in(state, inbox, len(state.tables) - 1)
         if _version(state.tables[-1]) <= state.progress.stamp:
             return
-        shares, total, state.round_of_step = state.shares, _sum(state.tables[-1], state.point), state.round
+        shares, total = state.shares, _sum(state.tables[-1], state.point)
         if not total.is_finite:
             state.params, state.progress.ending = np.full_like(state.params, np.nan), Ending(False, INFINITE_LOSS)
             return
