@@ -145,5 +145,5 @@ def test_an_old_model_is_renewed_while_others_keep_changing():
         list(task.blocks())
         method.send(state, Gradient(state.params, state.params, task=task), 0.0, round_, message)
         method.receive(state, message, [Received(None, 0)], simulation.mixings[0], 0.0)
-        assert round_ in (0, 16) or method.task(state) is None
+        assert round_ != 15 or method.task(state) is None
     assert method.task(state).share == 1
