@@ -136,9 +136,13 @@ def experiments(directory: Path) -> Iterator[tuple[Truth, dict[str, Any]]]:
 
 def experiment(tables: dict[str, Any], method: dict[str, Any], factor: float) -> dict[str, Any]:
     """Return the experiment of a method on a table, with a factor on its learning rate if it has one."""
-    kind = method_class(method["kind"])
-    tables = {**tables, "method": method if kind.has_standby_holders else {**method, "learning_rate_scale": factor}}
-    return {**tables, "placement": {"kind": "cyclic"}} if kind.exact else tables
+    tables = {**tables, "method": {**method, "learning_rate_scale": factor} if has_rate(method) else method}
+    return {**tables, "placement": {"kind": "cyclic"}} if method_class(method["kind"]).exact else tables
+
+
+def has_rate(method: dict[str, Any]) -> bool:
+    """Return whether a method has a learning rate."""
+    return "learning_rate_scale" in method_class(method["kind"]).options.__struct_fields__
 
 
 def simulated(tables: dict[str, Any], situation: str) -> tuple[Result, Array] | None:
@@ -164,7 +168,7 @@ def verdicts(method: dict[str, Any], truth: Truth, tables: dict[str, Any]) -> It
     """Yield the verdict of a method on a table, in each situation and with each learning rate."""
     kind, bounds = method_class(method["kind"]), truth.bounds()
     situations = list(SITUATIONS)[: 2 if kind.exchange == "central" else None]
-    for situation, factor in itertools.product(situations, [1.0] if kind.has_standby_holders else SCALES):
+    for situation, factor in itertools.product(situations, SCALES if has_rate(method) else [1.0]):
         found = simulated(experiment(tables, method, factor), situation)
         yield found and verdict(*found, truth, bounds, (SITUATIONS[situation] or [-1])[0])
 

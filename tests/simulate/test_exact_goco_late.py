@@ -140,10 +140,10 @@ def test_an_old_model_is_renewed_while_others_keep_changing():
     simulation = Simulation(parse_config(tables), 2)
     method, context = simulation.method, simulation.contexts[0]
     state, message = method.start(simulation.start, context), np.empty(method.message_size_in(context))
-    for round_ in range(17):
-        task = method.task(state, state.shares.places_of(int(round_ == 1)))
+    for round_ in range(21):
+        task = method.task(state, state.shares.places_of(int(round_ in (1, 3, 5))))
         list(task.blocks())
         method.send(state, Gradient(state.params, state.params, task=task), 0.0, round_, message)
         method.receive(state, message, [Received(None, 0)], simulation.mixings[0], 0.0)
-        assert round_ != 15 or method.task(state) is None
+        assert round_ != 19 or method.task(state) is None
     assert method.task(state).share == 1
