@@ -45,9 +45,7 @@ def find_problem(config: RunConfig, result: dict[str, Any], out: Path) -> str | 
     if has_diverged(config, loss, first, reference := result.get("loss_reference", first)):
         advice = divergence_advice(None if has_own_steps(config) else result["step_size"], config.method)
         first = first if loss > first else reference
-        return (
-            f"The run did not converge: the loss went from {first:.4g} to {loss:.4g}, so it diverged. {advice} {record}"
-        )
+        return f"The run did not converge: the loss went from {first:.4g} to {loss:.4g}. It has diverged. {advice} {record}"
     return None
 
 

@@ -67,9 +67,11 @@ def test_shifted_models_add_up_to_that_of_all_rows(sparse, monkeypatch):
         assert len(first.parts) > 1
         monkeypatch.setattr(expansion, "KEEP", 0.0)
         monkeypatch.setattr(expansion, "LEAP", math.inf)
-        earlier, _ = finished(expansion.expand(objective, first, Point(-point.table, point.shift), math.inf, 1.0))
+        earlier, _ = finished(
+            expansion.expand(objective, first, Point(-point.table, point.shift), expansion.Reach(math.inf), 1.0)
+        )
         message = np.empty(message_size(5, 3))
-        finished(expansion.expand(objective, earlier, point, math.inf, 1.0))[1].write(message)
+        finished(expansion.expand(objective, earlier, point, expansion.Reach(math.inf), 1.0))[1].write(message)
         models.append(Model.read(message, 5, 3))
     other = Point(0.01 * rng.normal(size=(5, 3)), np.zeros(5))
     total = added([added(models[:2], other), models[2]], point)
@@ -90,5 +92,7 @@ def test_shifted_models_add_up_to_that_of_all_rows(sparse, monkeypatch):
 def test_a_row_without_curvature_still_counts_as_far():
     objective, rows = Logistic(1, 0.0), WeightedRows(np.ones((1, 1)), np.ones(1), np.ones(1))
     first = replace(finished(expansion.first_expansion(objective, [rows], False)), outputs=[np.full((1, 1), 90.0)])
-    _, model = finished(expansion.expand(objective, first, Point(np.full((1, 1), -5.0), np.zeros(1)), 3.0, 1.0))
+    _, model = finished(
+        expansion.expand(objective, first, Point(np.full((1, 1), -5.0), np.zeros(1)), expansion.Reach(3.0), 1.0)
+    )
     assert model.distance == pytest.approx(2 * np.log1p(np.exp(5.0)))

@@ -104,8 +104,8 @@ def test_losses_are_written_without_rounding(tmp_path):
     ("method", "way_out"),
     [
         ({"kind": "allreduce"}, "The learning rate 0.1 is too large. Set method.learning_rate"),
-        ({"kind": "allreduce", "solver": "lbfgs"}, "Raise model.l2, or use method.kind = 'push_pull'"),
-        ({"kind": "gradient_coding"}, "Raise model.l2, or use method.kind = 'push_pull'"),
+        ({"kind": "allreduce", "solver": "lbfgs"}, "raise model.l2, or use another method.kind"),
+        ({"kind": "gradient_coding"}, "raise model.l2, or use another method.kind"),
     ],
 )
 def test_advice_after_divergence_depends_on_the_method(tmp_path, method, way_out):
