@@ -116,7 +116,8 @@ def test_the_page_on_studies_leads_to_both_figures(large_cluster: Slurm, place: 
         figure = (place / f"{study}.svg").read_text()
         assert all(variant["name"] in figure for variant in variants)
     costs, times = tables
-    assert [(row[1], row[-1]) for row in costs] == [(f"{name}, inject.ranks={slow}", "1 of 1") for name, slow in runs]
+    labels = {"[]": "no slow rank", "[0]": "rank 0 slow"}
+    assert [(row[1], row[-1]) for row in costs] == [(f"{name}, {labels[slow]}", "1 of 1") for name, slow in runs]
     kinds = sorted(variant["method"]["kind"] for variant in variants)
     assert [row[0] for row in times[::2]] == [kind + slow for kind in kinds for slow in ("", ", 1 slow (10 x)")]
     assert [row[1] for row in times] == ["2", "4"] * len(runs)
