@@ -152,7 +152,7 @@ def test_page_shows_numbers_of_the_run(recorded: Path, tmp_path: Path) -> None:
     result = json.loads((recorded / "run.json").read_text())["result"]
     said = page(tmp_path, recorded).said()
     assert f"{result['loss']:.6g}" in said
-    assert f"goco on synthetic, 2 ranks, 30 rounds in {result['wall_s']:.3g} s; all rounds done." in said
+    assert f"goco on synthetic, 2 ranks, 30 rounds in {result['wall_s']:.3g} s; all rounds done" in said
     assert "What limited the run" in said
     assert "Loading of data took up to" in said  # the data are generated, not read
     assert "data.synthetic.n_features" in said
