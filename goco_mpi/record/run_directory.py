@@ -304,10 +304,13 @@ def read_outcome(run: RunRecord) -> Outcome:
     columns = {name: column.tolist() for name, column in run.history.items() if name != "suboptimality"}
     columns["round"] = [int(round_) for round_ in columns["round"]]
     rows = [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
+    stacked_params, left_out = read_params(run.path), result.get("left_out", ())
+    if left_out and (len(stacked_params) != len(run.ranks) or all(row["rank"] in left_out for row in run.ranks)):
+        raise InputError(f"{str(run.path)!r} is damaged: its ranks, their parameters and left_out do not fit together.")
     return Outcome(
         history=[{name: None if math.isnan(value) else value for name, value in row.items()} for row in rows],
         ranks=run.ranks,
-        stacked_params=read_params(run.path),
+        stacked_params=stacked_params,
         step_size=result["step_size"],
         wall_s=result["wall_s"],
         loss_optimum=result["loss_optimum"],
@@ -318,7 +321,7 @@ def read_outcome(run: RunRecord) -> Outcome:
         loss_start=result["loss_start"],
         test_baseline=result.get("test_baseline"),
         path=result.get("path"),
-        left_out=result.get("left_out", ()),
+        left_out=left_out,
         is_biased=result.get("biased", False),
         loss_constant=result.get("loss_reference", math.inf),
     )

@@ -285,6 +285,7 @@ def test_failed_ranks_are_reported(recorded: Path, tmp_path: Path) -> None:
     (failed / "timeline.npz").unlink()
     document = json.loads((failed / "run.json").read_text())
     document["result"] |= {"failed_ranks": [{"rank": 1, "round": 7, "noticed": {"0": 7}}], "stopped_by": "lost_shard"}
+    document["result"].pop("left_out", None)  # the remaining rank may have fallen behind
     (failed / "run.json").write_text(json.dumps(document))
     rows = (failed / "ranks.csv").read_text().splitlines()[:2]
     (failed / "ranks.csv").write_text("\n".join(rows))

@@ -8,6 +8,7 @@ from goco_mpi import load_model
 from goco_mpi.cli.experiment_commands import print_result
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.mixing import Received
+from goco_mpi.errors import InputError
 from goco_mpi.record.result import read_result, result_of
 from goco_mpi.record.run_directory import write_run
 from goco_mpi.simulate.simulated_rounds import Simulation
@@ -106,3 +107,7 @@ def test_record_and_model_leave_the_rank_out(table, tmp_path, capsys):
     assert distance(read_result(tmp_path / "run").x, table) < 2e-3
     print_result(tmp_path / "run")
     assert "leaves out rank 1" in capsys.readouterr().out
+    ranks = tmp_path / "run" / "ranks.csv"
+    ranks.write_text("\n".join(ranks.read_text().splitlines()[:3]))
+    with pytest.raises(InputError, match="is damaged"):
+        load_model(tmp_path / "run")
