@@ -424,7 +424,7 @@ class PartialMean:
     def _until(
         self, lacking: Callable[[], list[int]], order: Order, ranks: Sequence[int], deadline_s: float
     ) -> Actions:
-        """Wait for the messages of a step that needs these ranks; return whether none is lacking by the deadline."""
+        """Wait for the ``lacking`` messages of a step of these ranks; return whether they arrive in time."""
         while awaited := lacking():
             is_left = self._is_given_up(order) if self.waited_for_all else self._others_went_on
             if is_left or self._clock() >= deadline_s or self.failed.intersection(ranks):
