@@ -30,7 +30,7 @@ def note(owner: object, name: str, before: str, during: str) -> None:
 def timed_run() -> int:
     """Run ``goco run``, write the ends of its phases, and return its exit code."""
     os.environ["MPI4PY_RC_THREAD_LEVEL"] = "serialized"  # as goco run, which finds MPI started here
-    from goco_mpi.mpi.session import LAUNCH
+    from goco_mpi.mpi.start import LAUNCH
 
     ends["launch"] = time.time()
     from goco_mpi.mpi.run import run_files, training

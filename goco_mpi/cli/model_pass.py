@@ -47,7 +47,7 @@ def run_command(create: Callable[[], Command]) -> int:
     """Create and run a command in one process or on all ranks; return its exit code."""
     launch = launcher.inspect()
     launcher.limit_threads(launch)
-    if launch.n_ranks in (None, 1):  # one process needs no MPI
+    if launch.n_ranks == 1 or launch.launcher == "none":  # one process needs no MPI
         create().run(None)
         return 0
     from goco_mpi.mpi.session import Session

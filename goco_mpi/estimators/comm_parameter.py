@@ -10,8 +10,6 @@ from goco_mpi.errors import ArgumentError
 from goco_mpi.mpi import rank_process
 from goco_mpi.mpi.standby.job_sums import JobSums, has_other_ranks, job_sums
 
-rank_process.note_fitting_process()
-
 
 class SavedComm(enum.Enum):
     """Takes the place of a communicator in a pickle, which must load without MPI. Pickles name this class."""
@@ -75,25 +73,26 @@ def sums_of(model: Any) -> JobSums:
     comm = model.comm
     if comm is SavedComm.SELF or (comm is not None and comm is not SavedComm.GROUP and _size(comm) == 1):
         return JobSums()
-    place = rank_process.place_without_ranks(has_comm=_is_communicator(comm))
+    place = rank_process.place_without_ranks(has_comm=_is_communicator(comm), needs_others=model.distributed)
     if comm is SavedComm.GROUP and (model.distributed or (place is None and has_other_ranks())):
         raise ArgumentError(
             "comm was a group of ranks, which a pickle does not keep. Name the ranks for this fit with "
             "set_params(comm=...): a communicator, or None for the whole job. In a search, leave out n_jobs."
         )
+    if model.distributed and (reason := rank_process.lost_variables()):
+        raise ArgumentError(f"distributed = True needs the rows of the other ranks, but {reason}.")
+    rank_process.say_alone()
     if place is None:
         is_alone = comm is SavedComm.GROUP
         return JobSums() if is_alone else job_sums(getattr(model, "solver", None) == "goco", comm)
-    if comm is not None or has_other_ranks():
-        if model.distributed:
-            advice = "Call fit in the main thread of every rank, and leave out n_jobs."
-            if place == "mpi4py.futures":
-                advice = "Pass comm=get_comm_workers() in a task that all workers run."
-            raise ArgumentError(
-                f"distributed = True needs the rows of the other ranks, which a fit in {place} cannot reach. {advice} "
-                "For a model of these rows alone, leave out distributed."
-            )
-        rank_process.say_alone()
+    if model.distributed and (comm is not None or has_other_ranks()):
+        advice = "Call fit in the main thread of every rank, and leave out n_jobs."
+        if place == "mpi4py.futures":
+            advice = "Pass comm=get_comm_workers() in a task that all workers run."
+        raise ArgumentError(
+            f"distributed = True needs the rows of the other ranks, which a fit in {place} cannot reach. {advice} "
+            "For a model of these rows alone, leave out distributed."
+        )
     return JobSums()
 
 

@@ -9,7 +9,7 @@ import sys
 import time
 from typing import NoReturn
 
-from mpi4py import MPI
+from goco_mpi.mpi.start import MPI
 
 READ_LIMIT_S = 5.0
 """Longest wait for the launcher to read the error output of this rank. An abort discards what it has not read."""

@@ -12,12 +12,12 @@ from itertools import chain
 from typing import Any, Protocol
 
 import numpy as np
-from mpi4py import MPI
 from numpy.typing import NDArray
 
 from goco_mpi.core import spare_memory
 from goco_mpi.mpi.polling import pause, shutdown_timeout
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
+from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.array_messages import Message, decode, encode, header, n_bytes
 from goco_mpi.protocol.counters import ExchangeCounts
 

@@ -12,9 +12,7 @@ import uuid
 from collections.abc import Callable
 from pathlib import Path
 
-import mpi4py
 import numpy as np
-from mpi4py import MPI
 
 from goco_mpi import __version__
 from goco_mpi.core import threads
@@ -24,7 +22,8 @@ from goco_mpi.errors import RunError
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.job_facts import JobFacts, LinkFacts, RankFacts
 from goco_mpi.mpi.polling import waitsome_until
-from goco_mpi.mpi.session import LAUNCH, Session, library, thread_advice
+from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import LAUNCH, MPI, library, mpi4py, thread_advice
 from goco_mpi.mpi.stop import scheduler_end
 
 TAG = 2

@@ -147,10 +147,10 @@ def _run_last_actions() -> None:
 
 def _others_may_wait_in_start() -> bool:
     """Return whether this is a rank that has not started MPI, under a launcher that would overlook its end."""
-    mpi, processes = sys.modules.get("mpi4py.MPI"), sys.modules.get("multiprocessing")
+    mpi = rank_process.loaded_mpi()
     if os.environ.get("PMI_SIZE", "1") == "1" or (mpi is not None and mpi.Is_initialized()):
         return False
-    if (processes is not None and processes.parent_process() is not None) or rank_process.is_subprocess():
+    if rank_process.is_worker_process():
         return False
     # MPI starts only once per rank. A shell script may run another program after one that has succeeded.
     is_whole_rank = os.getpid() == os.getpgrp() or os.environ.get("SLURM_TASK_PID") == str(os.getpid())

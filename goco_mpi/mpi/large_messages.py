@@ -9,7 +9,7 @@ import pickle
 from collections.abc import Iterator
 from typing import Any
 
-from mpi4py import MPI
+from goco_mpi.mpi.start import MPI
 
 PART_BYTES = 1 << 28
 """Size of the largest message."""

@@ -96,6 +96,10 @@ def inspect(environment: Mapping[str, str] = os.environ) -> Launch:
         own = _leading_int(environment.get("PALS_RANKID", ""), 0)
         n_local = environment.get("PALS_LOCAL_SIZE", "")
         return Launch("mpiexec (PALS)", None, own, _leading_int(n_local, 1), not n_local)
+    if "PMI_ID" in environment or "PMIX_RANK" in environment:  # mpiexec -pmi-port, or another launcher with PMIx
+        own = _leading_int(environment.get("PMI_ID") or environment.get("PMIX_RANK", ""), 0)
+        n_local = environment.get("MPI_LOCALNRANKS", "")
+        return Launch("a launcher with PMI", None, own, _leading_int(n_local, 1), not n_local)
     return Launch("none", None, 0, 1, is_guess=True)
 
 
@@ -132,7 +136,7 @@ def outside_of_step(launch: Launch) -> Iterator[None]:
     prefixes: tuple[str, ...] = ("PMI_", "PMIX_", "PALS_", "SLURM_") if launch.launcher == SLURM_SHELL else ()
     if launch.launcher == PARENT_RANK:
         prefixes = rank_process.LAUNCHER_PREFIXES
-        rank_process.say_alone()
+    rank_process.say_alone()
     hidden = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith(prefixes)}
     try:
         yield

@@ -10,9 +10,8 @@ import math
 import os
 import time
 
-from mpi4py import MPI
-
 from goco_mpi.errors import RunError
+from goco_mpi.mpi.start import MPI
 
 YIELD_S = 50 * 50e-6
 """Tests that would sleep for so long together only yield the core instead.

@@ -5,15 +5,15 @@ With any other MPI the failure of a rank ends the job, and nothing here is used.
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import time
 from array import array
 
-from mpi4py import MPI
-
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.aborting import flush_output
 from goco_mpi.mpi.polling import wait
+from goco_mpi.mpi.start import MPI, REQUESTED_LEVEL
 
 ABORT_DELAY_S = 1.5
 """Time that the first remaining rank has to print its message and end the job, before others do the same."""
@@ -120,3 +120,7 @@ class FailedRanks:
             finalize_without_barrier()
         failed.Free()
         return new
+
+
+if REQUESTED_LEVEL is not None and launcher.requests_fault_tolerance():  # mpi4py does not finalize MPI then
+    atexit.register(finalize_unless_ranks_failed)

@@ -1,6 +1,7 @@
 """Find out whether this code runs as a rank, or in a thread, a child process or a pool that a rank has started.
 
-A child process inherits the variables of the launcher, but only one process can start MPI with them. This module
+A child process inherits the variables of the launcher, but only one process can start MPI with them. A process
+runs alone only on evidence that it is not the rank (`why_alone`). Any other one joins the job, or fails. This module
 imports neither numpy nor MPI.
 """
 
@@ -9,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
+import select
 import stat
 import sys
 import threading
@@ -18,14 +20,14 @@ from typing import Any
 
 from goco_mpi.errors import InputError
 
-FITTING_PROCESS = "GOCO_FITTING_PROCESS"
-"""Variable with the id of a process that has imported the estimators, and will start MPI in its first fit."""
+ALONE = "GOCO_ALONE"
+"""With the value 1, this variable states that a process is not the rank whose variables it has."""
 LAUNCHER_PREFIXES = "PMI_", "PMIX_", "PALS_", "SLURM_", "OMPI_", "MV2_COMM_", "MPIRUN_", "MPISPAWN_", "MPI_LOCAL"
 """Variables without which MPI starts a job of one process."""
 
 _RANK_IDENTITY = (
     *("PMI_RANK", "PMI_SIZE", "PMI_FD", "PMIX_NAMESPACE", "PMIX_RANK", "OMPI_COMM_WORLD_RANK", "MV2_COMM_WORLD_RANK"),
-    *("PALS_APID", "PALS_RANKID", "SLURM_STEP_ID", "SLURM_PROCID"),
+    *("PALS_APID", "PALS_RANKID", "SLURM_STEP_ID", "SLURM_PROCID", "PMI_ID", "PMI_PORT"),
 )
 _OTHER_CONNECTIONS = "PMI_PORT", "PMIX_RANK", "OMPI_COMM_WORLD_RANK", "MV2_COMM_WORLD_RANK", "PALS_RANKID"
 _LAUNCHER_PROGRAMS = "hydra_", "pmi_proxy", "mpiexec", "mpirun", "mpispawn", "orte", "prte", "palsd", "slurmstepd"
@@ -50,58 +52,86 @@ def sees_other_ranks() -> bool:
 
 
 def has_pmi_socket() -> bool:
-    """Return whether the connection to a launcher such as that of MPICH is open."""
-    try:
-        return stat.S_ISSOCK(os.fstat(int(os.environ["PMI_FD"])).st_mode)
-    except (KeyError, ValueError, OSError):
+    """Return whether the connection to a launcher such as that of MPICH is open at both ends."""
+    if (descriptor := _pmi_descriptor()) is None:
         return False
+    poll = select.poll()
+    poll.register(descriptor, select.POLLHUP)
+    return not poll.poll(0)
+
+
+def _pmi_descriptor() -> int | None:
+    with contextlib.suppress(KeyError, ValueError, OSError):
+        if stat.S_ISSOCK(os.fstat(descriptor := int(os.environ["PMI_FD"])).st_mode):
+            return descriptor
+    return None
+
+
+def _is_cut_off() -> bool:
+    return "PMI_FD" in os.environ and not has_pmi_socket() and not any(map(os.environ.get, _OTHER_CONNECTIONS))
+
+
+def check_connection() -> None:
+    """Raise an `InputError` if MPI cannot reach the launcher at its start. MPI's own message names no cause."""
+    if not _is_cut_off():
+        return
+    cause = "An earlier program of this rank has used it, and MPI starts only once. Give each program its own launch."
+    if _pmi_descriptor() is None:
+        cause = (
+            f"A wrapper{_described(_last_with_socket())} has not passed it on. Put the wrapper before the launcher, as "
+            "in 'micromamba run mpiexec ...'. In a Python wrapper, use os.execvp or close_fds=False."
+        )
+    error = InputError(
+        f"Rank {os.environ.get('PMI_RANK', 0)} cannot join its job, as the connection to the launcher (PMI_FD) is "
+        f"closed. {cause} If this process is meant to run alone, set {ALONE}=1 for it."
+    )
+    error.agreed = True  # MPI cannot end the other ranks
+    raise error
 
 
 def is_child() -> bool:
-    """Return whether this process has the variables of a rank, and cannot be that rank."""
-    return _is_child(os.getpid())
+    """Return whether this process has the variables of a rank, and is not that rank."""
+    return why_alone(os.getpid()) is not None
 
 
 @functools.cache
-def _is_child(pid: int) -> bool:
+def why_alone(pid: int) -> str | None:
+    """Return the evidence that this process is not the rank of its variables, if any. A fork has another ``pid``."""
     has_started = (mpi := loaded_mpi()) is not None and mpi.Is_initialized()
-    if has_started and not _is_fork(pid):  # the program has got its place from MPI itself
-        return False
-    has_lost_socket = "PMI_FD" in os.environ and not (has_pmi_socket() or has_started)
-    if has_lost_socket and not any(name in os.environ for name in _OTHER_CONNECTIONS):
-        return True
-    return any(map(_has_loaded_mpi, _earlier_processes()))
+    if not _identity(os.environ) or (has_started and not _is_fork(pid)):  # MPI itself has given it its place
+        return None
+    if holder := next(filter(_has_loaded_mpi, _earlier_processes()), None):
+        return f"it is the child of a rank{_described(holder)}"
+    if has_started:
+        return None
+    if os.environ.get(ALONE) == "1":
+        return f"{ALONE} is 1"
+    if any(word.endswith("loky.backend.popen_loky_posix") for word in sys.orig_argv):
+        return "it is a worker of joblib"
+    return "its job has no other rank" if os.environ.get("PMI_SIZE") == "1" and _is_cut_off() else None
 
 
-def note_fitting_process() -> None:
-    """Keep the programs that this process starts from taking its place in the fits of the job."""
-    if _identity(os.environ) and not is_subprocess():
-        os.environ[FITTING_PROCESS] = str(os.getpid())
-
-
-def is_subprocess() -> bool:
-    """Return whether a process that is the rank, or will be in its first fit, has started this one."""
-    if is_child():
-        return True
-    noted = os.environ.get(FITTING_PROCESS, str(os.getpid()))
-    return noted != str(os.getpid()) and not sees_other_ranks() and noted in map(str, _earlier_processes())
-
-
-def place_without_ranks(has_comm: bool) -> str | None:
+def place_without_ranks(has_comm: bool, needs_others: bool) -> str | None:
     """Return the place of a call that cannot meet the other ranks, such as "a thread"; None in a rank.
 
-    The workers of a pool can meet if the call ``has_comm``.
+    The workers of a pool can meet if the call ``has_comm``. Spawned ones are a job, and meet if it ``needs_others``.
     """
-    if _is_worker_process() or is_subprocess():
+    if is_worker_process() or is_child():
         return "a child process"
     if threading.current_thread() is not threading.main_thread():
         return "a thread"
-    return "mpi4py.futures" if not has_comm and (_is_pool_master() or _pool_workers() is not None) else None
+    workers = _pool_workers()
+    if has_comm or (needs_others and workers is not None and workers == loaded_mpi().COMM_WORLD):
+        return None
+    return "mpi4py.futures" if _is_pool_master() or workers is not None else None
 
 
-def _is_worker_process() -> bool:
+def is_worker_process() -> bool:
+    """Return whether multiprocessing has started this process. It knows its parent after importing the program."""
     processes = sys.modules.get("multiprocessing")
-    return processes is not None and bool(processes.current_process().name != "MainProcess")
+    return processes is not None and (
+        processes.parent_process() is not None or hasattr(processes.current_process(), "_inheriting")
+    )
 
 
 def is_pool_job() -> bool:
@@ -146,9 +176,39 @@ def check_ranks_can_meet(comm: Any, is_default: bool) -> None:
 
 @functools.cache
 def say_alone() -> None:
-    """Print once that a subprocess does without the other ranks. That is expected of a worker, such as joblib's."""
-    if is_subprocess() and not _is_worker_process():
-        print("goco: this process runs alone, as it is the child of a rank.", file=sys.stderr, flush=True)
+    """Print once that a process of a job does without the other ranks. That is expected of a worker of a pool."""
+    if not is_worker_process() and (reason := why_alone(os.getpid()) or lost_variables()):
+        print(f"goco: this process runs alone, as {reason}.", file=sys.stderr, flush=True)
+
+
+@functools.cache
+def lost_variables() -> str | None:
+    """Return a reason if mpiexec has started this process through a wrapper such as ``env -i``, which is no rank."""
+    if _identity(os.environ) or sees_other_ranks() or os.environ.get(ALONE) == "1":
+        return None
+    wrappers, pid = [], os.getppid()
+    while pid and not _is_launcher(pid):
+        wrappers.append(pid)
+        pid = _parent(pid)
+    is_in_batch_script = _read(pid, "comm").startswith("slurmstepd")
+    if not pid or is_in_batch_script or any(map(_has_loaded_mpi, wrappers)):
+        return None
+    return f"a wrapper has removed the variables of the launcher{_described(pid)}. Pass them on, or set {ALONE}=1"
+
+
+def _last_with_socket() -> int | None:
+    """Return the nearest ancestor that has the connection to the launcher."""
+    for pid in _earlier_processes():
+        with contextlib.suppress(OSError):
+            if Path(f"/proc/{pid}/fd/{os.environ['PMI_FD']}").is_socket():
+                return pid
+    return None
+
+
+def _described(pid: int | None) -> str:
+    """Return the number and the first words of a process, in brackets."""
+    words = _read(pid, "cmdline").replace("\0", " ").split()[:2] if pid else []
+    return f" (process {pid}: {' '.join(Path(word).name for word in words)})" if words else ""
 
 
 def _identity(environment: Mapping[str, str]) -> dict[str, str]:
@@ -161,7 +221,7 @@ def _earlier_processes() -> Iterator[int]:
     own, pid = _identity(os.environ), os.getppid()
     while own and _belongs_to_rank(pid, own):
         yield pid
-        pid = int(status[1]) if (status := _status(pid)) else 0
+        pid = _parent(pid)
     # The parent of a command in the background may have ended. Launchers give each rank a process group.
     if own and pid <= 1 and os.getpgrp() != os.getpid() and _belongs_to_rank(os.getpgrp(), own):
         yield os.getpgrp()
@@ -169,7 +229,16 @@ def _earlier_processes() -> Iterator[int]:
 
 def _belongs_to_rank(pid: int, identity: dict[str, str]) -> bool:
     """Return False for a launcher, too: one that a rank has started may give its own ranks the same variables."""
-    return _identity(_environment(pid)) == identity and not _read(pid, "comm").startswith(_LAUNCHER_PROGRAMS)
+    is_erased = _read(pid, "environ").endswith("\0\0")  # setproctitle takes that memory
+    return (is_erased or _identity(_environment(pid)) == identity) and not _is_launcher(pid)
+
+
+def _is_launcher(pid: int) -> bool:
+    return _read(pid, "comm").startswith(_LAUNCHER_PROGRAMS)
+
+
+def _parent(pid: int) -> int:
+    return int(status[1]) if (status := _status(pid)) else 0
 
 
 def _has_loaded_mpi(pid: int) -> bool:

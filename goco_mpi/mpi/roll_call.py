@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import sys
 import threading
 import time
 from array import array
 from collections.abc import Callable
 
-from mpi4py import MPI
-
+from goco_mpi.mpi import launcher
 from goco_mpi.mpi.aborting import FLUSH_S, abort_job, flush_output
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.process_failures import is_fault_tolerant
+from goco_mpi.mpi.start import LAUNCH, MPI
 from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
 
 ANSWER_LIMIT_S = 30.0
-"""Longest wait at the end of a program without calls. A rank that has not imported goco_mpi never answers."""
+"""Longest wait of a rank that cannot publish its end. A rank that has not imported goco_mpi never answers."""
+LOOKUP_S, MAX_LOOKUPS_PER_S = 1.0, 200
+"""Time between two questions to the launcher while the first call waits, and the most questions of all ranks."""
 POLL_S = 5e-3
 MAX_UNREAD = 8
 """Counts on their way to a rank. A frozen rank would otherwise take all buffers of MPI."""
@@ -26,8 +29,12 @@ MAX_UNREAD = 8
 class RollCall:
     """Counts the calls that need all ranks.
 
-    Each rank answers one reduction: at its first call, or else at its end. After that each rank sends the number of
-    its calls to the next rank of a ring, without waiting. A rank that has ended reads these numbers until all have.
+    The first call is one reduction. After that each rank sends the number of its calls to the next rank of a ring,
+    without waiting. A rank that has ended reads these numbers until all have.
+
+    A rank that ends without such a call must not involve the others, which may run another program. It publishes its
+    end with MPI's name service, where the next rank looks while it waits. It answers the reduction instead if it
+    fails, or if the launcher keeps no names.
 
     Parameters
     ----------
@@ -67,7 +74,7 @@ class RollCall:
 
     def end(self, code: object, grace_s: float, last_actions: Callable[[], None]) -> None:
         """End this rank with the argument of ``sys.exit``; abort the job if other ranks would wait for it."""
-        if self._ranks_may_fail:
+        if self._ranks_may_fail or (self._comm is None and not code and _publish_end(self._rank)):
             last_actions()
             return
         all_ended = self._answer(self._rank) if self._comm is None else self._comm.Ibarrier()
@@ -97,7 +104,11 @@ class RollCall:
         return MPI.COMM_WORLD.Iallreduce(MPI.IN_PLACE, self._ended_rank, MPI.MAX)
 
     def _meet(self) -> None:
-        WaitNotice().wait_for_all(self._answer(-1))
+        answer, notice, began_s = self._answer(-1), WaitNotice(), time.perf_counter()
+        while not wait(answer, time.perf_counter() + max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S)):
+            if _has_published_end(previous := (self._rank - 1) % self._size):
+                self.abort(f"needs rank {previous}, which has ended. {ADVICE}")
+            notice.waited(time.perf_counter() - began_s)
         if (ended := self._ended_rank[0]) >= 0:
             time.sleep(0.0 if self._rank == (ended + 1) % self._size else 4 * FLUSH_S)  # one message is enough
             self.abort(f"needs rank {ended}, which has ended. {ADVICE}")
@@ -118,3 +129,29 @@ class RollCall:
             self._read_counts()
             if self._n_calls_of_other > self._n_calls:
                 self.abort(f"has ended, but rank {(self._rank - 1) % self._size} needs it. {ADVICE}")
+
+
+def _name_of_end(rank: int) -> str | None:
+    """Return the name under which a rank publishes its end; None unless the launcher keeps names for one job.
+
+    That holds for the mpiexec of Open MPI, MPICH and Intel MPI. srun refuses names with PMIx, and with PMI-2 it answers
+    the question for an unknown name with random bytes.
+    """
+    if LAUNCH.launcher == launcher.OPEN_MPI:  # several jobs may share its daemons
+        return f"goco_mpi.ended.{os.environ.get('PMIX_NAMESPACE')}.{rank}"
+    may_use_files = MPI.get_vendor()[0] not in ("MPICH", "Intel MPI") or "publisher" in MPI.Get_library_version()
+    return f"goco_mpi.ended.{rank}" if "MPI_LOCALNRANKS" in os.environ and not may_use_files else None
+
+
+def _publish_end(rank: int) -> bool:
+    with contextlib.suppress(MPI.Exception, NotImplementedError):
+        if name := _name_of_end(rank):
+            MPI.Publish_name(name, "yes")
+            return True
+    return False
+
+
+def _has_published_end(rank: int) -> bool:
+    with contextlib.suppress(MPI.Exception, NotImplementedError):
+        return (name := _name_of_end(rank)) is not None and MPI.Lookup_name(name) == "yes"
+    return False

@@ -6,9 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
-from mpi4py import MPI
-
 from goco_mpi.errors import GocoError
+from goco_mpi.mpi.start import MPI
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from typing import TypeVar, cast
 
 import numpy as np
-from mpi4py import MPI
 
 from goco_mpi.errors import GocoError
 from goco_mpi.mpi.polling import shutdown_timeout, wait
 from goco_mpi.mpi.process_failures import finalize_without_barrier, is_process_failure
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import MPI
 
 T = TypeVar("T")
 

@@ -6,9 +6,8 @@ import math
 import sys
 import time
 
-from mpi4py import MPI
-
 from goco_mpi.mpi.polling import wait
+from goco_mpi.mpi.start import MPI
 
 SILENT_WAIT_S = 10.0
 """Time after which a call says that it waits."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import resource
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -36,15 +37,15 @@ def node_bytes(root: Path = Path("/")) -> int:
 
     It is the memory of the node, or the limit that Linux control groups set for the job, as Slurm and containers do.
     """
-    return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *_limits(root)])
+    return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *(limit for limit, _ in _limits(root))])
 
 
-def _limits(root: Path) -> Iterator[int]:
-    """Yield the limits of the control groups of this process, and of those around them."""
+def _limits(root: Path) -> Iterator[tuple[int, int]]:
+    """Yield the limits of the control groups of this process, and of those around them, each with its inode."""
     for group in cgroups.directories("memory", root):
         limit = cgroups.read(group / "memory.max") or cgroups.read(group / "memory.limit_in_bytes")
         if limit.isdigit():  # not "max"
-            yield int(limit)
+            yield int(limit), group.stat().st_ino
 
 
 def process_bytes(is_further: bool = False) -> int:
@@ -60,25 +61,34 @@ def process_bytes(is_further: bool = False) -> int:
     return max(0, min([node_bytes(), *left]))
 
 
+def rank_bytes(gather: Callable[[Any], list[Any]], is_further: bool = False) -> list[int]:
+    """Return `process_bytes` of each rank, if ranks divide the memory of their node or control group. Collective."""
+    shared = node_bytes()
+    groups = [group for limit, group in _limits(Path("/")) if limit == shared]
+    parts = gather(((os.uname().nodename, *groups[-1:]), shared, process_bytes(is_further)))
+    n_ranks = Counter(place for place, _, _ in parts)
+    return [min(own, of_place // n_ranks[place]) for place, of_place, own in parts]
+
+
 def check_model(n_features: int, n_outputs: int, n_vectors: int, gather: Callable[[Any], list[Any]]) -> None:
     """Raise an `ArgumentError` on all ranks if one has no memory for so many copies of a model. Collective."""
     if n_features * n_outputs >= MIN_CHECKED_PARAMS:
         subject = f"A model of {f'{n_outputs} classes and ' * (n_outputs > 1)}{n_features} features"
-        needed, available = 8 * n_vectors * n_features * n_outputs, min(gather(process_bytes(is_further=True)))
+        needed, available = 8 * n_vectors * n_features * n_outputs, min(rank_bytes(gather, is_further=True))
         _check(subject, needed, available, "on each rank", f"Use fewer features{' or classes' * (n_outputs > 1)}")
 
 
 def check_rows(source: str, n_bytes: int, gather: Callable[[Any], list[Any]]) -> None:
     """Raise an `ArgumentError` on all ranks if one copy of the features exceeds the memory of all. Collective."""
     if n_bytes >= MIN_CHECKED_BYTES:
-        _check(f"data.source {source!r}", n_bytes, sum(gather(process_bytes())), "in the job", "Use fewer rows")
+        _check(f"data.source {source!r}", n_bytes, sum(rank_bytes(gather)), "in the job", "Use fewer rows")
 
 
-def check_columns(subject: str, n_columns: int) -> None:
-    """Raise an `ArgumentError` if this process has no memory for the description of so many columns of text."""
+def check_columns(subject: str, n_columns: int, gather: Callable[[Any], list[Any]] = lambda own: [own]) -> None:
+    """Raise an `ArgumentError` on all ranks if one has no memory to describe so many columns of text. Collective."""
     if (needed := COLUMN_BYTES * n_columns) >= MIN_CHECKED_BYTES:
         advice = "Store so many features as svmlight or arrays"
-        _check(f"{subject} with {n_columns} columns", needed, process_bytes(), "on each rank", advice)
+        _check(f"{subject} with {n_columns} columns", needed, min(rank_bytes(gather)), "on each rank", advice)
 
 
 def _check(subject: str, needed: int, available: int, place: str, advice: str) -> None:

@@ -357,7 +357,7 @@ def _place_in_job() -> tuple[int, int]:
     """Return this rank and the number of ranks, without MPI if the launcher reports both."""
     launch = launcher.inspect()
     if launch.n_ranks is None and launch.launcher != "none":
-        from goco_mpi.mpi.session import world_size
+        from goco_mpi.mpi.start import world_size
 
         return launch.rank, world_size()
     return launch.rank, launch.n_ranks or 1

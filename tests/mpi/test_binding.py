@@ -103,7 +103,7 @@ MPI.Init_thread, MPI.Get_library_version = init_thread, lambda: "MVAPICH2 Versio
     ids=["default", "asked to bind", "started by the program"],
 )
 def test_binding_of_mvapich_is_prevented_or_undone(before, variables, is_advised):
-    session = "from goco_mpi.mpi.session import thread_advice; print(thread_advice('multiple'))\n"
+    session = "from goco_mpi.mpi.start import thread_advice; print(thread_advice('multiple'))\n"
     advice, cores = output(MVAPICH + before + session + REPORT, variables).splitlines()
     assert json.loads(cores) == [CORES, CORES]
     assert advice.endswith("Export MV2_ENABLE_AFFINITY=0.") if is_advised else not advice

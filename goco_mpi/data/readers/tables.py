@@ -36,6 +36,7 @@ from goco_mpi.data.tables.table_files import TableFiles, open_table
 from goco_mpi.data.tables.table_rows import TableRows, convert
 from goco_mpi.data.tasks import in_order, notify
 from goco_mpi.errors import InputError
+from goco_mpi.record.memory import check_columns
 
 EXAMINED_BYTES = 1 << 30
 """Up to this size, all rows decide about a column in doubt even if only a sample of blocks is asked for."""
@@ -106,6 +107,8 @@ class TableSource(ParsedSource[Any]):
         self._table, self._reading, self._is_guess = own
         if group.rank:
             self._table.counts.clear()
+        if kind == "csv":
+            check_columns(self._subject, len(self._table.stored_names(0)), group.gather)
         super().__init__(self._table, group, streaming, sample)
         self._examined: list[str] = []
         self._is_settled, self._is_large = False, unpacked_bytes(self._table.files) > EXAMINED_BYTES

@@ -8,10 +8,10 @@ from functools import partial
 from typing import cast
 
 import numpy as np
-from mpi4py import MPI
 
 from goco_mpi.mpi.polling import shutdown_timeout, wait, waitsome_until
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
+from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
 from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, Neighbor

@@ -6,13 +6,9 @@ import time
 from typing import Any
 
 from goco_mpi.mpi import job_end
-from goco_mpi.mpi.session import Session
-
-# isort: split
-from mpi4py import MPI  # after the session, which starts MPI
-from mpi4py.util import pkl5
-
 from goco_mpi.mpi.process_failures import FailedRanks
+from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import MPI, pkl5
 
 POLL_S = 1e-3
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
-from mpi4py import MPI
 from numpy.typing import NDArray
 
 from goco_mpi.mpi.polling import waitsome_until
+from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.allreduce_exchange import AllreduceExchange
 
 Array = NDArray[np.float64]

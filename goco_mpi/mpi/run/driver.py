@@ -6,9 +6,8 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
-from mpi4py import MPI
-
 from goco_mpi.mpi.standby.piece_sums import SumDriver
+from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.actions import Call, Compute, ComputePiece, Wait
 from goco_mpi.protocol.rounds import RankRounds
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
-from mpi4py import MPI
 from numpy.typing import NDArray
 
 from goco_mpi.core import attendance
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import MPI
 from goco_mpi.record.recorders import Snapshots
 
 Array = NDArray[np.float64]

@@ -14,7 +14,6 @@ from dataclasses import fields
 from typing import Any, cast
 
 import numpy as np
-from mpi4py import MPI
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.local_objective import RowObjective
@@ -29,6 +28,7 @@ from goco_mpi.data.tasks import notify
 from goco_mpi.mpi import large_messages
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import MPI
 
 SLOW_FACTOR, MIN_DELAY_S = 3.0, 2.0
 """A rank is late if it reads this many times as long as the median rank, and would delay the start by this time."""

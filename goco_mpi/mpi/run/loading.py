@@ -20,7 +20,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.mpi import large_messages
 from goco_mpi.mpi.run import late_loading
 from goco_mpi.mpi.session import Session
-from goco_mpi.record.memory import check_rows
+from goco_mpi.record.memory import VECTORS_OF_RUN, check_model, check_rows
 
 MEMORY_FOR_DATA = 0.75
 """Part of a rank's memory that its shards and copies may take by default."""
@@ -111,7 +111,10 @@ def _reader_group(session: Session) -> ReaderGroup:
 def _distribute(session: Session, layout: Layout, source: Source) -> tuple[ModelObjective, list[int]]:
     """Send every rank the rows of its shards from rank 0, which has all data. Collective."""
     problem = session.on_all_ranks(lambda: problem_of(layout.config, source) if session.rank == 0 else None)
-    sizes: list[int] = session.comm.bcast(None if problem is None else problem.sizes)
+    facts = None if problem is None else (problem.sizes, source.n_features, problem.objective.n_params)
+    sizes, n_features, n_params = session.comm.bcast(facts)
+    n_outputs = n_params // (n_features + layout.config.data.intercept)
+    check_model(n_features, n_outputs, VECTORS_OF_RUN, session.comm.allgather)  # rank 0 has only checked for itself
     if problem is None:
         local: ModelObjective = large_messages.receive(session.comm, 0)
         return local, sizes

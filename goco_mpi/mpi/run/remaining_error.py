@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any
 
 import numpy as np
-from mpi4py import MPI
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.methods import WorkerContext
@@ -23,6 +22,7 @@ from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.process_failures import is_process_failure
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
+from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds
 

@@ -11,7 +11,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
-from mpi4py import MPI
 from numpy.typing import NDArray
 
 from goco_mpi.config.layout import (
@@ -38,8 +37,9 @@ from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.driver import Transport
 from goco_mpi.mpi.run.loading import Loading
 from goco_mpi.mpi.run.timed_gradients import TimedGradientWork
-from goco_mpi.mpi.session import Session, thread_advice
+from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
+from goco_mpi.mpi.start import MPI, thread_advice
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.deadline import Deadline

@@ -7,8 +7,6 @@ import dataclasses
 import time
 from pathlib import Path
 
-from mpi4py import MPI
-
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.schema import RunConfig
@@ -24,6 +22,7 @@ from goco_mpi.mpi.run.loading import Loading, load
 from goco_mpi.mpi.run.setup import Control, RankInput, Run, set_up
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import retry_without_failed_ranks, shrink
+from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.protocol.standby.standby_exchange import StandbyExchange

@@ -11,13 +11,12 @@ import threading
 from array import array
 from typing import cast
 
-from mpi4py import MPI
-
 from goco_mpi.errors import RunError
 from goco_mpi.mpi import job_end, launcher
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.job_sums import TIME_LIMIT_S, RankSums
+from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
 
 _all_sums: list[GroupSums] = []

@@ -177,7 +177,7 @@ class RankSums(JobSums):
 
     def send_copies(self, pieces: Mapping[int, T]) -> dict[int, T]:
         """See `JobSums`."""
-        from mpi4py.util import pkl5  # sends any size, and does not copy arrays
+        from goco_mpi.mpi.start import pkl5  # sends any size, and does not copy arrays
 
         comm, rank = pkl5.Intracomm(self._session.comm), self.rank
         source = {piece: sender for sender, sent in enumerate(self.gather(list(pieces))) for piece in sent}

@@ -10,8 +10,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from mpi4py import MPI
-
 from goco_mpi.core import spare_memory, threads
 from goco_mpi.core.abandoning import while_needed
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
@@ -22,8 +20,9 @@ from goco_mpi.core.vectors import Array
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
 from goco_mpi.mpi.progress_thread import ProgressThread
-from goco_mpi.mpi.session import Session, thread_advice
+from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import shrink
+from goco_mpi.mpi.start import MPI, thread_advice
 from goco_mpi.protocol.actions import Call, ComputePiece
 from goco_mpi.protocol.standby.computations import Actions, Computations
 from goco_mpi.protocol.standby.patience import latency_s
