@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -81,10 +82,12 @@ class DataParallel:
         followers = tuple(one for one in followers if one is not None)
         samplers = [one for one in followers if isinstance(one, Sampler)]
 
+        self._hooks: list[Any] = []
+
         def prepare() -> None:
             _check(module, optimizer, followers)
             if self.size > 1 and not (wait and torch.distributed.is_available() and torch.distributed.is_initialized()):
-                _refuse_synchronized_layers(module)
+                self._hooks = _refuse_synchronized_layers(module)
             for sampler in samplers:
                 sampler.attach(self.rank, self.size)
 
@@ -184,6 +187,8 @@ class DataParallel:
             return
         self._is_over = True
         _unfinished.remove(self)
+        for hook in self._hooks:
+            hook.remove()
         self._steps.finish()
         self._is_root = self._session.root  # rank 0 may have failed
         self._session.close()
@@ -194,14 +199,23 @@ def _finish_all() -> None:
         _unfinished[0].finish()
 
 
-def _refuse_synchronized_layers(module: torch.nn.Module) -> None:
+def _refuse_synchronized_layers(module: torch.nn.Module) -> list[Any]:
+    """Refuse a SyncBatchNorm that is not frozen by ``eval()``; return the hooks that watch the frozen ones."""
+    hooks = []
     for name, layer in module.named_modules():
         if isinstance(layer, torch.nn.SyncBatchNorm):
-            raise InputError(
-                f"module must have no SyncBatchNorm, as it would only see the batch of its own rank. Got one in "
-                f"{name or 'the module itself'!r}. Use BatchNorm, GroupNorm or LayerNorm, and leave out "
-                "convert_sync_batchnorm."
-            )
+            _require_frozen(name, layer)
+            hooks.append(layer.register_forward_pre_hook(functools.partial(_require_frozen, name)))
+    return hooks
+
+
+def _require_frozen(name: str, layer: torch.nn.Module, inputs: object = None) -> None:
+    if layer.training:
+        raise InputError(
+            f"module must have no SyncBatchNorm, as it would only see the batch of its own rank. Got one in "
+            f"{name or 'the module itself'!r}. Use BatchNorm, GroupNorm or LayerNorm, and leave out "
+            "convert_sync_batchnorm. Or freeze the layer with eval()."
+        )
 
 
 def _check(module: torch.nn.Module, optimizer: torch.optim.Optimizer, followers: Sequence[Any]) -> None:

@@ -11,8 +11,6 @@ import torch
 from numpy.typing import NDArray
 from torch.utils.data import ConcatDataset, Subset, TensorDataset
 
-from goco_mpi.errors import InputError
-
 N_ROWS, N_GROUPS = 1024, 32
 """Evenly spaced rows that are read, and the sums that are kept of each of their fields."""
 N_RUNS, RUN_LENGTH = 4, 16
@@ -54,27 +52,19 @@ class DatasetCheck:
             "sums" in one and _agree(one["sums"], states[0]["sums"]) for one in states
         )
 
-    def require(self, saved: Mapping[str, Any]) -> None:
-        """Check a saved `state`.
-
-        Raises
-        ------
-        InputError
-            If it is that of other data.
-        """
+    def difference(self, saved: Mapping[str, Any]) -> str | None:
+        """Return how the dataset differs from that of a saved `state`, if it does."""
         sums = saved.get("sums", {})
         if saved.get("size", self._size) != self._size:
-            difference = f"It had {saved['size']} samples, and now has {self._size}"
-        elif _agree(sums, self._first) or (
-            self._dataset is not None and _agree(sums, _sums(self._dataset, self._size))
-        ):
-            return
-        else:
-            difference = "It now has other values, or another order of its samples"
-        raise InputError(
-            f"dataset must be the one with which the state of the Sampler was saved. {difference}. Create and split it "
-            'with a fixed seed. To train on other data, do not load this state, or delete its entry "data".'
-        )
+            return f"It had {saved['size']} samples, and now has {self._size}"
+        if _agree(sums, self._first) or (self._dataset is not None and _agree(sums, _sums(self._dataset, self._size))):
+            return None
+        return "It now has other values, or another order of its samples"
+
+
+def are_alike(first: Mapping[str, Any], second: Mapping[str, Any]) -> bool:
+    """Return whether two results of `DatasetCheck.state` may be of the same dataset."""
+    return first.get("size") == second.get("size") and _agree(first.get("sums", {}), second.get("sums", {}))
 
 
 def _agree(first: Sums, second: Sums) -> bool:

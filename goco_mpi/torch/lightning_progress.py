@@ -6,6 +6,15 @@ import math
 from typing import Any
 
 
+def finished_epochs(checkpoint: dict[str, Any], n_batches: float | None) -> int | None:
+    """Return the number of epochs before a checkpoint, if it is from the end of one with so many batches."""
+    loop = checkpoint.get("loops", {}).get("fit_loop", {})
+    if not (batches := loop.get("epoch_loop.batch_progress")):
+        return None
+    is_at_end = batches["is_last_batch"] or batches["current"]["ready"] == n_batches
+    return int(loop["epoch_progress"]["current"]["started"]) if is_at_end else None
+
+
 class LightningProgress:
     """The counters of batches, steps and epochs. A late rank receives them, and so skips the batches it has missed.
 

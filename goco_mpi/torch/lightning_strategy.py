@@ -14,7 +14,7 @@ from goco_mpi.torch import divided_loader, lightning_versions
 from goco_mpi.torch.data_parallel import DataParallel
 from goco_mpi.torch.equal_state import say
 from goco_mpi.torch.lightning_clocks import LightningClocks
-from goco_mpi.torch.lightning_progress import LightningProgress
+from goco_mpi.torch.lightning_progress import LightningProgress, finished_epochs
 from goco_mpi.torch.parallel_steps import values_for
 from goco_mpi.torch.sampler import Sampler
 
@@ -32,6 +32,8 @@ SAMPLERS_KEY = "goco_mpi_samplers"
 """Key of the samplers' states in a checkpoint."""
 BATCHES_KEY = "goco_mpi_batches"
 """Key of the number of batches of an epoch."""
+TASKS_PER_NODE = "SLURM_NTASKS_PER_NODE"
+"""Lightning refuses a Slurm job without this variable. Its value is not used, as the ranks come from MPI."""
 REDUCTIONS = {"sum": torch.sum, "mean": torch.sum, "avg": torch.sum, "max": torch.amax, "min": torch.amin}
 
 
@@ -69,10 +71,21 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
         self._samplers: list[Sampler] = []
         self._saved_samplers: list[dict[str, Any]] = []
         self._saved_batches: float | None = None
+        self._saved_epochs: int | None = None
+        self._draws_of_ranks: list[Any] = []
         self._divides_data: bool | None = None
         self._divided_stages: set[str] = set()
         self._ends_epoch: torch.Tensor | None = None
         self._expired: list[torch.Tensor] = []
+        # A cluster_environment of our own would conflict with one among the plugins of the program.
+        self._sets_tasks = "SLURM_NTASKS" in os.environ and TASKS_PER_NODE not in os.environ
+        if self._sets_tasks:
+            os.environ[TASKS_PER_NODE] = "1"
+
+    def set_world_ranks(self) -> None:
+        """Restore the environment, which srun reads too. The trainer calls this when it has examined the cluster."""
+        if self._sets_tasks:
+            os.environ.pop(TASKS_PER_NODE, None)
 
     @property
     def root_device(self) -> torch.device:
@@ -115,16 +128,23 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
         elif isinstance(sampler, Sampler) and self._parallel is None:  # before workers draw from it
             sampler.ends_epochs = False  # Lightning does not validate after an epoch that ends early
             if self._saved_samplers:
-                sampler.load_state_dict(self._saved_samplers.pop(0))
+                sampler.load_state_dict(sampler.for_own_data(self._saved_samplers.pop(0), self._saved_epochs))
             sampler.attach(self.global_rank, self.world_size)
         elif self._divides_data and self.world_size > 1 and divided_loader.can_divide(dataloader):
             if not divided_loader.has_default_sampler(dataloader):
                 seed = int(os.environ.get("PL_GLOBAL_SEED", 0))  # of seed_everything
-                return divided_loader.divided(dataloader, self.global_rank, self.world_size, seed)
+                return divided_loader.divided(
+                    dataloader, self.global_rank, self.world_size, seed, trainer.current_epoch, self._gather_draws
+                )
             trainer._accelerator_connector.use_distributed_sampler = True
             dataloader = trainer._data_connector._prepare_dataloader(dataloader, shuffle=True, mode=trainer.state.stage)
             trainer._accelerator_connector.use_distributed_sampler = False
         return dataloader
+
+    def _gather_draws(self, own: Any) -> list[Any]:
+        """Return the first draws of all ranks; those of the last loader if the ranks are at different batches."""
+        self._draws_of_ranks = self._gather("a sampler", own, is_needed=False) or self._draws_of_ranks
+        return self._draws_of_ranks
 
     @property
     def _stage(self) -> str:
@@ -140,6 +160,7 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
         """Load a checkpoint, and keep the states of the samplers until the loaders exist."""
         checkpoint = super().load_checkpoint(*arguments, **options)
         self._saved_samplers, self._saved_batches = list(checkpoint.get(SAMPLERS_KEY, [])), checkpoint.get(BATCHES_KEY)
+        self._saved_epochs = finished_epochs(checkpoint, self._saved_batches)
         return checkpoint
 
     # --- training ---

@@ -11,6 +11,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError, check_range
 from goco_mpi.mpi import launcher
 from goco_mpi.torch.dataset_check import DatasetCheck
@@ -73,6 +74,8 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         Whether `epochs` has yielded its last epoch.
     """
 
+    _is_between_epochs = False
+
     def __init__(self, dataset: Sized, replicas: int = 2, seed: int = 0, comm: MPI.Intracomm | None = None) -> None:
         check_range("replicas", replicas, 1, 2**31)
         self._size, self._replicas, self._seed = len(dataset), replicas, seed
@@ -126,7 +129,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         self._division = SampleDivision(self._size, self._n_ranks, self._replicas, self._seed)
         self.seen = self._division.resume(np.array(self._saved["seen"], dtype=np.float64), self._saved.get("division"))
         self._n_ended = self._saved.get("epochs", 0)
-        self._has_prefetched = False
+        self._has_prefetched, self._is_between_epochs = False, "epochs" in self._saved
         self._next_epoch = self._n_plain_passes = self._n_finished
         self._epoch = max(self._next_epoch - 1, 0)
         self._orders = self._division.orders(self._rank, self.seen)
@@ -216,6 +219,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
                 this.queue.add(shard, self._orders[shard].n_passes)
                 yield sample
             this.is_complete = this.is_open
+            self._is_between_epochs |= this.is_used and this.is_complete
         finally:
             this.is_open = False
 
@@ -239,6 +243,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
             self._drop_unused()  # a pass inside of the epoch
         if self._drawing is not None:
             self._training, self._drawing.is_used, self._drawing.outer = self._drawing, True, None
+            self._is_between_epochs = self._drawing.is_complete
             self._continue_in(self._drawing.epoch)
 
     def _continue_in(self, epoch: int) -> None:
@@ -291,7 +296,9 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         used = self._division.used(self.seen)
         state = {"seen": used.tolist(), "division": self._division.state(used), "data": self._data.state()}
         n_finished = self._epoch if self._has_prefetched else self._n_finished
-        return state if n_finished <= used.sum() // self._size else {**state, "epochs": n_finished}
+        n_beyond = used.sum() - n_finished * self._size  # the last step of an epoch may go beyond its end
+        is_past_end = n_beyond >= self._n_ranks and self._is_between_epochs and not self._has_prefetched
+        return {**state, "epochs": n_finished} if n_beyond < 0 or is_past_end else state
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Continue from a checkpoint, which may be of another number of ranks; during a run, take over ``seen``.
@@ -299,9 +306,9 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         Raises
         ------
         InputError
-            If the state was saved with another dataset.
+            If the state was saved within an epoch of another dataset.
         """
-        self._data.require(state.get("data", {}))
+        state = self.for_own_data(state)
         self._saved = copy.deepcopy(dict(state))
         self._drop_unused()
         if self._drawing is None or len(state["seen"]) != self._n_ranks:
@@ -314,6 +321,28 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         else:  # the program returns to a checkpoint between two epochs
             self._training = self._drawing = None
             self._continue_from_saved()
+
+    def for_own_data(self, state: dict[str, Any], n_epochs: int | None = None) -> dict[str, Any]:
+        """Return a state that fits this dataset. Of that of another one, only the finished epochs are kept.
+
+        A loop that ends the epochs itself passes their number, if the state is from the end of one.
+        """
+        if not (difference := self._data.difference(state.get("data", {}))):
+            return state
+        n_whole, n_beyond = divmod(int(sum(state["seen"])), state["data"]["size"])
+        n_epochs = n_epochs or state.get("epochs", n_whole if n_beyond < len(state["seen"]) else 0)
+        if not n_epochs:
+            raise InputError(
+                f"dataset must be the one with which the state of the Sampler was saved. {difference}. Create and "
+                "split it with a fixed seed. To train on other data, load a state from the end of an epoch, or delete "
+                'the entry "data" of this one.'
+            )
+        if self._rank == 0:
+            notify(
+                f"the dataset is not that of the checkpoint. {difference}. The next epoch has the new samples. If that "
+                "is not meant, create and split the dataset with a fixed seed."
+            )
+        return {"seen": [n_epochs * self._size]}
 
 
 class SamplerProgress:

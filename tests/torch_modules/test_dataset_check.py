@@ -71,3 +71,21 @@ def test_rows_that_the_program_changes_are_not_compared():
     rows += 1.0
     Sampler(-X).load_state_dict(sampler.state_dict())
     assert len(pickle.dumps(sampler)) < X.nbytes / 100
+
+
+@pytest.mark.parametrize("n_of_other", [1, 7], ids=["exactly", "beyond the end"])
+def test_other_rows_are_accepted_only_between_epochs(capsys, n_of_other):
+    sampler, states = Sampler(X[:20]), []
+    sampler.attach(0, 2)
+    for _ in sampler:
+        sampler.count(0, sampler.take_report())
+        sampler.count(1, ([0.0, n_of_other], []))
+        states.append(sampler.state_dict())
+    grown = Sampler(X[:30])
+    with pytest.raises(InputError, match="from the end of an epoch"):
+        grown.load_state_dict(states[0])
+    grown.load_state_dict(sampler.state_dict())
+    assert "It had 20 samples, and now has 30" in capsys.readouterr().err
+    grown.attach(0, 1)
+    assert next(grown.epochs(5)) == 1
+    assert sorted(grown) == list(range(30))

@@ -1,5 +1,6 @@
 """Lightning's features that need all ranks, in one launch."""
 
+import os
 import time
 from pathlib import Path
 
@@ -162,6 +163,57 @@ def test_the_draws_of_any_sampler_are_divided(fit, session, kind):
     assert trainer.global_step == 6
     assert sorted(first) == sorted(second) == chosen
     assert (first == second) == (kind == "list of batches")
+
+
+@pytest.mark.usefixtures("no_rank_is_late")
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("kind", ["list", "subset", "batches", "stream", "dataset"])
+def test_data_that_the_program_has_divided_stay_whole(fit, session, kind):
+    from torch.utils.data import BatchSampler, DataLoader, SubsetRandomSampler
+
+    own = list(range(session.rank, 2 * N_BATCHES * session.size, session.size))
+
+    class Stream:
+        def __iter__(self):
+            return iter(own)
+
+    loader = {
+        "list": lambda data: DataLoader(data, 2, sampler=own),
+        "subset": lambda data: DataLoader(data, 2, sampler=SubsetRandomSampler(own)),
+        "batches": lambda data: DataLoader(data, batch_sampler=BatchSampler(own, 2, drop_last=False)),
+        "stream": lambda data: DataLoader(data, 2, sampler=Stream()),
+        "dataset": lambda data: DataLoader(data[own], 2, sampler=range(len(own))),
+    }[kind]
+    module, _ = fit(loader=loader, max_epochs=2, reload_dataloaders_every_n_epochs=1, enable_checkpointing=False)
+    assert sorted(rows_of_epochs(session, module)) == sorted(2 * list(range(len(module.data))))
+
+
+@pytest.mark.usefixtures("no_rank_is_late")
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("before", "after"), [(13, 24), (24, 12)])
+def test_training_continues_on_other_rows_after_an_epoch(fit, session, capsys, before, after):
+    from torch.utils.data import DataLoader
+
+    from goco_mpi.torch import Sampler
+
+    def loader(n_each):
+        return lambda data: DataLoader(data, 4, sampler=Sampler(data[: n_each * session.size]))
+
+    _, first = fit(max_epochs=1, loader=loader(before))
+    module, trainer = fit(max_epochs=2, loader=loader(after), resume=first.checkpoint_callback.best_model_path)
+    assert sorted(rows_of_epochs(session, module)) == list(range(after * session.size))
+    assert trainer.global_step == first.global_step + after // 4
+    assert session.comm.allreduce(capsys.readouterr().err).count("not that of the checkpoint") == 1
+
+
+def test_a_slurm_job_needs_no_tasks_per_node(fit, session, monkeypatch):
+    from lightning.pytorch.plugins.environments import LightningEnvironment
+
+    monkeypatch.setenv("SLURM_NTASKS", str(session.size))
+    _, trainer = fit(max_steps=1)
+    assert trainer.strategy.cluster_environment.auto_requeue
+    assert "SLURM_NTASKS_PER_NODE" not in os.environ
+    assert fit(max_steps=1, plugins=[LightningEnvironment()])[1].global_step == 1
 
 
 @pytest.mark.usefixtures("no_rank_is_late")

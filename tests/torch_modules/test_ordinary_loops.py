@@ -289,3 +289,12 @@ def test_wrong_arguments_are_refused_on_all_ranks(session):
     model = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.SyncBatchNorm(2))
     with pytest.raises(InputError, match=r"no SyncBatchNorm.* in '1'"):
         DataParallel(model, torch.optim.SGD(model.parameters(), 0.1), comm=session.comm)
+
+
+def test_synchronized_batch_norm_is_allowed_while_frozen(session):
+    model = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.SyncBatchNorm(2).eval())
+    parallel = DataParallel(model, torch.optim.SGD(model.parameters(), 0.1), comm=session.comm)
+    assert model(torch.ones(3, 2)).shape == (3, 2)
+    with pytest.raises(InputError, match="no SyncBatchNorm"):
+        model.train()(torch.ones(3, 2))
+    parallel.finish()
