@@ -33,7 +33,7 @@ PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-com
 install = $(if $(findstring $(1),$(TOOLS)),,$(PIP) --editable '.[$(1)]')
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-torch run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large test-sklearn test-blas test-compilers test-oldest jobscripts soak lint type docs package coverage ci bench clean
+.PHONY: help setup setup-torch run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large test-sklearn test-blas test-compilers test-oldest test-newest jobscripts soak lint type docs package coverage ci bench clean
 
 help:
 	@grep -hE '^[a-z0-9%-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
@@ -109,6 +109,13 @@ test-compilers: $(READY)
 test-oldest:
 	$(PYTHON) tests/checks/oldest.py $(if $(LARGE),install torch piece file tensor)
 
+# A new environment gets the newest libraries that its Python can have.
+NEWEST_PYTHON ?= $(shell for minor in $$(seq 30 -1 11); do python3.$$minor -c '' 2>/dev/null && echo python3.$$minor && break; done)
+test-newest:
+	rm -rf .venv-newest
+	$(MAKE) VENV=.venv-newest PYTHON='$(or $(NEWEST_PYTHON),$(PYTHON))' test
+	@.venv-newest/bin/goco info
+
 jobscripts: $(READY)
 	$(BIN)/python jobscripts/render.py
 
@@ -165,7 +172,7 @@ ci:  ## what CI runs, in fresh environments
 
 clean:  ## remove what make and the tests created
 	find goco_mpi -name '*.so' -delete
-	rm -rf .venv .venv-ci* .venv-torch build dist runs *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
+	rm -rf .venv .venv-ci* .venv-torch .venv-newest build dist runs *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
 	find goco_mpi benchmarks tests examples -name __pycache__ -type d -exec rm -rf {} +
 
 # Names of earlier releases.

@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +17,7 @@ from setuptools.command.build_ext import build_ext
 
 FOLDER = "goco_mpi/core/objectives/"
 HEADERS = sorted(map(str, Path(FOLDER).glob("_kernels_*.h")))
+HAS_LIMITED_API = not sysconfig.get_config_var("Py_GIL_DISABLED")
 # They follow CFLAGS. The kernels need their order of operations, which -Ofast and Intel's icx would change.
 FLAGS = ["-O3", "-g0", "-fno-fast-math"]
 # Without these, old versions of GCC keep sums in memory and load vectors in halves: 1.6 times slower with AVX2.
@@ -97,17 +99,17 @@ setup(
             "goco_mpi.core.objectives._kernels",
             [FOLDER + "_kernels.c"],
             depends=HEADERS,
-            py_limited_api=True,
+            py_limited_api=HAS_LIMITED_API,
             optional=True,
         ),
         Extension(
             "goco_mpi.data._text",
             ["goco_mpi/data/_text.c"],
             depends=HEADERS,
-            py_limited_api=True,
+            py_limited_api=HAS_LIMITED_API,
             optional=True,
         ),
     ],
     cmdclass={"build_ext": BuildOrExplain},
-    options={"bdist_wheel": {"py_limited_api": "cp311"}},
+    options={"bdist_wheel": {"py_limited_api": "cp311"}} if HAS_LIMITED_API else {},
 )

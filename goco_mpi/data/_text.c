@@ -1,6 +1,9 @@
 /* Optional passes over text, without the interpreter's lock: svmlight files, hashes of words, leading zeros. */
 
+#include <pyconfig.h>
+#ifndef Py_GIL_DISABLED /* free-threaded Python has no limited API */
 #define Py_LIMITED_API 0x030B0000
+#endif
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 #include <stdint.h>

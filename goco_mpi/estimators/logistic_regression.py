@@ -37,6 +37,8 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         ``'l1'`` means ``l1_ratio = 1``, and None means ``C = inf``. Otherwise ``l1_ratio`` decides.
     C : float
         Inverse of the strength of the penalty.
+    alpha : float
+        That strength, as from scikit-learn 1.10 on. Set only one of both.
     l1_ratio : float
         The part of the L1 penalty, which makes coefficients exactly 0. The rest is L2.
     class_weight : dict, 'balanced' or None
@@ -45,6 +47,8 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
         ``'goco'``: see `LinearModel`. ``'liblinear'``: the intercept of two classes is penalised, too.
     intercept_scaling : float
         With ``'liblinear'``, the intercept is divided by it for the penalty.
+    multi_class : {'auto', 'multinomial', 'ovr'}
+        As up to scikit-learn 1.7. ``'multinomial'`` halves the L2 penalty of two classes. ``'ovr'`` is only for two.
     n_jobs, dual
         Not used.
 
@@ -70,6 +74,8 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
     intercept_scaling: float = 1.0
     n_jobs: int | None = None
     dual: bool = False
+    alpha: float = 1.0
+    multi_class: str = "auto"
 
     _counterpart = "LogisticRegression"
 
@@ -103,13 +109,16 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
             If the data are not alike on all ranks, or a parameter is invalid.
         """
         self._check_parameters()
-        inverse, ratio = self._penalty()
+        self._penalty()
         if self.penalty == "l1" and 0.0 < (self.l1_ratio or 0.0) < 1.0:
             warnings.warn(f"penalty = 'l1' overrides l1_ratio = {self.l1_ratio}. Leave out one of them.", stacklevel=2)
         data = fit_input(self, X, y, sample_weight, "classes", offsets=RowOffsets(offset, exposure))
         n_classes = len(self.classes_)
         if n_classes < 2:
             raise ArgumentError(f"y must have at least two classes. Got one class: {self.classes_.tolist()}.")
+        if self.multi_class == "ovr" and n_classes > 2:
+            raise ArgumentError(f"multi_class = 'ovr' needs two classes. Got {n_classes}. Use OneVsRestClassifier.")
+        inverse, ratio = self._penalty(n_classes)
         kind = Logistic.name if n_classes == 2 else Softmax.name
         loss = LinearLoss(kind, (1.0 - ratio) / inverse, ratio / inverse, n_classes=n_classes)
         if self.solver == "liblinear" and n_classes > 2:
@@ -119,19 +128,35 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
                 stacklevel=2,
             )
         elif self.solver == "liblinear" and self.fit_intercept:
-            check_positive("intercept_scaling", self.intercept_scaling)
-            loss = replace(loss, intercept_scaling=self.intercept_scaling)
+            check_positive("intercept_scaling", _given(self.intercept_scaling))
+            loss = replace(loss, intercept_scaling=_given(self.intercept_scaling))
         (fit,) = self._fit(data if self.class_weight is None else self._weighted(data), [loss])
         self.n_iter_ = np.array([fit.n_rounds], dtype=np.int32)
         return self
 
-    def _penalty(self) -> tuple[float, float]:
-        """Return ``C`` and ``l1_ratio``, as ``penalty`` changes them."""
+    def _penalty(self, n_classes: int = 0) -> tuple[float, float]:
+        """Return ``C`` and ``l1_ratio``, as ``alpha``, ``penalty`` and ``multi_class`` change them."""
         if self.penalty not in ("l2", "l1", "elasticnet", "deprecated", None):
             raise ArgumentError(f"penalty must be 'l2', 'l1', 'elasticnet' or None. Got {self.penalty!r}.")
-        check_positive("C", self.C)
+        if self.multi_class not in ("auto", "multinomial", "ovr", "deprecated"):
+            raise ArgumentError(f"multi_class must be 'auto', 'multinomial' or 'ovr'. Got {self.multi_class!r}.")
+        inverse = self._inverse_strength()
         ratio = checked_ratio(0.0 if self.l1_ratio is None and self.penalty != "elasticnet" else self.l1_ratio)
-        return np.inf if self.penalty is None else float(self.C), 1.0 if self.penalty == "l1" else ratio
+        ratio = 1.0 if self.penalty == "l1" else ratio
+        if self.multi_class == "multinomial" and n_classes == 2:  # each class has half of the coefficients
+            inverse, ratio = 2.0 * inverse / (1.0 + ratio), 2.0 * ratio / (1.0 + ratio)
+        return np.inf if self.penalty is None else inverse, ratio
+
+    def _inverse_strength(self) -> float:
+        check_positive("C", inverse := _given(self.C))
+        check_positive("alpha", self.alpha, or_zero=True)
+        if self.alpha == 1.0:
+            return float(inverse)
+        if inverse != 1.0:
+            raise ArgumentError(f"Only one of C and alpha = 1 / C may be set. Got {self.C} and {self.alpha}.")
+        if self.alpha == np.inf:
+            raise ArgumentError("alpha must be finite. Got inf.")
+        return 1.0 / float(self.alpha) if self.alpha else np.inf
 
     def _weighted(self, data: FitInput) -> FitInput:
         """Return the rows with the weights of their classes."""
@@ -220,12 +245,21 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
     def _loss_parameters(self) -> dict[str, Any]:
         import sklearn.linear_model
 
-        inverse, ratio = self._penalty()
-        found: dict[str, Any] = {"C": inverse, "class_weight": self.class_weight}
+        inverse, ratio = self._penalty(len(self.classes_))
+        known = sklearn.linear_model.LogisticRegression().get_params()
+        found: dict[str, Any] = {"alpha": 1.0 / inverse} if "alpha" in known else {"C": inverse}
+        found["class_weight"] = self.class_weight
         if ratio:
             found |= {"l1_ratio": ratio, "solver": "saga"}
-            if getattr(sklearn.linear_model.LogisticRegression(), "penalty", None) == "l2":  # before version 1.8
+            if known.get("penalty") == "l2":  # before version 1.8
                 found["penalty"] = "l1" if ratio == 1.0 else "elasticnet"
         if self.solver == "liblinear" and len(self.classes_) == 2:
-            found |= {"solver": self.solver, "intercept_scaling": self.intercept_scaling}
+            found["solver"] = self.solver
+            if _given(self.intercept_scaling) != 1.0:  # version 1.10 warns of any value
+                found["intercept_scaling"] = self.intercept_scaling
         return found
+
+
+def _given(value: Any) -> Any:
+    """Return 1 for the text that ``get_params`` of scikit-learn has in the place of that default."""
+    return 1.0 if isinstance(value, str) and value == "deprecated" else value

@@ -59,6 +59,8 @@ class LogisticRegressionCV(PenaltyChoice, LogisticRegression):
     refit: bool = True
     use_legacy_attributes: bool = True
     C: float = field(default=1.0, init=False)
+    alpha: float = field(default=1.0, init=False)
+    multi_class: str = field(default="auto", init=False)
     l1_ratio: float | None = field(default=0.0, init=False)
 
     def fit(

@@ -4,7 +4,9 @@ import numpy as np
 import pytest
 import scipy.sparse as sp
 import sklearn.linear_model
+from scipy import optimize, special
 from sklearn.base import clone
+from sklearn.utils import all_estimators
 
 import goco_mpi
 from goco_mpi.core.solvers import hessian_sums
@@ -44,8 +46,7 @@ def test_attributes_and_predictions_are_those_of_scikit_learn(name, parameters, 
     exact = {"tol": 1e-9, "max_iter": 5000, "random_state": 0}
     wanted.set_params(**{key: exact[key] for key in wanted.get_params() if key in exact}).fit(X, y, WEIGHTS)
     found = getattr(goco_mpi, name)(**parameters).fit(X, y, WEIGHTS)
-    lacking = {"multi_class", "alpha"} if name == "LogisticRegression" else set()
-    assert wanted.get_params().keys() - found.get_params().keys() <= lacking
+    assert wanted.get_params().keys() <= found.get_params().keys()
     for key in (key for key in vars(wanted) if key.endswith("_") and key[0] != "_"):
         value = getattr(found, key) if key != "solver_" or name == "Ridge" else None
         if key not in ("n_iter_", "solver_"):
@@ -109,3 +110,38 @@ def test_a_loss_without_an_estimator_applies_its_link():
 def test_a_column_of_ones_counts_in_the_smallest_norm():
     x, y = np.c_[X[:3], np.ones(3)], Y[:3, 0]
     np.testing.assert_allclose(goco_mpi.LinearRegression(fit_intercept=False).fit(x, y).coef_, np.linalg.pinv(x) @ y)
+
+
+@pytest.mark.filterwarnings("ignore:::sklearn")
+def test_estimators_fit_with_all_parameters_of_scikit_learn():
+    theirs = {name: kind for name, kind in all_estimators() if name in goco_mpi.__all__ and not name.endswith("CV")}
+    assert len(theirs) == 10
+    for name, kind in theirs.items():
+        y = TARGETS["yes" if name == "LogisticRegression" else "amounts"]
+        assert getattr(goco_mpi, name)(**kind().get_params()).fit(X, y).n_features_in_ == 5
+
+
+@pytest.mark.parametrize("alpha", [0.0, 10.0])
+def test_alpha_is_the_inverse_of_c(alpha):
+    y = TARGETS["three"]
+    wanted = sklearn.linear_model.LogisticRegression(C=1 / (alpha or 1e-12), tol=1e-10).fit(X, y).coef_
+    model = goco_mpi.LogisticRegression(alpha=alpha).fit(X, y)
+    np.testing.assert_allclose(model.coef_, wanted, atol=1e-4)
+    if alpha:
+        np.testing.assert_allclose(model.to_sklearn().set_params(tol=1e-10).fit(X, y).coef_, wanted, atol=1e-4)
+    with pytest.raises(ValueError, match="Only one of C and alpha"):
+        model.set_params(C=2.0).fit(X, y)
+
+
+def test_two_multinomial_classes_share_the_penalty():
+    y = TARGETS["yes"].astype(int)
+
+    def loss(params):
+        logs = special.log_softmax(X @ params.reshape(5, 2), axis=1)
+        return -0.05 * logs[np.arange(len(y)), y].sum() + 0.5 * params @ params
+
+    wanted = special.softmax(X @ optimize.minimize(loss, np.zeros(10)).x.reshape(5, 2), axis=1)
+    model = goco_mpi.LogisticRegression(C=0.05, fit_intercept=False, multi_class="multinomial").fit(X, y)
+    np.testing.assert_allclose(model.predict_proba(X), wanted, atol=1e-4)
+    with pytest.raises(ValueError, match="OneVsRestClassifier"):
+        model.set_params(multi_class="ovr").fit(X, TARGETS["three"])
