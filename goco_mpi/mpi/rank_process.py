@@ -181,6 +181,9 @@ def say_alone() -> None:
         print(f"goco: this process runs alone, as {reason}.", file=sys.stderr, flush=True)
 
 
+os.register_at_fork(after_in_child=say_alone.cache_clear)
+
+
 @functools.cache
 def lost_variables() -> str | None:
     """Return a reason if mpiexec has started this process through a wrapper such as ``env -i``, which is no rank."""

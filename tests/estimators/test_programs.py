@@ -196,3 +196,23 @@ def test_the_processes_of_a_pool_fit_alone(tmp_path: Path, mpiexec: list[str], o
     slopes, *refusals = found.stdout.splitlines()
     assert slopes == "2.0 1.0 0.5"
     assert ["comm=get_comm_workers()" in text for text in refusals] == [True, True]
+
+
+SPAWNED = """
+from mpi4py import MPI
+from mpi4py.futures import MPIPoolExecutor
+from goco_mpi import Ridge
+
+def mean(target):
+    return Ridge(distributed=True).fit([[0.0], [1.0]], [target] * 2).intercept_.round(6)
+
+if __name__ == "__main__":
+    with MPIPoolExecutor(2) as pool:
+        print(*pool.map(mean, [0.0, 10.0]))
+"""
+
+
+@pytest.mark.long
+def test_spawned_workers_fit_their_rows_together(tmp_path: Path, mpiexec: list[str]) -> None:
+    found = run(tmp_path, [*mpiexec, "-n", "1"], SPAWNED)
+    assert found.stdout == "5.0 5.0\n", found.stderr

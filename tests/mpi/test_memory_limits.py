@@ -2,12 +2,13 @@
 
 import subprocess
 import sys
+from functools import partial
 
 import numpy as np
 import pytest
 import scipy.sparse as sp
 
-from goco_mpi import LogisticRegression
+from goco_mpi import InputError, LogisticRegression, train
 from goco_mpi.cli.main import main
 from goco_mpi.record import memory
 
@@ -31,11 +32,27 @@ def test_model_beyond_the_memory_is_refused_before_its_allocation(experiment, mo
         LogisticRegression().fit(sp.eye_array(8, 2**24, format="csr"), np.arange(8) % 4)
 
 
-def test_rows_may_use_the_memory_of_all_ranks(monkeypatch):
+def on_nodes(nodes):
+    """Return a gather for ranks that are like this one, on these nodes."""
+    return lambda own: [(node, *own[1:]) for node in nodes]
+
+
+def test_ranks_of_a_node_share_its_memory(monkeypatch):
     monkeypatch.setattr(memory, "node_bytes", lambda: 1 << 30)
-    memory.check_rows("x.npy", 3 << 30, lambda own: [own] * 3)
+    memory.check_rows("x.npy", 3 << 30, on_nodes("abc"))
     with pytest.raises(ValueError, match=r"3 GiB of memory in the job\. Got 2 GiB"):
-        memory.check_rows("x.npy", 3 << 30, lambda own: [own] * 2)
+        memory.check_rows("x.npy", 3 << 30, on_nodes("aab"))
+    for check in partial(memory.check_model, 2**24, 1, 8), partial(memory.check_columns, "t.csv", 500_000):
+        check(on_nodes("ab"))
+        with pytest.raises(ValueError, match=r"on each rank\. Got 0\.5 GiB"):
+            check(on_nodes("abb"))
+
+
+@pytest.mark.mpi(min_size=2)
+def test_a_model_for_one_rank_is_refused_on_several(experiment, monkeypatch):
+    monkeypatch.setattr(memory, "node_bytes", lambda: 5 << 30)
+    with pytest.raises(InputError, match="4 classes and 16777216 features needs at least 4 GiB"):
+        train(experiment)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces ulimit -v")
