@@ -113,6 +113,7 @@ def train(
 
     with StopSignals(ignore_afterwards=ends_process) as signals, Session(comm, expected_ranks=ranks) as session:
         from goco_mpi.config.compatibility import with_ranks
+        from goco_mpi.mpi.run.checkpoint.resume import with_recorded_rules
         from goco_mpi.mpi.run.run_files import RunDirectory
         from goco_mpi.mpi.run.setup import Control
         from goco_mpi.mpi.run.training import train_experiment
@@ -124,6 +125,7 @@ def train(
         def prepare() -> RunConfig:
             given = _resolve(config, overrides, verbose)
             resumed = Path(out) if out is not None and resume else None
+            given = given if resumed is None else with_recorded_rules(given, resumed)
             max_copies = _max_copies(given, session.size, memory, resumed, verbose)
             resolved = with_ranks(given, session.size, ranks_per_node, max_copies)
             _check_out_given(resolved, out, resume)
@@ -362,6 +364,7 @@ def _result(
     out: Path | None = None,
 ) -> Result:
     """Return the result on every rank; only one rank has the ``outcome``. Collective."""
+    from goco_mpi.mpi.run.stacked_params import writable
     from goco_mpi.mpi.shrink import retry_without_failed_ranks
 
     def result() -> Result:
@@ -375,4 +378,4 @@ def _result(
     shared = retry_without_failed_ranks(session, lambda: session.from_root(result), config.stop.shutdown_s)
     if outcome is None:
         return shared
-    return replace(shared, stacked_params=outcome.stacked_params, record=record)
+    return replace(shared, stacked_params=writable(outcome.stacked_params, out), record=record)

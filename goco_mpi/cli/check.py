@@ -23,7 +23,7 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.config.reading import default_method_of, read_config
     from goco_mpi.data import missing_kernels
     from goco_mpi.data.reader_group import ReaderGroup
-    from goco_mpi.data.readers import open_source
+    from goco_mpi.data.readers import open_data
     from goco_mpi.data.samples import default_l2, prepare
 
     check_range("--ranks", options.ranks, 1, 2**31)
@@ -31,7 +31,7 @@ def run(options: argparse.Namespace) -> int:
     given = read_config(options.experiment, options.set)
     layout = lay_out(given, options.ranks)
     config = layout.config
-    with open_source(config.data, config.seed, streaming=True) as source:
+    with open_data(config, streaming=True) as source:
         samples = prepare(config, source, ReaderGroup())
         n_train, n_test = samples.split.n_train, samples.split.n_test
         data_mib = source.row_bytes * n_train / MIB

@@ -83,7 +83,8 @@ class Output:
     def _cell(self, text: str) -> str:
         if not self._raw and self._needs_mark(text):
             text = "'" + text
-        return '"' + text.replace('"', '""') + '"' if _SPECIAL.search(text) else text
+        is_empty_line = not text and len(self._names) == 1  # readers would skip it
+        return '"' + text.replace('"', '""') + '"' if is_empty_line or _SPECIAL.search(text) else text
 
     @contextmanager
     def opened(self) -> Iterator[Callable[[Any], None]]:

@@ -11,7 +11,7 @@ from goco_mpi.errors import RunError, check_range, shell_word
 
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
-    from goco_mpi.simulate.sweeps.sweep_directory import default_directory, scaling_sizes
+    from goco_mpi.simulate.sweeps.sweep_directory import as_stored, default_directory, scaling_sizes
     from goco_mpi.simulate.sweeps.sweep_file import RESULTS, read_sweep
     from goco_mpi.simulate.sweeps.sweep_member import write_member
     from goco_mpi.simulate.sweeps.sweep_runner import collect_sweep, run_sweep
@@ -22,6 +22,7 @@ def run(options: argparse.Namespace) -> int:
         jobs = options.jobs
     sweep = read_sweep(options.sweep)
     out = options.out or default_directory(options.sweep, sweep)
+    sweep = as_stored(sweep, out)
     if options.member is not None:
         print(write_member(sweep, out, options.member))
         return 0

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from collections.abc import Mapping
+from typing import Annotated, Any
 
 import msgspec
 
@@ -27,6 +28,8 @@ TABLE_KEYS = (
     "first_year",
 )
 """Keys that only CSV and Parquet files have."""
+ONLY_NUMBERS, BY_FIRST_ROWS, BY_ALL_ROWS, TABLE_RULES = range(4)
+"""Values of ``data.table_rules``. The last is the present one. Add one whenever a table may give other rows."""
 ALL_FEATURES = "*"
 """Stands for all features in a table in ``data.missing``."""
 SEPARATOR_NAMES = {"comma": ",", "semicolon": ";", "tab": "\t", "space": " "}
@@ -128,6 +131,9 @@ class DataConfig(Table, frozen=True):
     added to the offset. Rows with exposure 0 and target 0 are left out."""
     first_year: Annotated[int, unit("year"), msgspec.Meta(ge=1901, le=2000)] | None = None
     """Tables: the first of the hundred years that years of two digits stand for. Default: 1969, with a notice."""
+    table_rules: Annotated[int, unit("version"), msgspec.Meta(ge=ONLY_NUMBERS, le=TABLE_RULES)] = TABLE_RULES
+    """Tables: the version of the rules that read the columns. 0 is that of goco 0.1.0, 1 of commit 3e35bb6, and 2 of
+    0.2.0. A stored run keeps its rules without this key."""
 
     @property
     def marks_of_all(self) -> tuple[str, ...]:
@@ -155,3 +161,16 @@ class DataConfig(Table, frozen=True):
         """The name in ``column:NAME``."""
         kind, _, name = self.partition.partition(":")
         return name if kind == "column" else None
+
+
+def recorded_rules(keys: Mapping[str, Any]) -> int:
+    """Return ``data.table_rules`` of a stored run. Its ``[data]`` has all keys that its release knew.
+
+    Examples
+    --------
+    >>> recorded_rules({"source": "t.csv"}), recorded_rules({"source": "t.csv", "columns": []})
+    (0, 1)
+    """
+    of_release = BY_ALL_ROWS if "first_year" in keys else BY_FIRST_ROWS if "columns" in keys else ONLY_NUMBERS
+    found: int = keys.get("table_rules", of_release)
+    return found

@@ -21,6 +21,7 @@ from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
 import msgspec
 
 from goco_mpi.config.compatibility import has_effect, resolve
+from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.data_source import NO_PATHS, matches, split_source
 from goco_mpi.config.default_method import default_method
 from goco_mpi.config.keys import Key, allowed, keys_of, value_of
@@ -92,6 +93,12 @@ def read_toml(path: Path, what: str) -> dict[str, Any]:
         raise InputError(f"The {what} file {str(path)!r} cannot be read: {error.strerror}.") from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise InputError(f"The {what} file {str(path)!r} is not valid TOML: {error}.") from None
+
+
+def recorded_config(tables: Mapping[str, Any]) -> RunConfig:
+    """Return the experiment that a run or a checkpoint has stored, with the rules that have read its table."""
+    keys = tables.get("data", {})
+    return parse_config({**tables, "data": {**keys, "table_rules": recorded_rules(keys)}})
 
 
 def parse_config(raw: dict[str, Any]) -> RunConfig:

@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig, replace
-from goco_mpi.core.objectives import LeastSquares, Logistic, Softmax
+from goco_mpi.core.objectives import LeastSquares, Logistic, Softmax, is_regression
 from goco_mpi.core.objectives.tweedie import Poisson, Tweedie
 from goco_mpi.data.parsed_source import ParsedSource
 from goco_mpi.data.readers import open_source
@@ -102,8 +102,15 @@ def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
             )
         config = replace(config, target=target)
     given, config = config, skipping_unlabelled(config)
+    is_quantity = model is not None and is_regression(model)
     with open_source(
-        config, 0, streaming=True, sample=True, is_guess=not given.skip_unlabelled, identifiers="drop"
+        config,
+        0,
+        streaming=True,
+        sample=True,
+        is_guess=not given.skip_unlabelled,
+        identifiers="drop",
+        is_regression=is_quantity,
     ) as samples:
         config = replace(config, ignore=(*config.ignore, *samples.unused_columns))
         config = replace(config, skip_unlabelled=given.skip_unlabelled or getattr(samples, "n_unlabelled", 0) > 0)
@@ -183,10 +190,10 @@ def _model_of_numbers(
 
 def _coded_numbers(encoding: Encoding, config: DataConfig) -> list[str]:
     from goco_mpi.data.tables.columns import IDENTIFIER, listed
+    from goco_mpi.data.tables.kinds import CODE
 
-    code = re.compile(r"(.*[_ .])?(zip|zipcode|postcode|code)", re.IGNORECASE)
     names = [
         column.name for column in encoding.columns if column.kind == "number" and column.name not in config.numbers
     ]
-    names = [name for name in names if IDENTIFIER.fullmatch(name) or code.fullmatch(name)]
+    names = [name for name in names if IDENTIFIER.fullmatch(name) or CODE.fullmatch(name)]
     return [f"{listed(names)} is used as a number. If it is a code, name it in data.categories."] * bool(names)

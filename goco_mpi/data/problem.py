@@ -20,7 +20,7 @@ from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.sums import in_one_piece
 from goco_mpi.data.reader_group import ReaderGroup
-from goco_mpi.data.readers import open_source
+from goco_mpi.data.readers import open_data
 from goco_mpi.data.samples import Samples, prepare
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import are_close, parts_of_test
@@ -240,7 +240,7 @@ def load_problem(config: RunConfig, recorded: Scaling | None = None) -> PooledPr
     InputError
         If the data cannot be read, or do not fit the objective or the number of shards.
     """
-    with open_source(config.data, config.seed) as source:
+    with open_data(config) as source:
         if recorded is not None and source.sparse and len(recorded.scale) == source.n_features:
             source.scaling, source.keeps_first_scaling = recorded, True
         return problem_of(config, source)

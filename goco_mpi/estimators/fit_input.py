@@ -15,6 +15,7 @@ import scipy.sparse as sp
 from numpy.typing import NDArray
 from sklearn.utils.validation import check_is_fitted, validate_data
 
+from goco_mpi.config.data_keys import TABLE_RULES
 from goco_mpi.core import vectors
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.preparation import Preparation
@@ -51,6 +52,8 @@ class FitInput:
         Whether the keys of a source ask for it.
     preparation : Preparation
         That of a linear model, for its directory.
+    table_rules : int
+        As ``data.table_rules``.
     """
 
     sums: JobSums
@@ -59,6 +62,7 @@ class FitInput:
     offsets: Roles = field(default_factory=dict)
     standardize: bool = False
     preparation: Preparation = field(default_factory=Preparation)
+    table_rules: int = TABLE_RULES
 
     @property
     def first(self) -> WeightedRows:
@@ -102,8 +106,22 @@ def fit_input(
     """
     checks.check_switches(model.get_params())
     sums = fit_sums(model)
-    if table_input.is_source(x):
-        return _of_source(model, sums, x, y, weights, kind, check_range, offsets)
+    rules = table_input.table_rules(model, sums, x)
+    read = _of_source if table_input.is_source(x) else _of_arrays
+    return replace(read(model, sums, x, y, weights, kind, check_range, offsets, rules), table_rules=rules)
+
+
+def _of_arrays(
+    model: Any,
+    sums: JobSums,
+    x: Any,
+    y: Any,
+    weights: Any,
+    kind: Targets,
+    check_range: Callable[[Array], None] | None,
+    offsets: RowOffsets,
+    rules: int,
+) -> FitInput:
     is_divided = model.distributed and sums.holders.n_ranks > 1
     if is_divided:
         x, y, offsets = _like_others(sums, x, None if kind == "none" else y, offsets)
@@ -116,8 +134,8 @@ def fit_input(
     if kind == "none":
         vars(model).pop("encoding_", None)
     else:
-        table_input.learn_encoding(model, sums, x)
-        table_input.name_offsets(model, sums, x, offsets.names)
+        table_input.learn_encoding(model, sums, x, rules)
+        table_input.name_offsets(model, sums, x, offsets.names, rules)
 
     def check() -> tuple[WeightedRows, Any]:
         features = _features(model, x, reset=True, ensure_all_finite=False, ensure_min_samples=int(not is_divided))
@@ -205,6 +223,7 @@ def _of_source(
     kind: Targets,
     check_range: Callable[[Array], None] | None,
     offsets: RowOffsets,
+    rules: int,
 ) -> FitInput:
     if weights is not None or model.distributed:
         other = "distributed = True" if model.distributed else "sample_weight"
@@ -214,7 +233,9 @@ def _of_source(
     keys, target = x if isinstance(x, dict) else {}, str(y) if y is not None else "" if kind == "none" else None
     if kind == "none" and "standardize" in keys:
         raise ArgumentError("The key standardize is only for linear models and goco run. Leave it out.")
-    pieces, words = table_input.read_source(model, sums, x, target, **offsets.as_keys(keys))
+    pieces, words = table_input.read_source(
+        model, sums, x, target, kind in ("number", "numbers"), table_rules=rules, **offsets.as_keys(keys)
+    )
     own = [pieces[piece] for piece in sums.holders.own(sums.rank)]
     _check_alike(sums, _facts(model, own[0]), "other ones")
     data = FitInput(sums, pieces.__getitem__, own[0].features.dtype, named_roles(model), bool(keys.get("standardize")))
@@ -291,7 +312,7 @@ def _of_all_ranks(sums: JobSums, rows: WeightedRows, classes: NDArray[Any]) -> t
         warnings.warn(
             "X seems to be standardized on each rank alone, which gives a wrong model. Use "
             "goco_mpi.StandardScaler(distributed=True).",
-            stacklevel=4,
+            stacklevel=5,
         )
     return np.result_type(*dtypes), np.unique(np.concatenate(labels))
 

@@ -80,6 +80,7 @@ class FitRun(FitProgress):
             intercept=bool(model.fit_intercept),
             sketch=row_sums.tolist(),
             pattern=round(pattern),
+            table_rules=data.table_rules,
         )
 
         def begin() -> Any:

@@ -10,6 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 from sklearn.utils.validation import validate_data
 
+from goco_mpi.config.data_keys import TABLE_RULES
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.core.objectives import WeightedRows
@@ -32,8 +33,23 @@ def is_source(features: Any) -> bool:
     return isinstance(features, str | Path) or (type(features) is dict and "source" in features)
 
 
+def table_rules(model: Any, sums: JobSums, features: Any) -> int:
+    """Return ``data.table_rules`` for a fit. One that continues in ``out`` keeps its rules. Collective."""
+    found: int = TABLE_RULES
+    if getattr(model, "out", None) is not None:
+        from goco_mpi.record import fit_directory
+
+        found = sums.gather(0 if sums.rank else fit_directory.table_rules(Path(model.out)))[0]
+    return features.get("table_rules", found) if type(features) is dict else found
+
+
 def read_source(
-    model: Any, sums: JobSums, source: str | Path | Mapping[str, Any], target: str | None, **keys: str
+    model: Any,
+    sums: JobSums,
+    source: str | Path | Mapping[str, Any],
+    target: str | None,
+    is_regression: bool,
+    **keys: Any,
 ) -> tuple[dict[int, WeightedRows], NDArray[np.str_] | None]:
     """Read the pieces that this rank holds from files or a shard store, and describe the model's columns. Collective.
 
@@ -55,7 +71,9 @@ def read_source(
     config = group.from_root(lambda: _keys(source, NO_TARGET if target == "" else target, keys))
     is_guess = not isinstance(source, Mapping)
     identifiers: Identifiers = "drop beside words" if is_guess else "keep"
-    with open_source(config, 0, group, is_guess=is_guess, identifiers=identifiers) as samples:
+    with open_source(
+        config, 0, group, is_guess=is_guess, identifiers=identifiers, is_regression=is_regression
+    ) as samples:
         if samples.unused_columns and sums.rank == 0:
             notify(f"not used as features: {', '.join(map(repr, samples.unused_columns))}.")
         weights = samples.weights(ReaderGroup() if samples.on_root else group)
@@ -84,7 +102,7 @@ def read_source(
         return sums.send_copies(read) if samples.on_root else read, words
 
 
-def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapping[str, str]) -> DataConfig:
+def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapping[str, Any]) -> DataConfig:
     from goco_mpi.data.first_look import skipping_unlabelled
 
     if isinstance(source, Mapping):
@@ -114,7 +132,7 @@ def classes_of(model: Any, labels: NDArray[Any]) -> NDArray[Any]:
     return np.asarray(model.encoding_.typed_labels(labels)) if hasattr(model, "encoding_") else labels
 
 
-def learn_encoding(model: Any, sums: JobSums, features: Any) -> None:
+def learn_encoding(model: Any, sums: JobSums, features: Any, rules: int) -> None:
     """Give a model the encoding of a frame with gaps or more than numbers. Collective if it is distributed.
 
     Of another frame only the means are kept, for gaps in new rows.
@@ -134,7 +152,7 @@ def learn_encoding(model: Any, sums: JobSums, features: Any) -> None:
     from goco_mpi.data.tables.frames import encoding_of
 
     try:
-        encoding = encoding_of(features, group)
+        encoding = encoding_of(features, group, rules)
     except InputError as error:
         raise ArgumentError(str(error)) from None
     are_numbers = all(column.kind == "number" and not column.has_gaps for column in encoding.columns)
@@ -142,7 +160,7 @@ def learn_encoding(model: Any, sums: JobSums, features: Any) -> None:
         describe_columns(model, 0, [column.name for column in encoding.columns], encoding.to_array())
 
 
-def name_offsets(model: Any, sums: JobSums, features: Any, names: Mapping[str, str]) -> None:
+def name_offsets(model: Any, sums: JobSums, features: Any, names: Mapping[str, str], rules: int) -> None:
     """Note the columns of offsets and exposures in the encoding of a frame, which it then always has. Collective."""
     if not names:
         return
@@ -152,7 +170,7 @@ def name_offsets(model: Any, sums: JobSums, features: Any, names: Mapping[str, s
 
     group = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather) if model.distributed else ReaderGroup()
     try:
-        encoding = replace(getattr(model, "encoding_", None) or encoding_of(features, group), **names)
+        encoding = replace(getattr(model, "encoding_", None) or encoding_of(features, group, rules), **names)
     except InputError as error:
         raise ArgumentError(str(error)) from None
     describe_columns(model, 0, [column.name for column in encoding.columns], encoding.to_array())

@@ -15,6 +15,7 @@ from sklearn.impute import MissingIndicator, SimpleImputer
 from sklearn.pipeline import Pipeline, make_pipeline
 from sklearn.preprocessing import FunctionTransformer, OneHotEncoder
 
+from goco_mpi.config.data_keys import BY_ALL_ROWS
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.columns import Column
 from goco_mpi.data.tables.encoding import Encoding, other_spellings
@@ -99,7 +100,7 @@ def _to_numbers(column: Column, encoding: Encoding) -> Steps:
         if column.first_year != cells.FIRST_YEAR:  # pandas has its own century
             first = (pd.Timestamp(column.first_year, 1, 1) - pd.Timestamp(0)).days
             steps += [methodcaller("sub", first), methodcaller("mod", CENTURY_DAYS), methodcaller("add", first)]
-        for start, stop in marked_days(column, further):
+        for start, stop in marked_days(column, further) if encoding.table_rules >= BY_ALL_ROWS else ():
             steps += [methodcaller("mask", methodcaller("between", start, stop))]
     elif column.kind == "duration":
         steps = [pd.to_timedelta, days]

@@ -318,13 +318,13 @@ def check_same_experiment(
     if recorded_ranks != n_ranks:
         ranks = f"{recorded_ranks} rank{'s' * (recorded_ranks != 1)}"
         raise InputError(f"{name} was written by {ranks}. Got {n_ranks}. Start {ranks}, {new_run}")
-    from goco_mpi.config.reading import flat, parse_config  # only the rank that resumes a run needs them
+    from goco_mpi.config.reading import flat, recorded_config  # only the rank that resumes a run needs them
 
-    before, now = (flat(to_dict(one)) for one in (parse_config(recorded["config"]), config))
+    before, now = (flat(to_dict(one)) for one in (recorded_config(recorded["config"]), config))
     free = {OF_THE_JOB}
     if data_identity.identity_in(recorded) and config.data.source not in NO_PATHS:  # the rows will be compared instead
         free |= {"data.source", *["data.target"] * os.path.isfile(config.data.target or "")}  # noqa: PTH113
-    if "first_year" not in recorded["config"]["data"]:  # its version read some columns in another way
+    if "first_year" not in recorded["config"]["data"]:  # version 0.2.0 needed these keys to resume such a run
         free |= {"data.numbers", "data.categories", "data.missing", "data.first_year"}
     for key in sorted(before.keys() | now.keys(), key=lambda key: (key != "method.kind", key)):
         if key.split(".")[0] in MAY_CHANGE or ".".join(key.split(".")[:2]) in free:

@@ -10,6 +10,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import zipfile
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -20,6 +21,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.config.data_keys import BY_ALL_ROWS, BY_FIRST_ROWS, TABLE_RULES
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.record.atomic_files import atomic_file
@@ -28,7 +30,7 @@ from goco_mpi.record.run_directory import PREPARATION
 
 FILE, CHECKPOINT, MODEL = "fit.json", "checkpoint.npz", "model.npz"
 SCHEMA_VERSION = 1
-ADDED_PARAMETERS = {"standardize": "False", "l1_ratio": "0.0"}
+ADDED_PARAMETERS = {"standardize": "False", "l1_ratio": "0.0", "alpha": "1.0", "multi_class": "'auto'"}
 """The values that a fit has had if its directory is older than the parameter."""
 _DAMAGE = OSError, ValueError, KeyError, EOFError, zipfile.BadZipFile, msgspec.DecodeError
 
@@ -65,6 +67,8 @@ class FitRecord:
         Empty until the fit has ended.
     path : dict or None
         The scores of the penalties so far, if the fit chooses one; see `goco_mpi.core.paths.plan`.
+    table_rules : int or None
+        As ``data.table_rules``. Version 0.2.0 and earlier ones have not stored them.
     """
 
     estimator: str
@@ -83,12 +87,27 @@ class FitRecord:
     warnings: list[str] = field(default_factory=list)
     ranks: list[RankWork] = field(default_factory=list)
     path: dict[str, Any] | None = None
+    table_rules: int | None = None
     schema_version: int = SCHEMA_VERSION
 
 
 def is_fit(path: Path) -> bool:
     """Return whether a directory is that of a fit."""
     return (path / FILE).is_file()
+
+
+def _has_progress(out: Path) -> bool:
+    return is_fit(out) and ((out / CHECKPOINT).exists() or (out / MODEL).exists())
+
+
+def table_rules(out: Path) -> int:
+    """Return the rules for tables with which the fit in a directory has begun, or else the present ones."""
+    with contextlib.suppress(InputError, OSError):  # `begin` reports that
+        if _has_progress(out):
+            record = read(out)
+            of_release = BY_ALL_ROWS if record.sketch else BY_FIRST_ROWS
+            return of_release if record.table_rules is None else record.table_rules
+    return TABLE_RULES
 
 
 def begin(out: Path, record: FitRecord, rounding: NDArray[np.float64]) -> Any:
@@ -102,7 +121,7 @@ def begin(out: Path, record: FitRecord, rounding: NDArray[np.float64]) -> Any:
         If ``out`` cannot be written, is damaged, or has anything but this fit.
     """
     try:
-        if is_fit(out) and ((out / CHECKPOINT).exists() or (out / MODEL).exists()):
+        if _has_progress(out):
             _check_same(out, read(out), record, rounding)
         elif out.is_dir() and not is_fit(out) and {path.name for path in out.glob("[!.]*")} - {"lost+found"}:
             raise ArgumentError(f"out = {str(out)!r} has other files than those of a fit. Choose another directory.")

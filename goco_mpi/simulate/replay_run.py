@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.layout import batch, lay_out, step_schedule
-from goco_mpi.config.reading import parse_config
+from goco_mpi.config.reading import recorded_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import Method, State, WorkerContext
 from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION
@@ -106,7 +106,7 @@ def replay(run: RunRecord) -> Replay:
     if events_checksum(tables) != run.run["result"]["events_sha256"]:
         raise RunError(f"The events of {str(run.path)!r} were changed after the run: their checksum differs.")
     recorded = read_params(run.path)
-    config = parse_config(run.run["config"])
+    config = recorded_config(run.run["config"])
     if run.run["result"].get("mixed_ranks"):
         raise InputError(
             f"{str(run.path)!r} cannot be replayed: its ranks rounded differently, and the events do not say whose "

@@ -135,7 +135,7 @@ def test_a_long_mark_takes_no_neighbouring_number():
 
 def test_a_list_of_marks_takes_no_class_unnoticed(goco):  # noqa: F811
     pd.DataFrame({"the age": [0, 30, 40, 50] * 9, "y": [0, 1, 2] * 12}).to_csv("t.csv", index=False)
-    goco('init t.csv --set data.missing=["0"]', 2)
+    goco('init t.csv --set data.missing=["0"]')
     assert "data.missing makes the target '0' a gap" in goco.said
     Path("e.toml").write_text(text := goco('init t.csv --set data.missing={"*"=["0"]}'))
     assert tomllib.loads(text)["data"]["missing"] == {"*": ["0"]}

@@ -33,3 +33,15 @@ def test_no_rank_allocates_the_parameters_of_all(session, monkeypatch, equal):
     np.testing.assert_equal(stacked, np.array(rows) if session.root else None)
     if session.root:
         assert np.shares_memory(stacked[-1], rows[0]) if equal else isinstance(stacked.base, np.memmap)
+
+
+@pytest.mark.parametrize("has_directory", [True, False])
+def test_a_program_may_change_large_stacked_parameters(session, monkeypatch, tmp_path, has_directory):
+    from goco_mpi import train
+
+    monkeypatch.setattr("goco_mpi.mpi.run.stacked_params.STACKED_BYTES", 1)
+    experiment = {"rounds": 2, "data": {"source": "synthetic"}, "model": {"kind": "least_squares"}}
+    result = train(experiment, out=session.comm.bcast(tmp_path / "run") if has_directory else None)
+    if session.root:
+        result.stacked_params[1:] = 0.0
+        np.testing.assert_allclose(result.stacked_params.sum(axis=0), result.x)

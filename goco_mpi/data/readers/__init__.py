@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, NoReturn
 import numpy as np
 
 from goco_mpi.config.data_source import BUNDLED, GENERATED, NO_TARGET
-from goco_mpi.config.schema import DataConfig
+from goco_mpi.config.schema import DataConfig, RunConfig
 from goco_mpi.config.store_manifest import read_manifest
+from goco_mpi.core import objectives
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers.formats import PARSED, STORE, TABLES, find_files
 from goco_mpi.data.source import Source
@@ -69,6 +70,7 @@ def open_source(
     sample: bool = False,
     is_guess: bool = False,
     identifiers: Identifiers = "keep",
+    is_regression: bool = False,
 ) -> Source:
     """Open the samples that ``config.source`` names. Collective.
 
@@ -87,6 +89,8 @@ def open_source(
         Whether ``skip_unlabelled`` is set without the user. A label that may be a class, such as NA, is then refused.
     identifiers : {'keep', 'drop', 'drop beside words'}
         Whether a table is used without identifiers and unusable columns. The last keeps those of a table of numbers.
+    is_regression : bool
+        Whether the target of a table is known to be a quantity, so that 042 and 42 are the same.
 
     Raises
     ------
@@ -104,8 +108,9 @@ def open_source(
     kind, files, by_all = group.from_root(lambda: _choose(config))
     if kind == STORE:
         return _reader("store_reader:open_store")(config, group)
+    choices = is_guess, identifiers, is_regression
     if kind in PARSED and by_all:
-        return _open_parsed(kind, config, files, group, streaming, sample, is_guess, identifiers)
+        return _open_parsed(kind, config, files, group, streaming, sample, choices)
     source: Source | None = None
 
     def open_here() -> tuple[int, int] | None:
@@ -113,7 +118,7 @@ def open_source(
         if group.rank != 0 and not by_all:
             return None
         if kind in PARSED:
-            source = _open_parsed(kind, config, files, ReaderGroup(), streaming, sample, is_guess, identifiers)
+            source = _open_parsed(kind, config, files, ReaderGroup(), streaming, sample, choices)
         elif config.target == NO_TARGET and kind in FILE_OPENERS:
             source = open_unlabelled(kind, config)
         else:
@@ -136,6 +141,12 @@ def open_source(
         return RootSource()
     source.on_root = not by_all
     return source
+
+
+def open_data(config: RunConfig, group: ReaderGroup | None = None, streaming: bool = False) -> Source:
+    """Open the samples of an experiment for its model, as `open_source` does. Collective."""
+    is_regression = objectives.is_regression(config.model.kind)
+    return open_source(config.data, config.seed, group, streaming, is_regression=is_regression)
 
 
 def shared_bytes(config: DataConfig, seed: int) -> int | None:
@@ -167,11 +178,10 @@ def _open_parsed(
     group: ReaderGroup,
     streaming: bool,
     sample: bool,
-    is_guess: bool,
-    identifiers: Identifiers,
+    choices: tuple[bool, Identifiers, bool],
 ) -> Source:
     # The last collective call comes before the import of Arrow, so that fast ranks parse while a slow one imports it.
-    arguments = kind, config, files, group, is_guess, identifiers
+    arguments = kind, config, files, group, *choices
     given = group.from_root(lambda: _reader("tables:describe")(*arguments)) if kind in TABLES else files
     return _reader(FILE_OPENERS[kind])(config, given, group, streaming, sample)
 

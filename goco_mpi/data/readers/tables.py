@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import functools
 import pickle
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -15,6 +16,7 @@ import pyarrow.compute as pc
 from msgspec.structs import asdict, replace
 from numpy.typing import NDArray
 
+from goco_mpi.config.data_keys import BY_ALL_ROWS
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
@@ -40,9 +42,11 @@ from goco_mpi.record.memory import check_columns
 
 EXAMINED_BYTES = 1 << 30
 """Up to this size, all rows decide about a column in doubt even if only a sample of blocks is asked for."""
+_CODE = re.compile(r"(?!NO|OK)[A-Z]{2}|EMEA|APAC|LATAM")
+"""Labels beside which NA is as likely a class as a gap: Namibia, or North America."""
 
 
-def first_reading(table: TableFiles, identifiers: Identifiers = "keep") -> Reading:
+def first_reading(table: TableFiles, identifiers: Identifiers = "keep", is_regression: bool = False) -> Reading:
     """Return the reading of a table that its first rows propose."""
     config = table.config
     if config.target != NO_TARGET and not table.has_header and table.names().place(config.target or "target") is None:
@@ -52,6 +56,7 @@ def first_reading(table: TableFiles, identifiers: Identifiers = "keep") -> Readi
         )
     constants = [name for name, _ in table.files[0].constants if name not in table.stored_names(0)]
     reading = Reading(config, table.names(), table.is_typed, table.index, constants, identifiers)
+    reading.is_regression = is_regression
     reading.has_semicolons, table.decimal = table.separator == ";", config.decimal or "."
     voters = dict.fromkeys(reading.voters[:MAX_VOTERS] if table.may_have_commas else ())
     for names in filter(None, (list(voters), [name for name in reading.used if name not in voters])):
@@ -69,10 +74,11 @@ def describe(
     group: ReaderGroup,
     is_guess: bool = False,
     identifiers: Identifiers = "keep",
+    is_regression: bool = False,
 ) -> tuple[str, bytes]:
     """Return what all ranks need to know to parse a table in the format ``kind``. They need no Arrow to receive it."""
     table = open_table(kind, config, files)
-    reading = first_reading(table, identifiers)
+    reading = first_reading(table, identifiers, is_regression)
     table.task_threads = table.threads_for(group)
     return kind, pickle.dumps((table, reading, is_guess))
 
@@ -151,14 +157,15 @@ class TableSource(ParsedSource[Any]):
             block, row, mark = summary.first_unlabelled
             found = f"column {name!r} has {n} missing value{'s' * (n > 1)} in {n + self.n_samples} rows"
             mark = f", written as {mark[:60]!r}" * bool(mark)
-            doubtful = [] if self._reading.has_named_classes else sorted(summary.label_marks)
+            is_decided = self._reading.has_named_classes or self._reading.is_regression
+            doubtful = [] if is_decided else sorted(summary.label_marks)
             doubt = f" If {listed(doubtful)} is a class, name the column in data.categories." * bool(doubtful)
             if summary.listed_labels:
                 doubt += (
                     f" The list in data.missing makes the target {listed(sorted(summary.listed_labels))} a gap. To "
                     "mark gaps only in features, write it by column, such as data.missing = {'*' = ['-999']}."
                 )
-            is_in_doubt = bool(doubt) and self._is_guess
+            is_in_doubt = self._is_guess and self._may_be_classes(doubtful, summary.labels.ascending() or ())
             if not self._config.skip_unlabelled or not self.n_samples or is_in_doubt:
                 advice = f"{mark}.{doubt} To leave out rows without a target, set data.skip_unlabelled = true."
                 advice += " goco init takes keys with --set, and fit as {'source': PATH, KEY: VALUE}." * is_in_doubt
@@ -181,6 +188,20 @@ class TableSource(ParsedSource[Any]):
             self._table.notices += similar(name, words, "classes")
             if "?" in words:
                 self._table.notices.append(f"'?' in column {name!r} is a class. Or name it in data.missing.")
+
+    def _may_be_classes(self, marks: Sequence[str], labels: Sequence[str]) -> bool:
+        """Return whether marks such as NA stand among codes, and are written like them. Collective.
+
+        R puts quotes around all words, but not around its mark for a gap.
+        """
+        if not marks or self._config.table_rules < BY_ALL_ROWS or not any(map(_CODE.fullmatch, labels)):
+            return False
+        own = list(self._lines)[self._group.local_slice(len(self._lines))]
+        name, words = self._reading.target, [*marks, *labels]
+        parts = self._group.gather_or_raise(
+            lambda: {word for block in own for word in self._table.quoted(block, name, words)}
+        )
+        return set().union(*parts) != set(labels)
 
     def _use_features(self, summary: TableSummary) -> None:
         keys = reading_keys(asdict(self._config) | {"separator": self._table.separator})

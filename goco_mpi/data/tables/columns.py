@@ -10,7 +10,7 @@ from functools import cached_property
 
 import msgspec
 
-from goco_mpi.config.data_keys import ALL_FEATURES
+from goco_mpi.config.data_keys import ALL_FEATURES, BY_ALL_ROWS, TABLE_RULES
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells
@@ -77,6 +77,7 @@ class Plan(msgspec.Struct, frozen=True):
         The usual marks for a missing label; none in a typed file.
     ungrouped : set of str
         Columns in which a number such as 1,234 is refused if its mark would separate thousands.
+    table_rules : int
     """
 
     features: tuple[Column, ...]
@@ -88,6 +89,7 @@ class Plan(msgspec.Struct, frozen=True):
     offset: Column | None = None
     exposure: Column | None = None
     ungrouped: frozenset[str] = frozenset()
+    table_rules: int = TABLE_RULES
 
     def columns(self) -> list[Column]:
         """Return all columns to read."""
@@ -109,11 +111,8 @@ class Plan(msgspec.Struct, frozen=True):
         """Return all marks for missing values in a column of categories. pandas writes -999.0 for the code -999."""
         marks = self.marks(column)
         usual = [mark for mark in cells.NO_WORD if mark not in column.kept_marks]
-        return (
-            *usual,
-            *marks,
-            *(f"{mark}.0" for mark in marks if mark.lstrip("-").isdigit() and mark not in column.words),
-        )
+        codes = [f"{mark}.0" for mark in marks if mark.lstrip("-").isdigit() and mark not in column.words]
+        return (*usual, *marks, *(codes if self.table_rules >= BY_ALL_ROWS else ()))
 
 
 def folded(name: str) -> str:

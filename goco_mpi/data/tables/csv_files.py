@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.csv
 from msgspec.structs import asdict
 
+from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS
 from goco_mpi.config.schema import DataConfig, replace
 from goco_mpi.data.compiled_text import compiled
 from goco_mpi.data.files import text_files
@@ -47,6 +48,8 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         super().__init__(files)
         if trained:
             config = replace(config, **_inherited(trained, config, ("encoding", "quotes")))
+        if config.table_rules == ONLY_NUMBERS:
+            config = replace(config, header=True, skip_rows=0, separator=config.separator or ",")
         self.config, self.notices = config, []
         try:
             decoded(b"a", config.encoding)
@@ -183,6 +186,16 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         stored = self.names(file)
         return [name for name in names if (at := stored.place(name)) is not None and flags[at : at + 1].any()]
 
+    def quoted(self, block: Block, name: str, words: Sequence[str]) -> set[str]:
+        """See `TableFiles`."""
+        layout, (place,) = self._layout(block.file), self.names(block.file).places([name])
+        text = decoded(self.fetch(block)(), self.config.encoding).encode()
+        if place >= len(layout.names) or not self.config.quotes or b'"' not in text:
+            return set()
+        bare_as_nulls = {"null_values": words, "strings_can_be_null": True, "quoted_strings_can_be_null": False}
+        (column,) = self._parse(text, layout, {place: False}, [], **bare_as_nulls)
+        return set(column.cast(pa.string()).unique().to_pylist()).intersection(words)
+
     def _first_words(self, names: Sequence[str]) -> dict[str, Any]:
         if not names:
             return {}
@@ -205,7 +218,8 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         layout, table = self._layout(block.file), None
         with as_input_error(f"{self.subject(block.file)} is not a CSV file", CellError):
             text = content if content.isascii() else decoded(content, self.config.encoding).encode()
-            self._check_one_header(text, layout)
+            if self.config.table_rules >= BY_ALL_ROWS:
+                self._check_one_header(text, layout)
             if any(places.values()):
                 with contextlib.suppress(pa.ArrowInvalid):
                     table = self._parse(text, layout, places, [])
@@ -237,8 +251,11 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                     "data.header = false.",
                 )
 
-    def _parse(self, text: bytes, layout: Layout, places: Mapping[int, bool], wrong: list[Any]) -> Any:
-        """Return a list of columns; without ``places`` all, with the types that they seem to have."""
+    def _parse(self, text: bytes, layout: Layout, places: Mapping[int, bool], wrong: list[Any], **options: Any) -> Any:
+        """Return a list of columns; without ``places`` all, with the types that they seem to have.
+
+        ``options`` are those of pyarrow for the conversion.
+        """
 
         def on_other_length(row: Any) -> str:
             if not row.text.replace(layout.separator, "").strip().strip("\x1a"):
@@ -248,7 +265,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
 
         marks, width = cells.NO_NUMBER + self.config.marks_of_all, len(layout.names)
         wanted = places or dict.fromkeys(range(width), True)
-        if self.decimal == "." and (wide := wide_columns(text, layout.separator, width, wanted, marks)):
+        if self.decimal == "." and not options and (wide := wide_columns(text, layout.separator, width, wanted, marks)):
             return wide
         words = pa.dictionary(pa.int32(), pa.string())
         types = {str(place): pa.float64() if is_number else words for place, is_number in places.items()}
@@ -270,8 +287,8 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 check_utf8=False,
                 column_types=types,
                 include_columns=list(types),
-                null_values=marks,
                 decimal_point=self.decimal,
+                **{"null_values": marks, **options},
             ),
         ).columns
 

@@ -13,6 +13,7 @@ import numpy as np
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
+from goco_mpi.config.data_keys import BY_FIRST_ROWS, TABLE_RULES
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.parsed_source import CellError, returnable
 from goco_mpi.data.tables import cells
@@ -50,7 +51,7 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     other_marks : tuple of (str, tuple of str)
         `Column.missing` of the columns that are no features.
     grouped : tuple of str or None
-        The columns of numbers that had a point or a comma between thousands, if they are known.
+        The columns of numbers that had a point or a comma between thousands. None before table rules 2.
     """
 
     columns: tuple[Column, ...]
@@ -79,9 +80,14 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         return msgspec.json.decode(array.tobytes(), type=Encoding)
 
     @property
+    def table_rules(self) -> int:
+        """The rules by which new rows are converted. Later ones only differ in the kinds that they choose."""
+        return BY_FIRST_ROWS if self.grouped is None else TABLE_RULES
+
+    @property
     def plan(self) -> Plan:
         """The columns to read of new rows."""
-        return Plan(self.columns, decimal=self.decimal, missing=self.missing)
+        return Plan(self.columns, decimal=self.decimal, missing=self.missing, table_rules=self.table_rules)
 
     @property
     def has_offsets(self) -> bool:

@@ -14,6 +14,7 @@ import scipy.sparse as sp
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from goco_mpi.config.data_keys import BY_ALL_ROWS, TABLE_RULES
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
@@ -37,9 +38,9 @@ FIRST_ROWS = 2000
 """Rows of each rank that propose the kinds of the columns."""
 
 
-def encoding_of(frame: Any, group: ReaderGroup) -> Encoding:
+def encoding_of(frame: Any, group: ReaderGroup, rules: int = TABLE_RULES) -> Encoding:
     """Return the encoding for the rows that the ranks of a group have together. Collective."""
-    config, table = DataConfig(target=NO_TARGET), {}
+    config, table = DataConfig(target=NO_TARGET, table_rules=rules), {}
 
     def own_names() -> list[str]:
         table.update(_columns(frame, None))
@@ -47,7 +48,8 @@ def encoding_of(frame: Any, group: ReaderGroup) -> Encoding:
 
     def first_rows() -> Findings:
         with as_input_error("X cannot be read"):
-            return Findings(evidence=reading.of_first_rows(_rows(table, 0, FIRST_ROWS)))
+            first = table if rules < BY_ALL_ROWS else _rows(table, 0, FIRST_ROWS)  # frames had no later rows then
+            return Findings(evidence=reading.of_first_rows(first))
 
     def summarize() -> TableSummary | tuple[str, Sequence[str]]:
         summary = TableSummary(reading.plan, config.max_categories)

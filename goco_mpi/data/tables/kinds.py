@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 import numpy as np
 
+from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, text_of, texts
@@ -22,27 +23,38 @@ MAX_CODES = 12
 """Numbers beside words are the names of categories (1, 2, "more") if there are at most so many different ones."""
 CODE_DIGITS = 3
 """Numbers with leading zeros are codes if all have at least so many digits. Shorter ones may be months or hours."""
-MAX_YEARS = 80
-"""Years of two digits that span more have probably got the wrong century."""
+AMOUNTS_PER_ROW = 0.8
+"""Digits that are stored as text are amounts if there are at least so many different ones per row."""
+MAX_YEARS, FAR_YEAR = 95, 2040
+"""Years of two digits have got the wrong century if they span more. So have those beyond that year, if another century
+brings them closer to the others."""
+NAMED_NOTHING = frozenset(("None", "none", "-"))
+"""Marks that may name a class among labels that are numbers."""
 
 _DAYS = (
     *(
         f"{order}{year}"
-        for order in ("%d/%m/", "%m/%d/", "%d-%m-", "%m-%d-", "%d.%m.", "%d-%b-", "%d/%b/", "%d%b")
+        for order in ("%d/%m/", "%m/%d/", "%d-%m-", "%m-%d-", "%d.%m.", "%d-%b-")
         for year in ("%Y", "%y")
     ),
     *("%Y/%m/%d", "%Y.%m.%d", "%d %b %Y", "%d %B %Y", "%b %d, %Y", "%B %d, %Y"),
 )
-_TIMES = (
-    *(" %H:%M", " %H:%M:%S", " %H:%M:%S.%f", " %H:%M:%S%z", " %H:%M:%S %z", " %I:%M %p", " %I:%M:%S %p"),
-    *(" %I:%M:%S.%f %p", ":%H:%M:%S", ":%H:%M:%S.%f", ":%H:%M:%S %z"),
+_TIMES = ("", " %H:%M", " %H:%M:%S", " %I:%M %p", " %I:%M:%S %p")
+_RARE_DAYS = ("%d/%b/%Y", "%d/%b/%y", "%d%b%Y", "%d%b%y")
+_RARE_TIMES = (
+    *(" %H:%M:%S.%f", " %H:%M:%S%z", " %H:%M:%S %z", " %I:%M:%S.%f %p", ":%H:%M:%S", ":%H:%M:%S.%f", ":%H:%M:%S %z"),
 )
 _MONTHS = ("%Y-%m", "%Y/%m", "%m/%Y", "%b %Y", "%B %Y", "%b-%Y")
+_USUAL_FORMS = tuple(day + time for day in _DAYS for time in _TIMES)
+"""The only forms beside ISO 8601 in a target, and under the first rules."""
+_ALL_FORMS = tuple(day + time for day in _DAYS + _RARE_DAYS for time in _TIMES + _RARE_TIMES)
 _LIKE_DATE = r"^(\d+[-/ ]\w+[-/ ]\d\d|\d\d+\.\d\d\.\d\d|\d+\.\d+\.\d{4}|\w+ \d+, \d{4}|\d\d?[A-Za-z]{3}\d\d)"
 _LIKE_MONTH = r"^((19|20)\d\d[-/]\d\d|(\d\d/|[A-Za-z]+[- ])(19|20)\d\d)$"
 _LIKE_NUMBER = r"^[-+(]?\p{Sc}? ?\p{Nd}[\p{Nd}.,]*( ?[%\p{Sc}]|[-)]| [\pL°/]{1,4})?$"
 SERIAL = re.compile(r"(?i:(.*[_ .])?(no|nr|number|key)\.?)|.*[a-z](No|Nr|Number|Key)|.*#")
 """Names of columns that may number the rows."""
+CODE = re.compile(r"(.*[_ .])?(zip|zipcode|postcode|code)", re.IGNORECASE)
+"""Names of columns whose digits may be codes."""
 
 
 class Verdict(msgspec.Struct, frozen=True, gc=False):
@@ -65,7 +77,7 @@ class Rules(NamedTuple):
         Whether the writer could have stored numbers. Text of digits is then a code.
     fixed : str or None
         The kind that a key has set.
-    is_target : bool
+    is_target, is_regression : bool
     """
 
     config: DataConfig
@@ -73,6 +85,12 @@ class Rules(NamedTuple):
     is_typed: bool
     fixed: str | None = None
     is_target: bool = False
+    is_regression: bool = False
+
+    @property
+    def are_early(self) -> bool:
+        """Whether these are the rules of a release before 0.2.0."""
+        return self.config.table_rules < BY_ALL_ROWS
 
 
 def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
@@ -128,9 +146,15 @@ def _of_digits(name: str, words: list[str], evidence: Evidence, rules: Rules) ->
     # A reader such as pandas leaves numbers as text if it does not know their mark for gaps.
     odd = sorted(mark for mark in evidence.marks if mark not in cells.NO_WORD and not mark.lstrip("-").isdigit())
     is_text = rules.is_typed and not +evidence.types
+    if rules.are_early:
+        return Verdict(Column(name, "category" if is_text else "number"))
+    padded = [word for word in words if word[0] == "0" and len(word) > 1]
     if is_text and not odd:
+        if not padded and rules.config.table_rules > BY_ALL_ROWS and _are_amounts(name, words, evidence):
+            doubt = "stores digits as text, and is read as numbers, as they hardly repeat"
+            return Verdict(Column(name, "number"), doubt, as_codes)
         return Verdict(Column(name, "category"), "stores digits as text, and is read as categories", as_numbers)
-    if padded := [word for word in words if word[0] == "0" and len(word) > 1]:
+    if padded:
         doubt = f"has leading zeros, as in {padded[0][:60]!r}, and is read as"
         if min(map(len, words)) >= CODE_DIGITS or _merged(words):
             return Verdict(Column(name, "category"), f"{doubt} categories", as_numbers)
@@ -145,6 +169,14 @@ def _of_digits(name: str, words: list[str], evidence: Evidence, rules: Rules) ->
     return Verdict(Column(name, "number"))
 
 
+def _are_amounts(name: str, words: list[str], evidence: Evidence) -> bool:
+    """Return whether digits are nearly all different, and neither their name nor their length suggests a code."""
+    if any(pattern.fullmatch(name.strip()) for pattern in (IDENTIFIER, SERIAL, CODE)):
+        return False
+    are_different = evidence.words.n_different() >= AMOUNTS_PER_ROW * evidence.words.n_rows
+    return are_different and max(map(len, words)) <= cells.EXACT_DIGITS
+
+
 def _merged(words: list[str]) -> list[str]:
     """Return two words that are the same number, such as 042 and 0042, if there are any."""
     seen: dict[Decimal, str] = {}
@@ -157,12 +189,22 @@ def _as_labels(name: str, evidence: Evidence, rules: Rules) -> Verdict | None:
     marks = {mark for mark in evidence.marks if mark}
     if rules.is_typed and not +evidence.types and (marks or sample.n_rows):
         return Verdict(column)
+    if rules.config.table_rules == ONLY_NUMBERS and not +evidence.types:
+        is_number = cells.matching(sample.read()[0], r"^[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?$")
+        is_boolean = cells.among(sample.read()[0], (*cells.TRUE, *cells.FALSE, "0", "1"))
+        return Verdict(column) if marks or not (is_number.all() or is_boolean.all()) else None
     if not sample.n_rows:
         named = marks.intersection(cells.NO_NUMBER).difference(cells.NO_LABEL, rules.config.marks_of_all)
         return Verdict(column) if len(named) > 1 and not +evidence.types else None  # such as "none" and "missing"
+    if rules.are_early or rules.is_regression:
+        return None
     words = sample.read()[0].to_pylist()
     if not all(re.fullmatch(r"(?!-0$)-?[0-9]+([eE][0-9]{1,3})?", word) for word in words):
         return None
+    is_undecided = not (rules.config.skip_unlabelled or rules.config.missing or +evidence.types)
+    if is_undecided and marks and marks <= NAMED_NOTHING and len(words) <= MAX_CODES:
+        advice = "To leave out these rows, set data.skip_unlabelled = true. Or name the column in data.categories."
+        return Verdict(column, f"has {listed(sorted(marks))} among numbers, which is read as a class", advice)
     advice, padded = "Or name it in data.numbers.", [word for word in words if word[0] == "0" and len(word) > 1]
     if pair := _merged(words) or (padded[:1] if not sample.is_whole and len(set(map(len, words))) > 1 else []):
         return Verdict(
@@ -177,7 +219,7 @@ def _as_labels(name: str, evidence: Evidence, rules: Rules) -> Verdict | None:
 def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Verdict | None:
     """Return the reading of words as dates, if most are."""
     given, first_year = rules.config.date_format, rules.config.first_year
-    forms = [given] if given and rules.fixed else _date_formats(words, given, with_months=not rules.is_target)
+    forms = [given] if given and rules.fixed else _date_formats(words, rules)
     if not forms:
         return None
     form = forms[0]
@@ -189,28 +231,37 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
             f"has dates such as {words[int(is_date.argmax())].as_py()!r}, in which the day or the month may come first"
         )
         return Verdict(column, doubt, f"Set data.date_format = {forms[0]!r} or {forms[1]!r}.", is_refused=True)
-    if not is_sure and len(others) > (0 if form in _MONTHS else MAX_MISTAKES):
+    may_be_categories = not is_sure and form in _MONTHS + _RARE_DAYS
+    if not is_sure and len(others) > (0 if may_be_categories else MAX_MISTAKES):
         doubt = f"is read as categories, as {words[int(others[0])].as_py()[:60]!r} is not a date in the form {form}"
         return Verdict(Column(name, "category"), doubt)
     if "%y" in form and not first_year and is_date.any():
         first, last = int(np.nanargmin(days)), int(np.nanargmax(days))
         read = (f"{words[at].as_py()!r} as {np.datetime64(int(days[at] // 1), 'D')}" for at in sorted({first, last}))
         years = np.sort(days[is_date]) / 365.25  # other centuries may put them closer together
-        is_refused = bool(np.ptp(years) > min(MAX_YEARS, 100 - np.diff(years).max(initial=0)))
+        is_far = 1970 + years[-1] > FAR_YEAR and np.ptp(years) > 100 - np.diff(years).max(initial=0)
+        is_refused = bool(is_far or np.ptp(years) > MAX_YEARS) and not rules.are_early
         doubt = f"has years of two digits, which {'would be' if is_refused else 'are'} read from 1969 to 2068: "
         advice = "Set data.first_year to the first of the hundred years that are meant."
+        advice += " For one effect per value, name it in data.categories." * may_be_categories
         return Verdict(column, doubt + ", ".join(read), advice, is_refused)
+    if may_be_categories and form != given:
+        doubt = f"has values such as {words[0].as_py()!r}, and is read as dates, with one trend"
+        return Verdict(column, doubt, "For one effect per value, name it in data.categories; otherwise in data.dates.")
     return Verdict(column)
 
 
-def _date_formats(words: Any, given: str | None, with_months: bool) -> list[str]:
+def _date_formats(words: Any, rules: Rules) -> list[str]:
     """Return the formats in which the most words are dates, if these are more than half."""
     if not len(words):
         return []
-    are_months = with_months and cells.matching(words, _LIKE_MONTH).mean() > 0.5 and not _are_seasons(words)
+    given, with_rare = rules.config.date_format, not (rules.is_target or rules.are_early)
+    are_months = with_rare and cells.matching(words, _LIKE_MONTH).mean() > 0.5 and not _are_seasons(words)
     if given is None and not are_months and cells.matching(words, _LIKE_DATE).mean() <= 0.5:
         return []
     is_iso = np.isfinite(cells.read_dates(words, cells.ISO))
+    if rules.are_early and is_iso.mean() > 0.5:
+        return [cells.ISO]
     if given:
         n_dates = np.isfinite(cells.read_dates(words, given)).sum()
         if 2 * n_dates > len(words) and (n_dates > is_iso.sum() or given.startswith("%Y-%d")):
@@ -218,7 +269,8 @@ def _date_formats(words: Any, given: str | None, with_months: bool) -> list[str]
     rest = np.flatnonzero(~is_iso)
     some = take(words, rest[:: max(1, len(rest) // 12)]).to_pylist()
     characters, counts = set("".join(some)), {}
-    for form in _MONTHS if are_months else [day + time for day in _DAYS for time in ("", *_TIMES)] if some else ():
+    forms = _MONTHS if are_months else _ALL_FORMS if with_rare else _USUAL_FORMS
+    for form in forms if some else ():
         if set(re.sub("%.", "", form)) <= characters and np.isfinite(cells.read_dates(texts(some), form)).any():
             counts[form] = int(np.isfinite(cells.read_dates(words, form)).sum())
     counts = counts or {cells.ISO: int(is_iso.sum())}

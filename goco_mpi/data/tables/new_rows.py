@@ -35,7 +35,8 @@ def with_keys(plan: Plan, config: DataConfig, names: Names) -> Plan:
         role: changed(one) for role in ("target", "weights", "offset", "exposure") if (one := getattr(plan, role))
     }
     features = tuple(changed(column, of_features) for column in plan.features)
-    return replace(plan, features=features, missing=plan.missing + config.marks_of_all, **others)
+    rules = config.table_rules if config.missing else plan.table_rules
+    return replace(plan, features=features, missing=plan.missing + config.marks_of_all, table_rules=rules, **others)
 
 
 def with_decimal(

@@ -10,6 +10,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile
@@ -17,14 +18,10 @@ from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.tables.cells import typed_kind
 from goco_mpi.data.tables.columns import IDENTIFIER
+from goco_mpi.data.tables.encoding import Encoding
 from goco_mpi.data.tables.table_files import TableFiles
 
 FIRST_ROWS = 20_000
-
-
-def _parquet_file(opened: Any, metadata: Any = None) -> Any:
-    """Open a file. As nanoseconds, the INT96 timestamps of Spark would wrap around outside the years 1677 to 2262."""
-    return pq.ParquetFile(opened, metadata=metadata, pre_buffer=False, coerce_int96_timestamp_unit="us")
 
 
 class ParquetFiles(TableFiles):
@@ -32,10 +29,14 @@ class ParquetFiles(TableFiles):
 
     is_typed = True
 
-    def __init__(self, config: DataConfig, files: Sequence[DataFile]) -> None:
+    def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
         super().__init__(files)
         self.config, self.notices = config, []
+        # As nanoseconds, the INT96 timestamps of Spark wrap around outside the years 1677 to 2262.
+        self._unit = "ns" if (trained or config).table_rules < BY_ALL_ROWS else "us"
         self._footers: dict[int, tuple[Any, Any, list[str]]] = {}
+        if config.table_rules == ONLY_NUMBERS:  # an index is a feature
+            return
         with as_input_error(f"{self.subject(0)} is damaged"):
             written = self._footer(0)[1].pandas_metadata or {}
             self.index = [name for name in written.get("index_columns", ()) if isinstance(name, str)]
@@ -47,11 +48,14 @@ class ParquetFiles(TableFiles):
                 "the log of this Delta table is not read, so that rows of earlier versions are used too."
             )
 
+    def _open(self, opened: Any, metadata: Any = None) -> Any:
+        return pq.ParquetFile(opened, metadata=metadata, pre_buffer=False, coerce_int96_timestamp_unit=self._unit)
+
     def _footer(self, file: int) -> tuple[Any, Any, list[str]]:
         """Return the metadata, the schema and the names of the columns."""
         if file not in self._footers:
             with self.opened(file) as opened, as_input_error(f"{opened.subject} is not a Parquet file, or damaged"):
-                table = _parquet_file(opened)
+                table = self._open(opened)
                 schema = table.schema_arrow
                 self._footers[file] = table.metadata, schema, schema.names
         return self._footers[file]
@@ -76,7 +80,7 @@ class ParquetFiles(TableFiles):
         """See `TableFiles`."""
         with self.opened(block.file) as opened, as_input_error(f"{opened.subject} cannot be read"):
             names = [self.stored_names(block.file)[place] for place in places]
-            file = _parquet_file(opened, content)
+            file = self._open(opened, content)
             table = file.read_row_group(block.number, names, use_threads=False)
             if table.num_rows != (n_rows := content.row_group(block.number).num_rows):
                 raise ValueError(f"a row group has {table.num_rows} rows instead of {n_rows}")

@@ -3,6 +3,10 @@
 The first rows propose a `Plan`. Each block is converted by it, and gives evidence for the columns in which that is
 cheap. If a cell does not fit or raises a doubt, all cells of its column are examined as text. The rows are converted
 again until the plan is the one that follows from the evidence of all rows.
+
+A run of a release before 0.2.0 has not stored its plan, and gets it by the rules of its time. The first rows then
+settle the decimal mark and the categories. As that release has accepted the table, cells that do not fit show a
+further column of categories.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ from typing import Any, Literal
 import numpy as np
 from msgspec.structs import replace
 
+from goco_mpi.config.data_keys import BY_ALL_ROWS
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells, kinds
@@ -72,9 +77,11 @@ class Reading:
         Whether these separate the cells, as is usual with decimal commas.
     trusts_names_only : bool
         Whether too few rows are read to know that words do not repeat.
+    is_regression : bool
+        Whether the target is known to be a quantity.
     """
 
-    has_semicolons = trusts_names_only = False
+    has_semicolons = trusts_names_only = is_regression = False
 
     def __init__(
         self,
@@ -86,6 +93,9 @@ class Reading:
         identifiers: Identifiers = "keep",
         has_keys: bool = True,
     ) -> None:
+        self._is_early = config.table_rules < BY_ALL_ROWS
+        if self._is_early and is_typed:
+            config = replace(config, decimal=config.decimal or ".")
         self._config, self._subject, self._is_typed, self._untyped = config, names.subject, is_typed, set(untyped)
         self._identifiers, self._has_keys = identifiers, has_keys
         self._features, self.target, self._roles, self._fixed = choose(config, names, index)
@@ -104,6 +114,7 @@ class Reading:
         self._known: set[str] = set()
         self._examined: set[str] = set()
         self._may_be_codes: set[str] = set()
+        self._categories: set[str] = set()
         self._long: set[str] = set()
         self._grouped: set[str] = set()
         self._verdicts: dict[str, kinds.Verdict] = {}
@@ -159,6 +170,9 @@ class Reading:
         examine : callable (names) -> Findings
             Applies `findings_of` to these columns of all blocks.
         """
+        if self._is_early:
+            self._config, self.voters = replace(self._config, decimal=self.plan.decimal), []
+            self._keep_categories([column.name for column in self.plan.columns() if column.kind == "category"])
         self._answer((), examine)
         while True:
             plan = self.plan
@@ -167,6 +181,8 @@ class Reading:
             except MisfitError as error:
                 empty = [column.name for column in plan.features if column.kind == "empty"]
                 self._answer([*error.columns, *empty] if error.columns else [], examine)
+                if self.plan == plan and self._is_early:
+                    self._keep_categories(error.columns)
                 if self.plan == plan:
                     raise InputError(str(error)) from None
                 continue
@@ -175,6 +191,10 @@ class Reading:
             self._learn(found.of_all_rows(found.evidence))
             if not self._answer(found.doubts, examine) and self.plan == plan:
                 return summary
+
+    def _keep_categories(self, names: Sequence[str]) -> None:
+        self._categories.update(names)
+        self._decide(set(names))
 
     def confirm_identifiers(self, examine: Callable[[list[str]], Findings]) -> bool:
         """Examine the columns that a sample of blocks suggests as identifiers, and return whether there are any."""
@@ -244,6 +264,7 @@ class Reading:
             decimal=decimal,
             missing=config.marks_of_all,
             no_label=() if target and self._marks_are_classes(decimal) else cells.NO_LABEL,
+            table_rules=config.table_rules,
             **roles,
         )
         self._columns = {column.name: column for column in self.plan.columns()}
@@ -252,7 +273,9 @@ class Reading:
         is_target, evidence = name == self.target, self._evidence[name]
         if not evidence.n_rows and evidence.types.get("number") and name not in self._fixed:  # quickly, for wide tables
             return kinds.Verdict(self._marked(Column(name, "number")))
-        rules = kinds.Rules(self._config, decimal, self._has_type(name), self._fixed.get(name), is_target)
+        fixed = self._fixed.get(name, "category" if name in self._categories else None)
+        is_typed = self._has_type(name) and (self._has_keys or not self._is_early)  # frames were read like text
+        rules = kinds.Rules(self._config, decimal, is_typed, fixed, is_target, self.is_regression)
         verdict = kinds.infer(name, evidence, rules)
         column = self._marked(verdict.column)
         if is_target and column.kind in ("date", "other"):
@@ -261,7 +284,8 @@ class Reading:
         if column.kind == "other":
             doubt = f"must hold real numbers, words or dates. Got {_OTHER}"
             return kinds.Verdict(column, doubt, "Name it in data.ignore.", is_refused=True)
-        if column.kind == "category" and not is_target and (rules.is_typed or name in self._own_marks):
+        keeps_marks = (is_typed and not self._is_early) or name in self._own_marks
+        if column.kind == "category" and not is_target and keeps_marks:
             column = replace(column, kept_marks=cells.NO_WORD[1:])
         return verdict if column is verdict.column else replace(verdict, column=column)
 
@@ -282,7 +306,7 @@ class Reading:
         return self._fixed.get(self.target) == "category"
 
     def _marks_are_classes(self, decimal: str) -> bool:
-        if self._is_typed or self.target in self._own_marks or not self.has_named_classes:
+        if self._is_typed or self.target in self._own_marks or not self.has_named_classes or self._is_early:
             return self._is_typed or self.target in self._own_marks
         free = kinds.infer(
             self.target, self._evidence[self.target], kinds.Rules(self._config, decimal, False, None, True)
@@ -398,7 +422,9 @@ class Reading:
                 n_digits = n_digits_of(evidence.words.read()[0].to_pylist()) if column.n_hashes else 0
                 column = replace(column, kept_marks=kept, n_digits=n_digits)
             columns.append(column)
-        return replace(encoding, columns=tuple(columns), grouped=tuple(sorted(self._grouped)))
+        return replace(
+            encoding, columns=tuple(columns), grouped=None if self._is_early else tuple(sorted(self._grouped))
+        )
 
     def notices(self, encoding: Encoding, n_rows: int) -> list[str]:
         """Return the doubts about the columns."""
@@ -438,7 +464,7 @@ class Reading:
         marks = [mark for mark in cells.NO_WORD if mark in self._evidence[name].marks and mark not in given]
         if name in self._own_marks or not any(marks):
             return []
-        if self._has_type(name):
+        if self._has_type(name) and not self._is_early:
             doubt = f"has the text {listed(filter(None, marks))}, which is read as a category"
             return [self._text(name, doubt, "If it marks a gap, name it in data.missing.")]
         doubt = f"has {listed(marks)}, which are all read as gaps"

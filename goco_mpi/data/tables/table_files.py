@@ -64,6 +64,10 @@ class TableFiles(BlockFiles):
         """Return those of some columns in which a block may have leading zeros, as a reader of numbers loses them."""
         return []
 
+    def quoted(self, block: Block, name: str, words: Sequence[str]) -> set[str]:
+        """Return those of some words that a column of a block has within quotes."""
+        return set()
+
     def names(self, file: int = 0) -> Names:
         """Return the names of the columns of a file, with those in the names of its directories."""
         stored = self.stored_names(file)
@@ -102,7 +106,7 @@ def open_table(kind: str, config: DataConfig, files: Sequence[DataFile], trained
     if kind == "parquet":
         from goco_mpi.data.tables.parquet_files import ParquetFiles
 
-        return ParquetFiles(config, files)
+        return ParquetFiles(config, files, trained)
     from goco_mpi.data.tables.csv_files import CsvFiles
 
     return CsvFiles(config, files, trained)

@@ -10,9 +10,10 @@ import numpy as np
 import pyarrow as pa
 from numpy.typing import NDArray
 
+from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS
 from goco_mpi.data.parsed_source import CellError, Parsed, returnable
 from goco_mpi.data.tables import cells
-from goco_mpi.data.tables.arrays import take, texts, whole
+from goco_mpi.data.tables.arrays import take, texts, to_numpy, whole
 from goco_mpi.data.tables.cells import Array, Words
 from goco_mpi.data.tables.columns import Column, Plan
 from goco_mpi.data.tables.evidence import Findings
@@ -34,7 +35,7 @@ class Targets(NamedTuple):
 class Unlabelled(NamedTuple):
     """The rows that were skipped for lack of a target: their number, the first one, and the marks such as NA.
 
-    ``doubtful`` has the usual marks that stand among words, and may therefore be the names of classes. ``listed``
+    ``doubtful`` has the usual marks that may be classes: NA among words, or None among numbers. ``listed``
     has the values that only a list of marks for all columns has made gaps.
     """
 
@@ -173,6 +174,8 @@ def marked_days(column: Column, marks: tuple[str, ...]) -> list[tuple[float, flo
 
 
 def _is_marked(numbers: Array, kind: Any, column: Column, plan: Plan) -> NDArray[np.bool_]:
+    if plan.table_rules < BY_ALL_ROWS:
+        return np.isin(numbers, cells.read_numbers(texts(plan.marks(column)), plan.decimal)) & (column.kind == "number")
     if column.kind == "number":
         marks = marked_numbers(plan.marks(column), plan.decimal)
         with np.errstate(over="ignore"):
@@ -236,7 +239,10 @@ def _targets(
     array, spellings, unlabelled, weights = whole(table[plan.target.name]), {}, None, None
     values: Array | Words
     marks, own = plan.marks(plan.target), text.get(plan.target.name)
-    if plan.target.kind == "category":
+    if plan.target.kind == "category" and plan.table_rules == ONLY_NUMBERS and not array.null_count:
+        written = array.cast(pa.string()).dictionary_encode()  # each text is a class, with its spaces
+        values, skipped = Words(to_numpy(written.indices, np.int32), written.dictionary), np.zeros(len(array), bool)
+    elif plan.target.kind == "category":
         values = cells.without(own or cells.words_of(array), plan.no_label + marks)
         skipped = cells.among(values.words, ("",))[values.codes]
     else:
@@ -255,7 +261,8 @@ def _targets(
             mark = None if pa.types.is_null(array.type) else array[row].as_py()
             found = frozenset(cells.words_of(take(array, np.flatnonzero(lacking))).used().to_pylist())
             usual = {"", *(plan.no_label if isinstance(values, Words) else cells.NO_NUMBER)}
-            doubtful = found.intersection(usual).difference(marks, [""]) if isinstance(values, Words) else frozenset()
+            names = usual if isinstance(values, Words) else usual.difference(cells.NO_LABEL)
+            doubtful = found.intersection(names).difference(marks, [""])
             listed = found.difference(usual, cells.NO_NUMBER) if plan.missing else frozenset()
             unlabelled = Unlabelled(int(lacking.sum()), row, "" if mark is None else str(mark), doubtful, listed)
     if plan.weights is not None:

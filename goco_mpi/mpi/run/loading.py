@@ -14,7 +14,7 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.data.problem import load_share, problem_of
 from goco_mpi.data.reader_group import ReaderGroup
-from goco_mpi.data.readers import open_source, shared_bytes
+from goco_mpi.data.readers import open_data, shared_bytes
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import large_messages
@@ -78,7 +78,7 @@ def load(
     config, group = layout.config, _reader_group(session)
     try:
         with ExitStack() as opened:
-            source = opened.enter_context(open_source(config.data, config.seed, group))
+            source = opened.enter_context(open_data(config, group))
             if not source.on_root:  # sparse rows may take less than row_bytes
                 check_rows(config.data.source, source.row_bytes * source.n_samples // (1 + source.sparse), group.gather)
             source.keeps_first_scaling = keeps_first_scaling

@@ -24,8 +24,6 @@ from goco_mpi.record.data_identity import DataIdentity
 
 COARSEST_TIME_S = 2.0
 """A file that has changed within this time may change again without getting another time."""
-TABLE_RULES = 2
-"""Raise this number when the same table may give other rows, so that the rows of earlier runs are compared."""
 
 
 def stamp_of_files(config: DataConfig) -> str | None:
@@ -50,7 +48,7 @@ def stamp_of_files(config: DataConfig) -> str | None:
         return None
     return _digest(
         (
-            *[TABLE_RULES] * (kind in TABLES),
+            *[config.table_rules] * (kind in TABLES),
             config.source,
             config.target,
             paths,
@@ -72,14 +70,11 @@ def checked(session: Session, point: ResumePoint, layout: Layout, local: RowObje
         return point
     now = _identity(session, layout, local, loading, point.stamp)
     if before is not None and before.checksum != now.checksum:
-        is_table = local.preparation is not None and local.preparation.encoding is not None
         raise session.agreed(
             InputError(
                 f"data.source {source!r} must have the same data as when the run began: {_difference(before, now)}. "
                 "Restore the data of that run, or start a new one: in another --out, where --warm-start can take over "
                 "the parameters, or in the same one with --force instead of --resume."
-                + " A table of an earlier version of goco may also be read in another way now."
-                * is_table
             )
         )
     return replace(point, data=now)

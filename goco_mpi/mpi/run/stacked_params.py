@@ -36,6 +36,19 @@ def stack(session: Session, params: Array, equal: bool, directory: Path | None) 
     return stacked
 
 
+def writable(stacked: Array, out: Path | None) -> Array:
+    """Return the result of `stack` for a program, which may change it. ``out`` is a run directory that has it."""
+    if stacked.flags.writeable:
+        return stacked
+    if out is not None:
+        from goco_mpi.record.run_directory import read_params
+
+        return read_params(out)
+    copy = _on_disk((stacked.shape[0], stacked.shape[1]), None)
+    copy[:] = stacked
+    return copy
+
+
 def _on_disk(shape: tuple[int, int], directory: Path | None) -> Array:
     """Return an array in a file; in memory if there is no room for the file."""
     import tempfile

@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from pathlib import Path
 
 from goco_mpi.simulate.sweeps.sweep_file import RESULTS, Member, Sweep
@@ -27,9 +28,22 @@ def default_directory(file: str, sweep: Sweep) -> Path:
     usual = Path("runs", given.stem if is_here else _name(given))
     if not os.path.lexists(usual):
         for earlier in (Path("runs", _name(resolved)), Path("runs", given.stem)):
-            if any(os.path.lexists(run_directory(earlier, member)) for member in sweep.members if member.identity):
+            if any(_stored_identity(earlier, member) for member in sweep.members):
                 return earlier
     return usual
+
+
+def as_stored(sweep: Sweep, out: Path) -> Sweep:
+    """Return a sweep whose members keep the run directories that an earlier release has begun."""
+    members = [replace(one, identity=_stored_identity(out, one) or one.identity) for one in sweep.members]
+    return replace(sweep, members=tuple(members))
+
+
+def _stored_identity(out: Path, member: Member) -> str | None:
+    for name in filter(None, (member.identity, *member.earlier_identities)):
+        if os.path.lexists(out / "runs" / name) or os.path.lexists(out / "runs" / f"{name}.checkpoints"):
+            return name
+    return None
 
 
 def _name(file: Path) -> str:

@@ -22,7 +22,6 @@
 from __future__ import annotations
 
 import copy
-import hashlib
 import itertools
 import json
 from dataclasses import dataclass
@@ -40,11 +39,10 @@ from goco_mpi.config.reading import (
     resolve_paths,
 )
 from goco_mpi.config.renamed_keys import refuse_old_names
-from goco_mpi.config.schema import RunConfig, to_dict
+from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class, method_kinds
-from goco_mpi.core.methods.goco import GocoOptions
-from goco_mpi.core.methods.options import common_option
 from goco_mpi.errors import InputError, check_one_of, check_range
+from goco_mpi.simulate.sweeps.sweep_identity import identities
 
 MODES = ("simulate", "mpi")
 KEYS = ("base", "ranks", "mode", "variant", "grid")
@@ -75,6 +73,8 @@ class Member:
         Why it is invalid, or empty.
     identity : str
         Checksum of config, workers and mode, and name of the run directory. Empty if the experiment is invalid.
+    earlier_identities : tuple of str
+        Those of earlier releases.
     """
 
     variant: str
@@ -83,6 +83,7 @@ class Member:
     config: RunConfig | None
     config_error: str
     identity: str
+    earlier_identities: tuple[str, ...] = ()
 
     @property
     def label(self) -> str:
@@ -222,12 +223,5 @@ def _member(
         config = parse_config(raw)
     except InputError as error:
         return Member(variant, settings, workers, None, str(error), "")
-    tables = to_dict(config)
-    # Two keys are only in the checksum if they are set, so that sweeps find the runs that were stored without them.
-    if not config.inject.per_copy:
-        tables["inject"].pop("per_copy", None)
-    if common_option(config.method, "momentum", GocoOptions) == 0.0:
-        del tables["method"]["momentum"]
-    document = {"mode": mode, "ranks": workers, "config": tables}
-    identity = hashlib.sha256(json.dumps(document, sort_keys=True).encode()).hexdigest()[:16]
-    return Member(variant, settings, workers, config, "", identity)
+    identity, *earlier = identities(config, workers, mode)
+    return Member(variant, settings, workers, config, "", identity, tuple(earlier))

@@ -112,19 +112,21 @@ def collect_sweep(sweep: Sweep, out: Path, report: Callable[[str], None] = lambd
     Raises
     ------
     InputError
-        If no run is finished. An earlier table then stays as it is.
+        If no run has begun. An earlier table stays as it is until one is finished.
     RunError
         If the table cannot be written.
     """
     has_plain_runs = any(_record(out, member) for member in sweep.members)
     sizes: Sequence[int | None] = [None] if has_plain_runs else scaling_sizes(out, sweep) or [None]
     runs = [_rows(out, sweep, number, {}, size) for number in range(len(sweep.members)) for size in sizes]
-    if all(rows[0]["round"] is None for rows in runs):
+    has_results = any(rows[0]["round"] is not None for rows in runs)
+    if not (has_results or any((out / "experiments" / f"{one.identity}.toml").exists() for one in sweep.members)):
         raise InputError(
             f"--collect found no finished run of this sweep in {str(out)!r}. Wait for the jobs, or read their output. "
             "Give the same sweep file and the same --out as to goco jobscript."
         )
-    _write_table(out / RESULTS, [row for rows in runs for row in rows])
+    if has_results or not (out / RESULTS).exists():
+        _write_table(out / RESULTS, [row for rows in runs for row in rows])
     missing = sorted({rows[0]["member"] for rows in runs if rows[0]["status"] == MISSING})
     on_ranks = "" if sizes == [None] else f" on {', '.join(map(str, sizes))} ranks"
     report(f"{len(sweep.members) - len(missing)} of {len(sweep.members)} members are finished{on_ranks} or invalid")

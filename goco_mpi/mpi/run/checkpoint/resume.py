@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,7 +11,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.schema import RunConfig
+from goco_mpi.config.data_keys import TABLE_RULES, recorded_rules
+from goco_mpi.config.schema import RunConfig, replace
 from goco_mpi.core.methods import State
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
 from goco_mpi.errors import InputError, shell_word
@@ -75,15 +77,27 @@ class ResumePoint:
         return files
 
 
-def recorded_copies(out: Path) -> int | None:
-    """Return on how many ranks the earlier run in this directory had each shard; None if there is no such run."""
+def _recorded_tables(out: Path, name: str) -> list[dict[str, Any]]:
+    """Return a table of the experiment from each checkpoint, newest first, or else from the result of the run."""
     from goco_mpi.record.run_directory import read_run
 
     documents = [found.document for found in checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out))]
-    if not documents and (out / "run.json").exists():
+    if not any(documents) and (out / "run.json").exists():
         documents = [read_run(out).run]
-    copies = (document.get("config", {}).get("placement", {}).get("replication") for document in documents)
-    return next(filter(None, copies), None)
+    return [table for document in documents if (table := document.get("config", {}).get(name))]
+
+
+def recorded_copies(out: Path) -> int | None:
+    """Return on how many ranks the earlier run in this directory had each shard; None if there is no such run."""
+    return next(filter(None, (table.get("replication") for table in _recorded_tables(out, "placement"))), None)
+
+
+def with_recorded_rules(config: RunConfig, out: Path) -> RunConfig:
+    """Return an experiment with the rules for tables of the earlier run in this directory, unless it names others."""
+    with contextlib.suppress(InputError, OSError):  # `find_resume_point` reports that
+        if config.data.table_rules == TABLE_RULES and (recorded := _recorded_tables(out, "data")):
+            return replace(config, data=replace(config.data, table_rules=recorded_rules(recorded[0])))
+    return config
 
 
 def finished_point(out: Path, config: RunConfig, n_ranks: int) -> ResumePoint | None:
@@ -287,7 +301,8 @@ def warm_start(session: Session, source: Path, n_params: int) -> Array:
         if params.shape != (n_params,):
             raise InputError(
                 f"--warm-start needs as many parameters as the experiment has: {n_params}. Got {params.size} in "
-                f"{str(source)!r}. Use a run with the same data and model."
+                f"{str(source)!r}. Use a run with the same data and model. For the table of an earlier release, set "
+                "data.table_rules."
             )
         return params
 
