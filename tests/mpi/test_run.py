@@ -371,7 +371,7 @@ def test_the_recorded_loss_is_that_of_the_mean_parameters(session: Session) -> N
     if outcome is None:
         return
     problem = load_problem(parse_config(raw))
-    mean = outcome.stacked_params.mean(axis=0)
+    mean = np.delete(outcome.stacked_params, list(outcome.left_out), axis=0).mean(axis=0)  # a rank may fall behind
     assert outcome.history[-1]["loss"] == pytest.approx(problem.objective.loss(mean, problem.pooled_rows()), rel=1e-12)
     start = problem.objective.loss(np.zeros_like(mean), problem.pooled_rows())
     assert outcome.history[0]["loss"] == pytest.approx(start, rel=1e-12)

@@ -113,15 +113,11 @@ def test_a_finished_run_reads_only_files_that_changed(session, folder, monkeypat
     np.testing.assert_array_equal(resume(folder, data, 2).x, expected)
 
 
-def test_an_unchanged_table_under_other_rules_is_refused(session, folder, monkeypatch):
-    monkeypatch.setattr(same_data, "COARSEST_TIME_S", -1.0)
+def test_an_unchanged_table_under_other_rules_is_refused(session, folder):
     data = session.from_root(lambda: write("csv", folder))
-    with monkeypatch.context() as earlier:
-        earlier.setattr(same_data, "TABLE_RULES", 1)
-        earlier.setattr("goco_mpi.data.tables.cells.NO_NUMBER", ("", "8.0"))
-        resume(folder, data, 2)
-    with pytest.raises(InputError, match="earlier version"):
-        resume(folder, data, 4)
+    resume(folder, data | {"table_rules": 1}, 2)
+    with pytest.raises(InputError, match=r"data\.table_rules was 1\. Got 2"):
+        resume(folder, data | {"table_rules": 2}, 4)
 
 
 def test_a_change_behind_a_link_in_hdf5_is_found(session, folder, monkeypatch):
@@ -192,7 +188,8 @@ def test_earlier_run_resumes_with_the_key_for_its_reading(session, folder):
     def make_earlier():
         for path in [folder / "run" / "run.json", *folder.glob("run.checkpoints/*/complete.json")]:
             document = json.loads(path.read_text())
-            del document["config"]["data"]["first_year"], document["config"]["data"]["numbers"]
+            for key in "first_year", "numbers", "table_rules":
+                del document["config"]["data"][key]
             document["data"]["files"] = None
             path.write_text(json.dumps(document))
 
@@ -200,6 +197,4 @@ def test_earlier_run_resumes_with_the_key_for_its_reading(session, folder):
     session.from_root(write_codes)
     resume(folder, data | {"numbers": ["zip"]}, 2)
     session.from_root(make_earlier)
-    with pytest.raises(InputError, match="read in another way"):
-        resume(folder, data, 4)
     assert resume(folder, data | {"numbers": ["zip"]}, 4).history[0]["round"] == 2
