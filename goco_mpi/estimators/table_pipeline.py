@@ -42,6 +42,7 @@ def pipeline(encoding: Encoding, model: Any) -> Pipeline:
         encoder = OneHotEncoder(categories=[list(column.words)], handle_unknown="ignore")
         if column.n_hashes:
             encoder = FeatureHasher(column.n_hashes, input_type="string", alternate_sign=False)
+            encoder = make_pipeline(encoder, FunctionTransformer())  # scikit-learn 1.6 takes a hasher for unfitted
         parts.append((column, _to_words(column, encoding), encoder))
     as_column = methodcaller("reshape", -1, 1)
     transformers = [

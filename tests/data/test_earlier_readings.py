@@ -42,7 +42,8 @@ def test_amounts_as_text_are_numbers(is_file):
     frame, y = pd.DataFrame({"area": AREA.astype(str), "x": X}), 3.0 * AREA + X
     frame.assign(y=y).to_parquet("t.parquet")
     model = Ridge().fit("t.parquet", "y") if is_file else Ridge().fit(frame, y)
-    np.testing.assert_allclose(model.predict(frame), sklearn.linear_model.Ridge().fit(frame, y).predict(frame))
+    wanted = sklearn.linear_model.Ridge().fit(frame, y).predict(frame.astype(float))
+    np.testing.assert_allclose(model.predict(frame), wanted)
 
 
 @pytest.mark.parametrize(

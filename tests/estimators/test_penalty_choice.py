@@ -47,6 +47,8 @@ def test_logistic_scores_and_model_are_those_of_scikit_learn(n_classes, options)
         if "class_weight" in options:
             pytest.skip("this scikit-learn also weighs the held-out rows by their classes")
         options = {"use_legacy_attributes": False} | options  # its default
+    if not hasattr(linear_model.LogisticRegressionCV(), "use_legacy_attributes"):  # before scikit-learn 1.8
+        options.pop("use_legacy_attributes", None)
     ours = goco.LogisticRegressionCV(**options).fit(x, y, weights())
     theirs = linear_model.LogisticRegressionCV(**options).fit(x, y, weights())
     for name in ("scores_", "coefs_paths_", "C_", "Cs_", "coef_", "intercept_"):
@@ -73,6 +75,8 @@ def test_logistic_scores_and_model_are_those_of_scikit_learn(n_classes, options)
 def test_paths_of_least_squares_are_those_of_scikit_learn(name, options, layout):
     (x, y), options = rows(), options | {"cv": 3, "tol": 1e-12, "max_iter": 100_000}
     ours = getattr(goco, name)(**options).fit(layout(x), y, weights())
+    if linear_model.LassoCV().alphas is None and isinstance(options["alphas"], int):  # scikit-learn 1.6
+        options["n_alphas"] = options.pop("alphas")
     theirs = getattr(linear_model, name)(**options).fit(x, y, weights())
     for attribute in ("alphas_", "mse_path_", "alpha_", "coef_", "intercept_"):
         assert np.shape(getattr(ours, attribute)) == np.shape(getattr(theirs, attribute)), attribute

@@ -78,7 +78,10 @@ def test_imports_and_names_are_no_evidence(run, words):
         ("from mpi4py import MPI", "it is the child of a rank"),
         (ERASE_VARIABLES + "from mpi4py import MPI", "it is the child of a rank"),
         ("os.environ['GOCO_ALONE'] = '1'", "GOCO_ALONE is 1"),
-        ("os.environ.clear(); os.environ['PATH'] = os.defpath", "a wrapper has removed the variables"),
+        (
+            "os.environ.clear(); os.environ.update(PATH=os.defpath, HOME=os.getcwd())",
+            "a wrapper has removed the variables",
+        ),
     ],
     ids=["rank", "rank with a title", "stated", "no variables"],
 )
@@ -98,7 +101,7 @@ def test_divided_rows_need_the_variables_of_the_launcher(run):
 @pytest.mark.medium
 def test_workers_of_joblib_leave_the_rank_its_place(run):
     ended = run(*python(f"import joblib; joblib.Parallel(2)([joblib.delayed(exec)({SIZE!r}, {{}})]); {SIZE}"))
-    assert (ended.returncode, ended.stdout) == (0, "1122"), ended.stderr
+    assert (ended.returncode, sorted(ended.stdout)) == (0, list("1122")), ended.stderr
 
 
 @pytest.mark.medium

@@ -51,7 +51,7 @@ TABLES = {
     "marked codes.csv": {"c": cycle(1.0, 2.0, -999.0, None), "keys": {"missing": ["-999"], "categories": ["c"]}},
     "marked float32.parquet": {"c": np.float32(cycle(1, 2, -9.9, 4)), "keys": {"missing": ["-9.9"]}},
     "semicolons.csv": {"c": cycle("a", "b", "NA", ""), "options": {"sep": ";", "decimal": ","}},
-    "repeated header.csv": {"x": cycle("u", "v", "x"), "c": cycle("a", "b", "c", "a"), "y": cycle("n", "y")},
+    "repeated header.csv": {"x": cycle("u", "v", "x"), "c": cycle("a", "b", "c", "a"), "y": cycle("y", "n")},
     "padded labels.csv": {"y": cycle("042", "0042", "7", "9")},
     "label None.csv": {"y": cycle("1", "2", "None")},
     "label question.csv": {"y": cycle("1", "2", "?")},
