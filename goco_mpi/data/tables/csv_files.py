@@ -47,7 +47,9 @@ class CsvFiles(text_files.TextFiles, TableFiles):
     def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
         super().__init__(files)
         if trained:
-            config = replace(config, **_inherited(trained, config, ("encoding", "quotes")))
+            config = replace(
+                config, table_rules=trained.table_rules, **_inherited(trained, config, ("encoding", "quotes"))
+            )
         if config.table_rules == ONLY_NUMBERS:
             config = replace(config, header=True, skip_rows=0, separator=config.separator or ",")
         self.config, self.notices = config, []
