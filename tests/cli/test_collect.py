@@ -131,3 +131,10 @@ def test_each_table_of_costs_states_its_resolution(goco, every):
     for words in (["runs/study"], ["runs/study", "--scaling"], [runs / "1"]):
         assert re.findall(r"recorded in steps of (\d+)", goco("report", *words)) == ["5"] * (every == 5)
     assert "--scaling" in goco("report", runs, code=2)
+
+
+def test_a_sweep_that_has_only_begun_is_collected(tmp_path, capsys):
+    (tmp_path / "s.toml").write_text("base = {rounds = 3}\ngrid = {seed = [0, 1]}\n")
+    command = ["sweep", str(tmp_path / "s.toml"), "--out", str(tmp_path / "begun")]
+    assert [main([*command, word]) for word in ("--collect", "--member=0", "--collect")] == [2, 0, 0]
+    assert "0 of 2 members" in capsys.readouterr().out
