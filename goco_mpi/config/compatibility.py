@@ -152,6 +152,10 @@ def _check_data(config: RunConfig) -> None:
         raise InputError(
             f"data.partition = 'dirichlet:NUMBER' must have a number above 0, such as 0.5. Got {data.partition!r}."
         )
+    if data.groups is not None and data.time is not None:
+        raise InputError(
+            "data.groups does not go with data.time. Keep groups to predict for new groups, or time for later rows."
+        )
     if data.synthetic.heterogeneity > 0.0 and data.partition == "iid":
         raise InputError(
             "data.synthetic.heterogeneity > 0 makes the shards different, and data.partition = 'iid' mixes them again. "

@@ -25,7 +25,7 @@ from goco_mpi.core.table import (
 TABLE_KEYS = (
     *("columns", "ignore", "numbers", "categories", "dates", "date_format", "weights", "missing", "skip_unlabelled"),
     *("max_categories", "separator", "decimal", "encoding", "header", "skip_rows", "quotes", "offset", "exposure"),
-    "first_year",
+    *("first_year", "groups", "time"),
 )
 """Keys that only CSV and Parquet files have."""
 ONLY_NUMBERS, BY_FIRST_ROWS, BY_ALL_ROWS, TABLE_RULES = range(4)
@@ -134,6 +134,17 @@ class DataConfig(Table, frozen=True):
     table_rules: Annotated[int, unit("version"), msgspec.Meta(ge=ONLY_NUMBERS, le=TABLE_RULES)] = TABLE_RULES
     """Tables: the version of the rules that read the columns. 0 is that of goco 0.1.0, 1 of commit 3e35bb6, and 2 of
     0.2.0. A stored run keeps its rules without this key."""
+    groups: str | None = None
+    """Tables: a column such as the customer. All rows of one value are test rows, or in one fold of a path. It is no
+    feature."""
+    time: str | None = None
+    """Tables: a column of dates or numbers. The latest rows are the test rows, and each fold of a path is trained on
+    the rows before it. The column stays a feature unless it is in ``ignore``."""
+
+    @property
+    def held_out_by(self) -> str | None:
+        """The key that names the column by which rows are held out: ``groups``, ``time`` or none."""
+        return "groups" if self.groups is not None else "time" if self.time is not None else None
 
     @property
     def marks_of_all(self) -> tuple[str, ...]:

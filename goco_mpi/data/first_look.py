@@ -87,7 +87,8 @@ def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
         from goco_mpi.data.tables.table_files import open_table
 
         table = open_table(kind, config, files)
-        names, unused = table.names(), {*table.index, *config.ignore, config.weights, config.offset, config.exposure}
+        roles = config.weights, config.offset, config.exposure, config.groups, config.time
+        names, unused = table.names(), {*table.index, *config.ignore, *roles}
         used = [name for name in table.stored_names(0) if name not in unused and not name.startswith("Unnamed: ")]
         last = (used or ["target"])[-1]
         named = [names.all[place] for place in map(names.place, TARGETS) if place is not None]

@@ -130,6 +130,10 @@ class Source(ABC):
         """Return the offset plus the logarithm of the exposure of all rows, if they have any. Collective."""
         return None
 
+    def fold_keys(self, start: int, stop: int) -> NDArray[np.float64]:
+        """Return for some rows the time of ``data.time``, or a hash of the group of ``data.groups``."""
+        raise InputError(f"data.groups and data.time need a table with named columns. Got {self.name!r}.")
+
     def column(self, name: str) -> NDArray[Any]:
         """Return a named column, such as the site of each sample, shape (n_samples,).
 

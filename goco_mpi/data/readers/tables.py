@@ -267,6 +267,11 @@ class TableSource(ParsedSource[Any]):
         """See `Source`."""
         return self._of_all_rows("offsets", group) if self.encoding.has_offsets else None
 
+    def fold_keys(self, start: int, stop: int) -> NDArray[np.float64]:
+        """See `Source`."""
+        parts = [self.parsed_targets(block).fold_keys[rows] for block, rows in self._blocks(start, stop)]
+        return np.concatenate([np.empty(0), *parts])
+
     def _of_all_rows(self, field: str, group: ReaderGroup) -> NDArray[np.float64]:
         own = range(len(self.blocks))[group.local_slice(len(self.blocks))]
         parts = group.gather_or_raise(lambda: [getattr(self.parsed_targets(place), field) for place in own])

@@ -69,7 +69,7 @@ class Plan(msgspec.Struct, frozen=True):
     Attributes
     ----------
     features : tuple of Column
-    target, weights, offset, exposure : Column or None
+    target, weights, offset, exposure, groups, time : Column or None
     decimal : str
     missing : tuple of str
         Further marks for missing values.
@@ -90,10 +90,13 @@ class Plan(msgspec.Struct, frozen=True):
     exposure: Column | None = None
     ungrouped: frozenset[str] = frozenset()
     table_rules: int = TABLE_RULES
+    groups: Column | None = None
+    time: Column | None = None
 
     def columns(self) -> list[Column]:
         """Return all columns to read."""
-        return [*self.features, *filter(None, (self.target, self.weights, self.offset, self.exposure))]
+        others = self.target, self.weights, self.offset, self.exposure, self.groups, self.time
+        return [*self.features, *filter(None, others)]
 
     def wanted(self) -> dict[str, bool]:
         """Return the name of each column, and whether a reader of text may return numbers for it."""
@@ -204,6 +207,10 @@ def choose(
             other = "target" if name == target else "offset"
             raise InputError(f"data.{key} must name another column than data.{other}. Got {name!r} for both.")
     unused = {target, *roles.values(), *(names.of_key("ignore", name) for name in config.ignore)}
+    if (by := config.held_out_by) and names.of_key(by, getattr(config, by)) in (target, *roles.values()):
+        raise InputError(f"data.{by} must name another column than the target, the weights and the offsets.")
+    if config.groups is not None:
+        unused.add(names.of_key("groups", config.groups))
     if config.partition_column is not None:
         unused.add(names.of_key("partition", config.partition_column))
     chosen = [names.of_key("columns", name) for name in config.columns] or [n for n in names.all if n not in index]

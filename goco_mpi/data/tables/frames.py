@@ -105,6 +105,19 @@ def offsets_of(frame: Any, encoding: Encoding) -> NDArray[np.float64] | None:
     return np.concatenate(_new_rows(table, plan, encoding, lambda rows: rows.targets.offsets))
 
 
+def fold_keys_of(frame: Any, name: str, by: str, group: ReaderGroup) -> NDArray[np.float64]:
+    """Return the keys that a file has for this column as ``groups`` or as ``time``. Collective."""
+    table: dict[str, Any] = {}
+    group.gather_or_raise(lambda: table.update(_columns(frame, [name])))
+    plan = Plan((), groups=Column(name, "category"))
+    if by == "time":
+        plan = encoding_of(pa.table(table), group).plan
+        plan = replace(plan, features=(), time=plan.features[0])
+    parts: list[Any] = []
+    group.gather_or_raise(lambda: parts.extend(_each_block(table, lambda block: convert(block, plan, np.float64))))
+    return np.concatenate([np.empty(0), *(rows.targets.fold_keys for rows in parts)])
+
+
 def has_names(rows: Any, encoding: Encoding) -> bool:
     """Return whether rows are a frame with named columns. Numbers are only names if training had the same ones."""
     if not hasattr(rows, "columns"):

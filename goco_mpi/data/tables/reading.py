@@ -101,6 +101,11 @@ class Reading:
         self._features, self.target, self._roles, self._fixed = choose(config, names, index)
         self._own_marks, self._of_features = marks_by_column(config, names)
         self.used = [*self._features, *[self.target] * (self.target != NO_TARGET), *self._roles.values()]
+        self._groups = None if config.groups is None else names.of_key("groups", config.groups)
+        self._time = None if config.time is None else names.of_key("time", config.time)
+        self.used += [name for name in (self._groups, self._time) if name and name not in self.used]
+        if self._groups:
+            self._fixed[self._groups] = "category"
         names.places(self.used)
         ignored = {names.of_key("ignore", name) for name in config.ignore} | names.repeated
         self.voters = [
@@ -111,7 +116,7 @@ class Reading:
         self._named = {name for name in self._features if IDENTIFIER.fullmatch(name.strip())}
         self._evidence: dict[str, Evidence] = {}
         self._serials: dict[str, Evidence] = {}
-        self._known: set[str] = set()
+        self._known: set[str] = {self._groups} if self._groups else set()
         self._examined: set[str] = set()
         self._may_be_codes: set[str] = set()
         self._categories: set[str] = set()
@@ -241,7 +246,7 @@ class Reading:
         kept = self._verdicts if decimal == self.plan.decimal else {}
         self._verdicts = {
             name: kept[name] if name in kept and name not in changed else self._verdict(name, decimal)
-            for name in (*self._features, self.target)
+            for name in (*self._features, self.target, *filter(None, [self._time]))
             if name in evidence
         }
         features = [self._verdicts[name].column for name in self._features if name in evidence]
@@ -254,17 +259,19 @@ class Reading:
             and kinds.is_identifier(column, self._counted(column.name))
         }
         self.unused = self._unused(features)
-        for name in self.unused:
+        for name in set(self.unused).difference([self._time]):
             del self._verdicts[name]
         target = self._verdicts[self.target].column if self.target in self._verdicts else None
         roles: dict[str, Any] = {key: self._marked(Column(name, "number")) for key, name in self._roles.items()}
         self.plan = Plan(
-            tuple(column for column in features if column.name in self._verdicts),
+            tuple(column for column in features if column.name not in self.unused),
             target,
             decimal=decimal,
             missing=config.marks_of_all,
             no_label=() if target and self._marks_are_classes(decimal) else cells.NO_LABEL,
             table_rules=config.table_rules,
+            groups=Column(self._groups, "category") if self._groups else None,
+            time=self._verdicts[self._time].column if self._time in self._verdicts else None,
             **roles,
         )
         self._columns = {column.name: column for column in self.plan.columns()}

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS
 from goco_mpi.data.parsed_source import CellError, Parsed, returnable
 from goco_mpi.data.tables import cells
-from goco_mpi.data.tables.arrays import take, texts, to_numpy, whole
+from goco_mpi.data.tables.arrays import hashes, take, texts, to_numpy, whole
 from goco_mpi.data.tables.cells import Array, Words
 from goco_mpi.data.tables.columns import Column, Plan
 from goco_mpi.data.tables.evidence import Findings
@@ -25,11 +25,12 @@ _LAST_DAY = 2932896.0
 
 
 class Targets(NamedTuple):
-    """The targets of a block, their weights, and their offsets with the logarithms of their exposures."""
+    """The targets of a block, their weights, their offsets with the logarithms of exposures, and their fold keys."""
 
     values: Array | Words | None = None
     weights: Array | None = None
     offsets: Array | None = None
+    fold_keys: Array | None = None
 
 
 class Unlabelled(NamedTuple):
@@ -95,6 +96,7 @@ def convert(table: Mapping[str, Any], plan: Plan, dtype: Any, text: Mapping[str,
     n_lines, text = len(next(iter(table.values()))), text or {}
     targets, kept, unlabelled, spellings = _targets(table, plan, text)
     rows, n_rows = (slice(None), n_lines) if kept is None else (kept, len(kept))
+    targets = targets._replace(fold_keys=_fold_keys(table, plan, text, kept))
     numeric = [column for column in plan.features if column.kind != "category"]
     numbers = returnable((len(numeric), n_rows), dtype)
     with np.errstate(over="ignore", invalid="ignore"):
@@ -288,6 +290,28 @@ def _targets(
         unlabelled,
         spellings,
     )
+
+
+def _fold_keys(
+    table: Mapping[str, Any], plan: Plan, text: Mapping[str, Words], kept: NDArray[np.intp] | None
+) -> Array | None:
+    """Return the time of each kept row, or the hash of its group. Rows without a group are one group."""
+    if (column := plan.groups or plan.time) is None:
+        return None
+    name, values, rows = column.name, table[column.name], slice(None) if kept is None else kept
+    if plan.groups:
+        if cells.typed_kind(values.type) == "other":
+            raise CellError(f": the groups in column {name!r} must be words or numbers. Got {values.type}", 0, ".")
+        codes, words = cells.categories_of(text.get(name) or cells.words_of(values), cells.NO_WORD)
+        return hashes(words)[codes[rows]].astype(np.float64)
+    rule = f": the time in column {name!r} must be a date or a number. Got"
+    if column.kind == "category":
+        raise CellError(f"{rule} categories", 0, ". Name it in data.numbers, or in data.dates with its format.", [name])
+    times = numbers_of(values, column, plan, text.get(name))[rows]
+    if (wrong := ~np.isfinite(times)).any():
+        row = int(np.arange(len(values))[rows][wrong.argmax()])
+        raise CellError(f"{rule} a missing value", row, ". Correct or remove such rows.")
+    return times
 
 
 def offsets_in(table: Mapping[str, Any], plan: Plan, skipped: NDArray[np.bool_] | bool = False) -> Array | None:
