@@ -59,6 +59,7 @@ def run(options: argparse.Namespace) -> int:
     }
     if (path := config.path).penalty is not None:
         where = f"{path.folds} folds" if path.folds > 1 else f"{100 * path.held_out:g} % of the training samples"
+        where += f" by {config.data.held_out_by}" * bool(config.data.held_out_by)
         lines["model"] = f"{config.model.kind}, {path.penalty} chosen on {where}, in {path.n_fits} fits"
     if config.method.kind == "lbfgs":
         n_outputs = len(samples.labels.values) if samples.labels and config.model.kind == "softmax" else 1

@@ -266,7 +266,17 @@ def _with_path(config: RunConfig, penalty: str) -> Method[Any]:
 
     path, tolerance = config.path, cast("float", config.method.tolerance)
     strengths = np.unique(path.values)[::-1].copy() if path.values else path.count
-    return LbfgsPath(tolerance, penalty, SpreadFolds(path.folds, path.held_out, config.seed), strengths, path.tolerance)
+    return LbfgsPath(
+        tolerance,
+        penalty,
+        SpreadFolds(path.folds, path.held_out, config.seed),
+        strengths,
+        path.tolerance,
+        rules=path.rules,
+        weights_are_counts=path.weights_are_counts,
+        held_out_by=config.data.held_out_by,
+        has_test_rows=config.data.test_fraction > 0.0,
+    )
 
 
 def _piece_holders(config: RunConfig, n_workers: int) -> PieceHolders:

@@ -96,8 +96,10 @@ def read_toml(path: Path, what: str) -> dict[str, Any]:
 
 
 def recorded_config(tables: Mapping[str, Any]) -> RunConfig:
-    """Return the experiment that a run or a checkpoint has stored, with the rules that have read its table."""
+    """Return the experiment that a run or a checkpoint has stored, with the rules for its table and its path."""
     keys = tables.get("data", {})
+    if tables.get("path", {}).get("penalty"):
+        tables = {**tables, "path": {"rules": 1, **tables["path"]}}
     return parse_config({**tables, "data": {**keys, "table_rules": recorded_rules(keys)}})
 
 

@@ -73,8 +73,7 @@ class PathConfig(Table, frozen=True):
     penalty: Annotated[str, one_of("l2", "l1")] | None = None
     """The key of [model] that is chosen; its value there is not used. It needs the method ``lbfgs``."""
     values: Annotated[tuple[Annotated[float, NOT_NEGATIVE], ...], msgspec.Meta(max_length=1000), _WITH_PATH] = ()
-    """The strengths to try. Default for ``l2``: from 1e4 to 1e-4, divided by the number of training rows. For ``l1``:
-    from the strength at which all coefficients are 0 to at most a thousandth of it."""
+    """The strengths to try. By default their range follows from the data, and moves if it misses the best one."""
     count: Annotated[int, unit("penalties"), msgspec.Meta(ge=2, le=1000), _WITH_PATH] = 20
     """Number of these default strengths."""
     folds: Annotated[int, unit("folds"), msgspec.Meta(ge=1, le=1000), _WITH_PATH] = 5
@@ -83,6 +82,12 @@ class PathConfig(Table, frozen=True):
     """With ``folds = 1``: the fraction of the training rows that is held out. The test rows never take part."""
     tolerance: Annotated[Number, POSITIVE, _WITH_PATH] = 1e-4
     """As ``method.tolerance``, for the fits that are only scored."""
+    weights_are_counts: Annotated[bool | None, _WITH_PATH] = None
+    """Whether ``data.weights`` counts observations, which are then divided among the folds. Default: found from the
+    rows, with a notice."""
+    rules: Annotated[int, unit("version"), msgspec.Meta(ge=1, le=2), _WITH_PATH] = 2
+    """The version of the rules for folds and default strengths. With 1, that of goco 0.2.0, they ignore classes, counts
+    and units. A stored run keeps its rules without this key."""
 
     @property
     def n_fits(self) -> int:

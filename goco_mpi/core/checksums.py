@@ -24,8 +24,8 @@ def of_rows(rows: WeightedRows) -> int:
 
 
 def per_row(rows: WeightedRows) -> list[NDArray[Any]]:
-    """Return the targets, the weights, and the offsets if there are any."""
-    return [rows.targets, rows.weights] + ([] if rows.offsets is None else [rows.offsets])
+    """Return the targets, the weights, and the offsets and fold keys if there are any."""
+    return [own for own in (rows.targets, rows.weights, rows.offsets, rows.fold_keys) if own is not None]
 
 
 def of_pattern(x: Features) -> int:

@@ -33,6 +33,8 @@ class Preparation:
         If such a value is a category: the arguments of `goco_mpi.core.without_events.with_usual_values`.
     first_intercept : ndarray of shape (), or None
         With offsets, for methods that only take gradient steps. Their step size follows from the curvature there.
+    deviations : ndarray of shape (n_features,) or None
+        Estimates of the standard deviations of features that were not scaled. Only a report uses them.
     """
 
     labels: NDArray[Any] | None = None
@@ -46,6 +48,7 @@ class Preparation:
     category_counts: NDArray[np.float64] | None = None
     category_starts: NDArray[np.int64] | None = None
     first_intercept: NDArray[np.float64] | None = None
+    deviations: NDArray[np.float64] | None = None
 
     def first_params(self, n_params: int) -> NDArray[np.float64]:
         """Return the parameters at which a run begins."""

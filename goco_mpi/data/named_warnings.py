@@ -8,10 +8,12 @@ from goco_mpi.core.preparation import Preparation
 
 _NUMBERED = re.compile(r"\b(features?) (\d+|\[[\d, ]+\])")
 _UNBOUNDED = re.compile(r"The coefficient of|An intercept grows")
+_CLASSES = re.compile(r"(?<=rows of the )(class(?:es)?) \[([\d, ]+)\]")
+_ADVICE_OF_FIT = re.compile(r" (Use|Remove some, or use) a stronger L2 penalty[^.]*\.")
 
 
 def explained(warning: str | None, prepared: Preparation | None) -> str | None:
-    """Return the warning of the preparation and that of a solver, with names in the place of feature numbers.
+    """Return the warning of the preparation and that of a solver, with names in the place of feature and class numbers.
 
     Examples
     --------
@@ -32,7 +34,16 @@ def explained(warning: str | None, prepared: Preparation | None) -> str | None:
             return f"{found[1]} " + ", ".join(repr(names[int(one)]) for one in re.findall(r"\d+", found[2]))
 
         warning = _NUMBERED.sub(named, warning)
-    return warning if prepared.warning is None else f"{warning} {prepared.warning}"
+    if (labels := prepared.labels) is not None:
+
+        def labelled(found: re.Match[str]) -> str:
+            own = labels[[int(one) for one in found[2].split(",")]].tolist()
+            return f"{found[1]} " + ", ".join(repr(label).removesuffix(".0") for label in own)
+
+        warning = _CLASSES.sub(labelled, warning, count=1)
+    warning = warning if prepared.warning is None else f"{warning} {prepared.warning}"
+    # Held-out rows are better evidence than the doubts of a single fit.
+    return _ADVICE_OF_FIT.sub("", warning) if "Try weaker penalties" in warning else warning
 
 
 def _feature_names(prepared: Preparation) -> list[str]:

@@ -91,17 +91,17 @@ def _each_range(
     return (one() for one in tasks) if source.cuts is None else in_order(tasks)
 
 
-def read_targets(source: Source, parts: Sequence[Rows]) -> NDArray[np.float64]:
-    """Read the targets of several selections of rows, one after the other.
+def read_targets(source: Source, parts: Sequence[Rows], fold_keys: bool = False) -> NDArray[np.float64]:
+    """Read the targets, or else the ``fold_keys``, of several selections of rows, one after the other.
 
     Raises
     ------
     InputError
         If they cannot be read or are not finite.
     """
-    out = np.empty(sum(map(count, parts)))
+    out, read = np.empty(sum(map(count, parts))), source.fold_keys if fold_keys else source.targets
     for part in _ranges(parts, source.block_bytes, out.itemsize, source.cuts):
-        out[part.positions] = source.targets(part.start, part.stop)[part.wanted]
+        out[part.positions] = read(part.start, part.stop)[part.wanted]
     return out
 
 

@@ -20,7 +20,7 @@ from goco_mpi.data.labels import Labels
 from goco_mpi.data.read_rows import read_features, read_targets
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.source import Source
-from goco_mpi.data.split import PARTITIONS_BY_TARGET, Rows, Split, split
+from goco_mpi.data.split import PARTITIONS_BY_TARGET, Rows, Split, split, train_test_by_keys
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError
 from goco_mpi.record import hardware, memory
@@ -76,7 +76,9 @@ class Samples:
             weights *= _selected(self.weights, parts) * (self.split.n_train / self.total_weight)
         targets = targets if self.labels is None else self.labels.encode(targets)
         offsets = None if self.offsets is None else _selected(self.offsets, parts)
-        return WeightedRows(features, targets, weights, offsets=offsets)
+        has_keys = self.config.data.held_out_by and self.config.path.penalty
+        keys = read_targets(self.source, parts, fold_keys=True) if has_keys else None
+        return WeightedRows(features, targets, weights, offsets=offsets, fold_keys=keys)
 
     def places(self, shards: Sequence[int]) -> dict[int, slice]:
         """Return where the rows of each shard are, if these are read one after the other."""
@@ -117,7 +119,8 @@ class Samples:
         prepared = self._with_lacking_outcomes(prepared, train, owned, group)
         prepared = replace(prepared, first_intercept=self._first_intercept(train, owned, group))
         if not self.config.data.standardize:
-            return prepared
+            parts = [(train, rows) for rows in owned.values()]
+            return replace(prepared, deviations=standardize.sampled_deviations(parts, source.n_features, group.gather))
         of_all = len(self.split.shards), self.split.n_train, group
         scaling = source.scaling or standardize.measure(train.features, owned, source.n_features, *of_all)
         if source.sparse and not source.keeps_first_scaling:
@@ -209,7 +212,14 @@ def prepare(config: RunConfig, source: Source, group: ReaderGroup) -> Samples:
     if partition == "column":
         groups = group.from_root(lambda: source.column(str(config.data.partition_column)))
     found = labels.find(local_targets, n_samples, kind, group, source.words is not None) if is_classification else None
-    rows = source.split or split(config.data, n_samples, config.seed, targets, groups)
+    rows = source.split or split(
+        config.data,
+        n_samples,
+        config.seed,
+        targets,
+        groups,
+        train_test_by_keys(config.data, source, config.seed, group),
+    )
     weights = source.weights(group)
     total_weight = rows.n_train if weights is None else float(weights[rows.train].sum())
     if found is not None and len(found.values) * source.n_features > MAX_PARAMS:
@@ -223,6 +233,7 @@ def prepare(config: RunConfig, source: Source, group: ReaderGroup) -> Samples:
     l2 = default_l2(kind, total_weight) if model.l2 is None else model.l2
     loss = objectives.LinearLoss(kind, l2, model.l1, model.positive, n_classes, model.options)
     objective = loss.objective(source.n_features, config.data.intercept, hardware.block_bytes(hardware.cache_bytes(2)))
+    objective.unit_weight = 1.0 / total_weight
     if (offsets := source.offsets(group)) is not None:
         _check_offsets(objective, source)
     return Samples(config, source, rows, found, objective, total_weight, weights, offsets)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -13,6 +13,9 @@ from goco_mpi.core.random_streams import Purpose, stream
 from goco_mpi.data.partition import partition
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.errors import InputError
+
+if TYPE_CHECKING:
+    from goco_mpi.data.source import Source
 
 Rows = slice | NDArray[np.intp]
 """Row numbers, or a slice with a start, a stop and step 1."""
@@ -126,12 +129,40 @@ def train_test(n_samples: int, test_fraction: float, seed: int) -> tuple[Rows, R
     return np.sort(order[n_test:]), np.sort(order[:n_test])
 
 
+def train_test_by_keys(config: DataConfig, source: Source, seed: int, group: ReaderGroup) -> tuple[Rows, Rows] | None:
+    """Return training and test rows by ``data.groups`` or ``data.time``; None if they need neither. Collective.
+
+    Raises
+    ------
+    InputError
+        If all rows have one group or time.
+    """
+    if not (by := config.held_out_by) or not config.test_fraction:
+        return None
+    from goco_mpi.core.paths.key_ranges import cuts_at, places_of
+    from goco_mpi.core.sums import Computation, computed_alone
+
+    part, keys = group.local_slice(source.n_samples), list[NDArray[np.float64]]()
+    group.gather_or_raise(lambda: keys.append(source.fold_keys(part.start, part.stop)))
+    places = places_of(keys[0], by, seed)
+    ascending = np.sort(places)
+    search = Computation("test rows", lambda: cuts_at([1.0 - config.test_fraction], lambda _: ascending))
+    if not len(cuts := computed_alone(search, lambda term: np.sum(group.gather(term(0)), axis=0))):
+        raise InputError(
+            f"data.{by} = {getattr(config, by)!r} must have different values, to set test rows apart. Got only one. "
+            "Name another column."
+        )
+    is_test = np.concatenate(group.gather(places >= cuts[0]))
+    return _as_slice(np.flatnonzero(~is_test)), _as_slice(np.flatnonzero(is_test))
+
+
 def split(
     config: DataConfig,
     n_samples: int,
     seed: int,
     targets: NDArray[np.float64] | None = None,
     groups: NDArray[Any] | None = None,
+    by_keys: tuple[Rows, Rows] | None = None,
 ) -> Split:
     """Divide samples into training and test rows, and the training rows into shards.
 
@@ -143,13 +174,15 @@ def split(
         Required for the partitions in `PARTITIONS_BY_TARGET`.
     groups : ndarray of shape (n_samples,), optional
         The values of the column, required for the partition ``column:NAME``.
+    by_keys : tuple of Rows, optional
+        The result of `train_test_by_keys`.
 
     Raises
     ------
     InputError
         If no training rows are left, or fewer than shards.
     """
-    train, test = train_test(n_samples, config.test_fraction, seed)
+    train, test = by_keys or train_test(n_samples, config.test_fraction, seed)
     shards = partition(
         config.partition_kind,
         np.empty(count(train)) if targets is None else targets[train],

@@ -6,13 +6,14 @@ to the last bit for any number of ranks.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.split import Rows, count
 
@@ -28,6 +29,8 @@ CONSTANT = 1e-12
 """A column whose deviation is at most this part of its mean is constant: the rest is rounding."""
 FAR_FROM_ZERO = 4.0
 """Ratio of mean to deviation from which the root mean square of a sparse column says nothing about its spread."""
+SAMPLED_ENTRIES, MIN_SAMPLED_ROWS = 1 << 19, 100
+"""Size of the sample of all ranks for `sampled_deviations`."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -138,6 +141,38 @@ def by_deviation(
         return first
     deviation = from_moments(mean, moment(mean, 2)).scale
     return Scaling(np.where(is_full & intercept, mean, 0.0), np.where(is_full | is_table, deviation, first.scale))
+
+
+def sampled_deviations(
+    parts: Sequence[tuple[WeightedRows, Rows]], n_features: int, gather: Callable[[Any], list[Any]]
+) -> Array:
+    """Return the standard deviation of each feature, for large data from a sample of each part. Collective."""
+    sizes = [(count(own), count(own) * rows.features.size // max(rows.n_rows, 1)) for rows, own in parts]
+    n_rows, n_entries = np.sum([size for of_rank in gather(sizes) for size in of_rank], axis=0)
+    fraction = min(max(SAMPLED_ENTRIES / max(n_entries, 1), MIN_SAMPLED_ROWS / n_rows), 1.0)
+
+    def moments(rows: WeightedRows, own: Rows) -> tuple[Any, ...]:
+        """Return the size of a sample and its columns; and for each the number, sum and scatter of its entries."""
+        numbers = np.arange(np.ceil(fraction * count(own)))
+        places = np.minimum((numbers + numbers * 2**0.5 % 1.0) / fraction, count(own) - 1).astype(np.intp)
+        places = own.start + places if isinstance(own, slice) else own[places]
+        x = rows.features[places[rows.weights[places] > 0.0]][:, :n_features].astype(np.float64, copy=False)
+        if isinstance(x, np.ndarray):
+            x -= (sums := x.sum(axis=0)) / max(len(x), 1)
+            return len(x), slice(None), len(x), sums, np.einsum("ij,ij->j", x, x)
+        columns, at, n_stored = np.unique(x.indices, return_inverse=True, return_counts=True)
+        sums = np.bincount(at, x.data)
+        return x.shape[0], columns, n_stored, sums, np.bincount(at, (x.data - (sums / n_stored)[at]) ** 2)
+
+    with np.errstate(all="ignore"):  # the solver refuses values that are not finite
+        found = [one for of_rank in gather([moments(*part) for part in parts]) for one in of_rank if one[0]]
+        n_sampled, (means, n_all_stored, squares) = sum(one[0] for one in found), np.zeros((3, n_features))
+        for _, columns, n_stored, sums, _ in found:
+            means[columns] += sums / n_sampled
+            n_all_stored[columns] += n_stored
+        for _, columns, n_stored, sums, scatter in found:
+            squares[columns] += scatter + n_stored * (sums / n_stored - means[columns]) ** 2
+        return np.asarray(np.nan_to_num(np.sqrt((squares + (n_sampled - n_all_stored) * means**2) / n_sampled)))
 
 
 def _moment(features: Any, rows: Rows, centre: Array, power: int) -> Array:

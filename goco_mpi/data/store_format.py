@@ -11,6 +11,7 @@
 ``encoding.npy``     of a table: `goco_mpi.core.preparation.Preparation.encoding`
 ``weights.npy``      with ``data.weights``: float64, shape (n_samples,)
 ``offsets.npy``      with ``data.offset`` or ``data.exposure``: `Source.offsets`, shape (n_samples,)
+``fold_keys.npy``    with ``data.groups`` or ``data.time``: `Source.fold_keys`, shape (n_samples,)
 ``manifest.json``    `goco_mpi.config.store_manifest`
 ===================  =================================================================================
 
@@ -33,6 +34,7 @@ TARGETS = "targets.npy"
 SCALING = "scaling.npy"
 CHUNKS = "chunks.npy"
 ENCODING, WEIGHTS, OFFSETS = "encoding.npy", "weights.npy", "offsets.npy"
+FOLD_KEYS = "fold_keys.npy"
 
 CHUNK_BYTES = 4 << 20
 """Features in a chunk: large for a parallel file system, but still in the processor's cache when it is verified."""

@@ -19,7 +19,7 @@ from goco_mpi.data import store_format
 from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.source import Source
-from goco_mpi.data.split import PARTITIONS_BY_TARGET, split
+from goco_mpi.data.split import PARTITIONS_BY_TARGET, split, train_test_by_keys
 from goco_mpi.data.standardize import from_moments
 from goco_mpi.data.tasks import in_order
 from goco_mpi.errors import RunError
@@ -89,7 +89,8 @@ def make_store(
 
 def _fixed_keys(config: DataConfig) -> dict[str, Any]:
     """Return the keys of ``[data]`` that an experiment on the store cannot change."""
-    return {"shards": config.n_shards, "partition": config.partition, "test_fraction": config.test_fraction}
+    found = {"shards": config.n_shards, "partition": config.partition, "test_fraction": config.test_fraction}
+    return found | {by: getattr(config, by)} if (by := config.held_out_by) else found
 
 
 def _owners(config: DataConfig, source: Source, seed: int) -> tuple[NDArray[np.int32], NDArray[np.int64]]:
@@ -98,7 +99,9 @@ def _owners(config: DataConfig, source: Source, seed: int) -> tuple[NDArray[np.i
     if found is None:
         targets = source.targets(0, source.n_samples) if config.partition_kind in PARTITIONS_BY_TARGET else None
         groups = None if config.partition_column is None else source.column(config.partition_column)
-        found = split(config, source.n_samples, seed, targets, groups)
+        found = split(
+            config, source.n_samples, seed, targets, groups, train_test_by_keys(config, source, seed, ReaderGroup())
+        )
     owners = np.full(source.n_samples, len(found.shards), np.int32)
     for shard in range(len(found.shards)):
         owners[found.shard_rows(shard)] = shard
@@ -193,6 +196,9 @@ class _Writer:
         for name, read in ((store_format.WEIGHTS, source.weights), (store_format.OFFSETS, source.offsets)):
             if (values := read(ReaderGroup())) is not None:
                 small[name] = values[np.argsort(self._owners, kind="stable")]
+        if "groups" in fixed or "time" in fixed:
+            keys = source.fold_keys(0, source.n_samples)
+            small[store_format.FOLD_KEYS] = keys[np.argsort(self._owners, kind="stable")]
         for name, array in small.items():
             np.save(self._directory / name, array)
         return msgspec.structs.replace(

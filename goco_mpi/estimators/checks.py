@@ -40,7 +40,7 @@ def checked_ratio(l1_ratio: Any) -> float:
 def check_switches(parameters: dict[str, Any]) -> None:
     """Raise an error for a switch such as the text ``"False"``, which would count as true."""
     of_models = "fit_intercept", "positive", "warm_start", "distributed", "standardize"
-    for name in (*of_models, "whiten", "with_mean", "with_std"):
+    for name in (*of_models, "whiten", "with_mean", "with_std", "weights_are_counts"):
         if parameters.get(name) not in (None, False, True):
             raise ArgumentError(f"{name} must be True or False. Got {parameters[name]!r}.")
 

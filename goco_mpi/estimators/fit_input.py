@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import warnings
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields, replace
@@ -22,9 +23,11 @@ from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.sums import Computation, Sum, Sums
 from goco_mpi.core.vectors import Array
 from goco_mpi.data.labels import Labels
+from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators import checks, table_input
-from goco_mpi.estimators.row_offsets import NO_OFFSETS, Roles, RowOffsets, named_roles, without_unexposed
+from goco_mpi.estimators.fit_folds import FoldColumn
+from goco_mpi.estimators.row_offsets import NO_OFFSETS, Roles, RowOffsets, as_keys, named_roles, without_unexposed
 from goco_mpi.estimators.same_rows import check_same
 from goco_mpi.estimators.training_rows import announce_missing_kernels, fit_sums, pieces_of_parts, rows_of_piece
 from goco_mpi.mpi.standby.job_sums import JobSums
@@ -54,6 +57,10 @@ class FitInput:
         That of a linear model, for its directory.
     table_rules : int
         As ``data.table_rules``.
+    held_out_by : {'groups', 'time'} or None
+        The meaning of the ``fold_keys`` of the rows.
+    whole : callable () -> WeightedRows, or None
+        Returns all rows as they were given, if every rank has them.
     """
 
     sums: JobSums
@@ -63,6 +70,8 @@ class FitInput:
     standardize: bool = False
     preparation: Preparation = field(default_factory=Preparation)
     table_rules: int = TABLE_RULES
+    held_out_by: str | None = None
+    whole: Callable[[], WeightedRows] | None = None
 
     @property
     def first(self) -> WeightedRows:
@@ -122,20 +131,25 @@ def _of_arrays(
     offsets: RowOffsets,
     rules: int,
 ) -> FitInput:
-    is_divided = model.distributed and sums.holders.n_ranks > 1
+    is_divided, of_folds = model.distributed and sums.holders.n_ranks > 1, _fold_column(model)
+    by = None if of_folds is None else of_folds.by
     if is_divided:
         x, y, offsets = _like_others(sums, x, None if kind == "none" else y, offsets)
     names = [str(name) for name in getattr(x, "column_names", getattr(x, "columns", ()))]
     names = names if hasattr(x, "shape") and len(names) == x.shape[-1] else []
     if is_divided:
         places = [f"{name!r} as column {place}" for place, name in enumerate(names)]
-        _check_alike(sums, [offsets.description(), *places], "no such column")
-    frame, x = x, offsets.without_columns(x)
+        _check_alike(sums, [offsets.description(), f"folds by {by or 'rows'}", *places], "no such column")
+    frame, x, keys = x, offsets.without_columns(x), None
+    if of_folds is not None:
+        group = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather) if is_divided else ReaderGroup()
+        keys, x = of_folds.keys(x, group), of_folds.features(x)
     if kind == "none":
         vars(model).pop("encoding_", None)
     else:
         table_input.learn_encoding(model, sums, x, rules)
-        table_input.name_offsets(model, sums, x, offsets.names, rules)
+        if x is not frame:  # new rows may have the other columns, too
+            table_input.name_offsets(model, sums, x, offsets.names, rules)
 
     def check() -> tuple[WeightedRows, Any]:
         features = _features(model, x, reset=True, ensure_all_finite=False, ensure_min_samples=int(not is_divided))
@@ -147,7 +161,9 @@ def _of_arrays(
             vectors.each(check_range, targets)
         own_weights, total = checks.checked_weights(weights, n_rows), offsets.total(frame, n_rows, model)
         own_weights, total = without_unexposed(targets, own_weights, total)
-        rows = WeightedRows(features, targets, own_weights, offsets=total)
+        if keys is not None and len(keys) != n_rows:
+            raise ArgumentError(f"{by} must have one value for each of {n_rows} samples. Got {len(keys)}.")
+        rows = WeightedRows(features, targets, own_weights, offsets=total, fold_keys=keys)
         return rows, checks.classes_in(targets) if kind == "classes" else np.empty(0)
 
     rows, classes = sums.on_all_ranks(check) if is_divided else check()
@@ -170,14 +186,22 @@ def _of_arrays(
         return prepared(part.start, part.stop)
 
     if is_divided:
-        return FitInput(sums, pieces_of_parts(sums, prepared(0, rows.n_rows)).__getitem__, dtype, offsets.roles)
+        return FitInput(
+            sums, pieces_of_parts(sums, prepared(0, rows.n_rows)).__getitem__, dtype, offsets.roles, held_out_by=by
+        )
     if sums.holders.n_ranks > 1:
         # The means in an encoding may be rounded differently, too.
         settings, encoding = (facts, names, classes.tolist(), offsets.roles), getattr(model, "encoding_", None)
         if (encoding := check_same(sums, rows_in, rows.features, settings, encoding)) is not None:
             model.encoding_ = encoding
     n_pieces = sums.holders.n_pieces
-    return FitInput(sums, lambda piece: rows_in(rows_of_piece(rows.n_rows, piece, n_pieces)), dtype, offsets.roles)
+    data = FitInput(sums, lambda piece: rows_in(rows_of_piece(rows.n_rows, piece, n_pieces)), dtype, offsets.roles)
+    return replace(data, held_out_by=by, whole=None if model.distributed else lambda: prepared(0, rows.n_rows))
+
+
+def _fold_column(model: Any) -> FoldColumn | None:
+    """Return the groups or the time that a `PenaltyChoice` has got."""
+    return getattr(model, "_fold_column", None)
 
 
 def new_features(model: Any, x: Any) -> Any:
@@ -199,6 +223,8 @@ def settings_of(model: Any) -> dict[str, str]:
     def text(value: Any) -> str:
         if isinstance(value, dict):
             return "{" + ", ".join(sorted(f"{text(key)}: {text(item)}" for key, item in value.items())) + "}"
+        if callable(value):  # a scorer has another address in each process
+            return re.sub(r" at 0x\w+", "", repr(value))
         return repr(value.tolist() if hasattr(value, "tolist") else value)
 
     return {one.name: text(getattr(model, one.name)) for one in fields(model) if one.name not in FREE_PARAMETERS}
@@ -233,12 +259,14 @@ def _of_source(
     keys, target = x if isinstance(x, dict) else {}, str(y) if y is not None else "" if kind == "none" else None
     if kind == "none" and "standardize" in keys:
         raise ArgumentError("The key standardize is only for linear models and goco run. Leave it out.")
-    pieces, words = table_input.read_source(
-        model, sums, x, target, kind in ("number", "numbers"), table_rules=rules, **offsets.as_keys(keys)
+    columns = offsets.roles | ({one.by: one.given} if (one := _fold_column(model)) else {})
+    pieces, words, by = table_input.read_source(
+        model, sums, x, target, kind in ("number", "numbers"), table_rules=rules, **as_keys(columns, keys)
     )
     own = [pieces[piece] for piece in sums.holders.own(sums.rank)]
     _check_alike(sums, _facts(model, own[0]), "other ones")
     data = FitInput(sums, pieces.__getitem__, own[0].features.dtype, named_roles(model), bool(keys.get("standardize")))
+    data = replace(data, held_out_by=by)
     announce_missing_kernels(sums, own[0].features.size * sums.holders.n_pieces)
     if kind == "classes":
         values = sums.on_all_ranks(lambda: np.concatenate([checks.classes_in(rows.targets) for rows in own]))

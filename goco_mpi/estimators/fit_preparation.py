@@ -13,7 +13,7 @@ from goco_mpi.core.sums import Computation
 from goco_mpi.core.vectors import Array
 from goco_mpi.core.without_events import is_unbounded, value_counts
 from goco_mpi.data.lacking_outcomes import examined
-from goco_mpi.data.standardize import from_moments
+from goco_mpi.data.standardize import from_moments, sampled_deviations
 from goco_mpi.estimators.column_moments import column_moments, without_duplicates
 from goco_mpi.estimators.fit_input import FitInput
 
@@ -26,7 +26,7 @@ def deviations(data: FitInput) -> Array:
 
 
 def preparation_of(model: Any, data: FitInput) -> Preparation:
-    """Return the classes and columns of a model as arrays that need no pickle."""
+    """Return the classes and columns of a model as arrays that need no pickle. Collective with ``out``."""
     labels, names = (
         np.array(getattr(model, name).tolist()) if hasattr(model, name) else None
         for name in ("classes_", "feature_names_in_")
@@ -34,6 +34,10 @@ def preparation_of(model: Any, data: FitInput) -> Preparation:
     encoding = model.encoding_.to_array() if hasattr(model, "encoding_") else None
     arrays = [role for role, name in data.offsets.items() if name is None]
     prepared = Preparation(labels=labels, feature_names=names, encoding=encoding)
+    if model.out is not None:
+        parts = [(rows, slice(0, rows.n_rows)) for rows in map(data.piece, data.sums.holders.own(data.sums.rank))]
+        found = sampled_deviations(parts, data.first.features.shape[1], data.sums.gather)
+        prepared = replace(prepared, deviations=found)
     return replace(prepared, offset_arrays=np.array(arrays)) if arrays else prepared
 
 

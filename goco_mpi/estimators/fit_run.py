@@ -67,7 +67,9 @@ class FitRun(FitProgress):
         )
         row_sums, squared_rounding = data.total("sketch", sketch)
         settings = settings_of(model) | {"standardize": repr(losses[0].scales is not None)}  # a source may ask for it
-        settings |= {} if path is None else {"cv": repr(path.folds)}
+        settings |= (
+            {} if path is None else {"cv": repr(path.folds) + f" by {path.held_out_by}" * bool(path.held_out_by)}
+        )
         self._record = FitRecord(
             estimator=type(model).__name__,
             parameters={name: text for name, text in settings.items() if name not in CHANGEABLE},

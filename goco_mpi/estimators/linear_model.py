@@ -158,7 +158,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
                 start,
                 progress,
                 intercept=intercept,
-                tolerance=self.tol,
+                tolerance=TOLERANCE if self.tol is None else self.tol,
                 max_rounds=max_rounds,
                 with_singular_values=with_singular_values,
                 by_gossip=self.solver == "goco",

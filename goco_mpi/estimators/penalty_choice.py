@@ -4,38 +4,35 @@ from __future__ import annotations
 
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from numbers import Integral
-from typing import Any, NamedTuple, cast
+from pathlib import Path
+from typing import Any, TypeVar, cast
 
 import numpy as np
 from numpy.typing import NDArray
+from sklearn import get_config
 from sklearn.base import is_classifier
-from sklearn.model_selection import check_cv
+from sklearn.model_selection import GroupKFold
+from sklearn.utils.metadata_routing import MetadataRouter, MethodMapping, get_routing_for_object, process_routing
 
 from goco_mpi.core.objectives import LinearLoss
-from goco_mpi.core.paths.folds import Folds, ListedFolds, SpreadFolds
+from goco_mpi.core.paths import range_check
+from goco_mpi.core.paths.folds import Folds
 from goco_mpi.core.paths.plan import TOLERANCE as PATH_TOLERANCE
 from goco_mpi.core.paths.plan import PathPlan, PathScores
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
-from goco_mpi.estimators import table_input
+from goco_mpi.estimators.fit_folds import FitArguments, FoldColumn, folds_of_scikit_learn, spread_folds
 from goco_mpi.estimators.fit_input import FitInput
 from goco_mpi.estimators.fit_preparation import with_lacking_outcomes
 from goco_mpi.estimators.linear_model import MAX_ITERATIONS, TOLERANCE, LinearModel, doubts
 from goco_mpi.estimators.linear_solver import TargetFit, solve
+from goco_mpi.estimators.scorers import RowScorer, scorer_of
+from goco_mpi.estimators.table_input import is_source
 
-N_FOLDS, MAX_FOLDS = 5, 10_000
-
-
-class _Arguments(NamedTuple):
-    """The arguments of ``fit`` that a splitter gets."""
-
-    features: Any
-    targets: Any
-    groups: Any
+T = TypeVar("T")
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -47,7 +44,10 @@ class PenaltyChoice(LinearModel, ABC):
     cv : int, float, splitter or iterable of splits
         The number of folds, or a fraction of the rows that is held out once. If every rank has all rows, the folds are
         those of scikit-learn, and its splitters work. Those of a file, or with ``distributed``, are spread evenly over
-        the rows.
+        the rows of each class. The arguments ``groups`` and ``time`` of ``fit`` work with any rows.
+    weights_are_counts : bool, optional
+        Whether the weights count observations, which are then divided among the folds. Default: found from the rows,
+        with a warning.
     tol : float, optional
         Default: 1e-4 for the fits on the folds, and 1e-9 for the last one.
     max_iter : int or None
@@ -64,26 +64,63 @@ class PenaltyChoice(LinearModel, ABC):
     cv: Any = None
     tol: Any = None
     n_jobs: int | None = None
+    weights_are_counts: bool | None = None
     warm_start: bool = field(default=False, init=False)
 
     @abstractmethod
-    def _plan(self, data: FitInput, first: partial[PathPlan]) -> PathPlan:
+    def _plan(self, data: FitInput, loss: LinearLoss, first: partial[PathPlan]) -> PathPlan:
         """Return the plan of the path. ``first`` has the arguments that all models share."""
 
     @abstractmethod
     def _take_scores(self, plan: PathPlan, scores: PathScores) -> None:
         """Set the attributes of the choice."""
 
+    def get_metadata_routing(self) -> Any:
+        """Return the requests of this model, of its splitter, and of its scorer if that is an object."""
+        own, router = get_routing_for_object(self._get_metadata_request()), MetadataRouter(type(self).__name__)
+        if hasattr(self.cv, "split"):
+            router.add(splitter=self.cv, method_mapping=MethodMapping().add(caller="fit", callee="split"))
+            if own.fit.requests.get("groups") is None:  # the splitter decides
+                own.fit.requests.pop("groups", None)
+        if not isinstance(scoring := getattr(self, "scoring", None), str | None):
+            calls = MethodMapping().add(caller="fit", callee="score")
+            router.add(
+                scorer=scoring,
+                method_mapping=calls.add(caller="score", callee="score") if is_classifier(self) else calls,
+            )
+        return router.add_self_request(own)
+
+    def _routed(self, method: str, usual: Mapping[str, Any], further: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the arguments that the splitter and the scorer ask for, by their methods, if metadata are routed."""
+        if not get_config()["enable_metadata_routing"]:
+            for name in further:
+                raise TypeError(
+                    f"{method} has no argument {name!r}. For a splitter or scorer, enable metadata routing."
+                )
+            return {}
+        given = {name: value for name, value in usual.items() if value is not None} | dict(further)
+        found = process_routing(self, method, **given).values() if given else ()
+        return {callee: arguments for of_object in found for callee, arguments in of_object.items()}
+
     @contextlib.contextmanager
-    def _splitting(self, features: Any, targets: Any, groups: Any) -> Iterator[None]:
-        """Keep the arguments of ``fit`` for the folds."""
+    def _splitting(self, x: Any, y: Any, weights: Any, groups: Any, time: Any, params: Any) -> Iterator[None]:
+        """Keep the arguments of ``fit`` for the folds and the scorer."""
         if self.solver == "goco":
             raise ArgumentError(f"solver = 'goco' does not go with {type(self).__name__}. Leave it out.")
-        self._arguments = _Arguments(features, targets, groups)
+        if groups is not None and time is not None:
+            raise ArgumentError("groups does not go with time. Keep groups for new groups, or time for later rows.")
+        column = FoldColumn("groups", groups) if time is None else FoldColumn("time", time)
+        is_for_splitter = groups is not None and hasattr(self.cv, "split") and not (self.distributed or is_source(x))
+        groups = column.values(x) if is_for_splitter else None
+        has_scorer = not isinstance(getattr(self, "scoring", None), str | None)
+        routed = self._routed("fit", {"sample_weight": weights} if has_scorer or params else {}, params)
+        of_splitter = {"groups": groups, **routed.get("split", {})}
+        self._arguments = FitArguments(x, y, weights is not None, of_splitter, routed.get("score"))
+        self._fold_column = column if column.is_named or (column.given is not None and not is_for_splitter) else None
         try:
             yield
         finally:
-            for name in ("_arguments", "_chosen"):
+            for name in ("_arguments", "_fold_column", "_chosen"):
                 self.__dict__.pop(name, None)
 
     def _solve(
@@ -94,7 +131,19 @@ class PenaltyChoice(LinearModel, ABC):
         unit = replace(loss, l2=1.0, l1=1.0).objective(data.first.features.shape[1], intercept).penalty
         max_rounds = MAX_ITERATIONS if self.max_iter is None else self.max_iter
         of_folds, of_last = (PATH_TOLERANCE, TOLERANCE) if self.tol is None else (self.tol, self.tol)
-        plan = self._plan(data, partial(PathPlan, self._folds(data), unit, tolerance=of_folds, max_passes=max_rounds))
+        rules = PathPlan.rules if self.out is None else of_first_rank(data, self._stored_rules)
+        first = partial(
+            PathPlan,
+            unit=unit,
+            tolerance=of_folds,
+            max_passes=max_rounds,
+            range_key="alphas",
+            counts_key="weights_are_counts",
+            rules=rules,
+            weights_are_counts=self.weights_are_counts,
+            held_out_by=self._held_out_by(data),
+        )
+        plan = self._plan(data, loss, first)
         with self._progress(data, [loss], max_rounds, plan) as progress:
             options: dict[str, Any] = {
                 "intercept": intercept,
@@ -106,7 +155,8 @@ class PenaltyChoice(LinearModel, ABC):
             strength, ratio = scores.chosen()
             self._chosen = replace(loss, l2=strength * (1.0 - ratio), l1=strength * ratio)
             prepared = with_lacking_outcomes(data.preparation, data, self._chosen, intercept)
-            fit = replace(fit, warning=" ".join(filter(None, [fit.warning, *plan.doubts(scores)])) or None)
+            warning = " ".join(filter(None, [*range_check.doubts(scores, plan), fit.warning])) or None
+            fit = replace(fit, warning=warning, table=self._final_table(fit.table, scores))
             progress.finish(fit.table, doubts([fit], prepared), prepared)
         self.path_ = plan.summary(scores)
         self._take_scores(plan, scores)
@@ -115,39 +165,52 @@ class PenaltyChoice(LinearModel, ABC):
     def _chosen_loss(self, given: LinearLoss) -> LinearLoss:
         return self._chosen
 
+    def _final_table(self, table: Array, scores: PathScores) -> Array:
+        """Return the parameters of the model, given those of the fit to all rows."""
+        return table
+
+    def _stored_rules(self) -> int:
+        from goco_mpi.record.fit_directory import path_rules
+
+        return path_rules(Path(str(self.out))) or PathPlan.rules
+
+    def _held_out_by(self, data: FitInput) -> str | None:
+        """Return the meaning of the fold keys, unless a splitter takes the groups."""
+        return data.held_out_by if self._arguments.of_splitter["groups"] is None else None
+
+    def _has_own_folds(self, data: FitInput) -> bool:
+        """Return whether scikit-learn cannot divide these rows."""
+        return data.whole is None or bool(self.weights_are_counts or self._held_out_by(data))
+
     def _folds(self, data: FitInput) -> Folds:
         """Return the same folds on all ranks, also if the splitter draws random numbers. Collective."""
-        sums = data.sums
-        return cast("Folds", sums.gather(sums.on_all_ranks(lambda: None if sums.rank else self._own_folds()))[0])
+        if not self._has_own_folds(data):
+            return of_first_rank(data, lambda: folds_of_scikit_learn(self.cv, self._arguments, is_classifier(self)))
+        is_alike = type(self.cv) is GroupKFold and self._held_out_by(data) == "groups"
+        return of_first_rank(data, lambda: spread_folds(self.cv.n_splits if is_alike else self.cv))
 
-    def _own_folds(self) -> Folds:
-        cv, (features, targets, groups) = N_FOLDS if self.cv is None else self.cv, self._arguments
-        is_spread = self.distributed or table_input.is_source(features)
-        if groups is not None and (is_spread or not hasattr(cv, "split")):
-            raise ArgumentError("groups needs all rows on each rank, and a splitter such as GroupKFold as cv.")
-        if isinstance(cv, float) and 0.0 < cv < 1.0:
-            return SpreadFolds(1, cv)
-        is_count = isinstance(cv, Integral) and 2 <= int(cv) <= MAX_FOLDS
-        if is_spread and is_count:
-            return SpreadFolds(int(cv))
-        if is_spread or not (is_count or hasattr(cv, "split") or (hasattr(cv, "__iter__") and not isinstance(cv, str))):
-            others = " A splitter needs all rows on each rank." if is_spread else " Or pass a splitter."
-            raise ArgumentError(f"cv must be from 2 to {MAX_FOLDS} folds, or a fraction below 1. Got {cv!r}.{others}")
-        targets = np.ravel(np.asarray(targets))
-        try:
-            splitter = check_cv(cv, targets, classifier=is_classifier(self))
-            splits = splitter.split(features if hasattr(features, "shape") else np.asarray(features), targets, groups)
-            found = [(_numbers(train, len(targets)), _numbers(test, len(targets))) for train, test in splits]
-        except (ValueError, IndexError) as error:
-            raise ArgumentError(f"cv cannot divide the rows: {error}") from None
-        if not found:
-            raise ArgumentError("cv must give at least one split. Got none: a generator serves only one fit.")
-        return ListedFolds(found)
+    def _criterion(self, data: FitInput, scoring: Any, summed: Mapping[Any, str]) -> dict[str, Any]:
+        """Return the ``criterion`` of a plan, and its ``scorer`` unless the score is ``summed`` over the ranks."""
+        if isinstance(scoring, str | None) and scoring in summed:
+            return {"criterion": summed[scoring]}
+        import sklearn.linear_model
+
+        scorer = scorer_of(scoring, getattr(self, "classes_", None))
+        if data.whole is None:
+            raise ArgumentError(
+                f"scoring must be one of {', '.join(map(repr, filter(None, summed)))} for a file, or with distributed. "
+                f"Got {scoring!r}, which needs all rows on each rank. Pass the same arrays or frame on all ranks."
+            )
+        model = getattr(sklearn.linear_model, self._counterpart)(fit_intercept=bool(self.fit_intercept))
+        if is_classifier(self):
+            model.classes_ = self.classes_
+        of_fit = partial(RowScorer(scorer, data.whole(), self._arguments).of_fit, model)
+        return {"criterion": scoring if isinstance(scoring, str) else "score", "scorer": of_fit}
 
 
-def _numbers(rows: Any, n_rows: int) -> NDArray[np.intp]:
-    """Return the sorted numbers of the rows of an index or a mask."""
-    return np.sort(np.arange(n_rows)[np.asarray(rows) if len(rows) else slice(0)])
+def of_first_rank(data: FitInput, action: Callable[[], T]) -> T:
+    """Return on all ranks what an action returns on the first one, or raise its error. Collective."""
+    return cast("T", data.sums.gather(data.sums.on_all_ranks(lambda: None if data.sums.rank else action()))[0])
 
 
 def checked_values(name: str, values: Any, or_zero: bool = True, at_most: float = np.inf) -> Array:
@@ -160,14 +223,6 @@ def checked_values(name: str, values: Any, or_zero: bool = True, at_most: float 
         lowest, highest = "at least 0" if or_zero else "above 0", f" and at most {at_most:g}" * (at_most < np.inf)
         raise ArgumentError(f"{name} must have numbers that are {lowest}{highest}. Got {values!r}.")
     return found
-
-
-def checked_criterion(scoring: Any, known: Mapping[str | None, str]) -> str:
-    """Return the criterion of a path for the parameter ``scoring``."""
-    if not isinstance(scoring, str | None) or scoring not in known:
-        names = ", ".join(map(repr, filter(None, known)))
-        raise ArgumentError(f"scoring must be one of {names}. Got {scoring!r}. For other scores use GridSearchCV.")
-    return known[scoring]
 
 
 def falling(strengths: Array) -> tuple[Array, NDArray[np.intp]]:

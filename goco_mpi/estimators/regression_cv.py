@@ -2,30 +2,37 @@
 
 from __future__ import annotations
 
-from dataclasses import KW_ONLY, dataclass, field
+from collections.abc import Sequence
+from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 from numbers import Integral
-from typing import Any, Self
+from typing import Any, Self, cast
 
 import numpy as np
 from numpy.typing import ArrayLike
 
 from goco_mpi.core.objectives import LeastSquares, LinearLoss
+from goco_mpi.core.paths.folds import ListedFolds
 from goco_mpi.core.paths.plan import PathPlan, PathScores
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
+from goco_mpi.estimators import leave_one_out
 from goco_mpi.estimators.checks import check_positive
-from goco_mpi.estimators.fit_input import FitInput, fit_input
+from goco_mpi.estimators.fit_folds import spread_folds
+from goco_mpi.estimators.fit_input import FitInput, Targets, fit_input
 from goco_mpi.estimators.generalized_linear import GammaRegressor, PoissonRegressor, TweedieRegressor
+from goco_mpi.estimators.linear_model import LinearModel
 from goco_mpi.estimators.linear_regression import LinearRegressor, total_weight
-from goco_mpi.estimators.penalty_choice import PenaltyChoice, checked_criterion, checked_values, falling
+from goco_mpi.estimators.linear_solver import TargetFit
+from goco_mpi.estimators.penalty_choice import PenaltyChoice, checked_values, falling, of_first_rank
 from goco_mpi.estimators.row_offsets import RowOffsets
+from goco_mpi.estimators.scorers import RowScorer, scorer_of
 
 CRITERIA = {"r2": "r2", "neg_mean_squared_error": "loss", None: "r2"}
 
 
 class _RegressionChoice(PenaltyChoice, LinearRegressor):
-    """A regression of one target. A subclass has the ``_penalised_loss`` of `PoissonRegressor` or of its own."""
+    """A regression. A subclass has the ``_penalised_loss`` of `PoissonRegressor` or of its own."""
 
     alpha_: float
 
@@ -37,15 +44,21 @@ class _RegressionChoice(PenaltyChoice, LinearRegressor):
         *,
         offset: Any = None,
         exposure: Any = None,
-        groups: ArrayLike | None = None,
+        groups: Any = None,
+        time: Any = None,
+        **params: Any,
     ) -> Self:
         """Choose ``alpha`` and fit the model, with the arguments of `LogisticRegressionCV.fit`."""
         self._check_parameters()
-        with self._splitting(X, y, groups):
+        with self._splitting(X, y, sample_weight, groups, time, params):
             check_range = getattr(self, "_check_range", None)
-            data = fit_input(self, X, y, sample_weight, "number", check_range, RowOffsets(offset, exposure))
-            self.n_iter_ = self._fit(data, [self._penalised_loss(1.0)])[0].n_rounds
+            data = fit_input(self, X, y, sample_weight, self._kind_of(y), check_range, RowOffsets(offset, exposure))
+            losses = [self._penalised_loss(1.0)] * int(np.prod(data.first.targets.shape[1:]))
+            self.n_iter_ = self._fit(data, losses)[0].n_rounds
         return self
+
+    def _kind_of(self, targets: Any) -> Targets:
+        return "number"
 
     def _loss_parameters(self) -> dict[str, Any]:
         return super()._loss_parameters() | {"alpha": self.alpha_}
@@ -53,30 +66,40 @@ class _RegressionChoice(PenaltyChoice, LinearRegressor):
 
 @dataclass(eq=False, repr=False)
 class RidgeCV(_RegressionChoice):
-    """`Ridge` that chooses ``alpha``, as `sklearn.linear_model.RidgeCV` with folds. See also `PenaltyChoice`.
+    """`Ridge` that chooses ``alpha``, as `sklearn.linear_model.RidgeCV`. See also `PenaltyChoice`.
 
-    Unlike there, the default is 5 folds, and not to leave out each row once. There is one target.
+    By default each row is left out once. For a file, with ``distributed``, and for rows that would take one rank more
+    than some seconds, the default is 5 folds that are spread evenly over the rows.
 
     Parameters
     ----------
     alphas : array_like
-    scoring : {'r2', 'neg_mean_squared_error'}
-        None is R2.
+    scoring : str or scorer, optional
+        None is minus the squared error, and R2 if ``cv`` is given. Other scores need all rows on each rank.
+    gcv_mode, store_cv_results, alpha_per_target
+        As in scikit-learn. The last two, and several targets, need all rows on each rank.
+    store_cv_values : bool
+        The name of ``store_cv_results`` up to scikit-learn 1.6.
 
     Attributes
     ----------
-    alpha_, best_score_ : float
+    alpha_, best_score_, cv_results_
+        As in scikit-learn.
 
     Examples
     --------
     >>> from sklearn.datasets import load_diabetes
     >>> RidgeCV([1e-4, 1e-3, 10.0]).fit(*load_diabetes(return_X_y=True)).alpha_
-    0.0001
+    0.001
     """
 
     alphas: Any = (0.1, 1.0, 10.0)
     _: KW_ONLY
-    scoring: str | None = None
+    scoring: Any = None
+    gcv_mode: str | None = None
+    store_cv_results: bool | None = False
+    alpha_per_target: bool = False
+    store_cv_values: Any = "deprecated"
 
     _counterpart = "Ridge"
     _has_float_intercept = True
@@ -84,14 +107,74 @@ class RidgeCV(_RegressionChoice):
     def _penalised_loss(self, l2: float) -> LinearLoss:
         return LinearLoss(LeastSquares.name, l2)
 
-    def _plan(self, data: FitInput, first: partial[PathPlan]) -> PathPlan:
+    def _kind_of(self, targets: Any) -> Targets:
+        return "numbers" if np.asarray(targets).shape[1:] > (1,) and not self.distributed else "number"
+
+    @property
+    def _stores_results(self) -> bool:
+        return bool(self.store_cv_results) or self.store_cv_values is True
+
+    def _solve(
+        self, data: FitInput, losses: Sequence[LinearLoss], with_singular_values: bool = False
+    ) -> list[TargetFit]:
+        """See `PenaltyChoice`. For several targets scikit-learn chooses, and there is no ``path_``."""
+        for name in ("cv_results_", "cv_values_", "path_"):
+            self.__dict__.pop(name, None)
+        if (self._stores_results or self.alpha_per_target) and (self.cv is not None or self._has_own_folds(data)):
+            raise ArgumentError(
+                f"{'store_cv_results' if self._stores_results else 'alpha_per_target'} = True leaves out each row. "
+                "That needs all rows on each rank, and none of cv, groups, time and weights_are_counts. Leave it out."
+            )
+        if len(losses) == 1:
+            return super()._solve(data, losses)
+        if self._has_own_folds(data) or isinstance(self.cv, float):
+            raise ArgumentError("Several targets need the folds of scikit-learn. Pass a splitter, or fit each alone.")
+        self._ask_scikit_learn(
+            data, losses[0], None if self.cv is None else cast("ListedFolds", self._folds(data)).splits
+        )
+        chosen = [replace(losses[0], l2=alpha) for alpha in np.broadcast_to(self.alpha_, len(losses)).tolist()]
+        self._chosen = chosen[0]
+        return LinearModel._solve(self, data, chosen)
+
+    def _plan(self, data: FitInput, loss: LinearLoss, first: partial[PathPlan]) -> PathPlan:
         strengths, _ = falling(checked_values("alphas", self.alphas))
-        criterion = checked_criterion(self.scoring, CRITERIA)
-        return first((0.0,), strengths, criterion=criterion, is_per_weight=False, name="alpha")
+        first = partial(first, l1_ratios=(0.0,), strengths=strengths, is_per_weight=False, name="alpha")
+        if self.cv is not None or first.keywords["rules"] == 1:
+            return first(self._folds(data), **self._criterion(data, self.scoring, CRITERIA))
+        plan = first(spread_folds(None), **self._criterion(data, self.scoring, CRITERIA | {None: "loss"}))
+        if data.whole is None or self._has_own_folds(data):
+            return plan
+        if not (
+            self._stores_results or (strengths.all() and leave_one_out.is_affordable(data.whole(), len(strengths)))
+        ):
+            return plan
+        return replace(
+            plan, folds=ListedFolds([(np.arange(0), np.arange(0))]), known=self._ask_scikit_learn(data, loss)
+        )
+
+    def _ask_scikit_learn(self, data: FitInput, loss: LinearLoss, splits: Any = None) -> PathScores | None:
+        """Set the attributes of its choice, and return the scores if there is one target. Collective."""
+
+        def choose() -> tuple[dict[str, Any], PathScores | None]:
+            assert data.whole is not None
+            rows, alphas = data.whole(), checked_values("alphas", self.alphas)
+            scorer = None if self.scoring is None else RowScorer(scorer_of(self.scoring), rows, self._arguments)
+            switches = {name: bool(getattr(self, name)) for name in ("fit_intercept", "alpha_per_target")}
+            found, scores = leave_one_out.chosen_by_scikit_learn(
+                rows, loss.scales, scorer, alphas, cv=splits, gcv_mode=self.gcv_mode, **switches
+            )
+            results = dict.fromkeys(("cv_results_", "cv_values_"), found.pop("cv_results_", None))
+            return found | results if self._stores_results else found, scores
+
+        attributes, scores = of_first_rank(data, choose)
+        self.__dict__.update(attributes)
+        return scores
 
     def _take_scores(self, plan: PathPlan, scores: PathScores) -> None:
-        self.alpha_, score = scores.chosen()[0], float(scores.table("score").mean(axis=0)[scores.best()])
-        self.best_score_ = score if plan.criterion == "r2" else 2.0 * score
+        self.alpha_ = scores.chosen()[0]
+        if plan.known is None:
+            score = float(scores.total("score")[scores.best()]) / (int(scores.has_numbers("score").sum()) or np.nan)
+            self.best_score_ = 2.0 * score if plan.criterion == "loss" else score
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -102,19 +185,30 @@ class _NetChoice(_RegressionChoice):
     alphas: Any = 100
     eps: float | None = 1e-3
 
-    def _plan(self, data: FitInput, first: partial[PathPlan]) -> PathPlan:
+    def _plan(self, data: FitInput, loss: LinearLoss, first: partial[PathPlan]) -> PathPlan:
         ratios, weight = checked_values("l1_ratio", self.l1_ratio, at_most=1.0), total_weight(data)
         if self.eps is not None:
             check_positive("eps", self.eps)
             if self.eps > 1.0:
                 raise ArgumentError(f"eps must be at most 1. Got {self.eps!r}.")
-        strengths: Array | int = 100 if self.alphas is None else self.alphas
+        strengths: Array | int = self._alphas()
         if isinstance(strengths, Integral):
             check_positive("alphas", strengths)
             strengths = int(strengths)
         else:
             strengths = weight * falling(checked_values("alphas", self.alphas))[0]
-        return first(tuple(ratios.tolist()), strengths, self.eps, name="alpha", shown=lambda own: own / weight)
+        return first(
+            self._folds(data),
+            l1_ratios=tuple(ratios.tolist()),
+            strengths=strengths,
+            depth=self.eps,
+            name="alpha",
+            shown=lambda own: own / weight,
+            range_key="eps or alphas" if isinstance(strengths, int) and self.eps and ratios.all() else "alphas",
+        )
+
+    def _alphas(self) -> Any:
+        return 100 if self.alphas is None else self.alphas
 
     def _take_scores(self, plan: PathPlan, scores: PathScores) -> None:
         alphas, deviances = plan.shown(scores.strengths), 2.0 * np.moveaxis(scores.table("loss"), 0, -1)
@@ -137,17 +231,19 @@ class ElasticNetCV(_NetChoice):
     l1_ratio : float or array_like
     alphas : int or array_like
         The values of ``alpha``, or their number. They then begin where all coefficients are 0; for ``l1_ratio = 0``
-        they go from 1e4 to 1e-4, divided by the sum of the weights.
+        their range follows from the data.
+    n_alphas : int
+        That number, as it is named up to scikit-learn 1.8.
     eps : float or None
-        The last of these values for an L1 penalty, relative to the first. None: at most 1e-3, and so small that most
-        features can take part, whatever their units.
+        The last of these values for an L1 penalty, relative to the first. None: the range follows from the data, and
+        moves if it misses the best value.
     positive : bool
     precompute, selection, copy_X
         Not used.
 
     Attributes
     ----------
-    alpha_, l1_ratio_, alphas_, mse_path_
+    alpha_, l1_ratio_, alphas_, mse_path_, dual_gap_
         As in scikit-learn.
     """
 
@@ -155,8 +251,14 @@ class ElasticNetCV(_NetChoice):
     precompute: Any = "auto"
     selection: str = "cyclic"
     copy_X: bool = True  # noqa: N815
+    n_alphas: Any = 100
 
     _counterpart = "ElasticNet"
+
+    def _alphas(self) -> Any:
+        if np.ndim(self.alphas) or self.alphas not in (100, None, "warn"):
+            return self.alphas
+        return 100 if self.n_alphas == "deprecated" else self.n_alphas
 
     def _penalised_loss(self, l2: float) -> LinearLoss:
         return LinearLoss(LeastSquares.name, l2, positive=bool(self.positive))
@@ -164,6 +266,13 @@ class ElasticNetCV(_NetChoice):
     def _take_scores(self, plan: PathPlan, scores: PathScores) -> None:
         super()._take_scores(plan, scores)
         self.mse_path_ = self.__dict__.pop("deviance_path_")
+
+    def _solve(
+        self, data: FitInput, losses: Sequence[LinearLoss], with_singular_values: bool = False
+    ) -> list[TargetFit]:
+        fits = super()._solve(data, losses)
+        self.dual_gap_ = fits[0].gap / total_weight(data)
+        return fits
 
     def _loss_parameters(self) -> dict[str, Any]:
         found = super()._loss_parameters()

@@ -38,27 +38,12 @@ class RowOffsets:
         words = [f"numbers as {role}" if name is None else f"{role} = {name!r}" for role, name in self.roles.items()]
         return " and ".join(words) or "no offset or exposure"
 
-    def as_keys(self, given: Mapping[str, Any]) -> dict[str, str]:
-        """Return the arguments as further keys of ``[data]``, for a source that has the ``given`` ones."""
-        for role, name in self.roles.items():
-            if name is None:
-                raise ArgumentError(f"{role} must be the name of a column if X is the path of a file.")
-            if given.get(role, name) != name:
-                raise ArgumentError(f"{role} is given twice, as {name!r} and as {given[role]!r}. Leave one out.")
-        return self.names
-
     def without_columns(self, x: Any, features: Container[str] = ()) -> Any:
         """Return a frame without the named columns, unless they are ``features`` too."""
         for role, name in self.names.items():
             if name not in column_names(x):
                 raise ArgumentError(f"X must be a frame with the column {name!r} as {role}. Or give numbers as {role}.")
-        if not (dropped := [name for name in self.names.values() if name not in features]):
-            return x
-        if set(column_names(x)) <= set(dropped):
-            raise ArgumentError(f"X must have a column of features beside {' and '.join(map(repr, dropped))}.")
-        if hasattr(x, "iloc"):
-            return x.drop(columns=dropped)
-        return x.select([name for name in column_names(x) if name not in dropped])
+        return without(x, [name for name in self.names.values() if name not in features])
 
     def total(self, x: Any, n_rows: int, model: Any) -> Array | None:
         """Return the offset plus the logarithm of the exposure of each row. Exposure 0 gives minus infinity."""
@@ -110,6 +95,27 @@ def take_roles(model: Any, roles: Roles) -> None:
 def column_names(x: Any) -> list[Any]:
     """Return the labels of the columns of a frame, and none for an array."""
     return list(getattr(x, "column_names", getattr(x, "columns", ())))
+
+
+def without(x: Any, names: list[str]) -> Any:
+    """Return a frame without some columns."""
+    if not names:
+        return x
+    if set(column_names(x)) <= set(names):
+        raise ArgumentError(f"X must have a column of features beside {' and '.join(map(repr, names))}.")
+    if hasattr(x, "iloc"):
+        return x.drop(columns=names)
+    return x.select([name for name in column_names(x) if name not in names])
+
+
+def as_keys(arguments: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return arguments that name columns as further keys of ``[data]``, for a source that has the ``given`` ones."""
+    for role, name in arguments.items():
+        if not isinstance(name, str):
+            raise ArgumentError(f"{role} must be the name of a column if X is the path of a file.")
+        if given.get(role, name) != name:
+            raise ArgumentError(f"{role} is given twice, as {name!r} and as {given[role]!r}. Leave one out.")
+    return dict(arguments)
 
 
 def _numbers(role: str, given: Any, n_rows: int) -> Array:

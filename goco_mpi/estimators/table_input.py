@@ -50,7 +50,7 @@ def read_source(
     target: str | None,
     is_regression: bool,
     **keys: Any,
-) -> tuple[dict[int, WeightedRows], NDArray[np.str_] | None]:
+) -> tuple[dict[int, WeightedRows], NDArray[np.str_] | None, str | None]:
     """Read the pieces that this rank holds from files or a shard store, and describe the model's columns. Collective.
 
     A table is read as ``goco init`` would choose. The test rows of a shard store are left out.
@@ -61,6 +61,7 @@ def read_source(
     pieces : dict of int to WeightedRows
     words : ndarray of str or None
         If the targets are words: the different ones. The targets are then their positions.
+    held_out_by : {'groups', 'time'} or None
 
     Raises
     ------
@@ -88,8 +89,9 @@ def read_source(
                 part = slice(n_rows * piece // n_pieces, n_rows * (piece + 1) // n_pieces)
                 features, targets = read_features(samples, [part], False, last_use=True), read_targets(samples, [part])
                 own = np.ones(len(targets)) if weights is None else weights[part].copy()
+                keys = read_targets(samples, [part], fold_keys=True) if config.held_out_by else None
                 read[piece] = WeightedRows(
-                    features, targets, own, offsets=None if offsets is None else offsets[part].copy()
+                    features, targets, own, offsets=None if offsets is None else offsets[part].copy(), fold_keys=keys
                 )
             return (
                 None
@@ -99,7 +101,7 @@ def read_source(
 
         n_features, names, encoding, words = group.gather_or_raise(read_pieces)[0]
         describe_columns(model, n_features, names, encoding)
-        return sums.send_copies(read) if samples.on_root else read, words
+        return sums.send_copies(read) if samples.on_root else read, words, config.held_out_by
 
 
 def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapping[str, Any]) -> DataConfig:
@@ -162,8 +164,6 @@ def learn_encoding(model: Any, sums: JobSums, features: Any, rules: int) -> None
 
 def name_offsets(model: Any, sums: JobSums, features: Any, names: Mapping[str, str], rules: int) -> None:
     """Note the columns of offsets and exposures in the encoding of a frame, which it then always has. Collective."""
-    if not names:
-        return
     from msgspec.structs import replace
 
     from goco_mpi.data.tables.frames import encoding_of

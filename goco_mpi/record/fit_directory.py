@@ -31,6 +31,7 @@ from goco_mpi.record.run_directory import PREPARATION
 FILE, CHECKPOINT, MODEL = "fit.json", "checkpoint.npz", "model.npz"
 SCHEMA_VERSION = 1
 ADDED_PARAMETERS = {"standardize": "False", "l1_ratio": "0.0", "alpha": "1.0", "multi_class": "'auto'"}
+ADDED_PARAMETERS |= {"weights_are_counts": "None", "alphas": "10", "n_alphas": "100"}
 """The values that a fit has had if its directory is older than the parameter."""
 _DAMAGE = OSError, ValueError, KeyError, EOFError, zipfile.BadZipFile, msgspec.DecodeError
 
@@ -108,6 +109,15 @@ def table_rules(out: Path) -> int:
             of_release = BY_ALL_ROWS if record.sketch else BY_FIRST_ROWS
             return of_release if record.table_rules is None else record.table_rules
     return TABLE_RULES
+
+
+def path_rules(out: Path) -> int | None:
+    """Return the rules with which the path of the fit in a directory has begun, if there is one."""
+    with contextlib.suppress(InputError, OSError):  # `begin` reports that
+        if _has_progress(out):
+            record = read(out)
+            return (record.path or {}).get("rules", None if "weights_are_counts" in record.parameters else 1)
+    return None
 
 
 def begin(out: Path, record: FitRecord, rounding: NDArray[np.float64]) -> Any:

@@ -48,7 +48,7 @@ class Coefficients:
     has_intercept : bool
     is_category : ndarray of bool, shape (n_rows,)
     deviations : ndarray of shape (n_rows,) or None
-        The scale of each feature in training.
+        The scale of each feature in training, if it is stored.
     notes : list of str
     bases : tuple of str
         The categories that `relative_to` has set to 0.
@@ -103,7 +103,9 @@ class Coefficients:
         table, first, notes = self.table, int(self.has_intercept), [*self.notes, *self._references()]
         sizes = np.abs(table[first:])
         if self.deviations is not None:
-            sizes *= self.deviations[first:, None]
+            sizes *= np.maximum(self.deviations[first:, None], 1e-150)  # a sample may have missed a rare feature
+        elif self.is_category.any():
+            sizes += sizes.max() * (sizes > 0.0) * ~self.is_category[first:, None]
         if table.shape[1] <= MAX_SIDE_BY_SIDE:
             chosen = np.arange(len(sizes)) if len(sizes) <= MAX_SHOWN else _largest(sizes.max(axis=1))
             rows = [
@@ -117,7 +119,9 @@ class Coefficients:
         if n_zeros := sizes.size - np.count_nonzero(table[first:]):
             notes.append(f"Exactly 0: {n_zeros:,} of {sizes.size:,} coefficients.")
         if len(rows) * (len(titles) - n_texts) < table.size:
-            unit = "in absolute value" if self.deviations is None else "per standard deviation of their feature"
+            unit = "per standard deviation of their feature"
+            if self.deviations is None:
+                unit = "in absolute value, with numbers before categories. A new fit ranks them by their effect"
             notes.append(
                 f"These are the largest {unit}. For all {table.size:,} numbers: "
                 f"goco report {shell_word(self.directory)} --coefficients FILE.csv"
@@ -184,6 +188,7 @@ def read(directory: Path) -> Coefficients:
             names = prepared.feature_names.tolist()
         columns, values, n_numbers = names, [""] * n_features, n_features
     outputs = trained.labels or [str(number) for number in range(table.shape[1])]
+    deviations = prepared.deviations if prepared.scale is None else prepared.scale
     return Coefficients(
         directory,
         table,
@@ -194,7 +199,7 @@ def read(directory: Path) -> Coefficients:
         output_title="class" if trained.labels else "target",
         has_intercept=bool(first),
         is_category=np.arange(len(table)) >= first + n_numbers,
-        deviations=None if prepared.scale is None else np.append(np.ones(first), prepared.scale),
+        deviations=None if deviations is None else np.append(np.ones(first), deviations),
         notes=notes,
     )
 

@@ -34,10 +34,16 @@ class PenaltyPath:
     kind: str
 
     @property
+    def _criterion(self) -> str:
+        """That of the record, or the loss if no fold has a score."""
+        return "loss" if np.isnan(np.array(self.record.get("scores", 0.0), float)).all() else self.record["criterion"]
+
+    @property
     def measure(self) -> str:
         """The name of the numbers by which the penalty is chosen."""
         loss = "mean squared error" if self.kind == "least_squares" else "deviance"
-        return SCORE_NAMES.get(self.record["criterion"], loss if is_regression(self.kind) else "log loss")
+        names = SCORE_NAMES | {"loss": loss if is_regression(self.kind) else "log loss"}
+        return names.get(self._criterion, self._criterion)
 
     def _table(self, name: str) -> Array:
         return np.array(self.record[name], np.float64)
@@ -45,9 +51,10 @@ class PenaltyPath:
     def curve(self) -> tuple[Array, Array]:
         """Return the mean of the folds for each ratio and value, and its standard error; NaN without enough folds."""
         table = self._table("scores")
-        if self.record["criterion"] == "loss":
+        if self._criterion == "loss":
             table = self._table("losses") * (2.0 if is_regression(self.kind) else 1.0)
         if self.record["best"] is not None:  # a fold without a finite score then has an infinite loss
+            table = table[~np.isnan(table).all(axis=(1, 2)) | np.isnan(table).all()]
             return table.mean(axis=0), table.std(axis=0) / np.sqrt(len(table) - 1 or np.nan)
         return table[: max(self.record["scored"] // table[0].size, 1)].mean(axis=0), np.full(table.shape[1:], np.nan)
 
@@ -71,7 +78,7 @@ class PenaltyPath:
         means, errors = (table[ratio] for table in self.curve())
         nonzero = np.fmax.reduce(self._table("nonzero")[:, ratio])
         with warnings.catch_warnings(action="ignore"):  # there may be no number yet, or only equal ones
-            bars = np.abs(means - (np.nanmin if self.record["criterion"] == "loss" else np.nanmax)(means))
+            bars = np.abs(means - (np.nanmin if self._criterion == "loss" else np.nanmax)(means))
             bars = np.nan_to_num(BAR * np.sqrt(bars / np.nanmax(bars)))
         rows = [
             [

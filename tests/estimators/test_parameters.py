@@ -112,12 +112,12 @@ def test_a_column_of_ones_counts_in_the_smallest_norm():
     np.testing.assert_allclose(goco_mpi.LinearRegression(fit_intercept=False).fit(x, y).coef_, np.linalg.pinv(x) @ y)
 
 
-@pytest.mark.filterwarnings("ignore:::sklearn")
+@pytest.mark.filterwarnings("ignore:::sklearn", "ignore:The best")
 def test_estimators_fit_with_all_parameters_of_scikit_learn():
-    theirs = {name: kind for name, kind in all_estimators() if name in goco_mpi.__all__ and not name.endswith("CV")}
-    assert len(theirs) == 10
+    theirs = {name: kind for name, kind in all_estimators() if name in goco_mpi.__all__}
+    assert len(theirs) == 14
     for name, kind in theirs.items():
-        y = TARGETS["yes" if name == "LogisticRegression" else "amounts"]
+        y = TARGETS["yes" if name.startswith("Logistic") else "amounts"]
         assert getattr(goco_mpi, name)(**kind().get_params()).fit(X, y).n_features_in_ == 5
 
 

@@ -59,6 +59,8 @@ class Objective(ABC):
     """Twice the mean loss of a constant prediction on all test rows. For least squares that is the variance."""
     test_baseline: float | None = None
     """The score of that constant."""
+    unit_weight = 1.0
+    """The c_s of a row to which the user has given the weight 1."""
     _has_test_weights = False
 
     def __init__(self, n_features: int, l2: float | Array) -> None:

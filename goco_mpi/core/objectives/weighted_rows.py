@@ -41,6 +41,8 @@ class WeightedRows:
         See `goco_mpi.core.objectives.matrix.Matrix`.
     offsets : ndarray of shape (n_rows,) or None
         Added to the output of each row, for a model with one output. Either all rows of a problem have them, or none.
+    fold_keys : ndarray of shape (n_rows,) or None
+        The time of each row, or a hash of its group, if the folds of a path go by them.
     """
 
     features: Features
@@ -50,6 +52,7 @@ class WeightedRows:
     intercept: bool = False
     shift: Array | None = None
     offsets: Array | None = None
+    fold_keys: Array | None = None
     cache: dict[Any, Any] = field(default_factory=dict, init=False, repr=False)
     """Results computed from these rows, such as views of parts. They are not pickled."""
 
@@ -86,7 +89,8 @@ class WeightedRows:
 
     def _with(self, features: Features, index: Any, l2_weight: float) -> WeightedRows:
         targets, weights, offsets = self.targets[index], self.weights[index], self.offsets_of(index)
-        return WeightedRows(features, targets, weights, l2_weight, self.intercept, self.shift, offsets)
+        keys = None if self.fold_keys is None else self.fold_keys[index]
+        return WeightedRows(features, targets, weights, l2_weight, self.intercept, self.shift, offsets, keys)
 
     def offsets_of(self, index: Any) -> Array | None:
         """Return the offsets of some rows, if there are any."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 
 import numpy as np
 from numpy.typing import NDArray
@@ -15,6 +15,19 @@ from goco_mpi.core.vectors import Array
 GOLDEN = 0x9E3779B97F4A7C15
 """2^64 divided by the golden ratio."""
 SEED_STEP = 0xD1B54A32D192ED03
+
+
+def hashed(numbers: NDArray[Any], seed: int) -> NDArray[np.uint64]:
+    """Return a random number for each whole one, by the last step of SplitMix64 (Steele, Lea & Flood, 2014)."""
+    bits = numbers.astype(np.uint64) * np.uint64(GOLDEN) + np.uint64((seed + 1) * SEED_STEP % 2**64)
+    for shift, factor in ((30, 0xBF58476D1CE4E5B9), (27, 0x94D049BB133111EB), (31, 1)):
+        bits = (bits ^ (bits >> np.uint64(shift))) * np.uint64(factor)
+    return bits
+
+
+def uniform(bits: NDArray[np.uint64]) -> Array:
+    """Return random bits as numbers above 0 and below 1."""
+    return np.asarray(((bits >> np.uint64(12)) + 0.5) / 2.0**52)
 
 
 class Folds(Protocol):
@@ -53,7 +66,41 @@ class SpreadFolds:
 
     def counts(self, fold: int, rows: range) -> tuple[Array, Array]:
         """See `Folds`."""
-        numbers = np.arange(rows.start, rows.stop, dtype=np.uint64)
+        return self._of_numbers(fold, np.arange(rows.start, rows.stop, dtype=np.uint64))
+
+    def of_classes(
+        self, fold: int, classes: NDArray[np.intp], n_before: NDArray[np.int64], n_all: NDArray[np.int64]
+    ) -> tuple[Array, Array]:
+        """Return `counts` that divide each class evenly, given its numbers of rows before these and in all pieces.
+
+        The rows of a class are dealt in turns. Each turn gives one row to each fold, and begins at a random one.
+        """
+        order = np.argsort(classes.astype(np.min_scalar_type(len(n_all))), kind="stable")
+        sizes, numbers = np.bincount(classes, minlength=len(n_all)), np.empty(len(classes), np.int64)
+        numbers[order] = np.arange(len(classes)) + np.repeat(n_before - (sizes.cumsum() - sizes), sizes)
+        firsts, turns = (n_all.cumsum() - n_all)[classes], numbers // self.n_folds
+        places = (firsts + numbers).astype(np.uint64)
+        if self.n_folds == 1:
+            return self._of_numbers(fold, places)
+        # All first turns follow each other, so that small classes together fill all folds.
+        is_held = (places + hashed(np.where(turns, firsts + turns, 0), self.seed)) % np.uint64(self.n_folds) == fold
+        return 1.0 - is_held, 1.0 * is_held
+
+    def of_counts(self, fold: int, rows: range, weights: Array) -> tuple[Array, Array]:
+        """Return `counts` as parts of rows, if each observation that a weight counts goes to a random fold."""
+        from scipy.stats import binom
+
+        def drawn(n: Array, probability: float, draw: int) -> Array:
+            return np.asarray(binom.ppf(uniform(hashed(of_rows, draw)), n, probability))
+
+        of_rows, whole = hashed(np.arange(rows.start, rows.stop), self.seed), np.maximum(weights.round(), 1.0)
+        held, first, end = drawn(whole, self.held_out, 0) if self.n_folds == 1 else whole, 0, self.n_folds
+        while (middle := (first + end) // 2) > first:
+            left = drawn(held, (middle - first) / (end - first), middle)
+            held, first, end = (left, first, middle) if fold < middle else (held - left, middle, end)
+        return 1.0 - held / whole, held / whole
+
+    def _of_numbers(self, fold: int, numbers: NDArray[np.uint64]) -> tuple[Array, Array]:
         places = (numbers * np.uint64(GOLDEN) + np.uint64(self.seed * SEED_STEP % 2**64)) >> np.uint64(32)
         if self.n_folds == 1:
             is_held = places < int(self.held_out * 2**32)
@@ -70,9 +117,12 @@ class ListedFolds:
     ----------
     splits : sequence of tuple
         For each fold the sorted numbers of the training rows, and those of the held-out ones.
+    are_given : bool
+        Whether the user has asked for these folds.
     """
 
     splits: Sequence[tuple[NDArray[np.intp], NDArray[np.intp]]]
+    are_given: bool = True
 
     def __repr__(self) -> str:
         """Return a text that differs for other folds."""

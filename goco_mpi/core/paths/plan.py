@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from goco_mpi.core.objectives import Objective, Penalty
 from goco_mpi.core.paths.folds import Folds
+from goco_mpi.core.problem import Problem
 from goco_mpi.core.vectors import Array
 
-STILL_FALLING = 1e-3
-"""Relative fall of the held-out loss in the last step of a path from which it should have gone on."""
 EQUAL = 1e-12
 """Relative difference up to which two held-out losses or scores are equal."""
 TOLERANCE = 1e-4
@@ -38,7 +38,7 @@ class PathPlan:
     depth : float or None
         The weakest of these for an L1 penalty, relative to the strongest. None: it follows from the data, too.
     criterion : str
-        One of `goco_mpi.core.paths.scoring.CRITERIA`.
+        One of `goco_mpi.core.paths.scoring.CRITERIA`, or the name of the ``scorer``.
     tolerance, max_passes
         Of each fit on a fold.
     is_per_weight : bool
@@ -53,6 +53,17 @@ class PathPlan:
         The key or the parameter that is chosen.
     shown : callable (strengths) -> ndarray
         Returns its values.
+    range_key, counts_key : str
+        The keys or parameters that messages name for the strengths, and for ``weights_are_counts``.
+    rules, weights_are_counts
+        As in ``[path]``.
+    held_out_by : {'groups', 'time'} or None
+        The meaning of the ``fold_keys`` of the rows.
+    has_test_rows : bool
+    scorer : callable (parts, params) -> float, optional
+        Returns the criterion, given the part of each of all rows that is held out. Each rank must hold all pieces.
+    known : PathScores, optional
+        The scores, if they have been found without folds. Only the last fit is left then.
     """
 
     folds: Folds
@@ -69,6 +80,27 @@ class PathPlan:
     scored_weights: Callable[[int], Array] | None = None
     name: str = "strength"
     shown: Callable[[Array], Array] = np.asarray
+    range_key: str = "path.values"
+    counts_key: str = "path.weights_are_counts"
+    rules: int = 2
+    weights_are_counts: bool | None = None
+    held_out_by: str | None = None
+    has_test_rows: bool = False
+    scorer: Callable[[Array, Array], float] | None = None
+    known: PathScores | None = None
+
+    @property
+    def follows_data(self) -> bool:
+        """Whether folds and strengths adapt to the classes, counts and units of the data."""
+        return self.rules > 1
+
+    def has_free_range(self, ratio: int) -> bool:
+        """Return whether the data alone decide about the strengths for the ratio of this number."""
+        return isinstance(self.strengths, int) and (self.depth is None or not self.l1_ratios[ratio])
+
+    def weights_in_scores(self, problem: Problem, piece: int) -> Array:
+        """Return the weights with which the rows of a piece are scored."""
+        return problem.read(piece).weights if self.scored_weights is None else self.scored_weights(piece)
 
     @property
     def n_fits(self) -> int:
@@ -88,28 +120,11 @@ class PathPlan:
             result.penalty = Penalty(l2, l1, unit.positive)
         return result
 
-    def doubts(self, scores: PathScores) -> list[str]:
-        """Return the causes for which the choice of a complete path may be wrong."""
-        found, (ratio, best), n = [], scores.best(), scores.shape[2]
-        if doubtful := [fit.doubt for fit in scores.fits if fit.doubt]:
-            found.append(f"{len(doubtful)} of {len(scores.fits)} fits of the path may be inexact. {doubtful[0]}")
-        losses, has_features = (
-            scores.table("loss")[:, ratio].sum(axis=0),
-            scores.table("n_nonzero")[:, ratio, best].any(),
-        )
-        can_go_on = n > 1 and best in (0, n - 1) and has_features and scores.strengths[ratio, best] > 0.0
-        if can_go_on and losses[best] < (1.0 - STILL_FALLING) * losses[1 if best == 0 else -2]:
-            value, further = self.shown(scores.strengths)[ratio, best], "weaker" if best else "stronger"
-            found.append(
-                f"The best {self.name}, {value:.3g}, is at the end of the path, and the held-out loss still falls "
-                f"there. Try {further} penalties, or standardize."
-            )
-        return found
-
     def summary(self, scores: PathScores | None) -> dict[str, Any]:
         """Return the table ``path`` in the record of a run or a fit. A number that is not finite is None in it."""
         about: dict[str, Any] = {"parameter": self.name, "l1_ratios": list(self.l1_ratios), "criterion": self.criterion}
         about |= {
+            "rules": self.rules,
             "fits": self.n_fits,
             "scored": 0 if scores is None else len(scores.fits),
             "best": None,
@@ -159,12 +174,31 @@ class PathScores:
     shares : ndarray of shape (n_folds,)
         The part of the whole weight on which each fold is trained.
     fits : tuple of ScoredFit
+    notices : tuple of str
+        About the folds.
+    landmarks : ndarray of shape (n_ratios, 2) or None
+        A strength that suits a usual column, and one that leaves all columns nearly free.
+    is_settled : bool
+        Whether `goco_mpi.core.paths.range_check` has nothing left to do.
+    probes, probed : tuple of float
+        The strengths beyond the path that are still to be tried, and the losses of the first on the folds so far.
+    better : float or None
+        A probe with a lower held-out loss than the whole path.
+    n_moves : int
+        The number of earlier paths, with other ranges.
     """
 
     l1_ratios: tuple[float, ...]
     strengths: Array
     shares: Array
     fits: tuple[ScoredFit, ...] = ()
+    notices: tuple[str, ...] = ()
+    landmarks: Array | None = None
+    is_settled: bool = True
+    probes: tuple[float, ...] = ()
+    probed: tuple[float, ...] = ()
+    better: float | None = None
+    n_moves: int = 0
 
     @property
     def shape(self) -> tuple[int, int, int]:
@@ -172,9 +206,14 @@ class PathScores:
         return len(self.shares), self.strengths.shape[0], self.strengths.shape[1]
 
     @property
-    def is_complete(self) -> bool:
+    def is_scored(self) -> bool:
         """Whether all fits are scored."""
         return len(self.fits) == len(self.shares) * self.strengths.size
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the penalty is chosen."""
+        return self.is_scored and self.is_settled
 
     def place(self, number: int) -> tuple[int, int, int]:
         """Return the fold, the ratio and the strength of a fit, by their numbers."""
@@ -188,12 +227,22 @@ class PathScores:
         table.flat[: len(self.fits)] = [getattr(fit, name) for fit in self.fits]
         return table
 
+    def has_numbers(self, name: str) -> NDArray[np.bool_]:
+        """Return for each fold whether a `table` is defined for any penalty."""
+        return np.asarray(~np.isnan(self.table(name)).all(axis=(1, 2)))
+
+    def total(self, name: str) -> Array:
+        """Return the sum of a `table` over the folds on which it is defined, in one order of additions."""
+        return sum(self.table(name)[self.has_numbers(name)], np.zeros(self.strengths.shape))
+
     def best(self) -> tuple[int, int]:
         """Return the ratio and the strength of the highest mean score, by their numbers. Of equal ones the first.
 
         Penalties that give the same models, such as all that leave no coefficient, are equal despite rounding errors.
+        If no fold has a score, the loss decides.
         """
-        totals, losses = (np.ravel(sum(self.table(name))) for name in ("score", "loss"))  # in one order of additions
+        losses = self.total("loss").ravel()
+        totals = self.total("score").ravel() if self.has_numbers("score").any() else -losses
         best = np.argmax(np.where(np.isnan(totals), -np.inf, totals))
         is_equal = np.isclose(losses, losses[best], EQUAL, 0.0) & np.isclose(totals, totals[best], EQUAL, EQUAL)
         return self.place(int(is_equal.argmax() if is_equal.any() else best))[1:]

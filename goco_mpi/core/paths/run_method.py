@@ -12,6 +12,7 @@ import numpy as np
 from goco_mpi.core.methods.base import Array, WorkerContext
 from goco_mpi.core.methods.lbfgs import Lbfgs, RoundState
 from goco_mpi.core.objectives import Objective, Penalty
+from goco_mpi.core.paths import range_check
 from goco_mpi.core.paths.folds import Folds
 from goco_mpi.core.paths.plan import PathPlan
 from goco_mpi.core.paths.search import PathState, choose_penalty
@@ -28,18 +29,24 @@ class LbfgsPath(Lbfgs):
     tolerance : float
         Of the last fit, that to all rows.
     penalty : {'l1', 'l2'}
-    folds, strengths, path_tolerance
+    folds, strengths, path_tolerance, **options
         See `PathPlan`.
     """
 
     def __init__(
-        self, tolerance: float, penalty: str, folds: Folds, strengths: Array | int, path_tolerance: float
+        self,
+        tolerance: float,
+        penalty: str,
+        folds: Folds,
+        strengths: Array | int,
+        path_tolerance: float,
+        **options: Any,
     ) -> None:
         super().__init__(tolerance)
         self._unpenalised: Objective | None = None
         ratios, unit = (float(penalty == "l1"),), Penalty(np.empty(0))
         self._plan = PathPlan(
-            folds, unit, ratios, strengths, tolerance=path_tolerance, is_mean=True, name=f"model.{penalty}"
+            folds, unit, ratios, strengths, tolerance=path_tolerance, is_mean=True, name=f"model.{penalty}", **options
         )
 
     def start(self, params: Array, context: WorkerContext) -> RoundState:
@@ -68,8 +75,8 @@ class LbfgsPath(Lbfgs):
         """Return the doubts about the result, and about the choice of its penalty."""
         assert isinstance(state.solver, PathState)
         scores = state.solver.scores
-        doubts = [] if scores is None or not scores.is_complete else self._plan.doubts(scores)
-        return " ".join(filter(None, [super().warning(state), *doubts])) or None
+        doubts = [] if scores is None or not scores.is_complete else range_check.doubts(scores, self._plan)
+        return " ".join(filter(None, [*doubts, super().warning(state)])) or None
 
     def penalise(self, objective: Objective, intercept: bool, strength: float) -> None:
         """Give an objective a strength of the path. A second call changes nothing."""

@@ -19,10 +19,12 @@ N_BINS, FINEST, REACH = 1 << 15, 0.1, 1e4
 """For the AUC: the number of bins, and the distances from the mean output between which they grow, in deviations."""
 N_REFINED, N_PARTS = 128, 256
 WORK = 0.2
+ROUNDING = 1e-14
+"""Deviation of equal targets from their computed mean, relative to it."""
 
 
 def held_out_scores(held_out: Problem, params: Array, criterion: str) -> Sums[tuple[float, float]]:
-    """Return the mean loss of the rows, and one of the `CRITERIA`."""
+    """Return the mean loss of the rows, and one of the `CRITERIA`. NaN stands for one that is not defined."""
     objective = held_out.objective
 
     def outputs(rows: WeightedRows) -> Array:
@@ -50,7 +52,7 @@ def held_out_scores(held_out: Problem, params: Array, criterion: str) -> Sums[tu
         return loss, -loss if criterion == "loss" else mean
     variance = yield from agreed(float((yield Sum("held-out variance", squares, WORK))[0] / total[0]))
     if criterion == "r2":
-        return loss, 1.0 - 2.0 * loss / variance if variance > 0.0 else float(not loss)
+        return loss, 1.0 - 2.0 * loss / variance if math.sqrt(variance) > ROUNDING * abs(mean) else math.nan
 
     def places(rows: WeightedRows) -> Array:
         own = np.arcsinh((outputs(rows) - mean) / (FINEST * math.sqrt(variance))) / math.asinh(REACH / FINEST)

@@ -1,28 +1,35 @@
 """Fit a path of penalties on each fold, score it on the held-out rows, and fit the best penalty to all rows.
 
-All folds read the same rows: a held-out row has the weight 0. Each fit begins where the earlier ones lead.
+All folds read the same rows: a held-out row has the weight 0. Each fit begins where the earlier ones lead. If the best
+penalty may lie outside the path, probes look for it, and the path may begin again with another range.
 `choose_penalty` is the algorithm. The functions below it follow in the order of their use.
 """
 
 from __future__ import annotations
 
 import functools
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import cast
 
 import numpy as np
 
 from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.core.paths import range_check
 from goco_mpi.core.paths.condensed import Condensed, condensed
+from goco_mpi.core.paths.division import Division, divide, treatment_of_weights
 from goco_mpi.core.paths.plan import PathPlan, PathScores, ScoredFit
 from goco_mpi.core.paths.scoring import held_out_scores
 from goco_mpi.core.paths.strengths import strengths_of
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.solvers.solver import Start, minimize
 from goco_mpi.core.solvers.state import InterimResult, Solution, SolverState, Watch
-from goco_mpi.core.sums import Reached, Sum, Sums, agreed
+from goco_mpi.core.sums import Reached, Sums, agreed
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
+
+PROBE_PASSES = 20
+"""Gradients for a probe. A clear gain shows before the fit has converged."""
 
 
 @dataclass(eq=False, kw_only=True)
@@ -35,7 +42,8 @@ class PathState(InterimResult):
     solver : SolverState
         The fit in progress.
     ends : tuple of int
-        The number of the first row of each piece, and that of all rows.
+        `Division.ends`, in a state of version 0.2.0.
+    division : Division or None
     scores : PathScores or None
         None before the first sums.
     previous : ndarray or None
@@ -49,6 +57,7 @@ class PathState(InterimResult):
     first_params: Array
     solver: SolverState
     ends: tuple[int, ...] = ()
+    division: Division | None = None
     scores: PathScores | None = None
     previous: Array | None = None
     few_rows: Condensed | None = None
@@ -106,23 +115,27 @@ def choose_penalty(
         return watch.observe(state)
 
     if state.scores is None:
-        ends, shares = yield from _measure_folds(problem, plan)
-        state = replace(
-            state, ends=ends, scores=PathScores(plan.l1_ratios, (yield from strengths_of(problem, plan)), shares)
-        )
+        state = yield from _begun(problem, plan, state)
         yield Reached(watch.observe(state))
-    scores = cast("PathScores", state.scores)
+    scores, division = cast("PathScores", state.scores), state.division or Division(state.ends)
+    on_folds, zeros = replace(watch, observe=observe, needs_params=False), np.zeros_like(state.first_params)
 
     def penalised(rows: Problem, number: int) -> Problem:
         fold, ratio, place = scores.place(number)
-        penalty = scores.strengths[ratio, place], scores.l1_ratios[ratio], scores.shares[fold]
-        rows = rows.with_objective(plan.penalised(problem.objective, *penalty))
-        rows.is_on_path = bool(penalty[0])
-        return rows
+        return _penalised(rows, plan, scores.strengths[ratio, place], scores.l1_ratios[ratio], scores.shares[fold])
 
-    on_folds = replace(watch, observe=observe, needs_params=False)
-    for fold in range(scores.place(len(scores.fits))[0], plan.folds.n_folds):
-        training, held_out = _divided(problem, plan, state.ends, fold)
+    def begin_again() -> Sums[None]:
+        """Take the scores into the state. The next fit is the first on its rows."""
+        nonlocal state, scores
+        if scores.is_scored and not scores.is_settled and not scores.probes:
+            scores = yield from agreed(range_check.settled_or_moved(scores, plan))
+        first = state.best if scores.is_complete and state.best is not None else zeros
+        state = replace(state, solver=Start(first), scores=scores, previous=None)
+        yield Reached(watch.observe(state))
+
+    def score_fold(fold: int) -> Sums[None]:
+        nonlocal state, scores
+        training, score = _divided(problem, plan, division, fold)
         if isinstance(state.solver, Start) and not len(scores.fits) % scores.strengths.size:
             state = replace(state, few_rows=(yield from condensed(penalised(training, len(scores.fits)))))
         training = training if state.few_rows is None else state.few_rows.problem(training)
@@ -130,75 +143,86 @@ def choose_penalty(
         for number in range(len(scores.fits), (fold + 1) * scores.strengths.size):
             fitted = penalised(training, number)
             solution = yield from minimize(fitted, state.solver, plan.tolerance, plan.max_passes, on_folds)
-            scores = replace(scores, fits=(*scores.fits, (yield from _scored(held_out, plan, solution))))
-            if scores.place(number) == (plan.folds.n_folds - 1, *scores.best()):
+            scores = replace(scores, fits=(*scores.fits, (yield from score(solution))))
+            if fold == plan.folds.n_folds - 1 and scores.place(number)[1:] == scores.best():
                 state = replace(state, best=solution.params)
+            if scores.is_scored:
+                scores = yield from agreed(range_check.with_probes(scores))
             if scores.place(number + 1)[2]:
                 guess = yield from agreed(_extrapolated(scores, solution.params, state.previous))
                 solver = yield from state.solver.with_penalty(penalised(training, number + 1), guess)
                 state = replace(state, solver=solver or Start(guess), scores=scores, previous=solution.params)
+                yield Reached(watch.observe(state))
             else:
-                first = state.best if scores.is_complete and state.best is not None else np.zeros_like(solution.params)
-                state = replace(state, solver=Start(first), scores=scores, previous=None)
-            yield Reached(watch.observe(state))
-        del training, held_out, fitted
+                yield from begin_again()
+
+    def probe_fold(fold: int) -> Sums[None]:
+        nonlocal scores
+        training, score = _divided(problem, replace(plan, criterion="loss", scorer=None), division, fold)
+        fitted = _penalised(training, plan, scores.probes[0], scores.chosen()[1], scores.shares[fold])
+        solution = yield from minimize(fitted, state.solver, plan.tolerance, PROBE_PASSES, on_folds)
+        scores = yield from agreed(range_check.after_probe(scores, (yield from score(solution)).loss))
+        yield from begin_again()
+
+    while not scores.is_complete:
+        yield from probe_fold(len(scores.probed)) if scores.probes else score_fold(scores.place(len(scores.fits))[0])
 
     state = replace(state, few_rows=None, best=None)
-    if not np.isfinite(scores.table("score").sum(axis=0)).any():
+    if not (scores.has_numbers("loss").any() and np.isfinite(scores.total("score")).any()):
         raise ArgumentError(NO_SCORE)
     whole = problem.with_objective(plan.penalised(problem.objective, *scores.chosen()))
     return (yield from minimize(whole, state.solver, tolerance, max_passes, replace(watch, observe=observe))), scores
 
 
 NO_SCORE = (
-    "No penalty has a finite score on all folds: the held-out rows of one have extreme values, or only one target. Use "
-    "fewer folds, or leave out these rows."
+    "No penalty has a finite score on all folds: the held-out rows of one have extreme values. Leave out these rows."
 )
 
 
-def _measure_folds(problem: Problem, plan: PathPlan) -> Sums[tuple[tuple[int, ...], Array]]:
-    """Return the ends of the pieces, and the part of the whole weight on which each fold is trained."""
-    n_pieces, folds = problem.n_pieces, plan.folds
-    sizes = yield Sum("rows", lambda piece: (np.arange(n_pieces) == piece) * float(problem.read(piece).n_rows), 0.01)
-    ends = (0, *np.cumsum(np.rint(sizes).astype(np.int64)).tolist())
-
-    def term(piece: int) -> Array:
-        weights, rows = problem.read(piece).weights, range(ends[piece], ends[piece + 1])
-        own = [weights @ counts for fold in range(folds.n_folds) for counts in folds.counts(fold, rows)]
-        return np.array([*own, weights.sum()])
-
-    total = yield from agreed((yield Sum("folds", term, 0.1 * folds.n_folds)))
-    if not total[-1] > 0.0:
-        raise ArgumentError("sample_weight must have a value above 0. Got only zeros.")
-    if not (total > 0.0).all():
-        raise ArgumentError(
-            f"Each of {folds.n_folds} folds needs rows to train on and rows to score, with weights above 0. Got "
-            f"n_samples = {ends[-1]}. Use fewer folds, or more rows."
-        )
-    return ends, total[:-1:2] / total[-1]
+def _begun(problem: Problem, plan: PathPlan, state: PathState) -> Sums[PathState]:
+    """Return the state with the folds and the strengths."""
+    with_penalty = problem.with_objective(plan.penalised(problem.objective, 1.0, 0.0))
+    if plan.known is not None:
+        _, notices = yield from treatment_of_weights(with_penalty, plan)
+        return replace(state, scores=replace(plan.known, notices=notices))
+    division, shares = yield from divide(with_penalty, plan)
+    strengths, landmarks = yield from strengths_of(problem, plan)
+    scores = PathScores(plan.l1_ratios, strengths, shares, (), division.notices, landmarks, landmarks is None)
+    return replace(state, division=division, scores=scores)
 
 
-def _divided(problem: Problem, plan: PathPlan, ends: tuple[int, ...], fold: int) -> tuple[Problem, Problem]:
-    """Return the training rows of a fold, which share the features of all rows, and a copy of its held-out rows."""
+def _penalised(rows: Problem, plan: PathPlan, strength: float, l1_ratio: float, share: float) -> Problem:
+    rows = rows.with_objective(plan.penalised(rows.objective, strength, l1_ratio, share))
+    rows.is_on_path = bool(strength)
+    return rows
 
-    def counts(piece: int) -> tuple[Array, Array]:
-        return plan.folds.counts(fold, range(ends[piece], ends[piece + 1]))
+
+def _divided(
+    problem: Problem, plan: PathPlan, division: Division, fold: int
+) -> tuple[Problem, Callable[[Solution], Sums[ScoredFit]]]:
+    """Return the training rows of a fold, which share the features of all rows, and a function that scores a fit."""
+    parts = functools.partial(division.parts, problem, plan, fold)
 
     def trained(piece: int) -> WeightedRows:
         rows = problem.read(piece)
-        return rows.changed(weights=rows.weights * counts(piece)[0])
+        return rows.changed(weights=rows.weights * parts(piece)[0])
 
     def held_out(piece: int) -> WeightedRows:
-        rows = problem.read(piece)
-        weights = (rows.weights if plan.scored_weights is None else plan.scored_weights(piece)) * counts(piece)[1]
-        return replace(rows, weights=weights, l2_weight=0.0).chosen(np.flatnonzero(weights))
+        weights = plan.weights_in_scores(problem, piece) * parts(piece)[1]
+        return replace(problem.read(piece), weights=weights, l2_weight=0.0).chosen(np.flatnonzero(weights))
 
-    return problem.with_rows(functools.cache(trained)), problem.with_rows(functools.cache(held_out))
+    of_all = None if plan.scorer is None else np.concatenate([parts(piece)[1] for piece in range(problem.n_pieces)])
+    score = functools.partial(_scored, problem.with_rows(functools.cache(held_out)), of_all, plan)
+    return problem.with_rows(functools.cache(trained)), score
 
 
-def _scored(held_out: Problem, plan: PathPlan, solution: Solution) -> Sums[ScoredFit]:
+def _scored(held_out: Problem, parts: Array | None, plan: PathPlan, solution: Solution) -> Sums[ScoredFit]:
     params = yield from agreed(solution.params)
-    loss, score = yield from held_out_scores(held_out, params, plan.criterion)
+    loss, score = yield from held_out_scores(held_out, params, "loss" if plan.scorer else plan.criterion)
+    if plan.scorer and parts is not None and not np.isnan(loss):
+        score = plan.scorer(parts, params)
+    if plan.criterion == "r2" and np.isnan(score) and not plan.follows_data:  # like the stored scores of its fold
+        score = float(not loss)
     unfinished = f"One has not converged in {plan.max_passes:g} iterations."
     doubt = unfinished if solution.ending is None else solution.ending.warning
     n_nonzero = np.count_nonzero(params[: len(params) - held_out.intercept * held_out.objective.n_outputs])

@@ -6,34 +6,80 @@ import numpy as np
 
 from goco_mpi.core.objectives import Penalty
 from goco_mpi.core.paths.plan import PathPlan
-from goco_mpi.core.problem import Columns, Problem, measure_columns
-from goco_mpi.core.sums import Sums, agreed
+from goco_mpi.core.problem import Columns, Problem, column_sums, measure_columns
+from goco_mpi.core.standby.terms import Term
+from goco_mpi.core.sums import Sum, Sums, agreed
 from goco_mpi.core.vectors import Array
 
 L2_RANGE = 1e4, 1e-4
-"""The ends of an L2 path, beside the sum of the losses: scikit-learn's C from 1e-4 to 1e4."""
+"""The ends of an L2 path with ``path.rules = 1``, beside the sum of the losses: scikit-learn's C from 1e-4 to 1e4."""
 MIN_DEPTH, OF_MEDIAN = 1e-3, 0.1
-"""An L1 path ends at this part of its first strength, or of the strength at which half of the columns are in use."""
+"""An L1 path goes to this part of its first strength, and of the strength at which half of the columns are in use."""
+FREE_OF_L1, FREE_OF_L2 = 0.3, 0.01
+"""A column is nearly free at this part of the slope that noise gives it, and at this part of its curvature."""
 MAX_SECANTS = 6
 TINY_STRENGTH = 1e-15
 """Stands in for 0, if the targets are constant."""
 
 
-def strengths_of(problem: Problem, plan: PathPlan) -> Sums[Array]:
-    """Return the strengths of each ratio, shape (n_ratios, n). An L1 path begins where all coefficients are 0."""
-    problem = problem.with_objective(plan.penalised(problem.objective, 1.0, 1.0))
+def strengths_of(problem: Problem, plan: PathPlan) -> Sums[tuple[Array, Array | None]]:
+    """Return the strengths of each ratio, shape (n_ratios, n), and `PathScores.landmarks`.
+
+    An L1 path begins where all coefficients are 0, and an L2 path where most are a hundredth of their free size. Both
+    go on until most columns are nearly free.
+    """
+    problem, ratios = problem.with_objective(plan.penalised(problem.objective, 1.0, 1.0)), np.array(plan.l1_ratios)
     columns = yield from measure_columns(problem)  # it also refuses values that no fold would train on
+    curvatures, noise = (yield from _curvatures(problem, columns, plan.unit)) if plan.follows_data else ((), 0.0)
+    ends = np.tile(np.divide(L2_RANGE, columns.n_rows if plan.is_mean else 1.0), (len(ratios), 1))
+    landmarks, needed = None, np.full(len(ratios), np.inf)
+
+    def strength(curvature: float, of_l1: float = FREE_OF_L1, of_l2: float = FREE_OF_L2) -> Array:
+        """Return for each ratio the largest one whose penalties are within these parts for a column."""
+        return np.asarray(np.minimum(of_l1 * np.sqrt(curvature * noise) / ratios, of_l2 * curvature / (1.0 - ratios)))
+
+    if len(curvatures):
+        tenth = len(curvatures) // 10
+        lowest, low, usual, high, highest = np.sort(curvatures)[[0, tenth, len(curvatures) // 2, -1 - tenth, -1]]
+        columns_per_row = min(len(curvatures) / columns.n_rows, 1.0)
+        landmarks, needed = np.column_stack([strength(usual, 1.0, columns_per_row), strength(lowest)]), strength(low)
+        # Where the features explain most of the loss, even the curvature of one row is a strong penalty.
+        ends[:] = high / FREE_OF_L2, 0.1 * FREE_OF_L2 * min(low, highest / columns.n_rows)
     if not isinstance(plan.strengths, int):
-        return np.tile(plan.strengths, (len(plan.l1_ratios), 1))
-    ends = np.tile(np.divide(L2_RANGE, columns.n_rows if plan.is_mean else 1.0), (len(plan.l1_ratios), 1))
-    if any(plan.l1_ratios):
+        return np.tile(plan.strengths, (len(ratios), 1)), (yield from agreed(landmarks))
+    if ratios.any():
         slopes = yield from _slopes_at_constant(problem, columns, plan.unit)
         largest = max(slopes.max(initial=0.0), TINY_STRENGTH * columns.weight)
         usual = np.median(slopes[slopes > 1e-12 * largest]) if slopes.max(initial=0.0) == largest else largest
-        weakest = min(MIN_DEPTH * largest, OF_MEDIAN * usual) if plan.depth is None else plan.depth * largest
-        for place in np.flatnonzero(plan.l1_ratios):
-            ends[place] = np.divide([largest, weakest], plan.l1_ratios[place])
-    return (yield from agreed(np.geomspace(ends[:, 0], ends[:, 1], plan.strengths, axis=1)))
+        for place in np.flatnonzero(ratios):
+            weakest = min(MIN_DEPTH * largest, OF_MEDIAN * usual, needed[place] * ratios[place])
+            ends[place] = np.divide([largest, weakest if plan.depth is None else plan.depth * largest], ratios[place])
+    return (yield from agreed((np.geomspace(ends[:, 0], ends[:, 1], plan.strengths, axis=1), landmarks)))
+
+
+def _curvatures(problem: Problem, columns: Columns, unit: Penalty) -> Sums[tuple[Array, float]]:
+    """Return the curvature along each centred column in units of its L2 penalty, and the deviance per row.
+
+    Both are those of a constant model. There are no curvatures if that fits all rows.
+    """
+    objective, n_outputs = problem.objective, problem.objective.n_outputs
+    if len(columns.used) <= columns.has_intercept:
+        return np.empty(0), 0.0
+
+    def term(piece: int) -> Term:
+        found = problem.piece(piece, columns)
+        return found.term(column_sums(found.rows)[0].copy(), 1)
+
+    means = (yield Sum("means", term)) / columns.weight if columns.has_intercept else 0.0
+    if objective.is_regression:
+        mean = np.array([columns.mean_target])
+        of_row = objective.curvatures(np.array([objective.first_intercept(columns.mean_target)]), mean)[0]
+        point = yield from agreed(columns.first_point(objective, None))
+        deviance = 2.0 * (yield from problem.gradient(point, columns))[-1]
+    else:
+        of_row, deviance = (1.0 - columns.mean_target**2) / 4.0 if n_outputs == 1 else 1.0 / n_outputs, columns.weight
+    found = of_row * columns.weight * (columns.squares - means**2) / unit.l2[::n_outputs][columns.used]
+    return found[np.isfinite(found) & (found > 0.0) & (0.0 < deviance < np.inf)], deviance / columns.n_rows
 
 
 def _slopes_at_constant(problem: Problem, columns: Columns, unit: Penalty) -> Sums[Array]:

@@ -53,6 +53,8 @@ def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
     kind, files = (source, []) if source in NO_PATHS else (STORE, []) if is_store(source) else _listed(source)
     for key in (*TABLE_KEYS, *["target"] * (bool(files) and config.target != NO_TARGET)):
         formats = WITH_TARGET if key == "target" else TABLES
+        if kind == STORE and key in ("groups", "time"):  # the store has fixed them
+            continue
         if kind not in formats and getattr(config, key) != getattr(DataConfig(), key):
             raise InputError(
                 f"data.{key} is only for the formats {', '.join(formats)}. Got {getattr(config, key)!r} with "

@@ -59,7 +59,7 @@ def read_index(config: DataConfig) -> StoreIndex:
     """
     directory = config.source
     manifest = read_manifest(directory)
-    for key, value in manifest.cut.items():
+    for key, value in ({"groups": None, "time": None} | manifest.cut).items():
         given = getattr(config, key)
         if given != value:
             raise InputError(
@@ -74,18 +74,20 @@ def read_index(config: DataConfig) -> StoreIndex:
         if found != size:
             raise damaged(directory, f"{name} has {found} bytes instead of {size}")
     arrays: list[Any] = []
-    optional = store_format.ENCODING, store_format.WEIGHTS, store_format.OFFSETS
+    optional = store_format.ENCODING, store_format.WEIGHTS, store_format.OFFSETS, store_format.FOLD_KEYS
     for name in (store_format.CHUNKS, store_format.SCALING, *optional):
         if name not in manifest.checksums:
             arrays.append(None)
             continue
         try:
-            arrays.append(np.load(Path(directory) / name, allow_pickle=False))
+            arrays.append(
+                np.load(Path(directory) / name, "r" if name == store_format.FOLD_KEYS else None, allow_pickle=False)
+            )
         except (OSError, ValueError, EOFError) as error:
             raise damaged(directory, f"{name} cannot be read: {error}") from None
         if store_format.checksum(arrays[-1]) != manifest.checksums[name]:
             raise damaged(directory, f"the checksum of {name} is wrong")
-    return StoreIndex(manifest, *arrays)
+    return StoreIndex(manifest, *arrays[:-1])  # each rank reads its own fold keys
 
 
 class ShardStore(BlockSource):
@@ -108,6 +110,8 @@ class ShardStore(BlockSource):
         self.feature_names, self.first_feature = manifest.feature_names, manifest.first_feature
         self.checksum = zlib.crc32(repr(sorted(manifest.checksums.items())).encode())  # with those of all chunks
         self._arrays = store_format.array_types(manifest)
+        if config.held_out_by:
+            self._arrays[store_format.FOLD_KEYS] = self._arrays[store_format.TARGETS]
         with ExitStack() as stack:
             self._open = {name: stack.enter_context(InputFile(str(Path(self.name) / name))) for name in self._arrays}
             stack.pop_all()
@@ -148,6 +152,10 @@ class ShardStore(BlockSource):
     def offsets(self, group: ReaderGroup) -> NDArray[np.float64] | None:
         """See `Source`."""
         return self._index.offsets
+
+    def fold_keys(self, start: int, stop: int) -> NDArray[np.float64]:
+        """See `Source`."""
+        return self._read(store_format.FOLD_KEYS, start, stop)
 
     def _read(self, name: str, start: int, stop: int) -> NDArray[Any]:
         """Read some rows of an array. The numbers are the end of the file, so that its header need not be read."""

@@ -29,9 +29,7 @@ FILES = (
     "preprocessing/tests/test_data.py",
 )
 PACKAGES = sklearn.linear_model, sklearn.decomposition, sklearn.preprocessing
-# The classes that choose a penalty lack arguments with which these files create them (docs/penalty.md).
-NAMES = [name for name in goco_mpi.__all__ if not name.endswith("CV")]
-ORIGINALS = {name: getattr(one, name) for one in PACKAGES for name in NAMES if name in one.__all__}
+ORIGINALS = {name: getattr(one, name) for one in PACKAGES for name in goco_mpi.__all__ if name in one.__all__}
 OURS = {name: getattr(goco_mpi, name) for name in ORIGINALS}
 EXCEPTIONS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
 

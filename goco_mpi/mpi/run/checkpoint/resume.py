@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.data_keys import TABLE_RULES, recorded_rules
-from goco_mpi.config.schema import RunConfig, replace
+from goco_mpi.config.schema import PathConfig, RunConfig, replace
 from goco_mpi.core.methods import State
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
 from goco_mpi.errors import InputError, shell_word
@@ -93,8 +93,10 @@ def recorded_copies(out: Path) -> int | None:
 
 
 def with_recorded_rules(config: RunConfig, out: Path) -> RunConfig:
-    """Return an experiment with the rules for tables of the earlier run in this directory, unless it names others."""
+    """Return an experiment with the rules for tables and paths of the run in ``out``, unless it names others."""
     with contextlib.suppress(InputError, OSError):  # `find_resume_point` reports that
+        if config.path.penalty and config.path.rules == PathConfig().rules and (paths := _recorded_tables(out, "path")):
+            config = replace(config, path=replace(config.path, rules=paths[0].get("rules", 1)))
         if config.data.table_rules == TABLE_RULES and (recorded := _recorded_tables(out, "data")):
             return replace(config, data=replace(config.data, table_rules=recorded_rules(recorded[0])))
     return config
