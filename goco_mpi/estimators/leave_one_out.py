@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 import scipy.sparse as sp
 import sklearn
+from sklearn.linear_model import RidgeCV
 
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.paths.plan import PathScores, ScoredFit
@@ -30,8 +31,6 @@ def chosen_by_scikit_learn(
     rows: WeightedRows, scales: Array | None, scorer: RowScorer | None, alphas: Array, **options: Any
 ) -> tuple[dict[str, Any], PathScores | None]:
     """Return the attributes of the choice, and for one target the scores of all ``alphas`` as one fold."""
-    from sklearn.linear_model import RidgeCV
-
     has_folds, scores = options["cv"] is not None, list[float]()
     counts = (rows.weights > 0.0) | (scorer is None or has_folds)  # a row without weight would be predicted as NaN
 

@@ -8,6 +8,7 @@ from numbers import Integral
 from typing import Any, Self
 
 import numpy as np
+import sklearn.linear_model
 from numpy.typing import ArrayLike
 from sklearn.utils.validation import check_is_fitted
 
@@ -23,6 +24,8 @@ from goco_mpi.estimators.scorers import scorer_of
 CRITERIA = {"neg_log_loss": "loss", "accuracy": "accuracy", "roc_auc": "auc", None: "accuracy"}
 MAX_KEPT = 1 << 23
 """Number of the parameters of all fits up to which ``coefs_paths_`` is kept."""
+NAMES_ALPHAS = hasattr(sklearn.linear_model.LogisticRegressionCV(), "alphas")
+"""Whether scikit-learn has this name for 1 / C."""
 
 
 class _DefaultScoring(str):
@@ -59,8 +62,10 @@ class LogisticRegressionCV(PenaltyChoice, LogisticRegression):
 
     Attributes
     ----------
-    C_, alpha_, l1_ratio_, Cs_, alphas_, l1_ratios_, scores_, n_iter_, coefs_paths_
+    C_, l1_ratio_, Cs_, l1_ratios_, scores_, n_iter_, coefs_paths_
         As in scikit-learn. The last is left out if it has more than 2^23 numbers.
+    alpha_, alphas_
+        Only with ``alphas``, or from scikit-learn 1.10 on.
 
     Examples
     --------
@@ -228,7 +233,8 @@ class LogisticRegressionCV(PenaltyChoice, LogisticRegression):
             _, ratios, bests = self._best_of_folds(scores)
             alphas = scores.strengths[0, bests]
             chosen = {"C_": float(_inverse(alphas).mean()), "l1_ratio_": float(self.l1_ratios_[ratios].mean())}
-        self.alphas_, self.alpha_ = 1.0 / self.Cs_, float(alphas.mean())
+        if not np.array_equal(self.alphas, 10) or NAMES_ALPHAS:
+            self.alphas_, self.alpha_ = 1.0 / self.Cs_, float(alphas.mean())
         is_legacy = self.use_legacy_attributes and self.use_legacy_attributes != "deprecated"
         self.__dict__.update(self._legacy(tables, chosen) if is_legacy else tables | chosen)
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 import numpy as np
+import sklearn.linear_model
 from numpy.typing import NDArray
 from sklearn import get_config
 from sklearn.base import is_classifier
@@ -193,8 +194,6 @@ class PenaltyChoice(LinearModel, ABC):
         """Return the ``criterion`` of a plan, and its ``scorer`` unless the score is ``summed`` over the ranks."""
         if isinstance(scoring, str | None) and scoring in summed:
             return {"criterion": summed[scoring]}
-        import sklearn.linear_model
-
         scorer = scorer_of(scoring, getattr(self, "classes_", None))
         if data.whole is None:
             raise ArgumentError(

@@ -28,6 +28,7 @@ def test_components_of_two_standardized_features_begin_positive() -> None:
 def test_equal_coefficients_are_reported_in_their_order(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     random = np.random.default_rng(0)
     x = random.normal(size=(200, 60))
+    x /= x.std(axis=0)
     Ridge(alpha=0.0, out=tmp_path / "fit").fit(x, x @ np.append(random.choice([-0.3, 0.3], 59), 0.4))
     assert main(["report", str(tmp_path / "fit")]) == 0
     assert list(map(int, re.findall(r"feature (\d+)", capsys.readouterr().out))) == [59, *range(24)]

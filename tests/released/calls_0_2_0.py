@@ -69,6 +69,8 @@ class Fit(NamedTuple):
         arrays = {key: frame()[name][:8] for key, name in self.arguments.items() if key in OFFSETS}
         arguments = {} if self.form == "with offsets" else arrays
         found = {name: getattr(model, name) for name in ATTRIBUTES if hasattr(model, name)}
+        if self.kind == "LogisticRegressionCV":  # it also has the names of scikit-learn 1.10, if that is installed
+            found = {name: value for name, value in found.items() if not name.startswith("alpha")}
         calls = [call for call in ("predict", "predict_proba", "transform") if hasattr(model, call)]
         found |= {call: getattr(model, call)(rows, **arguments) for call in calls}
         return {name: np.asarray(value).tolist() for name, value in found.items()}

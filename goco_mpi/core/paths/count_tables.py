@@ -41,7 +41,7 @@ def has_counts(problem: Problem, weights_of: Callable[[int], Array]) -> Sums[Ver
 
 
 def _sampled_rows(problem: Problem, weights_of: Callable[[int], Array]) -> Sums[Array | None]:
-    """Return the cell, the target and the weight of the rows of some cells; None if cells have very many rows."""
+    """Return for the rows of some cells a hash of cell and target each, and the weight; None for huge cells."""
     columns = yield from measure_columns(problem)
     mixture = (uniform(hashed(columns.used, 0)) - 0.5) / np.sqrt(columns.squares * len(columns.used))
 
@@ -50,7 +50,8 @@ def _sampled_rows(problem: Problem, weights_of: Callable[[int], Array]) -> Sums[
         found, weights = problem.piece(piece, columns), weights_of(piece)
         cells = np.floor(CELL_STEPS * found.rows.matrix.times(found.own(mixture[:, None]))[:, 0])
         chosen = (uniform(hashed(cells.view(np.uint64), 0)) < N_SAMPLED / columns.n_rows) & (weights > 0.0)
-        return np.column_stack([own[chosen] for own in (cells, problem.read(piece).targets, weights)])
+        targets = hashed((problem.read(piece).targets[chosen].astype(np.float64) + 0.0).view(np.uint64), 0)
+        return np.column_stack([cells[chosen], targets >> np.uint64(24), weights[chosen]])
 
     def term(piece: int) -> Array:
         table, own = np.zeros((sizes.sum(), 3)), sample(piece)[: sizes[piece]]  # another holder may have counted
@@ -58,19 +59,21 @@ def _sampled_rows(problem: Problem, weights_of: Callable[[int], Array]) -> Sums[
         return table.ravel()
 
     total = yield Sum("cell sizes", lambda piece: (np.arange(problem.n_pieces) == piece) * float(len(sample(piece))))
-    sizes = yield from agreed(total.astype(np.int64))
+    sizes = yield from agreed(total.round().astype(np.int64))
     return (yield Sum("cells", term, 0.01)).reshape(-1, 3) if 1 < sizes.sum() <= 4 * N_SAMPLED else None
 
 
 def _verdict(rows: Array, are_whole: bool) -> Verdict:
     """Take rows for counts if no cell has an outcome twice, although chance would lead to that."""
-    (cells, targets, weights), n_different = rows.T, len(np.unique(rows[:, :2], axis=0))
+    hashes, weights = rows[:, :2].round(), rows[:, 2]
+    (cells, targets), n_different = hashes.T, len(np.unique(hashes, axis=0))
     _, numbers, sizes = np.unique(cells, return_inverse=True, return_counts=True)
     in_shared_cells = np.average(sizes[numbers] > 1, weights=weights)
     of_targets = np.unique(targets, return_counts=True)[1]
     chance = of_targets @ (of_targets - 1) / (len(rows) * (len(rows) - 1))
     expected_repeats = chance * (sizes @ (sizes - 1)) / 2
-    if in_shared_cells < 0.1 or expected_repeats < (0.5 if in_shared_cells > 0.9 else 4.0) or not np.ptp(weights):
+    are_equal = np.allclose(weights, weights[0], atol=0.0)
+    if in_shared_cells < 0.1 or expected_repeats < (0.5 if in_shared_cells > 0.9 else 4.0) or are_equal:
         return "no"
     if n_different == len(rows):
         return "yes" if are_whole else "perhaps"

@@ -95,7 +95,7 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
         parts = (part for fold in range(n_folds) for part in division.parts(problem, plan, fold, piece))
         return np.ravel([by_class(rows, rows.weights), *(by_class(rows, rows.weights * part) for part in parts)])
 
-    class_ends = (yield Sum("rows", sizes, 0.01)).astype(np.int64).reshape(-1, n_classes).cumsum(axis=0)
+    class_ends = (yield Sum("rows", sizes, 0.01)).round().astype(np.int64).reshape(-1, n_classes).cumsum(axis=0)
     division = Division(tuple(class_ends.sum(axis=1).tolist()))
     if plan.held_out_by:
         division = replace(division, cuts=(yield from _cuts(problem, plan)))

@@ -44,7 +44,7 @@ def cuts_at(fractions: Sequence[float], sorted_places: Callable[[int], Places]) 
     edges = divided = np.zeros(1, np.uint64)
     for shift in range(64 - BITS, -1, -BITS):
         edges = np.union1d(edges, divided[:, None] + (np.arange(1 << BITS, dtype=np.uint64) << np.uint64(shift)))
-        sizes = (yield histogram(edges)).astype(np.int64)
+        sizes = (yield histogram(edges)).round().astype(np.int64)
         edges, sizes = edges[sizes > 0], sizes[sizes > 0]
         are_few = len(edges) < MIN_BINS + len(fractions)
         divided = edges if are_few else edges[np.searchsorted(sizes.cumsum(), wanted(sizes))]

@@ -43,8 +43,8 @@ def strengths_of(problem: Problem, plan: PathPlan) -> Sums[tuple[Array, Array | 
         lowest, low, usual, high, highest = np.sort(curvatures)[[0, tenth, len(curvatures) // 2, -1 - tenth, -1]]
         columns_per_row = min(len(curvatures) / columns.n_rows, 1.0)
         landmarks, needed = np.column_stack([strength(usual, 1.0, columns_per_row), strength(lowest)]), strength(low)
-        # Where the features explain most of the loss, even the curvature of one row is a strong penalty.
-        ends[:] = high / FREE_OF_L2, 0.1 * FREE_OF_L2 * min(low, highest / columns.n_rows)
+        # Where the features explain most of the loss, the curvatures are far below these.
+        ends[:] = high / FREE_OF_L2, MIN_DEPTH * min(low, MIN_DEPTH * highest)
     if not isinstance(plan.strengths, int):
         return np.tile(plan.strengths, (len(ratios), 1)), (yield from agreed(landmarks))
     if ratios.any():
