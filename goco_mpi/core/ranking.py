@@ -105,7 +105,7 @@ class Ranking:
         keys = classes + 1j * scores
         places = np.searchsorted(self._keys, keys)
         below = 0.5 * (self._below[places] + self._below[places + (self._keys[places] == keys)])
-        return np.asarray(self._below[self._ends[classes]] - below)
+        return np.asarray(self._below[self._ends[classes]] - below).clip(0.0, 1.0)  # the sums are rounded
 
     def auc_of_two(self) -> float:
         """Return the AUC of class 1 against class 0, which must both have points.
