@@ -135,6 +135,9 @@ def _add_predict(parser: argparse.ArgumentParser) -> None:
 def _add_score(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("run", type=Path, metavar="RUN_DIR", help="directory of the run or fit with the trained model")
     parser.add_argument("data", metavar="DATA", help="file with samples and their targets")
+    parser.add_argument(
+        "--leave-out-unseen", action="store_true", help="leave out rows with a label that training has not seen"
+    )
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument("--quiet", action="store_true", help="print no notices")
     _add_data_keys(parser)

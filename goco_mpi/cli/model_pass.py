@@ -17,6 +17,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.mpi import launcher
 
 if TYPE_CHECKING:
+    from goco_mpi.data.files.block_files import WrongCutError
     from goco_mpi.data.new_samples import NewRows
     from goco_mpi.mpi.session import Session
 
@@ -71,6 +72,7 @@ class _Block(NamedTuple):
     n_skipped: int = 0
     n_unlabelled: int = 0
     unseen: dict[str, int] | None = None
+    n_unseen_labels: int = 0
 
 
 class ModelPass:
@@ -81,6 +83,8 @@ class ModelPass:
     model : TrainedModel
     paths : list of str
         The files of the input.
+    n_unseen_labels : int
+        On rank 0: the rows that the last pass has left out for their label.
     """
 
     def __init__(self, options: argparse.Namespace, step: str, labelled: bool = False) -> None:
@@ -102,21 +106,22 @@ class ModelPass:
         config = keys_of_source(options.data, **given)
         self.paths = [file.path for file in find_files(config)[1]]
         n_features, keys = model.estimator.coef_.shape[-1], getattr(options, "key", ())
-        self._samples = NewSamples(config, model.preparation, n_features, keys, labelled, options.run)
+        skips_unseen = getattr(options, "leave_out_unseen", False)
+        self._samples = NewSamples(config, model.preparation, n_features, keys, labelled, options.run, skips_unseen)
         self._source, self._progress = options.data, Progress(step, 0)
         self._reset()
 
     def _reset(self) -> None:
         self._lines: Counter[int] = Counter()
         self._unseen: Counter[str] = Counter()
-        self._n_rows = self._n_unlabelled = 0
+        self._n_rows = self._n_unlabelled = self.n_unseen_labels = 0
 
     def run(self, session: Session | None, work: Work) -> None:
         """Do some work for all rows. Collective."""
         rank, size = (session.rank, session.size) if session else (0, 1)
-        state = "again"
+        state: str | WrongCutError = "begin"
         while state != "done":
-            if state == "again":
+            if state != "more":
                 blocks = self._blocks(rank, size, work)
                 self._reset()
                 work.begin()
@@ -127,16 +132,17 @@ class ModelPass:
                 session.barrier()
                 parts = list(one_by_one(session.comm, parts[0]))
             state = from_root(session, functools.partial(self._take, parts, work))
-            if state == "again" and self._samples.content:
+            if not isinstance(state, str) and self._samples.content:
                 blocks.close()
-                self._samples.content.from_beginning = True
+                self._samples.content.recover(state)
 
     def notify(self) -> None:
         """Print the notices about the rows of the last pass, on rank 0."""
         from goco_mpi.data.tables.encoding import unseen_notice
 
-        left_out = f"rows without a target are left out: {self._n_unlabelled}." if self._n_unlabelled else None
-        for text in filter(None, [*self._samples.notices, left_out, unseen_notice(self._unseen)]):
+        counts = {"without a target": self._n_unlabelled, "with an unseen label": self.n_unseen_labels}
+        left_out = [f"rows {which} are left out: {count}." for which, count in counts.items() if count]
+        for text in filter(None, [*self._samples.notices, *left_out, unseen_notice(self._unseen)]):
             notify(text)
 
     def _blocks(self, rank: int, size: int, work: Work) -> Generator[_Block, None, None]:
@@ -147,8 +153,8 @@ class ModelPass:
         except InputError as error:
             yield _Block(0, error)
 
-    def _take(self, blocks: Iterable[_Block | None], work: Work) -> str:
-        """Pass on the next result of each rank; return ``more``, ``done``, or ``again`` after a wrong cut."""
+    def _take(self, blocks: Iterable[_Block | None], work: Work) -> str | WrongCutError:
+        """Pass on the next result of each rank; return ``more``, ``done``, or the error of a wrong cut."""
         from goco_mpi.data.files.block_files import WrongCutError
         from goco_mpi.data.parsed_source import CellError
 
@@ -156,10 +162,11 @@ class ModelPass:
             if block is None:
                 if not self._n_rows:
                     which = " with a target and a weight above 0" if self._lines.total() else ""
+                    which = " with a label of the training data" if self.n_unseen_labels else which
                     raise InputError(f"data.source {self._source!r} is empty: it has no rows{which}.")
                 return "done"
             if isinstance(block.result, WrongCutError):
-                return "again"
+                return block.result
             if isinstance(block.result, CellError) and self._samples.content:
                 raise block.result.located(self._samples.content.subject(block.file), self._lines[block.file])
             if isinstance(block.result, Exception):
@@ -168,6 +175,7 @@ class ModelPass:
             self._unseen.update(block.unseen)
             self._n_rows += block.n_rows
             self._n_unlabelled += block.n_unlabelled
+            self.n_unseen_labels += block.n_unseen_labels
             if block.n_rows:
                 work.take(block.result)
         self._progress.show(f"{self._n_rows} rows")
@@ -184,4 +192,4 @@ def _computed(work: Work, file: int, read: Callable[[], NewRows]) -> _Block:
         result = work.compute(rows) if n_rows else None
     except (CellError, WrongCutError, InputError) as error:
         return _Block(file, error)
-    return _Block(file, result, n_rows, rows.n_skipped, rows.n_unlabelled, rows.unseen)
+    return _Block(file, result, n_rows, rows.n_skipped, rows.n_unlabelled, rows.unseen, rows.n_unseen_labels)

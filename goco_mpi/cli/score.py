@@ -42,14 +42,16 @@ class _Scoring:
             self._pass.notify()
             for text in scores.notices:
                 notify(text)
-            print(_as_json(scores) if self._as_json else _as_text(scores))
+            print(_as_json(scores, self._pass.n_unseen_labels) if self._as_json else _as_text(scores))
 
 
-def _as_json(scores: Scores) -> str:
+def _as_json(scores: Scores, n_unseen_labels: int) -> str:
     def finite(values: dict[str, float]) -> dict[str, float | None]:
         return {name: value if math.isfinite(value) else None for name, value in values.items()}
 
     counts = {"rows": scores.n_rows, "weight": scores.weight, "weighted": scores.is_weighted}
+    if n_unseen_labels:
+        counts["unseen_labels"] = n_unseen_labels
     return json.dumps({**counts, "model": finite(scores.model), "baseline": finite(scores.baseline)}, indent=2)
 
 

@@ -25,10 +25,10 @@ from goco_mpi.core.table import (
 TABLE_KEYS = (
     *("columns", "ignore", "numbers", "categories", "dates", "date_format", "weights", "missing", "skip_unlabelled"),
     *("max_categories", "separator", "decimal", "encoding", "header", "skip_rows", "quotes", "offset", "exposure"),
-    *("first_year", "groups", "time"),
+    *("first_year", "groups", "time", "backslashes"),
 )
 """Keys that only CSV and Parquet files have."""
-ONLY_NUMBERS, BY_FIRST_ROWS, BY_ALL_ROWS, TABLE_RULES = range(4)
+ONLY_NUMBERS, BY_FIRST_ROWS, BY_ALL_ROWS, WITH_AMOUNTS, TABLE_RULES = range(5)
 """Values of ``data.table_rules``. The last is the present one. Add one whenever a table may give other rows."""
 ALL_FEATURES = "*"
 """Stands for all features in a table in ``data.missing``."""
@@ -140,6 +140,9 @@ class DataConfig(Table, frozen=True):
     time: str | None = None
     """Tables: a column of dates or numbers. The latest rows are the test rows, and each fold of a path is trained on
     the rows before it. The column stays a feature unless it is in ``ignore``."""
+    backslashes: bool | None = None
+    """CSV: whether a backslash escapes quotes and backslashes within quoted cells, as Spark writes them. Default: found
+    from all rows."""
 
     @property
     def held_out_by(self) -> str | None:

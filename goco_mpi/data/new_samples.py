@@ -52,8 +52,9 @@ class NewRows:
         Of labelled samples: numbers, or the positions among the model's classes.
     weights : ndarray or None
         Of labelled samples, if they have any.
-    n_skipped, n_unlabelled : int
-        Of labelled samples: the rows of the block that were left out, and those of them that have no target.
+    n_skipped, n_unlabelled, n_unseen_labels : int
+        Of labelled samples: the rows of the block that were left out, and those of them that have no target, or a
+        label that training has not seen.
     """
 
     features: Any
@@ -64,6 +65,7 @@ class NewRows:
     weights: Array | None = None
     n_skipped: int = 0
     n_unlabelled: int = 0
+    n_unseen_labels: int = 0
 
 
 class NewSamples:
@@ -82,6 +84,8 @@ class NewSamples:
         Whether to read targets and weights too. Rows are then left out or refused as in training.
     run : Path, optional
         The directory of the training, for the keys that ``prepared`` does not have.
+    skips_unseen : bool
+        Whether rows with a label that training has not seen are left out instead of refused.
 
     Attributes
     ----------
@@ -98,6 +102,7 @@ class NewSamples:
         keys: Sequence[str] = (),
         labelled: bool = False,
         run: Path | None = None,
+        skips_unseen: bool = False,
     ) -> None:
         self._config, self._prepared, self._n_features, self._keys = config, prepared, n_features, keys
         self._kind, files = find_files(config)
@@ -105,6 +110,7 @@ class NewSamples:
         self.notices: list[str] = []
         trained = None if prepared.encoding is None else Encoding.from_array(prepared.encoding)
         self._trained, self._labelled = trained, labelled
+        self._skips_unseen = skips_unseen and prepared.labels is not None
         recorded = read_run(run).run["config"].get("data", {}) if run and (run / "run.json").exists() else {}
         if self._kind not in TABLES:
             if keys:
@@ -155,8 +161,8 @@ class NewSamples:
         words = labels.tolist() if labels is not None and labels.dtype.kind == "U" else []
         return replace(
             plan,
-            target=self._encoding.other_column(target, "category" if words else "number"),
-            no_label=tuple(mark for mark in cells.NO_LABEL if mark not in words),
+            target=self._encoding.other_column(target, "category" if words or self._skips_unseen else "number"),
+            no_label=tuple(mark for mark in (cells.NO_LABEL if words else cells.NO_NUMBER) if mark not in words),
             weights=self._encoding.other_column(names.of_key("weights", weights)) if weights else None,
         )
 
@@ -189,7 +195,7 @@ class NewSamples:
                         rows.targets = self._as_trained(targets)
                     except CellError as error:
                         raise error.located(f"data.source {source.name!r}", start) from None
-                return lambda: rows
+                return lambda: self._without_unseen(rows)
 
             for start in range(0, source.n_samples, length):
                 yield 0, functools.partial(reader, start)
@@ -197,8 +203,17 @@ class NewSamples:
     def _reader(self, content: BlockFiles, block: Block) -> Callable[[], NewRows]:
         fetch = content.fetch(block)
         if isinstance(content, TableFiles):
-            return lambda: self._table_rows(content, block, fetch())
-        return lambda: self._svmlight_rows(fetch())
+            return lambda: self._without_unseen(self._table_rows(content, block, fetch()))
+        return lambda: self._without_unseen(self._svmlight_rows(fetch()))
+
+    def _without_unseen(self, rows: NewRows) -> NewRows:
+        if self._skips_unseen and rows.targets is not None:
+            kept = np.flatnonzero(rows.targets >= 0)
+            rows.n_unseen_labels = len(rows.targets) - len(kept)
+            rows.n_skipped += rows.n_unseen_labels
+            rows.features, rows.targets = rows.features[kept], rows.targets[kept]
+            rows.offsets, rows.weights = (one if one is None else one[kept] for one in (rows.offsets, rows.weights))
+        return rows
 
     def _svmlight_rows(self, text: bytes) -> NewRows:
         first = 1 if self._prepared.first_feature is None else int(self._prepared.first_feature)
@@ -213,7 +228,12 @@ class NewSamples:
         keys = [by_place.get(names.places([key])[0], key) for key in self._keys]
         table = files.columns(block, content, wanted | dict.fromkeys(keys, False))
         with as_input_error(f"{files.subject(block.file)} cannot be read", CellError):
-            rows = convert(table, self._plan, np.float64)
+            try:
+                rows = convert(table, self._plan, np.float64)
+            except CellError as error:
+                if self._plan.target and self._prepared.labels is not None and [self._plan.target.name] in error.args:
+                    raise CellError(*error.args[:2], error.args[2] + " Or add --leave-out-unseen.") from None
+                raise
         unseen = encoding.unseen(rows)
         passed = [table[key] if rows.kept is None else take(table[key], rows.kept) for key in keys]
         found = NewRows(encoding.features(rows), passed, unseen, rows.targets.offsets, n_skipped=rows.n_skipped)
@@ -227,7 +247,7 @@ class NewSamples:
         return found
 
     def _as_trained(self, targets: Array | cells.Words, kept: NDArray[np.intp] | None = None) -> Array:
-        """Return the targets of a regression, or the positions of labels among the classes."""
+        """Return the targets of a regression, or the positions of labels among the classes; -1 for unseen ones."""
         labels = self._prepared.labels
         if labels is None and not isinstance(targets, cells.Words):
             return targets
@@ -236,17 +256,19 @@ class NewSamples:
         codes: NDArray[Any]
         if isinstance(targets, cells.Words):
             codes, given = targets.codes, targets.words.to_pylist()
+            if self._kind in TABLES and labels.dtype.kind != "U":  # words among numbers are unseen labels too
+                given = cells.read_numbers(targets.words, self._plan.decimal).tolist()
         else:
             values, codes = np.unique(targets, return_inverse=True)
             given = [int(value) if value.is_integer() else value for value in values.tolist()]
         positions = np.array([self._classes.get(label, -1) for label in given], np.float64)[codes]
-        if (positions < 0).any():
+        if (positions < 0).any() and not self._skips_unseen:
             row = int(positions.argmin())
             raise CellError(
                 f" must have the labels of the training data, {listed(map(str, labels.tolist()))}. Got "
                 f"{str(given[codes[row]])[:60]!r}",
                 row if kept is None else int(kept[row]),
-                ". Correct or remove such rows.",
+                ". Correct such rows, or add --leave-out-unseen.",
             )
         return positions
 

@@ -127,7 +127,7 @@ class ParsedSource(BlockSource, Generic[P]):
                 break
             block, error = failure
             if isinstance(error, WrongCutError):
-                self.content.from_beginning = True
+                self.content.recover(error)
             elif not isinstance(error, CellError):
                 raise InputError(str(error))
             else:

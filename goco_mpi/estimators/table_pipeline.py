@@ -15,7 +15,7 @@ from sklearn.impute import MissingIndicator, SimpleImputer
 from sklearn.pipeline import Pipeline, make_pipeline
 from sklearn.preprocessing import FunctionTransformer, OneHotEncoder
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS
+from goco_mpi.config.data_keys import BY_ALL_ROWS, WITH_AMOUNTS
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.columns import Column
 from goco_mpi.data.tables.encoding import Encoding, other_spellings
@@ -75,6 +75,9 @@ def _cleaned(marks: tuple[str, ...]) -> Steps:
 def _to_words(column: Column, encoding: Encoding) -> Steps:
     steps = [*_cleaned(encoding.plan.word_marks(column)), *_on_text("normalize", "NFC")]
     steps += _on_text("replace", cells.WHOLE_WITH_POINT, r"\1", regex=True)
+    if encoding.table_rules > WITH_AMOUNTS:
+        for pattern, shorter in cells.SHORTER_TIMES.items():
+            steps += _on_text("replace", pattern, shorter, regex=True)
     if column.n_digits > 0:
         for length in range(1, column.n_digits):
             steps += _on_text(

@@ -226,3 +226,31 @@ def test_thinned_scores_keep_the_auc_within_their_bound(monkeypatch, scores, sha
     error = abs(found.auc_of_two() - metrics.roc_auc_score(classes, values, sample_weight=weights))
     assert error <= found.errors.sum() + 1e-12 < 0.012
     assert len(found.points.scores) <= 3000
+
+
+@pytest.mark.usefixtures("small_parts")
+@pytest.mark.parametrize(
+    ("kind", "label", "file"), [("logistic", "moved", "new.csv"), ("softmax", 9, "new.pq"), ("softmax", "x", "new.csv")]
+)
+def test_rows_with_unseen_labels_can_be_left_out(goco, kind, label, file):
+    train(goco, kind)
+    known, other = table(200, 1, kind), table(150, 2, kind).assign(y=label, w=1)
+    write = pd.DataFrame.to_csv if file.endswith("csv") else pd.DataFrame.to_parquet
+    write(pd.concat([known[:70], other, known[70:]]), file)
+    goco(f"score runs/e {file}", 2)
+    assert "--leave-out-unseen" in goco.said
+    found = json.loads(goco(f"score runs/e {file} --json --leave-out-unseen"))
+    assert "unseen label are left out: 150" in goco.said
+    assert (found["rows"], found["unseen_labels"]) == ((known.w > 0).sum(), 150)
+    wanted = metrics.log_loss(known.y, load_model("runs/e").predict_proba(known), sample_weight=known.w)
+    assert found["model"]["log_loss"] == pytest.approx(wanted)
+    write(other, file)
+    goco(f"score runs/e {file} --leave-out-unseen", 2)
+    assert "no rows with a label of the training data" in goco.said
+
+
+def test_the_auc_of_separated_classes_never_exceeds_one():
+    for n_rows in range(2, 60):
+        summary, classes = ranking.Quantiles(2), np.arange(n_rows) % 2
+        summary.add(ranking.Points(classes, classes + np.linspace(0, 0.5, n_rows), np.ones(n_rows)))
+        assert 1 - 1e-12 < summary.ranking().auc_of_two() <= 1

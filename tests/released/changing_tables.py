@@ -1,5 +1,6 @@
 """Untidy tables, most of which the releases read in different ways."""
 
+import datetime
 import json
 from pathlib import Path
 
@@ -60,6 +61,15 @@ TABLES = {
     "empty label.parquet": {"y": cycle("a", "", "b")},
     "days as labels.csv": {"y": cycle("14MAR2024", "15MAR2024", "16MAR2024")},
     "named classes.csv": {"y": cycle("EU", "NA", "AS", "AF"), "keys": {"categories": ["y"], "skip_unlabelled": True}},
+    "categorical codes.parquet": {"c": pd.Categorical(cycle(10, 20, 40, 30)), "keys": {"skip_unlabelled": True}},
+    "text partitions.parquet": {
+        "c": cycle("10", "20", "40", "30"),
+        "keys": {"skip_unlabelled": True},
+        "options": {"partition_cols": ["c"], "basename_template": "part-{i}.parquet"},
+    },
+    "quarters.parquet": {"c": pd.PeriodIndex(cycle("2024Q1", "2024Q2", "2023Q4", "2025Q1"), freq="Q")},
+    "times of day.parquet": {"c": cycle(*map(datetime.time, range(4)))},
+    "escaped quotes.csv": {"c": cycle(r'"5\" nail"', "a", "b", "c"), "options": {"quotechar": "'"}},
     "late zeros.csv": {"c": late(["10115", "80331"], ["01067", "04109"])},
     "late numbers.csv": {"c": late(["1", "2", "more"], map(str, range(40)))},
     "late words.csv": {"c": late(["1", "2", "3"], ["4", "more"])},

@@ -28,6 +28,10 @@ class WrongCutError(Exception):
     """A block of text ends within quotes, so that the files must be divided from their beginning."""
 
 
+class WrongEscapesError(WrongCutError):
+    """A block of text shows that its backslashes have the other meaning, so that the files must be read again."""
+
+
 class BlockFiles(ABC):
     """Files of which single blocks are read. A file is only open while it is read.
 
@@ -64,6 +68,10 @@ class BlockFiles(ABC):
     def is_stream(self, file: int) -> bool:
         """Return whether a block can only be reached through those before it."""
         return False
+
+    def recover(self, error: WrongCutError) -> None:
+        """Change the reading so that the next pass avoids an error. All ranks must do so."""
+        self.from_beginning = True
 
     def threads_for(self, group: ReaderGroup) -> int:
         """Return the threads of this rank if the ranks can parse for each other, otherwise 0."""

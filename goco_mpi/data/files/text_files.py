@@ -8,7 +8,8 @@ import re
 from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import Any
 
-from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError
+from goco_mpi.data.files.backslashes import are_escapes, unescaped, with_doubled_quotes
+from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError, WrongEscapesError
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.input_file import InputFile, as_input_error
 from goco_mpi.errors import InputError
@@ -18,6 +19,7 @@ BLOCK_BYTES = 4 << 20
 WINDOW_BYTES = 16 << 10
 """Text before the end of a block that shows whether this place is within quotes."""
 MAX_LINE_BYTES = 64 << 20
+BACKSLASH_ADVICE = " Set data.backslashes to true if a backslash escapes a quote, otherwise to false."
 
 _COMPRESSIONS = {
     rb"\x1f\x8b": "gzip",
@@ -84,10 +86,15 @@ class TextFiles(BlockFiles):
     ----------
     separators : bytes
         Characters behind which a quote opens a cell. Empty if quotes have no meaning.
+    backslashes : bool
+        Whether these are escapes within quotes. The text of a block comes without such escapes.
+    checks_backslashes : bool
+        Whether a block that contradicts ``backslashes`` raises `WrongEscapesError`.
     block_bytes : int
     """
 
     separators = b""
+    backslashes = checks_backslashes = False
 
     def __init__(self, files: Sequence[DataFile]) -> None:
         super().__init__(files)
@@ -108,6 +115,11 @@ class TextFiles(BlockFiles):
             if len(text) >= size:
                 break
         return bytes(text[:size])
+
+    def is_blank(self, file: int) -> bool:
+        """Return whether a file has no text, apart from a few spaces or line breaks."""
+        start = self.beginning(file, 64)
+        return len(start) < 64 and not start.removeprefix(codecs.BOM_UTF8).strip()
 
     def first_text_part(self, size: int) -> tuple[bytes, float]:
         """Return at least ``size`` bytes of the first file, if it has them, and about their part of all files."""
@@ -145,7 +157,19 @@ class TextFiles(BlockFiles):
         found = self._advance(block)
         if found is None:
             raise InputError(f"{self.subject(block.file)} changes while it is read.")
-        return lambda: found[2]
+        return lambda: self._ordinary(found[2])
+
+    def _contradicts(self, text: bytes) -> bool:
+        """Return whether some lines show that ``backslashes`` is wrong."""
+        return self.checks_backslashes and are_escapes(text, self.separators, self.backslashes) != self.backslashes
+
+    def _ordinary(self, text: bytes) -> bytes:
+        if self._contradicts(text):
+            raise WrongEscapesError
+        return unescaped(text) if self.backslashes else text
+
+    def _line_end(self, text: bytes, start: int, least: int) -> int | None:
+        return line_end(with_doubled_quotes(text) if self.backslashes else text, start, least, self.separators)
 
     def close(self) -> None:
         """See `BlockFiles`."""
@@ -164,7 +188,7 @@ class TextFiles(BlockFiles):
         with self.opened(block.file) as opened:
             start, stop = (self._cut(opened, first, number) for number in (block.number, block.number + 1))
             opened.seek(start)
-            text = opened.read(max(0, stop - start))
+            text = self._ordinary(opened.read(max(0, stop - start)))
         if stop < start or within_quotes(text, 0, len(text), self.separators):
             raise WrongCutError
         return text
@@ -177,10 +201,10 @@ class TextFiles(BlockFiles):
         start = opened.seek(max(first, at - WINDOW_BYTES))
         text = opened.read(at - start)
         # The beginning of the window may be anywhere in a cell, so that its first quotes show nothing.
-        known = len(text) - len(text.lstrip(b'"')) if start > first else 0
+        known = len(text) - len(text.lstrip(b'"' + b"\\" * self.backslashes)) if start > first else 0
         while more := opened.read(ahead):
             text, ahead = text + more, min(2 * ahead, MAX_LINE_BYTES // 4)
-            if (end := line_end(text, known, at - start, self.separators)) is not None:
+            if (end := self._line_end(text, known, at - start)) is not None:
                 return start + end
             if len(text) > MAX_LINE_BYTES:
                 raise WrongCutError
@@ -200,15 +224,21 @@ class TextFiles(BlockFiles):
         text, skip, number, begun = b"", self.first_row(file), 0, 0
         for position, chunk in self._chunks(file, max(8, self.block_bytes)):
             text, skip = text + chunk[skip:], max(0, skip - len(chunk))
-            while (end := line_end(text, 0, self.block_bytes, self.separators)) is not None:
+            while (end := self._line_end(text, 0, self.block_bytes)) is not None and not self._contradicts(text[:end]):
                 yield Block(file, number), begun, text[:end]
                 text, number, begun = text[end:], number + 1, position
-            if len(text) > self.block_bytes + MAX_LINE_BYTES:
-                raise self.too_long(file)
-        if within_quotes(text, 0, len(text), self.separators):
+            if end is not None or len(text) > self.block_bytes + MAX_LINE_BYTES:
+                text = text[:end]
+                break
+        if self._contradicts(text):  # the reader of this block raises the error
+            yield Block(file, number), begun, text
+            return
+        if len(text) > self.block_bytes + MAX_LINE_BYTES:
+            raise self.too_long(file)
+        if self._line_end(text + b"\n", 0, len(text)) is None:
             raise InputError(
                 f"{self.subject(file)} has a quote that is never closed. If its quotes are ordinary characters, set "
-                "data.quotes = false."
+                "data.quotes = false." + BACKSLASH_ADVICE * (b'\\"' in text)
             )
         if text:
             yield Block(file, number), begun, text

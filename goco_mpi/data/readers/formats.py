@@ -39,6 +39,8 @@ WITH_TARGET = ("npy", "hdf5", "parquet", "csv")
 TABLES = ("parquet", "csv")
 PARSED = (*TABLES, "svmlight")
 """Formats of which a source may have many files."""
+BLANK_BYTES = 1024
+"""A compressed file without text is no larger."""
 
 
 def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
@@ -63,6 +65,7 @@ def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
 
 def _listed(source: str) -> tuple[str, list[DataFile]]:
     from goco_mpi.data.files.listing import list_files, suffix_of
+    from goco_mpi.data.files.text_files import TextFiles
 
     path, name = split_source(source)
     files = list_files(path)
@@ -73,6 +76,8 @@ def _listed(source: str) -> tuple[str, list[DataFile]]:
             f"data.source must be one of {', '.join(NO_PATHS)}, or a file. "
             f"There is no file {source!r} seen from {Path.cwd()}."
         )
+    while len(files) > 1 and files[0].size <= BLANK_BYTES and TextFiles(files[:1]).is_blank(0):
+        del files[0]  # the first file must show the format and the columns
     kind = SUFFIXES.get(suffix_of(files[0].path)) or _format_of_content(files[0])
     if name is not None and kind != "hdf5":
         raise InputError(f"data.source = 'FILE:NAME' is for HDF5 files. Got {source!r}, whose format is {kind}.")

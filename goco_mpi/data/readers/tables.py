@@ -55,7 +55,9 @@ def first_reading(table: TableFiles, identifiers: Identifiers = "keep", is_regre
             f"to column_{len(table.stored_names(0))}. If that line holds the names, set data.header = true."
         )
     constants = [name for name, _ in table.files[0].constants if name not in table.stored_names(0)]
-    reading = Reading(config, table.names(), table.is_typed, table.index, constants, identifiers)
+    reading = Reading(
+        config, table.names(), table.is_typed, table.index, constants, identifiers, declared=table.declared
+    )
     reading.is_regression = is_regression
     reading.has_semicolons, table.decimal = table.separator == ";", config.decimal or "."
     voters = dict.fromkeys(reading.voters[:MAX_VOTERS] if table.may_have_commas else ())
@@ -204,8 +206,9 @@ class TableSource(ParsedSource[Any]):
         return set().union(*parts) != set(labels)
 
     def _use_features(self, summary: TableSummary) -> None:
-        keys = reading_keys(asdict(self._config) | {"separator": self._table.separator})
-        encoding = replace(self._reading.encoding(summary), keys=keys)
+        found = {"separator": self._table.separator} | ({"backslashes": True} if self._table.backslashes else {})
+        keys = reading_keys(asdict(self._config) | found)
+        encoding = replace(self._reading.encoding(summary), keys=keys, may_have_titles=self._table.has_titles)
         if not self._table.has_header:
             unnamed = tuple(name for name in self._table.stored_names(0) if name != self._reading.target)
             encoding = replace(encoding, unnamed=unnamed)
@@ -284,7 +287,7 @@ class TableSource(ParsedSource[Any]):
         def read(block: Block, fetch: Callable[[], Any]) -> NDArray[Any]:
             table = self._table.columns(block, fetch(), plan.wanted() | {name: False})
             values, kept = table[name], convert(table, plan, self.dtype).kept
-            if cells.typed_kind(values.type) == "other":
+            if cells.kind_of(values) == "other":
                 raise InputError(f"{key} must name groups by text or numbers. Got {values.type}.")
             codes, words = cells.words_of(values if kept is None else take(values, kept), plan.no_label)
             return np.asarray(np.array(words.to_pylist())[codes])

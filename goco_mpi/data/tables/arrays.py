@@ -12,6 +12,8 @@ from numpy.typing import NDArray
 
 from goco_mpi.data.compiled_text import compiled
 
+MAX_TEXT_BYTES = 2**31 - 2
+
 _arrow_type = functools.cache(pa.from_numpy_dtype)
 
 
@@ -29,6 +31,12 @@ def whole(column: Any) -> Any:
     if not column.num_chunks:
         return pa.nulls(0, column.type)
     return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
+
+
+def storage(column: Any) -> Any:
+    """Return a column as one array, without its extension type."""
+    array = whole(column)
+    return array.storage if isinstance(array, pa.ExtensionArray) else array
 
 
 def to_numpy(array: Any, dtype: Any, missing: float = 0) -> NDArray[Any]:
@@ -62,6 +70,17 @@ def with_nulls(words: Any, is_null: NDArray[np.bool_]) -> Any:
 def is_text(kind: Any) -> bool:
     """Return whether an Arrow type holds strings."""
     return bool(pa.types.is_string(kind) or pa.types.is_large_string(kind) or pa.types.is_string_view(kind))
+
+
+def is_bytes(kind: Any) -> bool:
+    """Return whether an Arrow type holds bytes, also as a dictionary or an extension type."""
+    kind = kind.value_type if pa.types.is_dictionary(kind) else getattr(kind, "storage_type", kind)
+    return bool(pa.types.is_binary(kind) or pa.types.is_large_binary(kind) or pa.types.is_fixed_size_binary(kind))
+
+
+def is_long_text(column: Any) -> bool:
+    """Return whether a column has too much text for one array of the type ``string``."""
+    return column.type in (pa.string(), pa.large_string()) and bool(column.nbytes > MAX_TEXT_BYTES)
 
 
 def text_of(words: Any) -> tuple[NDArray[np.uint8], NDArray[np.int32]]:

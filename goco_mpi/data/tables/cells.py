@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from goco_mpi.data.tables.arrays import is_text, take, text_of, texts, to_numpy, whole
+from goco_mpi.data.tables.arrays import is_bytes, is_long_text, is_text, take, text_of, texts, to_numpy, whole
 
 Array = NDArray[np.float64]
 
@@ -35,6 +35,11 @@ TRUE, FALSE = ("True", "true", "TRUE"), ("False", "false", "FALSE")
 ISO = "ISO8601"
 WHOLE_WITH_POINT = r"^(-?\d+)\.0$"
 """A code such as 7 becomes 7.0 if pandas has read its column with gaps."""
+SHORTER_TIMES = {
+    r"^((?:\d{4}-\d\d-\d\d[ T])?\d\d:\d\d:\d\d)(?:\.0+|(\.\d*[1-9])0+)(Z|[-+][\d:]+)?$": r"\1\2\3",
+    r"^(\d{4}-\d\d-\d\d)[ T]00:00:00$": r"\1",
+}
+"""Replacements that remove the zeros which a time has only because of its unit."""
 DAY_S = 86400.0
 FIRST_YEAR = 1969
 """Years of two digits are read as this one or one of the next 99, unless a key sets another."""
@@ -53,6 +58,7 @@ NUMBER = {
     for mark, gap in THOUSANDS.items()
 }
 _SECONDS = re.compile(r"(:\d\d:\d\d)(?![:\d])(?:(\.\d{1,6})\d*)?")
+_DURATION = re.compile(r"(?=.)(?:(-?\d+) days?,? ?\+?)?(?:(\d+):(\d\d):(\d\d(?:\.\d+)?))?")
 _ISO_START = b"0000-00-00"
 _ZERO_FOR_DIGITS = bytes.maketrans(b"123456789", b"0" * 9)
 _PER_SECOND = {"s": 1.0, "ms": 1e3, "us": 1e6, "ns": 1e9}
@@ -102,7 +108,8 @@ def words_of(column: Any, missing: tuple[str, ...] = ()) -> Words:
         words = pa.concat_arrays([pc.coalesce(words, empty[0]), empty])
     characters = text_of(words)[0]
     if characters.max(initial=0) > 127:
-        words = texts(unicodedata.normalize("NFC", word).strip() for word in words.to_pylist())
+        decoded = (word.decode(errors="backslashreplace") for word in words.view(pa.binary()).to_pylist())
+        words = texts(unicodedata.normalize("NFC", word).strip() for word in decoded)
     elif characters.min(initial=127) <= ord(" "):
         words = pc.utf8_trim_whitespace(words)
     return without(Words(codes, words), missing)
@@ -139,11 +146,14 @@ def without(text: Words, missing: tuple[str, ...]) -> Words:
     )
 
 
-def categories_of(text: Words, missing: tuple[str, ...]) -> Words:
+def categories_of(text: Words, missing: tuple[str, ...], shortens_times: bool = True) -> Words:
     """Return words as the names of categories, given all marks for missing values."""
     codes, words = without(text, missing)
     if has_character(words, ".") and pc.ends_with(words, ".0").true_count:
         words = pc.replace_substring_regex(words, WHOLE_WITH_POINT, r"\1")
+    if shortens_times and has_character(words, ":") and matching(words, r"^[-\d T]+:\d\d:").any():
+        for pattern, shorter in SHORTER_TIMES.items():
+            words = pc.replace_substring_regex(words, pattern, shorter)
     return Words(codes, words)
 
 
@@ -219,6 +229,22 @@ def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR) -> Array:
     return values
 
 
+def read_durations(words: Any) -> Array:
+    """Return the days that words stand for, as pandas and Python print durations, and NaN for other words.
+
+    Examples
+    --------
+    >>> read_durations(texts(["2 days", "-1 days +18:00:00", "1 day, 6:00:00", "2"])).tolist()
+    [2.0, -0.25, 1.25, nan]
+    """
+    values = np.full(len(words), np.nan)
+    for row, found in enumerate(map(_DURATION.fullmatch, words.to_pylist())):
+        if found:
+            days, hours, minutes, seconds = map(float, found.groups("0"))
+            values[row] = (DAY_S * days + 3600 * hours + 60 * minutes + seconds) / DAY_S
+    return values
+
+
 def _begin_as_iso(words: Any) -> NDArray[np.bool_]:
     """Return which words begin like 2024-03-14. A regular expression would take longer than reading the dates."""
     text, starts = text_of(words)
@@ -248,6 +274,17 @@ def typed_kind(kind: Any) -> str | None:
     if types.is_dictionary(kind) or types.is_time(kind):
         return "category"
     return None if is_text(kind) or types.is_null(kind) or types.is_binary(kind) else "other"
+
+
+def kind_of(values: Any) -> str | None:
+    """Return `typed_kind` of a column, or ``other`` if its bytes are no text or its different words exceed 2 GiB."""
+    kind = typed_kind(values.type)
+    if kind in (None, "category") and (is_bytes(values.type) or is_long_text(values)):
+        try:
+            words_of(values)
+        except (pa.ArrowInvalid, pa.ArrowCapacityError):
+            return "other"
+    return kind
 
 
 def typed_numbers(array: Any) -> Array:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import contextlib
 import dataclasses
+import functools
 import itertools
 import re
 from collections.abc import Mapping, Sequence
@@ -15,18 +16,19 @@ import pyarrow as pa
 import pyarrow.csv
 from msgspec.structs import asdict
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS
+from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS, SEPARATOR_NAMES, WITH_AMOUNTS
 from goco_mpi.config.schema import DataConfig, replace
 from goco_mpi.data.compiled_text import compiled
 from goco_mpi.data.files import text_files
-from goco_mpi.data.files.block_files import Block
+from goco_mpi.data.files.backslashes import are_escapes, unescaped, with_doubled_quotes
+from goco_mpi.data.files.block_files import Block, WrongCutError, WrongEscapesError
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables import cells
-from goco_mpi.data.tables.arrays import whole
+from goco_mpi.data.tables.arrays import texts, whole
 from goco_mpi.data.tables.columns import Names, listed
-from goco_mpi.data.tables.csv_layout import Layout, decoded, find_layout
+from goco_mpi.data.tables.csv_layout import SEPARATORS, Layout, decoded, find_layout
 from goco_mpi.data.tables.encoding import Encoding, reading_keys
 from goco_mpi.data.tables.new_rows import MAX_VOTERS
 from goco_mpi.data.tables.table_files import TableFiles
@@ -52,13 +54,18 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             )
         if config.table_rules == ONLY_NUMBERS:
             config = replace(config, header=True, skip_rows=0, separator=config.separator or ",")
-        self.config, self.notices = config, []
+        self.config, self.notices, self._has_switched = config, [], False
+        assumed = _inherited(trained, config, ["backslashes"]) if trained else {}
+        self.backslashes = config.quotes and bool(assumed.get("backslashes", config.backslashes))
+        lacks_rules = trained is not None and trained.grouped is None and trained.is_plain  # as a model of an array
+        if config.quotes and config.backslashes is None and assumed.get("backslashes", True):
+            self.checks_backslashes = config.table_rules > WITH_AMOUNTS or lacks_rules
         try:
             decoded(b"a", config.encoding)
         except (LookupError, ValueError):
             raise InputError(f"data.encoding must be a name such as 'cp1251'. Got {config.encoding!r}.") from None
         first = self._as_trained(trained) if trained else self._find(0, config, [config.target or "target"])
-        self._layouts, self.has_header = {0: first}, first.has_header
+        self._layouts, self.has_header, self.has_titles = {0: first}, first.has_header, bool(first.titles)
         self.separator, self.separators = first.separator, first.separator.encode() * config.quotes
         self.block_bytes *= min(32, 1 + len(first.names) // COLUMNS_PER_BLOCK)
         if first.titles:
@@ -80,6 +87,17 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         self.may_have_commas = not config.decimal and (self.separator == ";" or bool(re.search(comma, text)))
         self._notice_total()
 
+    def recover(self, error: WrongCutError) -> None:
+        """See `BlockFiles`. If blocks contradict each other, backslashes are ordinary characters."""
+        if not isinstance(error, WrongEscapesError):
+            super().recover(error)
+        elif self._has_switched:
+            self.backslashes = self.checks_backslashes = False
+            doubt = "backslashes are read as ordinary characters, although some seem to escape quotes."
+            self.notices.append(doubt + text_files.BACKSLASH_ADVICE)
+        else:
+            self.backslashes, self._has_switched = not self.backslashes, True
+
     def _as_trained(self, trained: Encoding) -> Layout:
         """Return the layout of new rows. The keys of the training hold as far as the columns are found with them."""
         given, known = self.config, [column.name for column in trained.columns]
@@ -91,7 +109,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         for header, keys in itertools.product(headers, (separator | skipped, separator, skipped, {})):
             config = replace(given, header=header, **keys)
             try:
-                found = self._find(0, config, known)
+                found = self._find(0, config, known, trained)
             except InputError:
                 continue
             if not found.has_header:
@@ -108,14 +126,17 @@ class CsvFiles(text_files.TextFiles, TableFiles):
                 return found
         return _with_names(self._find(0, given, known), trained)
 
-    def _find(self, file: int, config: DataConfig, known: Sequence[str]) -> Layout:
-        size = 1 << 15
+    def _find(self, file: int, config: DataConfig, known: Sequence[str], trained: Encoding | None = None) -> Layout:
+        size, is_row = 1 << 15, functools.partial(_is_row, trained) if trained and trained.unnamed else None
+        separators = (SEPARATOR_NAMES.get(config.separator or "", config.separator) or SEPARATORS).encode()
         while True:
             text = self.beginning(file, size)
+            if are_escapes(text, separators, self.backslashes) if self.checks_backslashes else self.backslashes:
+                text = with_doubled_quotes(text)
             with as_input_error(f"{self.subject(file)} is not a CSV file"):
                 if re.match(rb"PK\x03\x04|\xd0\xcf\x11\xe0", text):
                     raise ValueError("it is a zip archive or a workbook. Unpack it, or save it as CSV")
-                found = find_layout(self.subject(file), text, len(text) < size, config, known)
+                found = find_layout(self.subject(file), text, len(text) < size, config, known, is_row)
             if found is not None:
                 return found
             if size > text_files.MAX_LINE_BYTES:
@@ -126,8 +147,8 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         """Return the layout of a file. Parts without a header have the columns of the first file."""
         if file not in self._layouts:
             first = self._layouts[0]
-            if len(start := self.beginning(file, 64)) < 64 and not start.removeprefix(codecs.BOM_UTF8).strip():
-                return dataclasses.replace(first, first_row=len(start))
+            if self.is_blank(file):
+                return dataclasses.replace(first, first_row=len(self.beginning(file, 64)))
             config = replace(self.config, separator=first.separator, header=first.has_header)
             found = self._find(file, config, [name for name in first.names if not name.startswith("Unnamed: ")])
             names = self.names()
@@ -153,8 +174,10 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         start, size = self.first_row(file), FIRST_BYTES + text_files.WINDOW_BYTES
         while size < 4 * text_files.MAX_LINE_BYTES:
             text = self.beginning(file, start + size)[start:]
-            if (end := text_files.line_end(text, 0, FIRST_BYTES, self.separators)) or len(text) < size:
-                return text[:end]
+            if not self._has_switched and self._contradicts(text):
+                self.recover(WrongEscapesError())
+            if (end := self._line_end(text, 0, FIRST_BYTES)) or len(text) < size:
+                return unescaped(text[:end]) if self.backslashes else text[:end]
             size *= 4
         raise self.too_long(file)
 
@@ -235,6 +258,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             row = wrong[0]
             found = f"Expected {row.expected_columns} columns, got {row.actual_columns}"
             advice = f"Correct the line, or set data.separator (now {layout.separator!r}) or data.skip_rows."
+            advice += text_files.BACKSLASH_ADVICE * ('\\"' in row.text)
             raise CellError(f" is not a CSV file: {found}", (row.number or 1) - 1, f": {row.text[:60]!r}. {advice}")
         return len(table[0]), table
 
@@ -304,6 +328,19 @@ def _with_names(layout: Layout, trained: Encoding) -> Layout:
     """Return the layout of new rows, with the names of the training if they lack a header and the target."""
     lacks_target = not layout.has_header and len(layout.names) == len(trained.unnamed)
     return dataclasses.replace(layout, names=list(trained.unnamed)) if lacks_target else layout
+
+
+def _is_row(trained: Encoding, line: list[str]) -> bool:
+    """Return whether a line with gaps is a new row. A title has a first cell that does not fit the model's column."""
+    name, word = trained.unnamed[0] if len(line) == len(trained.unnamed) else "column_1", line[0].strip()
+    for column in (column for column in trained.columns if column.name == name):
+        if word in (*column.words, *cells.NO_NUMBER, *trained.plan.marks(column)):
+            return True
+        if column.kind == "date":
+            return bool(np.isfinite(cells.read_dates(texts([word]), column.date_format))[0])
+        if column.kind != "category":
+            return bool(np.isfinite(cells.read_numbers(texts([word]), trained.decimal))[0])
+    return not trained.may_have_titles
 
 
 def _is_long(numbers: Any) -> bool:

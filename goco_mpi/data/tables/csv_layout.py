@@ -6,7 +6,7 @@ import codecs
 import functools
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from goco_mpi.config.data_keys import SEPARATOR_NAMES
@@ -83,7 +83,14 @@ class _Line:
     cells: list[str]
 
 
-def find_layout(subject: str, text: bytes, is_all: bool, config: DataConfig, known: Sequence[str]) -> Layout | None:
+def find_layout(
+    subject: str,
+    text: bytes,
+    is_all: bool,
+    config: DataConfig,
+    known: Sequence[str],
+    is_row: Callable[[list[str]], bool] | None = None,
+) -> Layout | None:
     """Return the layout of a file from its first bytes, or None if they are too few.
 
     Parameters
@@ -95,6 +102,8 @@ def find_layout(subject: str, text: bytes, is_all: bool, config: DataConfig, kno
     config : DataConfig
     known : sequence of str
         Names that the header should have.
+    is_row : callable (cells) -> bool, optional
+        Whether a line that looks like a title is data, in a file without a header.
     """
     start = len(codecs.BOM_UTF8) * text.startswith(codecs.BOM_UTF8)
     separator = SEPARATOR_NAMES.get(config.separator or "", config.separator)
@@ -115,6 +124,8 @@ def find_layout(subject: str, text: bytes, is_all: bool, config: DataConfig, kno
     width = _width(lines)
     place, has_header = _first_line(lines, width, wanted, config.skip_rows is not None)
     has_header = has_header if config.header is None else config.header
+    if is_row and not has_header:
+        place = next((at for at in range(place) if len(lines[at].cells) == width and is_row(lines[at].cells)), place)
     first, titles = lines[place], [line.text for line in lines[:place]]
     if not has_header:
         first_row = first.start if titles or stated else start  # empty lines may be rows

@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from goco_mpi.config.data_keys import BY_FIRST_ROWS, TABLE_RULES
+from goco_mpi.config.data_keys import BY_FIRST_ROWS, WITH_AMOUNTS
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.parsed_source import CellError, returnable
 from goco_mpi.data.tables import cells
@@ -23,7 +23,7 @@ from goco_mpi.data.tables.columns import Column, Names, Plan
 from goco_mpi.data.tables.table_rows import TableRows
 from goco_mpi.errors import InputError
 
-READING_KEYS = ("separator", "encoding", "header", "skip_rows", "quotes", "skip_unlabelled")
+READING_KEYS = ("separator", "encoding", "header", "skip_rows", "quotes", "skip_unlabelled", "backslashes")
 """Keys of ``[data]`` that new rows inherit from the training."""
 _RESPELLED = re.compile(r"-?0[0-9]+|-?[0-9]*\.[0-9]+|true|false|TRUE|FALSE")
 
@@ -47,11 +47,15 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     target, weights, offset, exposure : str or None
         The names of these columns in training, if it had them and they are known.
     keys : tuple of (str, object)
-        Those of `READING_KEYS` that were set in training, and the separator that it has found.
+        Those of `READING_KEYS` that were set in training, and the separator and the escapes that it has found.
     other_marks : tuple of (str, tuple of str)
         `Column.missing` of the columns that are no features.
     grouped : tuple of str or None
         The columns of numbers that had a point or a comma between thousands. None before table rules 2.
+    rules : int
+        ``data.table_rules`` of the training. Rules before 4 have not stored them.
+    may_have_titles : bool
+        False if the training file is known to have had no lines above the table.
     """
 
     columns: tuple[Column, ...]
@@ -66,6 +70,8 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     keys: tuple[tuple[str, Any], ...] = ()
     other_marks: tuple[tuple[str, tuple[str, ...]], ...] = ()
     grouped: tuple[str, ...] | None = None
+    rules: int = WITH_AMOUNTS
+    may_have_titles: bool = True
 
     def __repr__(self) -> str:
         return f"Encoding({len(self.columns)} columns, {self.n_features} features)"
@@ -81,8 +87,8 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
 
     @property
     def table_rules(self) -> int:
-        """The rules by which new rows are converted. Later ones only differ in the kinds that they choose."""
-        return BY_FIRST_ROWS if self.grouped is None else TABLE_RULES
+        """The rules by which new rows are converted. Rules 2 and 3 only differ in the kinds that they choose."""
+        return BY_FIRST_ROWS if self.grouped is None else self.rules
 
     @property
     def plan(self) -> Plan:

@@ -14,7 +14,7 @@ import scipy.sparse as sp
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS, TABLE_RULES
+from goco_mpi.config.data_keys import BY_ALL_ROWS, TABLE_RULES, WITH_AMOUNTS
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
@@ -27,6 +27,7 @@ from goco_mpi.data.tables.columns import Column, Names, Plan, listed
 from goco_mpi.data.tables.encoding import Encoding, unseen_notice
 from goco_mpi.data.tables.evidence import Findings
 from goco_mpi.data.tables.new_rows import with_decimal
+from goco_mpi.data.tables.pandas_types import as_printed
 from goco_mpi.data.tables.reading import MisfitError, Reading
 from goco_mpi.data.tables.summary import TableSummary
 from goco_mpi.data.tables.table_rows import TableRows, convert
@@ -43,7 +44,7 @@ def encoding_of(frame: Any, group: ReaderGroup, rules: int = TABLE_RULES) -> Enc
     config, table = DataConfig(target=NO_TARGET, table_rules=rules), {}
 
     def own_names() -> list[str]:
-        table.update(_columns(frame, None))
+        table.update(_columns(frame, None, rules))
         return list(table)
 
     def first_rows() -> Findings:
@@ -92,7 +93,7 @@ def encoding_of(frame: Any, group: ReaderGroup, rules: int = TABLE_RULES) -> Enc
 
 def features_of(frame: Any, encoding: Encoding) -> Any:
     """Return the features of a frame's rows: ndarray or csr_array. Its columns are found by name."""
-    return _features(_columns(frame, [column.name for column in encoding.columns]), encoding)
+    return _features(_columns(frame, [column.name for column in encoding.columns], encoding.table_rules), encoding)
 
 
 def offsets_of(frame: Any, encoding: Encoding) -> NDArray[np.float64] | None:
@@ -197,14 +198,26 @@ def _each_block(table: Mapping[str, Any], use: Callable[[dict[str, Any]], Any]) 
     return in_order(functools.partial(task, start) for start in range(0, max(1, n_rows), BLOCK_ROWS))
 
 
-def _columns(frame: Any, wanted: Sequence[str] | None) -> dict[str, Any]:
+def _columns(frame: Any, wanted: Sequence[str] | None, rules: int = TABLE_RULES) -> dict[str, Any]:
     """Return the wanted columns of a frame, or all, as Arrow arrays."""
     if not hasattr(frame, "columns"):
         raise InputError(f"X must be a data frame on every rank, as the model encodes it. Got {type(frame).__name__}.")
     labels = _labels(frame)
     names = Names("X", list(map(str, labels)))
     wanted = wanted or names.all
-    return {name: _array(frame[labels[place]]) for name, place in zip(wanted, names.places(wanted), strict=True)}
+    table = {}
+    for name, place in zip(wanted, names.places(wanted), strict=True):
+        with as_input_error(f"X: column {name!r} cannot be read"):
+            values = _array(frame[labels[place]])
+            table[name] = as_printed(values, _metadata(frame, place)) if rules > WITH_AMOUNTS else values
+    return table
+
+
+def _metadata(frame: Any, place: int) -> Any:
+    """Return the metadata of a column's field. pyarrow and polars keep extension types there that pyarrow lacks."""
+    if hasattr(frame, "to_series") and not hasattr(frame, "iloc") and hasattr(frame.to_series(place).dtype, "ext_name"):
+        return frame.to_series(place).head(0).to_frame().to_arrow().field(0).metadata
+    return frame.field(place).metadata if isinstance(frame, pa.Table) else None
 
 
 def _labels(frame: Any) -> list[Any]:

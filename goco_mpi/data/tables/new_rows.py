@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from goco_mpi.config.data_keys import BY_ALL_ROWS
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.columns import Column, Names, Plan, marks_by_column
@@ -35,7 +36,7 @@ def with_keys(plan: Plan, config: DataConfig, names: Names) -> Plan:
         role: changed(one) for role in ("target", "weights", "offset", "exposure") if (one := getattr(plan, role))
     }
     features = tuple(changed(column, of_features) for column in plan.features)
-    rules = config.table_rules if config.missing else plan.table_rules
+    rules = max(plan.table_rules, BY_ALL_ROWS) if config.missing else plan.table_rules
     return replace(plan, features=features, missing=plan.missing + config.marks_of_all, table_rules=rules, **others)
 
 
@@ -55,7 +56,7 @@ def with_decimal(
     evidence = {
         name: Evidence.of(values, None, plan.marks(columns[name]))
         for name, values in first_rows(list(columns)[:MAX_VOTERS]).items()
-        if cells.typed_kind(values.type) in (None, "category")
+        if cells.kind_of(values) in (None, "category")
     }
     found = vote(evidence)
     if found.n_points != found.n_commas:

@@ -1,27 +1,40 @@
-"""Parquet files. A block is a row group."""
+"""Parquet files. A block is a row group, or a part of one with very much text."""
 
 from __future__ import annotations
 
+import base64
 import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS
+from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS, WITH_AMOUNTS
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.reader_group import ReaderGroup
+from goco_mpi.data.tables.arrays import MAX_TEXT_BYTES, is_long_text
 from goco_mpi.data.tables.cells import typed_kind
 from goco_mpi.data.tables.columns import IDENTIFIER
 from goco_mpi.data.tables.encoding import Encoding
+from goco_mpi.data.tables.pandas_types import as_printed
 from goco_mpi.data.tables.table_files import TableFiles
 
 FIRST_ROWS = 20_000
+MAX_PARTS = 64
+"""Blocks per row group. Each is reached by reading those before it."""
+
+
+class _Rows(NamedTuple):
+    """The rows of a block: a range of a row group."""
+
+    group: int
+    start: int
+    n_rows: int
 
 
 class ParquetFiles(TableFiles):
@@ -34,12 +47,14 @@ class ParquetFiles(TableFiles):
         self.config, self.notices = config, []
         # As nanoseconds, the INT96 timestamps of Spark wrap around outside the years 1677 to 2262.
         self._unit = "ns" if (trained or config).table_rules < BY_ALL_ROWS else "us"
-        self._footers: dict[int, tuple[Any, Any, list[str]]] = {}
+        self._is_early = (trained or config).table_rules <= WITH_AMOUNTS
+        self._footers: dict[int, tuple[Any, Any, list[str], list[_Rows]]] = {}
         if config.table_rules == ONLY_NUMBERS:  # an index is a feature
             return
         with as_input_error(f"{self.subject(0)} is damaged"):
             written = self._footer(0)[1].pandas_metadata or {}
             self.index = [name for name in written.get("index_columns", ()) if isinstance(name, str)]
+            self.declared = None if self._is_early else self._declared(written.get("columns", ()))
         if self.index and not config.columns and not self.index[0].startswith("__"):
             self.notices.append(f"the index {self.index[0]!r} is no feature. To use it, list it in data.columns.")
         self.index += [name for name in self.stored_names(0) if name.startswith("__index_level_")]
@@ -48,22 +63,45 @@ class ParquetFiles(TableFiles):
                 "the log of this Delta table is not read, so that rows of earlier versions are used too."
             )
 
+    def _declared(self, of_pandas: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+        """Return the types that the first file names. pyarrow restores only categories of text, and no partitions."""
+        found = {}
+        for column in of_pandas:
+            name = column.get("field_name", column.get("name"))
+            if column.get("pandas_type") == "categorical":
+                found[name] = "category"
+            elif column.get("pandas_type") == "unicode" or str(column.get("numpy_type")).startswith("str"):
+                found[name] = "text"
+        if of_arrow := (self._footer(0)[0].metadata or {}).get(b"ARROW:schema"):
+            schema = pa.ipc.read_schema(pa.py_buffer(base64.b64decode(of_arrow)))
+            found |= {field.name: "category" for field in schema if pa.types.is_dictionary(field.type)}
+        return found
+
     def _open(self, opened: Any, metadata: Any = None) -> Any:
         return pq.ParquetFile(opened, metadata=metadata, pre_buffer=False, coerce_int96_timestamp_unit=self._unit)
 
-    def _footer(self, file: int) -> tuple[Any, Any, list[str]]:
-        """Return the metadata, the schema and the names of the columns."""
+    def _footer(self, file: int) -> tuple[Any, Any, list[str], list[_Rows]]:
+        """Return the metadata, the schema, the names of the columns, and the blocks."""
         if file not in self._footers:
             with self.opened(file) as opened, as_input_error(f"{opened.subject} is not a Parquet file, or damaged"):
                 table = self._open(opened)
                 schema = table.schema_arrow
-                self._footers[file] = table.metadata, schema, schema.names
+                self._footers[file] = table.metadata, schema, schema.names, list(self._blocks(table.metadata))
         return self._footers[file]
+
+    def _blocks(self, metadata: Any) -> Iterator[_Rows]:
+        for number in range(metadata.num_row_groups):
+            group, n_bytes = metadata.row_group(number), 0
+            if group.total_byte_size > MAX_TEXT_BYTES and not self._is_early:
+                n_bytes = max(group.column(place).total_uncompressed_size for place in range(group.num_columns))
+            n_parts = min(1 + 3 * max(0, n_bytes // MAX_TEXT_BYTES), MAX_PARTS)
+            size = max(1, -(-group.num_rows // n_parts))
+            for start in range(0, max(1, group.num_rows), size):
+                yield _Rows(number, start, min(size, group.num_rows - start))
 
     def positions(self, file: int) -> Iterator[int]:
         """See `BlockFiles`."""
-        metadata = self._footer(file)[0]
-        sizes = [max(0, metadata.row_group(group).num_rows) for group in range(metadata.num_row_groups)]
+        sizes = [max(0, rows.n_rows) for rows in self._footer(file)[3]]
         n_rows = max(1, sum(sizes))
         return (self.files[file].size * start // n_rows for start in [0, *itertools.accumulate(sizes)][:-1])
 
@@ -80,16 +118,29 @@ class ParquetFiles(TableFiles):
         """See `TableFiles`."""
         with self.opened(block.file) as opened, as_input_error(f"{opened.subject} cannot be read"):
             names = [self.stored_names(block.file)[place] for place in places]
-            file = self._open(opened, content)
-            table = file.read_row_group(block.number, names, use_threads=False)
-            if table.num_rows != (n_rows := content.row_group(block.number).num_rows):
-                raise ValueError(f"a row group has {table.num_rows} rows instead of {n_rows}")
-            return n_rows, [table.column(name) for name in names]
+            file, rows = self._open(opened, content), self._footer(block.file)[3][block.number]
+            if rows.n_rows == content.row_group(rows.group).num_rows:
+                table = file.read_row_group(rows.group, names, use_threads=False)
+            else:
+                table = pa.Table.from_batches(_batches(file, rows, names))
+            if table.num_rows != rows.n_rows:
+                raise ValueError(f"a row group has {table.num_rows} rows instead of {rows.n_rows}")
+            pairs = zip(names, places.values(), strict=True)
+            return rows.n_rows, [self._usable(table.column(name), table.field(name), one) for name, one in pairs]
+
+    def _usable(self, values: Any, field: Any, as_numbers: bool = False) -> Any:
+        if is_long_text(values):
+            return values.cast(pa.large_string())
+        return values if self._is_early else as_printed(values, field.metadata, as_numbers)
 
     def first_rows(self, names: Sequence[str]) -> dict[str, Any]:
         """See `TableFiles`."""
-        types = {field.name: field.type for field in self._footer(0)[1]}
-        found = {name: pa.nulls(0, types.get(name, pa.null())) for name in names}
+        fields = {field.name: field for field in self._footer(0)[1]}
+        found = dict.fromkeys(names, pa.nulls(0))
+        with as_input_error(f"{self.subject(0)} is damaged"):
+            found |= {
+                name: self._usable(pa.nulls(0, fields[name].type), fields[name]) for name in fields.keys() & names
+            }
         wanted = {
             name: False
             for name, values in found.items()
@@ -97,6 +148,17 @@ class ParquetFiles(TableFiles):
         }
         for block, _ in self.share(ReaderGroup()) if wanted else ():
             metadata = self.fetch(block)()
-            if metadata.row_group(block.number).num_rows:
+            if self._footer(block.file)[3][block.number].n_rows:
                 return found | {name: part[:FIRST_ROWS] for name, part in self.columns(block, metadata, wanted).items()}
         return found
+
+
+def _batches(file: Any, rows: _Rows, names: list[str]) -> Iterator[Any]:
+    """Yield some columns of a part of a row group."""
+    start, stop = rows.start, rows.start + rows.n_rows
+    for batch in file.iter_batches(min(rows.n_rows, FIRST_ROWS), [rows.group], names, use_threads=False):
+        if start < len(batch):
+            yield batch[max(0, start) : stop]
+        start, stop = start - len(batch), stop - len(batch)
+        if stop <= 0:
+            return

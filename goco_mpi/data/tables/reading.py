@@ -64,6 +64,8 @@ class Reading:
     identifiers : Identifiers
     has_keys : bool
         Whether the user can set keys of ``[data]``.
+    declared : mapping of str to {'category', 'text'}, optional
+        The types that columns had before they were stored. They only count for features whose kind no key sets.
 
     Attributes
     ----------
@@ -92,6 +94,7 @@ class Reading:
         untyped: Sequence[str] = (),
         identifiers: Identifiers = "keep",
         has_keys: bool = True,
+        declared: Mapping[str, str] | None = None,
     ) -> None:
         self._is_early = config.table_rules < BY_ALL_ROWS
         if self._is_early and is_typed:
@@ -106,6 +109,9 @@ class Reading:
         self.used += [name for name in (self._groups, self._time) if name and name not in self.used]
         if self._groups:
             self._fixed[self._groups] = "category"
+        free = set(self._features).difference(self._fixed, [self._time])
+        self._declared = {name: kind for name, kind in (declared or {}).items() if name in free}
+        self._untyped.difference_update(self._declared)
         names.places(self.used)
         ignored = {names.of_key("ignore", name) for name in config.ignore} | names.repeated
         self.voters = [
@@ -325,7 +331,9 @@ class Reading:
 
     def _kind(self, name: str, values: Any) -> str | None:
         """Return the kind that the type of some values fixes. The reader of text returns words as a dictionary."""
-        kind = cells.typed_kind(values.type)
+        kind = cells.kind_of(values)
+        if kind != "other" and self._declared.get(name) == "category":
+            return "category"
         return None if kind == "category" and not self._is_typed else kind
 
     def _further_marks(self, name: str) -> tuple[str, ...]:
@@ -429,9 +437,8 @@ class Reading:
                 n_digits = n_digits_of(evidence.words.read()[0].to_pylist()) if column.n_hashes else 0
                 column = replace(column, kept_marks=kept, n_digits=n_digits)
             columns.append(column)
-        return replace(
-            encoding, columns=tuple(columns), grouped=None if self._is_early else tuple(sorted(self._grouped))
-        )
+        grouped = None if self._is_early else tuple(sorted(self._grouped))
+        return replace(encoding, columns=tuple(columns), grouped=grouped, rules=self._config.table_rules)
 
     def notices(self, encoding: Encoding, n_rows: int) -> list[str]:
         """Return the doubts about the columns."""
@@ -484,4 +491,4 @@ class Reading:
 
 
 _SET_DECIMAL = "Set data.decimal = ',' or '.'."
-_OTHER = "lists, records or bytes"
+_OTHER = "lists, records or bytes, or over 2 GiB of text in one block of rows"

@@ -23,9 +23,13 @@ class TableFiles(BlockFiles):
     Attributes
     ----------
     config : DataConfig
-    is_typed, has_header : bool
+    is_typed, has_header, has_titles : bool
     index : sequence of str
         Columns that hold the row index of pandas.
+    declared : mapping or None
+        See `Reading`.
+    backslashes : bool
+        See `TextFiles`.
     decimal : str
         With which numbers are parsed. The reader of the table sets it.
     separator : str or None
@@ -40,9 +44,10 @@ class TableFiles(BlockFiles):
     """
 
     config: DataConfig
-    is_typed = False
+    is_typed = has_titles = backslashes = False
     has_header = True
     index: Sequence[str] = ()
+    declared: Mapping[str, str] | None = None
     decimal = "."
     separator: str | None = None
     may_have_commas = begins_padded = keeps_empty_lines = False

@@ -8,18 +8,21 @@ from typing import Any, NamedTuple
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS
+from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS, WITH_AMOUNTS
 from goco_mpi.data.parsed_source import CellError, Parsed, returnable
 from goco_mpi.data.tables import cells
-from goco_mpi.data.tables.arrays import hashes, take, texts, to_numpy, whole
+from goco_mpi.data.tables.arrays import hashes, is_bytes, storage, take, texts, to_numpy, whole
 from goco_mpi.data.tables.cells import Array, Words
 from goco_mpi.data.tables.columns import Column, Plan
 from goco_mpi.data.tables.evidence import Findings
 
 MAX_SPELLINGS = 4096
 """Numbers as labels are printed as they were written if there are at most so many."""
+_PERIOD = r"^(\d{4}(Q[1-4]|-\d\d-\d\d/[-\d]{10})?)?$"
+"""Years, quarters and weeks as pandas prints them. They are categories, but their digits give their order."""
 _LAST_DAY = 2932896.0
 """9999-12-31. Its last microseconds are rounded up to its end."""
 
@@ -120,13 +123,23 @@ def convert(table: Mapping[str, Any], plan: Plan, dtype: Any, text: Mapping[str,
         if column.n_digits < 0 and cells.typed_kind(values.type) == "number" and values.null_count < len(values):
             rule = f": column {column.name!r} must hold its codes as text, as numbers lose their zeros. Got numbers"
             raise CellError(rule, 0, ".")
-        found = cells.categories_of(text.get(column.name) or cells.words_of(values), plan.word_marks(column))
+        found = text.get(column.name) or _words_of(values, column)
+        found = cells.categories_of(found, plan.word_marks(column), plan.table_rules > WITH_AMOUNTS)
         codes[place] = found.codes[rows]
         categories.append(Words(codes[place], found.words))
     used = [words.used() for words in categories]
     return TableRows(
         n_rows, n_lines - n_rows, targets, numbers, categories, sums, counts, used, kept, unlabelled, spellings
     )
+
+
+def _words_of(values: Any, column: Column) -> Words:
+    """Return `cells.words_of`, or refuse the column by its name."""
+    try:
+        return cells.words_of(values)
+    except (pa.ArrowInvalid, pa.ArrowCapacityError, pa.ArrowNotImplementedError):
+        rule = f": column {column.name!r} cannot be read as text. Got {values.type}"
+        raise CellError(rule, 0, " or a later one. Give it the type that it has in training.", [column.name]) from None
 
 
 def numbers_of(values: Any, column: Column, plan: Plan, text: Words | None = None) -> Array:
@@ -138,11 +151,13 @@ def numbers_of(values: Any, column: Column, plan: Plan, text: Words | None = Non
     elif kind == "other":
         raise _wrong_word(column, 0, str(array.type))
     else:
-        codes, words = cells.without(text or cells.words_of(array), cells.NO_NUMBER + marks)
+        codes, words = cells.without(text or _words_of(array, column), cells.NO_NUMBER + marks)
         if column.kind == "date":
             numbers = cells.read_dates(words, column.date_format, column.first_year)
         elif column.kind in ("number", "boolean"):
             numbers = cells.read_numbers(words, plan.decimal)
+        elif column.kind == "duration":
+            numbers = cells.read_durations(words)
         else:
             numbers = np.full(len(words), np.nan)
         if (wrong := (np.isnan(numbers) & ~cells.among(words, ("",)))[codes]).any():
@@ -226,7 +241,9 @@ def _check_finite(numbers: NDArray[Any], column: Column, kept: NDArray[np.intp] 
 def blank_rows(table: Mapping[str, Any], rows: NDArray[np.intp]) -> NDArray[np.intp]:
     """Return those of some rows that have no value in any column."""
     for values in table.values():
-        if len(rows):
+        if len(rows) and cells.kind_of(values) == "other":
+            rows = rows[to_numpy(whole(values.is_null()), bool)[rows]]
+        elif len(rows):
             codes, words = cells.words_of(take(values, rows))
             rows = rows[cells.among(words, ("",))[codes]]
     return rows
@@ -245,7 +262,7 @@ def _targets(
         written = array.cast(pa.string()).dictionary_encode()  # each text is a class, with its spaces
         values, skipped = Words(to_numpy(written.indices, np.int32), written.dictionary), np.zeros(len(array), bool)
     elif plan.target.kind == "category":
-        values = cells.without(own or cells.words_of(array), plan.no_label + marks)
+        values = cells.without(own or _words_of(array, plan.target), plan.no_label + marks)
         skipped = cells.among(values.words, ("",))[values.codes]
     else:
         values = numbers_of(array, plan.target, plan, own)
@@ -300,14 +317,21 @@ def _fold_keys(
         return None
     name, values, rows = column.name, table[column.name], slice(None) if kept is None else kept
     if plan.groups:
+        if is_bytes(values.type):
+            return hashes(pc.coalesce(storage(values).cast(pa.binary()), texts([""])[0]))[rows].astype(np.float64)
         if cells.typed_kind(values.type) == "other":
             raise CellError(f": the groups in column {name!r} must be words or numbers. Got {values.type}", 0, ".")
         codes, words = cells.categories_of(text.get(name) or cells.words_of(values), cells.NO_WORD)
         return hashes(words)[codes[rows]].astype(np.float64)
     rule = f": the time in column {name!r} must be a date or a number. Got"
     if column.kind == "category":
-        raise CellError(f"{rule} categories", 0, ". Name it in data.numbers, or in data.dates with its format.", [name])
-    times = numbers_of(values, column, plan, text.get(name))[rows]
+        codes, words = text.get(name) or _words_of(values, column)
+        if not cells.matching(words, _PERIOD).all():
+            advice = ". Name it in data.numbers, or in data.dates with its format."
+            raise CellError(f"{rule} categories", 0, advice, [name])
+        times = cells.read_numbers(pc.replace_substring_regex(words, "/.*|[-Q]", ""), ".")[codes[rows]]
+    else:
+        times = numbers_of(values, column, plan, text.get(name))[rows]
     if (wrong := ~np.isfinite(times)).any():
         row = int(np.arange(len(values))[rows][wrong.argmax()])
         raise CellError(f"{rule} a missing value", row, ". Correct or remove such rows.")
