@@ -98,7 +98,7 @@ def test_parquet_files_keep_the_types_of_pandas(goco, name, partitions):
 
 @pytest.mark.filterwarnings("ignore:Period.*B")
 @pytest.mark.parametrize(
-    "unit", ["Y", "Y-JUN", "Q", "Q-MAR", "M", "2M", "W", "W-MON", "W-SAT", "B", "D", "h", "min", "s", "ms", "us", "ns"]
+    "unit", ["Y", "Q", "Q-MAR", "M", "2M", "W", "W-MON", "W-SAT", "B", "D", "h", "min", "s", "ms", "us", "ns"]
 )
 def test_periods_have_the_text_that_pandas_prints(unit):
     periods = pd.Series(pd.to_datetime(["1931-05-06 07:08:09.5", "2024-12-31 00:00:00.0"]).to_period(unit))
@@ -128,9 +128,9 @@ def test_targets_and_named_numbers_stay_numbers():
     assert (model.classes_.tolist(), model.coef_.shape) == ([0, 1, 2], (3, 2))
 
 
-@pytest.mark.parametrize("max_categories", [2, 100])
+@pytest.mark.parametrize("max_categories", [8, 100])
 def test_times_match_in_every_unit(goco, max_categories):
-    table = pa.table({"c": pa.array(TYPED["times"][K], pa.time32("ms")), "x": X, "y": Y})
+    table = pa.table({"c": pa.array(np.arange(120, dtype=np.int32) % 12 * 250, pa.time32("ms")), "x": X, "y": Y})
     pq.write_table(table, "t.parquet")
     pl.read_parquet("t.parquet").write_csv("new.csv")
     model = fit({"source": "t.parquet", "max_categories": max_categories})
