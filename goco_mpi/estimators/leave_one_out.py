@@ -8,10 +8,14 @@ import numpy as np
 import scipy.sparse as sp
 import sklearn
 from sklearn.linear_model import RidgeCV
+from sklearn.preprocessing import StandardScaler
 
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.paths.plan import PathScores, ScoredFit
+from goco_mpi.core.paths.range_check import CLEAR_GAIN
+from goco_mpi.core.paths.strengths import FREE_OF_L2
 from goco_mpi.core.vectors import Array
+from goco_mpi.data.standardize import CONSTANT
 from goco_mpi.estimators.scorers import RowScorer
 
 MAX_WORK, MAX_NUMBERS = 1e11, 1 << 26
@@ -56,4 +60,19 @@ def chosen_by_scikit_learn(
     losses = (0.5 * squares.sum(axis=0, dtype=np.float64) / rows.weights.sum()).tolist()
     falling = np.unique(-alphas, return_index=True)[1]
     fits = (ScoredFit(losses[k], scores[k] if scores else -losses[k], x.shape[1], 0) for k in falling)
-    return found, PathScores((0.0,), alphas[None, falling], np.ones(1), tuple(fits))
+    better = None
+    if len(falling) > 1 and (probes := _probes(x, rows.weights.sum(), alphas)):
+        beyond = RidgeCV(probes, fit_intercept=model.fit_intercept, gcv_mode=None if sp.issparse(x) else "svd")
+        with sklearn.config_context(enable_metadata_routing=False), np.errstate(all="ignore"):
+            is_better = -beyond.fit(x, y, rows.weights).best_score_ < (1.0 - CLEAR_GAIN) * squares.mean(axis=0).min()
+        better = float(beyond.alpha_) if is_better else None
+    return found, PathScores((0.0,), alphas[None, falling], np.ones(1), tuple(fits), better=better)
+
+
+def _probes(x: Any, weight: float, alphas: Array) -> list[float]:
+    """Return penalties that suit the units of the columns, where ``alphas`` are far from them."""
+    scaler = StandardScaler(with_mean=False).fit(x)
+    if not len(curvatures := weight * scaler.var_[scaler.var_ > (CONSTANT * scaler.mean_) ** 2]):
+        return []
+    lowest, usual = float(curvatures.min()), float(np.median(curvatures)) * min(x.shape[1] / x.shape[0], 1.0)
+    return [FREE_OF_L2 * lowest] * bool(lowest < alphas.min()) + [usual] * bool(usual > 10.0 * alphas.max())

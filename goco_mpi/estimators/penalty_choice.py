@@ -95,7 +95,7 @@ class PenaltyChoice(LinearModel, ABC):
         """Return the arguments that the splitter and the scorer ask for, by their methods, if metadata are routed."""
         if not get_config()["enable_metadata_routing"]:
             for name in further:
-                raise TypeError(
+                raise ArgumentError(
                     f"{method} has no argument {name!r}. For a splitter or scorer, enable metadata routing."
                 )
             return {}

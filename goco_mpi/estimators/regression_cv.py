@@ -148,9 +148,10 @@ class RidgeCV(_RegressionChoice):
             self._stores_results or (strengths.all() and leave_one_out.is_affordable(data.whole(), len(strengths)))
         ):
             return plan
-        return replace(
-            plan, folds=ListedFolds([(np.arange(0), np.arange(0))]), known=self._ask_scikit_learn(data, loss)
-        )
+        known = cast("PathScores", self._ask_scikit_learn(data, loss))
+        if not np.isfinite(known.table("score")).any():  # a tiny penalty lets the model pass through all rows
+            return plan
+        return replace(plan, folds=ListedFolds([(np.arange(0), np.arange(0))]), known=known)
 
     def _ask_scikit_learn(self, data: FitInput, loss: LinearLoss, splits: Any = None) -> PathScores | None:
         """Set the attributes of its choice, and return the scores if there is one target. Collective."""
@@ -163,8 +164,11 @@ class RidgeCV(_RegressionChoice):
             found, scores = leave_one_out.chosen_by_scikit_learn(
                 rows, loss.scales, scorer, alphas, cv=splits, gcv_mode=self.gcv_mode, **switches
             )
-            results = dict.fromkeys(("cv_results_", "cv_values_"), found.pop("cv_results_", None))
-            return found | results if self._stores_results else found, scores
+            results = found.pop("cv_results_", None)
+            if self._stores_results:
+                shape = *np.asarray(self._arguments.targets).shape, len(alphas)
+                found |= dict.fromkeys(("cv_results_", "cv_values_"), results.reshape(shape))
+            return found, scores
 
         attributes, scores = of_first_rank(data, choose)
         self.__dict__.update(attributes)

@@ -47,11 +47,8 @@ class RowScorer:
     def of_fit(self, model: Any, parts: Array, params: Array) -> float:
         """Return `PathPlan.scorer`, given a ``model`` of scikit-learn. An offset is the last feature of that model."""
         numbers, model, n_features = np.flatnonzero(parts), copy.copy(model), self.rows.features.shape[1]
-        x, y, table = (
-            self.rows.features[numbers],
-            self.rows.targets[numbers],
-            params.reshape(n_features + model.fit_intercept, -1),
-        )
+        x, y = self.rows.features[numbers], self.rows.targets[numbers]
+        table = params.reshape(n_features + model.fit_intercept, -1)
         model.coef_, model.intercept_ = table[:n_features].T, table[n_features:].sum(axis=0)
         if self.rows.offsets is not None:
             x = (sp.hstack if sp.issparse(x) else np.hstack)([x, self.rows.offsets[numbers, None]])
@@ -65,12 +62,15 @@ class RowScorer:
     def of_rows(self, model: Any, x: Any, y: Any, parts: Array) -> float:
         """Return the score of the rows whose ``parts`` are above 0, with their weights and routed arguments."""
         numbers, routed, others = np.flatnonzero(parts), self.arguments.of_scorer, {}
+        known = inspect.signature(getattr(self.scorer, "_score_func", self.scorer)).parameters
+        if "force_finite" in known and not np.ptp(y):  # such a metric makes up a value for equal targets
+            return np.nan
         for name, value in (routed or {}).items():
             others[name] = np.asarray(value)[numbers] if np.shape(value)[:1] == parts.shape else value
         if "sample_weight" in others:
             others["sample_weight"] = others["sample_weight"] * parts[numbers]
         elif routed is None and (self.arguments.has_weights or parts.max() > 1.0):
-            if "sample_weight" in inspect.signature(getattr(self.scorer, "_score_func", self.scorer)).parameters:
+            if "sample_weight" in known:
                 others["sample_weight"] = (self.rows.weights * parts)[numbers]
             else:
                 warnings.warn("scoring takes no sample_weight, so that all held-out rows count alike.", stacklevel=1)

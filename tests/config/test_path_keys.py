@@ -19,6 +19,7 @@ X, Y = load_iris(return_X_y=True)
     ("tables", "message"),
     [
         ({"path": {"folds": 3}}, "path.folds goes with path.penalty"),
+        ({"data": {"groups": "a", "time": "b"}}, "data.groups does not go with data.time"),
         ({"path": {"penalty": "l3"}}, "path.penalty"),
         ({"path": {"penalty": "l2", "values": [1.0, -1.0]}}, "path.values"),
         ({"path": {"penalty": "l2", "values": [1.0], "count": 3}}, "does not go with path.values"),

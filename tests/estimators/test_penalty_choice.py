@@ -5,9 +5,9 @@ import pickle
 import numpy as np
 import pytest
 import scipy.sparse as sp
-from sklearn import linear_model, metrics
+from sklearn import clone, config_context, linear_model, metrics, pipeline, preprocessing
 from sklearn.exceptions import ConvergenceWarning
-from sklearn.model_selection import GroupKFold, KFold, ShuffleSplit
+from sklearn.model_selection import GroupKFold, KFold, ShuffleSplit, cross_val_predict
 
 import goco_mpi as goco
 from goco_mpi.core.paths.condensed import Condensed
@@ -33,6 +33,9 @@ def weights():
     ("n_classes", "options"),
     [
         (2, {"scoring": "neg_log_loss"}),
+        (2, {"scoring": "f1"}),
+        (2, {"scoring": "neg_brier_score", "refit": False}),
+        (3, {"scoring": metrics.make_scorer(metrics.fbeta_score, beta=2, average="macro"), "refit": False}),
         (2, {"scoring": "roc_auc", "fit_intercept": False}),
         (2, {"scoring": "accuracy", "class_weight": {0: 1.0, 1: 3.0}, "use_legacy_attributes": False}),
         (3, {"scoring": "neg_log_loss", "class_weight": "balanced"}),
@@ -58,6 +61,7 @@ def test_logistic_scores_and_model_are_those_of_scikit_learn(n_classes, options)
             own, other = list(own.values()), list(other.values())
         assert np.shape(own) == np.shape(other), name
         np.testing.assert_allclose(own, other, atol=1e-4 if options["scoring"] == "roc_auc" else 2e-5, err_msg=name)
+    assert ours.score(x, y) == pytest.approx(theirs.score(x, y), abs=1e-5)
     assert ours.n_iter_.shape == theirs.n_iter_.shape
     np.testing.assert_allclose(ours.to_sklearn().predict_proba(x), theirs.predict_proba(x), atol=1e-5)
 
@@ -105,7 +109,7 @@ def test_many_rows_are_condensed_without_another_score(layout, fit_intercept, mo
     np.testing.assert_allclose(ours.mse_path_, theirs.mse_path_, rtol=1e-7)
 
 
-@pytest.mark.parametrize("scoring", [None, "neg_mean_squared_error"])
+@pytest.mark.parametrize("scoring", [None, "neg_mean_squared_error", "neg_median_absolute_error"])
 def test_ridge_with_groups_is_that_of_scikit_learn(scoring):
     (x, y), groups, alphas = rows(), np.arange(N_ROWS) % 7, [300.0, 0.0, 30.0, 3.0]
     ours = goco.RidgeCV(alphas, scoring=scoring, cv=GroupKFold(3)).fit(x, y, groups=groups)
@@ -113,6 +117,64 @@ def test_ridge_with_groups_is_that_of_scikit_learn(scoring):
     assert ours.alpha_ == theirs.alpha_
     assert ours.best_score_ == pytest.approx(theirs.best_score_, rel=1e-9)
     np.testing.assert_allclose(ours.coef_, theirs.coef_, atol=1e-9)
+
+
+def test_score_is_the_accuracy_unless_scoring_is_given():
+    (x, y), offset = rows(2), weights()
+    for options in ({}, {"scoring": "neg_log_loss"}):
+        model = pickle.loads(pickle.dumps(clone(goco.LogisticRegressionCV(Cs=2, cv=2, **options))))
+        chances = model.fit(x, y, offset=offset).predict_proba(x, offset=offset)[:, 1]
+        wanted = -metrics.log_loss(y, chances) if options else np.mean((chances > 0.5) == y)
+        assert model.score(x, y, offset=offset) == pytest.approx(wanted)
+
+
+@pytest.mark.parametrize("scoring", [None, "neg_mean_absolute_error"])
+def test_default_ridge_leaves_out_each_sorted_row(scoring):
+    (x, y), alphas, offset = rows(), [3.0, 3e4, 30.0, 1e-3], weights()[:30]
+    x, y = x[np.argsort(y[:30])] * np.arange(1, 13), np.sort(y[:30])
+    ours = goco.RidgeCV(alphas, scoring=scoring, standardize=True).fit(x, y + offset, offset=offset)
+    errors = [y - cross_val_predict(linear_model.Ridge(alpha), x / x.std(axis=0), y, cv=30) for alpha in alphas]
+    means = (np.abs(errors) ** (1 if scoring else 2)).mean(axis=1)
+    assert (ours.alpha_, ours.best_score_) == (alphas[means.argmin()], pytest.approx(-means.min()))
+
+
+@pytest.mark.parametrize("options", [{"alpha_per_target": True, "store_cv_results": True}, {"cv": 3}])
+def test_ridge_chooses_for_several_targets(options):
+    x, y = rows()
+    y = np.c_[y, weights()]
+    ours, theirs = (one.RidgeCV([0.1, 30.0, 1e4], **options).fit(x, y) for one in (goco, linear_model))
+    for name in ("alpha_", "best_score_", "coef_", "intercept_", "cv_results_"):
+        np.testing.assert_allclose(getattr(ours, name, 0), getattr(theirs, name, 0), atol=1e-8)
+
+
+@pytest.mark.parametrize("scoring", [None, "explained_variance"])
+def test_loss_decides_if_no_fold_has_a_score(scoring):
+    x = rows()[0][:12, :2]
+    with pytest.warns(ConvergenceWarning, match="not defined on 12 of 12 folds.*loss decides"):
+        model = goco.RidgeCV([1e3, 1e-3], cv=12, scoring=scoring).fit(x, x.sum(axis=1))
+    assert model.alpha_ == 1e-3 and np.isnan(model.best_score_)
+
+
+def test_fold_of_equal_targets_does_not_count():
+    x, y = rows()
+    y[:80] = 50.1
+    with pytest.warns(ConvergenceWarning, match="not defined on 1 of 3 folds"):
+        ours = goco.RidgeCV([10.0], cv=3).fit(x, y)
+    theirs = linear_model.RidgeCV([10.0], cv=list(KFold(3).split(x))[1:]).fit(x, y)
+    assert ours.best_score_ == pytest.approx(theirs.best_score_)
+
+
+@pytest.mark.parametrize("name", ["RidgeCV", "LogisticRegressionCV"])
+def test_pipeline_routes_arguments_to_splitter_and_scorer(name):
+    (x, y), routed = rows(2), {"groups": np.arange(N_ROWS) % 7, "cost": weights()}
+    with config_context(enable_metadata_routing=True):
+        scorer = metrics.get_scorer("neg_mean_absolute_error").set_score_request(sample_weight="cost")
+        options = {"cv": GroupKFold(3), "scoring": scorer} | ({} if name == "RidgeCV" else {"Cs": 2, "tol": 1e-9})
+        models = [getattr(one, name)(**options) for one in (goco, linear_model)]
+        for model in models:
+            pipeline.make_pipeline(preprocessing.StandardScaler(), model).fit(x, y, **routed)
+    scores = [model.best_score_ if name == "RidgeCV" else model.scores_ for model in models]
+    np.testing.assert_allclose(*(np.ravel(own[1] if isinstance(own, dict) else own) for own in scores))
 
 
 def test_poisson_path_with_exposure_has_deviances_of_rates():
@@ -153,20 +215,17 @@ def test_best_penalty_at_the_end_gives_a_warning(alphas, advice):
         goco.RidgeCV(alphas).fit(x[:30], y[:30]) if advice == "stronger" else goco.RidgeCV(alphas).fit(x, y)
 
 
-def test_class_that_a_fold_lacks_gives_a_warning():
-    x, y = rows(2)
-    with pytest.warns(ConvergenceWarning, match="fits of the path may be inexact"):
-        goco.LogisticRegressionCV(Cs=2, cv=KFold(2)).fit(x, np.where(np.arange(N_ROWS) == 0, 2, y))
-
-
 @pytest.mark.variants("all")
 @pytest.mark.parametrize(
     ("model", "message"),
     [
         (goco.LogisticRegressionCV(Cs=[1.0, 0.0]), "Cs must have numbers that are above 0"),
-        (goco.LogisticRegressionCV(scoring="f1"), "scoring must be one of"),
+        (goco.LogisticRegressionCV(scoring="f2"), "scoring must be one of sklearn"),
+        (goco.LogisticRegressionCV(scoring="f1"), "scoring fails.*multiclass"),
+        (goco.LogisticRegressionCV(scoring="f1_macro", distributed=True), "needs all rows on each rank"),
+        (goco.RidgeCV(store_cv_results=True, distributed=True), "store_cv_results = True leaves out each row"),
         (goco.LogisticRegressionCV(scoring="roc_auc"), "needs two classes"),
-        (goco.LogisticRegressionCV(refit=False), "refit = False"),
+        (goco.LogisticRegressionCV(Cs=3, alphas=4), "Only one of Cs and alphas"),
         (goco.LogisticRegressionCV(penalty="elasticnet"), "l1_ratios must have"),
         (goco.LassoCV(cv=1), "cv must be from 2"),
         (goco.LassoCV(cv=1000), "cv cannot divide the rows"),

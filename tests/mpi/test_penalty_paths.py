@@ -1,5 +1,7 @@
 """Runs and fits on several ranks choose the penalty that scikit-learn chooses on the same folds."""
 
+import re
+
 import numpy as np
 import pandas as pd
 import pytest
@@ -10,6 +12,7 @@ import goco_mpi as goco
 from goco_mpi.cli.main import main
 from goco_mpi.core.paths.folds import SpreadFolds
 from goco_mpi.data import readers
+from goco_mpi.mpi.start import MPI
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
@@ -112,3 +115,73 @@ def test_others_score_the_rows_of_a_slow_rank(session, table):
     slow = goco.train(tables | {"inject": {"kind": "slow", "ranks": [0], "work_s": 0.002, "factor": 500.0}})
     np.testing.assert_allclose(slow.path["losses"], goco.train(tables).path["losses"], rtol=1e-12)
     assert slow.ranks[0]["shard_gradients"] < slow.ranks[1]["shard_gradients"]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("by", ["groups", "time"])
+@pytest.mark.parametrize("form", ["csv", "parquet", "store"])
+def test_folds_and_test_rows_follow_a_column(session, table, by, form):
+    number = np.random.default_rng(1).permutation(N_ROWS) % 5
+    key = np.array(["31.12.1969", "15.01.2023", "02.02.2023", "28.02.2023", "01.01.2024"])[number]
+    frame, source = pd.DataFrame(X).add_prefix("x").assign(key=key, y=Y), table.with_name(f"keyed.{form}")
+    data = {"source": str(source), "target": "y", by: "key", "ignore": ["key"] * (by == "time")}
+    session.from_root(lambda: (frame.to_parquet if form == "parquet" else frame.to_csv)(source, index=False))
+    if form == "store":
+        data, keys = {"source": f"{source}s"}, ["--set", f"data.{by}=key", "--set", "data.ignore=['key']"]
+        assert (
+            session.from_root(
+                lambda: main(["shard", str(source), data["source"], "--shards", "9", "--target", "y", *keys])
+            )
+            == 0
+        )
+    path = {"penalty": "l1", "values": [0.1], "folds": 4 if by == "groups" else 3, "tolerance": 1e-9}
+    result = goco.train({"data": data, "model": {"kind": "least_squares"}, "path": path})
+
+    def fitted(rows):
+        return linear_model.Lasso(0.1, tol=1e-12).fit(X[rows], Y[rows])
+
+    (tested,) = [k for k in range(5) if np.allclose(fitted(number != k).coef_, result.x[:-1], atol=1e-5)]
+    folds = {k: (number != k) & (number != tested) for k in range(5) if k != tested}
+    if by == "time":
+        assert tested == 4
+        folds = {k: number < k for k in (1, 2, 3)}
+    errors = [np.mean((fitted(rows).predict(X) - Y)[number == k] ** 2) for k, rows in folds.items()]
+    np.testing.assert_allclose(np.sort(2.0 * np.ravel(result.path["losses"])), sorted(errors), rtol=1e-6)
+
+
+@pytest.mark.medium
+@pytest.mark.filterwarnings("ignore:The weights are taken", "ignore:A fold has no")
+@pytest.mark.parametrize("by", ["classes", "groups", "time", "counts"])
+def test_folds_of_uneven_parts_are_those_of_one_rank(session, by):
+    x, y, others = X[:, :3], np.digitize(np.arange(N_ROWS), [1, 8, 100]), {by: np.arange(N_ROWS) % 31}
+    if by == "counts":
+        x, y, others = np.tile(x[:120], (2, 1)), np.arange(N_ROWS) // 120, {"sample_weight": others[by]}
+    others.pop("classes", None)
+    own = np.split(np.arange(N_ROWS), [3, 3, *[200] * session.size][: session.size - 1])[session.rank]
+    options = {"Cs": [0.1], "cv": 3, "tol": 1e-9, "distributed": True}
+    alone = goco.LogisticRegressionCV(comm=MPI.COMM_SELF, **options).fit(x, y, **others)
+    parts = goco.LogisticRegressionCV(**options).fit(x[own], y[own], **{name: one[own] for name, one in others.items()})
+    np.testing.assert_allclose(parts.scores_[1], alone.scores_[1], rtol=1e-6)
+
+
+@pytest.mark.parametrize("cv", [None, 3])
+def test_own_scorer_chooses_alike_on_all_ranks(session, cv):
+    options = {"cv": cv, "scoring": lambda model, x, y: -np.abs(model.predict(x) - y).max()}
+    ours, theirs = (one.RidgeCV([1.0, 100.0], **options).fit(X, Y) for one in (goco, linear_model))
+    assert (ours.alpha_, ours.best_score_) == (theirs.alpha_, pytest.approx(theirs.best_score_))
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("entry", ["run", "fit"])
+def test_report_begins_with_the_largest_effects(session, table, entry, capsys):
+    frame = pd.DataFrame({"area": 1e9 + 1e4 * Y, "rate": 1e-6 * X[:, 11], "rooms": X[:, 10]})
+    frame = frame.assign(street=[f"s{k % 40}" for k in range(N_ROWS)], y=10.0 * Y + 3.0 * X[:, 10] + X[:, 9])
+    session.from_root(lambda: frame.to_csv(table, index=False))
+    out = table.with_name("out")
+    if entry == "run":
+        goco.train({"data": {"source": str(table), "target": "y"}, "model": {"kind": "least_squares"}}, out=out)
+    else:
+        goco.Ridge(out=out).fit(table, "y")
+    if session.root:
+        assert main(["report", str(out)]) == 0
+        assert re.findall(r"\b(area|rooms|rate|street=\w+) +[-\d]", capsys.readouterr().out)[:2] == ["area", "rooms"]

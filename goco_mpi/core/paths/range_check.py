@@ -17,6 +17,8 @@ STILL_FALLING, NEGLIGIBLE = 1e-3, 1e-5
 """A path should go on if its last step lowers the held-out loss by these parts of its lowest and its first value."""
 CLEAR_GAIN = 0.01
 """Relative difference of two held-out losses that matters."""
+FLAT = 0.25
+"""An end whose held-out loss is within this part of the lowest one may hide a second minimum."""
 FURTHER = 1e4
 """Factor by which a probe, or the next path, goes beyond an end."""
 MAX_STEP = 3.5
@@ -28,13 +30,14 @@ MIN_STRENGTHS, MAX_MOVES = 8, 3
 def with_probes(scores: PathScores) -> PathScores:
     """Return a scored path with the strengths beyond its ends that may be better."""
     strengths, losses, _ = _curve(scores)
-    if scores.landmarks is None or len(strengths) < 2 or _falling_end(scores):
+    if scores.landmarks is None or len(strengths) < 2:
         return scores
     (usual, free), probes = scores.landmarks[scores.best()[0]].tolist(), []
-    is_flat = losses <= (1.0 + CLEAR_GAIN) * losses.min()
-    if strengths[-1] > 10.0 * free or (is_flat[-1] and strengths[-1] and len(strengths) >= MIN_STRENGTHS):
+    falling, is_flat = _falling_end(scores), losses <= (1.0 + FLAT) * losses.min()
+    is_worth_a_fit = strengths[-1] > 10.0 * free or (is_flat[-1] and strengths[-1] and len(strengths) >= MIN_STRENGTHS)
+    if is_worth_a_fit and falling != "weaker":
         probes.append(min(0.1 * free, float(strengths[-1]) / FURTHER))
-    if is_flat[0] and strengths[0] < 0.1 * usual:
+    if is_flat[0] and strengths[0] < 0.1 * usual and falling != "stronger":
         probes.append(usual)
     return replace(scores, probes=tuple(probes))
 

@@ -12,7 +12,10 @@ from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.methods.options import common_option
 
 ADDED_KEYS = (
-    ("inject.per_copy", "method.momentum", "data.table_rules", "data.groups", "data.time", "data.backslashes"),
+    (
+        *("inject.per_copy", "method.momentum", "data.table_rules", "data.groups", "data.time", "data.backslashes"),
+        *("path.rules", "path.weights_are_counts"),
+    ),
     ("data.offset", "data.exposure", "data.first_year", "method.average", "method.tolerance", "path"),
     (*(f"data.{key}" for key in TABLE_KEYS), "method.preconditioned", "model.l1", "model.positive", "model.power"),
 )
@@ -41,4 +44,4 @@ def _remove_default(tables: dict[str, Any], defaults: dict[str, Any], key: str) 
     if inner:
         _remove_default(tables[name], defaults[name], inner)
     elif name in tables and name in defaults and tables[name] == defaults[name]:
-        del tables[name]
+        del tables[name], defaults[name]
