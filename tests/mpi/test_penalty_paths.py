@@ -184,4 +184,7 @@ def test_report_begins_with_the_largest_effects(session, table, entry, capsys):
         goco.Ridge(out=out).fit(table, "y")
     if session.root:
         assert main(["report", str(out)]) == 0
-        assert re.findall(r"\b(area|rooms|rate|street=\w+) +[-\d]", capsys.readouterr().out)[:2] == ["area", "rooms"]
+        assert re.findall(r"\b(area|rooms|rate|street=\w+) +\W +[-\d]", capsys.readouterr().out)[:2] == [
+            "area",
+            "rooms",
+        ]

@@ -133,6 +133,15 @@ class Path(Linear):
         super().check(result[0])
 
 
+class MovingPath(Path):
+    """A path whose range is too wide for its values, so that it probes and begins again."""
+
+    def __init__(self, kind, seed, **options):
+        super().__init__(kind, seed, 0.0, **options)
+        self.x[:, :-1] *= 1e-7
+        self.plan = replace(self.plan, strengths=8)
+
+
 class Custom(Linear):
     """The sum of cosh(x - row), as an objective of the user's own."""
 
@@ -218,6 +227,7 @@ PROBLEMS = {
     "path of l1": partial(Path, "logistic", l1_ratio=0.9, criterion="auc"),
     "condensed path": partial(Path, "least_squares", l1_ratio=1.0, criterion="r2", shape=(240, 4)),
     "path in slices": partial(Path, "poisson", l1_ratio=0.0, shape=(120, 40), limits=SLICED),
+    "moving path": partial(MovingPath, "least_squares", shape=(24, 4)),
     "custom": partial(Custom, "least_squares"),
     "pca": partial(Components, n_columns=7),
     "pca by search": partial(Components, n_columns=40, limits=SEARCH),

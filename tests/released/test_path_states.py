@@ -14,8 +14,9 @@ from goco_mpi.record import fit_directory
 
 
 @pytest.mark.filterwarnings("ignore:The best alpha")
-def test_stored_paths_go_on_to_their_results(tmp_path):
-    with tarfile.open(ARCHIVE) as archive:
+@pytest.mark.parametrize("rules", [1, 2])
+def test_stored_paths_go_on_to_their_results(tmp_path, rules):
+    with tarfile.open(ARCHIVE.with_name(f"files-path-{rules}.tar.xz")) as archive:
         archive.extractall(tmp_path, filter="data")
     x, y = load_diabetes(return_X_y=True)
     spread = [tuple(map(np.flatnonzero, SpreadFolds(2).counts(fold, range(len(y))))) for fold in range(2)]
@@ -27,6 +28,6 @@ def test_stored_paths_go_on_to_their_results(tmp_path):
     np.testing.assert_allclose(model.coef_, of_fit.coef_, atol=1e-5)
 
     result = train(EXPERIMENT, out=tmp_path / "run", resume=True)
-    assert result.history[0]["round"] == ROUNDS
+    assert result.history[0]["round"] == ROUNDS and result.path["rules"] == model.path_["rules"] == rules
     np.testing.assert_allclose(2.0 * np.squeeze(result.path["losses"]).T, of_run.mse_path_, rtol=1e-6)
     np.testing.assert_allclose(result.x[:-1], of_run.coef_, atol=1e-4)

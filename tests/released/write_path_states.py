@@ -17,7 +17,7 @@ from sklearn.datasets import load_diabetes
 import goco_mpi
 from goco_mpi.estimators.fit_run import FitRun
 
-ARCHIVE = Path(__file__).resolve().with_name("files-path-1.tar.xz")
+ARCHIVE = Path(__file__).resolve().with_name("files-path-2.tar.xz")
 ALPHAS, ROUNDS = [1.0, 0.3, 0.03, 0.003], 35
 EXPERIMENT = {
     "data": {"source": "diabetes", "test_fraction": 0.0},

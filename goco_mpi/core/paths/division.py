@@ -113,7 +113,7 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
             f"Each of {n_folds} folds needs rows to train on and rows to score, with weights above 0. Got "
             f"n_samples = {division.ends[-1]}. Use fewer folds, or more rows."
         )
-    is_unseen = (trained == 0.0) & (whole > 0.0)
+    is_unseen = (trained == 0.0) & ((whole > 0.0) | (class_ends[-1] == 0))  # test rows may have all of a class
     shares = yield from agreed(trained.sum(axis=1) / whole.sum())
     return _without_unseen(division, is_unseen, scored, class_ends[-1]), shares
 

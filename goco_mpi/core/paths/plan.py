@@ -186,6 +186,8 @@ class PathScores:
         A probe with a lower held-out loss than the whole path.
     n_moves : int
         The number of earlier paths, with other ranges.
+    first_loss : float
+        After a move: the held-out loss on all folds with which the first path began.
     """
 
     l1_ratios: tuple[float, ...]
@@ -199,6 +201,7 @@ class PathScores:
     probed: tuple[float, ...] = ()
     better: float | None = None
     n_moves: int = 0
+    first_loss: float = 0.0
 
     @property
     def shape(self) -> tuple[int, int, int]:

@@ -13,7 +13,7 @@ import numpy as np
 from goco_mpi.core.paths.plan import PathPlan, PathScores
 from goco_mpi.core.vectors import Array
 
-STILL_FALLING, NEGLIGIBLE = 1e-3, 1e-5
+STILL_FALLING, NEGLIGIBLE = 1e-3, 1e-4
 """A path should go on if its last step lowers the held-out loss by these parts of its lowest and its first value."""
 CLEAR_GAIN = 0.01
 """Relative difference of two held-out losses that matters."""
@@ -48,7 +48,7 @@ def after_probe(scores: PathScores, loss: float) -> PathScores:
     of_path = scores.table("loss")[: len(probed), ratio, np.argmin(losses)]
     is_scored, is_last = ~np.isnan(of_path), len(probed) == scores.shape[0]
     gain, total = (of_path - probed)[is_scored].sum(), of_path[is_scored].sum()
-    if not gain >= (max(CLEAR_GAIN * total, NEGLIGIBLE * losses[0]) if is_last else STILL_FALLING * total):
+    if not gain >= (max(CLEAR_GAIN * total, NEGLIGIBLE * _first_loss(scores)) if is_last else STILL_FALLING * total):
         return replace(scores, probes=scores.probes[1:], probed=())
     return replace(scores, probes=(), probed=(), better=scores.probes[0]) if is_last else replace(scores, probed=probed)
 
@@ -61,7 +61,8 @@ def settled_or_moved(scores: PathScores, plan: PathPlan) -> PathScores:
         return replace(scores, is_settled=True)
     strengths = scores.strengths.copy()
     strengths[ratio] = np.geomspace(*ends, n)
-    return replace(scores, strengths=strengths, fits=(), better=None, n_moves=scores.n_moves + 1)
+    scores = replace(scores, n_moves=scores.n_moves + 1, first_loss=_first_loss(scores))
+    return replace(scores, strengths=strengths, fits=(), better=None)
 
 
 def doubts(scores: PathScores, plan: PathPlan) -> list[str]:
@@ -75,10 +76,11 @@ def doubts(scores: PathScores, plan: PathPlan) -> list[str]:
             f"The score is not defined on {np.count_nonzero(~is_scored)} of {len(is_scored)} folds, which may have too "
             f"few rows or only one target. {decides}. Use fewer folds, or another scoring."
         )
-    if scores.better is not None:
-        value, further = plan.shown(np.array(scores.better)), "weaker" if scores.better < strengths[0] else "stronger"
+    further, better = _falling_end(scores), scores.better
+    if better is not None and further != (side := "weaker" if better < strengths[0] else "stronger"):
+        value, further = plan.shown(np.array(better)), side
         cause = f"The best {plan.name} is beyond the end of the path: {value:.3g} has a lower held-out loss."
-    elif further := _falling_end(scores):
+    elif further:
         value = plan.shown(strengths)[best]
         cause = (
             f"The best {plan.name}, {value:.3g}, is at the end of the path, and the held-out loss still falls there."
@@ -94,13 +96,19 @@ def _curve(scores: PathScores) -> tuple[Array, Array, int]:
     return scores.strengths[ratio], np.nan_to_num(scores.total("loss")[ratio], nan=np.inf, posinf=np.inf), best
 
 
+def _first_loss(scores: PathScores) -> float:
+    return scores.first_loss or float(_curve(scores)[1][0])
+
+
 def _falling_end(scores: PathScores) -> str:
     """Return ``'weaker'`` or ``'stronger'`` if the path should have gone on in that direction, and otherwise ''."""
     strengths, losses, best = _curve(scores)
     has_features = scores.table("n_nonzero")[:, *scores.best()].any()
     if len(strengths) < 2 or 0 < best < len(strengths) - 1 or not (has_features and strengths[best]):
         return ""
-    if not losses[-2 if best else 1] - losses[best] > max(STILL_FALLING * losses[best], NEGLIGIBLE * losses[0]):
+    if not losses[-2 if best else 1] - losses[best] > max(
+        STILL_FALLING * losses[best], NEGLIGIBLE * _first_loss(scores)
+    ):
         return ""
     return "weaker" if best else "stronger"
 
@@ -116,5 +124,5 @@ def _better_ends(scores: PathScores) -> tuple[float, float] | None:
         return strengths[0] * (MAX_STEP if scores.chosen()[1] else FURTHER), strengths[1]
     before, after = max(best - 1, 0), min(best + 1, len(strengths) - 1)
     bend = losses[before] + losses[after] - 2.0 * losses[best]
-    is_narrow = bend > max(2.0 * CLEAR_GAIN * losses[best], NEGLIGIBLE * losses[0])
+    is_narrow = bend > max(2.0 * CLEAR_GAIN * losses[best], NEGLIGIBLE * _first_loss(scores))
     return (strengths[before], strengths[after]) if is_narrow and strengths[0] > MAX_STEP * strengths[1] else None
