@@ -26,6 +26,12 @@ def test_each_class_is_divided_evenly(sizes):
     assert np.ptp([np.bincount(classes, own) for own in held], axis=0).max() <= 1
 
 
+@pytest.mark.parametrize("cv", [5, 0.2])
+def test_folds_of_a_sorted_table_do_not_reward_noise(cv):
+    shops, y = np.repeat(np.eye(60), 20, axis=0), np.random.default_rng(3).random(1200) < 0.5
+    assert goco.LogisticRegressionCV(Cs=[1e-3, 1.0], cv=cv, distributed=True).fit(shops, y).C_[0] == 1e-3
+
+
 def test_five_events_in_a_file_give_five_scores(tmp_path):
     FRAME.assign(y=np.isin(range(120), [0, 13, 34, 68, 89])).to_csv(tmp_path / "t.csv", index=False)
     model = goco.LogisticRegressionCV(Cs=[1.0], scoring="roc_auc").fit(tmp_path / "t.csv", "y")

@@ -15,6 +15,8 @@ from goco_mpi.core.vectors import Array
 GOLDEN = 0x9E3779B97F4A7C15
 """2^64 divided by the golden ratio."""
 SEED_STEP = 0xD1B54A32D192ED03
+FEW_HELD_OUT = 10
+"""Expected number of held-out rows of a class below which chance may leave it without any."""
 
 
 def hashed(numbers: NDArray[Any], seed: int) -> NDArray[np.uint64]:
@@ -73,17 +75,23 @@ class SpreadFolds:
     ) -> tuple[Array, Array]:
         """Return `counts` that divide each class evenly, given its numbers of rows before these and in all pieces.
 
-        The rows of a class are dealt in turns. Each turn gives one row to each fold, and begins at a random one.
+        The rows of a class are dealt in turns. Each turn gives one row to each fold, and begins at a random one. Its
+        rows are far apart: neighbours would give all folds the same rate of events in each part of a sorted table, and
+        so reward a model that learns noise. For that reason a single fold only divides small classes.
         """
         order = np.argsort(classes.astype(np.min_scalar_type(len(n_all))), kind="stable")
         sizes, numbers = np.bincount(classes, minlength=len(n_all)), np.empty(len(classes), np.int64)
         numbers[order] = np.arange(len(classes)) + np.repeat(n_before - (sizes.cumsum() - sizes), sizes)
-        firsts, turns = (n_all.cumsum() - n_all)[classes], numbers // self.n_folds
-        places = (firsts + numbers).astype(np.uint64)
+        firsts = (n_all.cumsum() - n_all)[classes]
         if self.n_folds == 1:
-            return self._of_numbers(fold, places)
-        # All first turns follow each other, so that small classes together fill all folds.
-        is_held = (places + hashed(np.where(turns, firsts + turns, 0), self.seed)) % np.uint64(self.n_folds) == fold
+            is_small = n_all[classes] * self.held_out < FEW_HELD_OUT
+            numbers = np.where(is_small, firsts + numbers, n_before.sum() + np.arange(len(classes)))
+            return self._of_numbers(fold, numbers.astype(np.uint64))
+        n_turns = (n_all // self.n_folds)[classes]
+        seats, turns = np.divmod(numbers, np.maximum(n_turns, 1))
+        dealt = seats + (hashed(firsts + turns, self.seed) >> np.uint64(32)).astype(np.int64)
+        # The rows that are left over follow each other, so that small classes together fill all folds.
+        is_held = np.where(numbers < n_turns * self.n_folds, dealt, firsts + numbers) % self.n_folds == fold
         return 1.0 - is_held, 1.0 * is_held
 
     def of_counts(self, fold: int, rows: range, weights: Array) -> tuple[Array, Array]:
