@@ -43,7 +43,9 @@ def test_unseen_class_is_named_and_not_scored():
     y[0] = "tpo"
     with pytest.warns(ConvergenceWarning, match="no training rows of the class 'tpo'") as caught:
         ours = goco.LogisticRegressionCV(Cs=values, cv=KFold(2)).fit(X, y)
-    fits = [linear_model.LogisticRegression(C=value, tol=1e-9).fit(X[60:], y[60:]) for value in values]
+    fits = [
+        linear_model.LogisticRegression(C=value, solver="newton-cg", tol=1e-9).fit(X[60:], y[60:]) for value in values
+    ]
     wanted = [metrics.log_loss(y[1:60], fit.predict_proba(X[1:60])) for fit in fits]
     np.testing.assert_allclose(-ours.scores_["low"][0], wanted, rtol=1e-3)
     assert "inexact" not in str(caught[0].message)

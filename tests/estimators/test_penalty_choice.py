@@ -52,6 +52,9 @@ def test_logistic_scores_and_model_are_those_of_scikit_learn(n_classes, options)
         options = {"use_legacy_attributes": False} | options  # its default
     if not hasattr(linear_model.LogisticRegressionCV(), "use_legacy_attributes"):  # before scikit-learn 1.8
         options.pop("use_legacy_attributes", None)
+        if options.get("class_weight") == "balanced":
+            pytest.skip("this scikit-learn balances the classes without their weights")
+        options |= {"penalty": "elasticnet"} if "l1_ratios" in options else {}
     ours = goco.LogisticRegressionCV(**options).fit(x, y, weights())
     theirs = linear_model.LogisticRegressionCV(**options).fit(x, y, weights())
     for name in ("scores_", "coefs_paths_", "C_", "Cs_", "coef_", "intercept_"):
@@ -169,7 +172,9 @@ def test_pipeline_routes_arguments_to_splitter_and_scorer(name):
     (x, y), routed = rows(2), {"groups": np.arange(N_ROWS) % 7, "cost": weights()}
     with config_context(enable_metadata_routing=True):
         scorer = metrics.get_scorer("neg_mean_absolute_error").set_score_request(sample_weight="cost")
-        options = {"cv": GroupKFold(3), "scoring": scorer} | ({} if name == "RidgeCV" else {"Cs": 2, "tol": 1e-9})
+        options = {"cv": GroupKFold(3), "scoring": scorer} | (
+            {} if name == "RidgeCV" else {"Cs": 2, "tol": 1e-9, "solver": "newton-cg"}
+        )
         models = [getattr(one, name)(**options) for one in (goco, linear_model)]
         for model in models:
             pipeline.make_pipeline(preprocessing.StandardScaler(), model).fit(x, y, **routed)

@@ -55,10 +55,8 @@ class Division:
         if self.cuts is not None:
             ranges = np.searchsorted(self.cuts, _places(problem, plan, piece), side="right")
             own = fold + (len(self.cuts) == spread.n_folds)
-            trained, scored = (
-                1.0 * (ranges < own if plan.held_out_by == "time" else ranges != own),
-                1.0 * (ranges == own),
-            )
+            is_trained = ranges < own if plan.held_out_by == "time" else ranges != own
+            trained, scored = is_trained.astype(np.float64), (ranges == own).astype(np.float64)
         elif self.divides_counts:
             trained, scored = spread.of_counts(fold, numbers, _given_weights(problem, plan, piece))
         elif self.class_ends is not None:
@@ -68,7 +66,7 @@ class Division:
         if self.traces is None:
             return trained, scored
         traces = self.traces[fold, _classes(rows)]
-        return np.asarray(trained + traces, np.float64), scored * (traces == 0.0)
+        return trained + traces, scored * (traces == 0.0)
 
 
 def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
