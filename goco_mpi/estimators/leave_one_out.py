@@ -16,9 +16,10 @@ from goco_mpi.core.paths.range_check import CLEAR_GAIN
 from goco_mpi.core.paths.strengths import FREE_OF_L2
 from goco_mpi.core.vectors import Array
 from goco_mpi.data.standardize import CONSTANT
+from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.scorers import RowScorer
 
-MAX_WORK, MAX_NUMBERS = 1e11, 1 << 26
+MAX_WORK, MAX_NUMBERS = 3e10, 1 << 24
 """The products, and the numbers in one array, up to which one rank does this in some seconds."""
 
 
@@ -49,7 +50,10 @@ def chosen_by_scikit_learn(
     scoring = scorer and (scorer.scorer if has_folds else noted)
     with sklearn.config_context(enable_metadata_routing=False):
         model = RidgeCV(alphas, scoring=scoring, store_cv_results=not has_folds, **options)
-        model.fit(x, y, None if (rows.weights == 1.0).all() else rows.weights)
+        try:
+            model.fit(x, y, None if (rows.weights == 1.0).all() else rows.weights)
+        except ValueError as error:
+            raise ArgumentError(str(error).strip().partition("\n")[0]) from error
     found = {name: getattr(model, name) for name in ("alpha_", "best_score_", "cv_results_") if hasattr(model, name)}
     if not counts.all():
         found["cv_results_"] = np.full((len(counts), *model.cv_results_.shape[1:]), np.nan)
@@ -62,7 +66,8 @@ def chosen_by_scikit_learn(
     fits = (ScoredFit(losses[k], scores[k] if scores else -losses[k], x.shape[1], 0) for k in falling)
     better = None
     if len(falling) > 1 and (probes := _probes(x, rows.weights.sum(), alphas)):
-        beyond = RidgeCV(probes, fit_intercept=model.fit_intercept, gcv_mode=None if sp.issparse(x) else "svd")
+        mode = None if sp.issparse(x) or min(probes) > alphas.min() else "svd"  # it keeps the digits of small units
+        beyond = RidgeCV(probes, fit_intercept=model.fit_intercept, gcv_mode=mode)
         with sklearn.config_context(enable_metadata_routing=False), np.errstate(all="ignore"):
             is_better = -beyond.fit(x, y, rows.weights).best_score_ < (1.0 - CLEAR_GAIN) * squares.mean(axis=0).min()
         better = float(beyond.alpha_) if is_better else None

@@ -81,8 +81,8 @@ class PenaltyChoice(LinearModel, ABC):
         own, router = get_routing_for_object(self._get_metadata_request()), MetadataRouter(type(self).__name__)
         if hasattr(self.cv, "split"):
             router.add(splitter=self.cv, method_mapping=MethodMapping().add(caller="fit", callee="split"))
-            if own.fit.requests.get("groups") is None:  # the splitter decides
-                own.fit.requests.pop("groups", None)
+        if own.fit.requests.get("groups") is None:  # only splitters ask for them, as in scikit-learn
+            own.fit.requests.pop("groups", None)
         if not isinstance(scoring := getattr(self, "scoring", None), str | None):
             calls = MethodMapping().add(caller="fit", callee="score")
             router.add(

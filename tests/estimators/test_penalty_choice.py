@@ -171,7 +171,7 @@ def test_fold_of_equal_targets_does_not_count():
 def test_pipeline_routes_arguments_to_splitter_and_scorer(name):
     (x, y), routed = rows(2), {"groups": np.arange(N_ROWS) % 7, "cost": weights()}
     with config_context(enable_metadata_routing=True):
-        scorer = metrics.get_scorer("neg_mean_absolute_error").set_score_request(sample_weight="cost")
+        scorer = metrics.get_scorer("r2" if name == "RidgeCV" else "accuracy").set_score_request(sample_weight="cost")
         options = {"cv": GroupKFold(3), "scoring": scorer} | (
             {} if name == "RidgeCV" else {"Cs": 2, "tol": 1e-9, "solver": "newton-cg"}
         )
@@ -232,6 +232,7 @@ def test_best_penalty_at_the_end_gives_a_warning(alphas, advice):
         (goco.LogisticRegressionCV(scoring="roc_auc"), "needs two classes"),
         (goco.LogisticRegressionCV(Cs=3, alphas=4), "Only one of Cs and alphas"),
         (goco.LogisticRegressionCV(penalty="elasticnet"), "l1_ratios must have"),
+        (goco.RidgeCV(gcv_mode="qr"), "gcv_mode"),
         (goco.LassoCV(cv=1), "cv must be from 2"),
         (goco.LassoCV(cv=1000), "cv cannot divide the rows"),
         (goco.LassoCV(cv=[]), "at least one split"),
