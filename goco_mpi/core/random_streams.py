@@ -138,9 +138,13 @@ def edge_uniforms(
     """
     start = stream(seed, purpose, 1, round_).bit_generator.random_raw()  # worker 0 is the stream of `uniforms`
     position = (source.astype(np.uint64) << np.uint64(32)) + dest.astype(np.uint64)
+    return np.asarray((split_mix(position + np.uint64(1), int(start)) >> np.uint64(11)) * 2.0**-53)
+
+
+def split_mix(positions: NDArray[np.uint64], start: int) -> NDArray[np.uint64]:
+    """Return some elements of the SplitMix64 sequence that begins at ``start``."""
     # Unsigned arrays compute modulo 2^64, as SplitMix64 does.
-    z = (position + np.uint64(1)) * np.uint64(0x9E3779B97F4A7C15) + np.uint64(start)
+    z = positions * np.uint64(0x9E3779B97F4A7C15) + np.uint64(start)
     z = (z ^ (z >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
     z = (z ^ (z >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
-    z ^= z >> np.uint64(31)
-    return np.asarray((z >> np.uint64(11)) * 2.0**-53)
+    return np.asarray(z ^ (z >> np.uint64(31)))

@@ -1,6 +1,7 @@
 """A path finds its minimum in any units, or names the parameter that keeps it from there."""
 
 import numpy as np
+import pandas as pd
 import pytest
 from sklearn import clone, linear_model
 from sklearn.exceptions import ConvergenceWarning
@@ -75,8 +76,21 @@ def test_path_resumes_within_probes_and_after_a_move(tmp_path, monkeypatch):
     assert model.path_ == wanted.path_ and model.coef_.tobytes() == wanted.coef_.tobytes()
 
 
+def test_free_path_looks_between_distant_values():
+    x, y = np.c_[Z[:80], 1e-9 * Z[80:160, :5]], Z[:80].sum(axis=1) + 5.0 * NOISE[:80]
+    ours = goco.ElasticNetCV(l1_ratio=0.0, alphas=8, cv=2).fit(x, y)
+    theirs = linear_model.RidgeCV(np.logspace(0, 3, 13), cv=2, scoring="neg_mean_squared_error").fit(x, y)
+    assert ours.mse_path_.mean(axis=1).min() < -1.01 * theirs.best_score_
+
+
+def test_free_path_follows_a_falling_loss():
+    x = np.c_[Z[:, 1] + 1e-3 * Z[:, 0], Z[:, 1]]
+    model = goco.ElasticNetCV(l1_ratio=0.0, alphas=20, cv=2).fit(x, Y)
+    assert model.score(x, Y) > linear_model.LinearRegression().fit(x, Y).score(x, Y) - 0.01
+
+
 def test_one_warning_does_not_advise_both_directions():
-    frame = pytest.importorskip("pandas").DataFrame({"country": list("abcdef") * 20})
+    frame = pd.DataFrame({"country": list("abcdef") * 20})
     with pytest.warns(ConvergenceWarning, match="Try weaker") as caught:
         goco.LogisticRegressionCV(Cs=[1e3, 1e4], cv=2).fit(frame, frame.country < "d")
     assert "stronger" not in str(caught[0].message)

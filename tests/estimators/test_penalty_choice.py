@@ -44,7 +44,7 @@ def weights():
     ],
 )
 def test_logistic_scores_and_model_are_those_of_scikit_learn(n_classes, options):
-    x, y = rows(n_classes)
+    (x, y), given = rows(n_classes), weights()
     options = {"Cs": [0.3, 0.01, 5.0, 0.05], "cv": 3, "tol": 1e-9, "max_iter": 5000, "solver": "newton-cg"} | options
     if not hasattr(linear_model.LogisticRegression(), "penalty"):  # scikit-learn 1.10 or newer
         if "class_weight" in options:
@@ -53,10 +53,10 @@ def test_logistic_scores_and_model_are_those_of_scikit_learn(n_classes, options)
     if not hasattr(linear_model.LogisticRegressionCV(), "use_legacy_attributes"):  # before scikit-learn 1.8
         options.pop("use_legacy_attributes", None)
         if options.get("class_weight") == "balanced":
-            pytest.skip("this scikit-learn balances the classes without their weights")
+            given = given / (np.bincount(y, given) / np.bincount(y))[y]  # it balances the classes by their rows
         options |= {"penalty": "elasticnet"} if "l1_ratios" in options else {}
-    ours = goco.LogisticRegressionCV(**options).fit(x, y, weights())
-    theirs = linear_model.LogisticRegressionCV(**options).fit(x, y, weights())
+    ours = goco.LogisticRegressionCV(**options).fit(x, y, given)
+    theirs = linear_model.LogisticRegressionCV(**options).fit(x, y, given)
     for name in ("scores_", "coefs_paths_", "C_", "Cs_", "coef_", "intercept_"):
         own, other = getattr(ours, name), getattr(theirs, name)
         if isinstance(other, dict):
@@ -156,6 +156,21 @@ def test_loss_decides_if_no_fold_has_a_score(scoring):
     with pytest.warns(ConvergenceWarning, match="not defined on 12 of 12 folds.*loss decides"):
         model = goco.RidgeCV([1e3, 1e-3], cv=12, scoring=scoring).fit(x, x.sum(axis=1))
     assert model.alpha_ == 1e-3 and np.isnan(model.best_score_)
+
+
+def test_default_ridge_spreads_the_folds_of_large_data(monkeypatch):
+    monkeypatch.setattr("goco_mpi.estimators.leave_one_out.MAX_NUMBERS", 100)
+    x, y = rows()
+    ours, theirs = (one.RidgeCV().fit(x[np.argsort(y)], np.sort(y)) for one in (goco, linear_model))
+    assert len(ours.path_["losses"]) == 5 and ours.best_score_ == pytest.approx(theirs.best_score_, rel=0.05)
+
+
+def test_alphas_of_two_multinomial_classes_are_halved():
+    x, y = rows(2)
+    ours = goco.LogisticRegressionCV(alphas=[40.0], multi_class="multinomial", cv=2).fit(x, y)
+    theirs = linear_model.LogisticRegression(C=1 / 20, solver="newton-cg", tol=1e-10).fit(x, y)
+    np.testing.assert_allclose(ours.coef_, theirs.coef_, atol=1e-6)
+    assert ours.alpha_ == 40.0
 
 
 def test_fold_of_equal_targets_does_not_count():

@@ -10,6 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core import checksums
+from goco_mpi.core.random_streams import split_mix
 from goco_mpi.core.vectors import Array
 
 GOLDEN = 0x9E3779B97F4A7C15
@@ -20,11 +21,8 @@ FEW_HELD_OUT = 10
 
 
 def hashed(numbers: NDArray[Any], seed: int) -> NDArray[np.uint64]:
-    """Return a random number for each whole one, by the last step of SplitMix64 (Steele, Lea & Flood, 2014)."""
-    bits = numbers.astype(np.uint64) * np.uint64(GOLDEN) + np.uint64((seed + 1) * SEED_STEP % 2**64)
-    for shift, factor in ((30, 0xBF58476D1CE4E5B9), (27, 0x94D049BB133111EB), (31, 1)):
-        bits = (bits ^ (bits >> np.uint64(shift))) * np.uint64(factor)
-    return bits
+    """Return a random number for each whole one."""
+    return split_mix(numbers.astype(np.uint64), (seed + 1) * SEED_STEP % 2**64)
 
 
 def uniform(bits: NDArray[np.uint64]) -> Array:

@@ -106,9 +106,8 @@ def _falling_end(scores: PathScores) -> str:
     has_features = scores.table("n_nonzero")[:, *scores.best()].any()
     if len(strengths) < 2 or 0 < best < len(strengths) - 1 or not (has_features and strengths[best]):
         return ""
-    if not losses[-2 if best else 1] - losses[best] > max(
-        STILL_FALLING * losses[best], NEGLIGIBLE * _first_loss(scores)
-    ):
+    fall = losses[-2 if best else 1] - losses[best]
+    if not fall > max(STILL_FALLING * losses[best], NEGLIGIBLE * _first_loss(scores)):
         return ""
     return "weaker" if best else "stronger"
 
