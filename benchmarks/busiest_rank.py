@@ -94,14 +94,16 @@ def main(folder: str, repeats: str) -> None:
     from mpi4py import MPI
 
     from goco_mpi import LogisticRegression
-    from goco_mpi.mpi.standby.job_sums import job_sums
+    from goco_mpi.mpi.standby.fit_ranks import FitRanks, job_ranks
+    from goco_mpi.protocol.counters import ExchangeCounts
 
     def counted() -> tuple[float, int, int]:
         """Wait for all ranks, and return this rank's counters."""
         seconds, barrier = time.process_time() - pauses.polling_s(), MPI.COMM_WORLD.Ibarrier()
         while not barrier.Test():
             pauses.sleep(PAUSE_S)
-        return seconds, job_sums().counts.bytes_sent, job_sums().counts.messages_sent
+        counts = ranks.driver.rules.counts if isinstance(ranks := job_ranks(False), FitRanks) else ExchangeCounts()
+        return seconds, counts.bytes_sent, counts.messages_sent
 
     LogisticRegression().fit(np.arange(100.0)[:, None], np.arange(100) % 2)
     (x, y), fits = _mapped(Path(folder)), []

@@ -21,8 +21,8 @@ from benchmarks.measuring import Row, Setup, figure
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig, replace
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.problem import load_share
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_source
 
 N_SHARDS = 8
@@ -67,7 +67,7 @@ def _goco_s(config: RunConfig) -> float:
     layout = lay_out(config, 1)
     start = time.process_time()
     with open_source(config.data, config.seed) as source:
-        local, _ = load_share(source, layout, 0, ReaderGroup())
+        local, _ = load_share(source, layout, 0, Ranks())
     seconds = time.process_time() - start
     assert local.n_rows == source.n_samples
     return seconds

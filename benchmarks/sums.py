@@ -46,11 +46,11 @@ def long_rows(setup: Setup) -> Iterator[Row]:
 
 def long_sums(session: Session, length: int, work_s: float, n_sums: int) -> list[float]:
     """Return the seconds and the vectors sent per sum of dense terms, and the memory in vectors: the most of a rank."""
-    from goco_mpi.mpi.standby.job_sums import JobSums
+    from goco_mpi.mpi.standby.fit_ranks import holders_of_fit
     from goco_mpi.mpi.standby.piece_sums import PieceSums
     from goco_mpi.record.memory import peak_mib
 
-    value, n_pieces, seconds = np.ones(length), JobSums(0, session.size).holders.n_pieces, []
+    value, n_pieces, seconds = np.ones(length), holders_of_fit(session.size).n_pieces, []
 
     def work(piece: int) -> np.ndarray:
         time.sleep(work_s / n_pieces)

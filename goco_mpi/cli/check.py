@@ -21,8 +21,8 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.config.layout import lay_out
     from goco_mpi.config.notices import notices
     from goco_mpi.config.reading import default_method_of, read_config
+    from goco_mpi.core.ranks import Ranks
     from goco_mpi.data import missing_kernels
-    from goco_mpi.data.reader_group import ReaderGroup
     from goco_mpi.data.readers import open_data
     from goco_mpi.data.samples import default_l2, prepare
 
@@ -32,7 +32,7 @@ def run(options: argparse.Namespace) -> int:
     layout = lay_out(given, options.ranks)
     config = layout.config
     with open_data(config, streaming=True) as source:
-        samples = prepare(config, source, ReaderGroup())
+        samples = prepare(config, source, Ranks())
         n_train, n_test = samples.split.n_train, samples.split.n_test
         data_mib = source.row_bytes * n_train / MIB
         small = source.on_root

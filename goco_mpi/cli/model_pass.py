@@ -10,24 +10,22 @@ import functools
 import itertools
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from goco_mpi.data.tasks import Progress, in_order, notify
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import launcher
 
 if TYPE_CHECKING:
+    from goco_mpi.core.ranks import Ranks
     from goco_mpi.data.files.block_files import WrongCutError
     from goco_mpi.data.new_samples import NewRows
-    from goco_mpi.mpi.session import Session
-
-T = TypeVar("T")
 
 
 class Command(Protocol):
     """A command that has checked its input."""
 
-    def run(self, session: Session | None) -> None:
+    def run(self, ranks: Ranks) -> None:
         """Do the work. Collective."""
 
 
@@ -49,18 +47,15 @@ def run_command(create: Callable[[], Command]) -> int:
     launch = launcher.inspect()
     launcher.limit_threads(launch)
     if launch.n_ranks == 1 or launch.launcher == "none":  # one process needs no MPI
-        create().run(None)
+        from goco_mpi.core.ranks import Ranks  # numpy must load after the limit on threads
+
+        create().run(Ranks())
         return 0
     from goco_mpi.mpi.session import Session
 
     with Session() as session:
         session.on_all_ranks(create).run(session)
     return 0
-
-
-def from_root(session: Session | None, action: Callable[[], T]) -> T:
-    """Do as `Session.from_root`, also without MPI."""
-    return action() if session is None else session.from_root(action)
 
 
 class _Block(NamedTuple):
@@ -116,22 +111,16 @@ class ModelPass:
         self._unseen: Counter[str] = Counter()
         self._n_rows = self._n_unlabelled = self.n_unseen_labels = 0
 
-    def run(self, session: Session | None, work: Work) -> None:
+    def run(self, ranks: Ranks, work: Work) -> None:
         """Do some work for all rows. Collective."""
-        rank, size = (session.rank, session.size) if session else (0, 1)
         state: str | WrongCutError = "begin"
         while state != "done":
             if state != "more":
-                blocks = self._blocks(rank, size, work)
+                blocks = self._blocks(ranks.rank, ranks.size, work)
                 self._reset()
                 work.begin()
-            parts = [next(blocks, None)]
-            if session is not None:
-                from goco_mpi.mpi.large_messages import one_by_one
-
-                session.barrier()
-                parts = list(one_by_one(session.comm, parts[0]))
-            state = from_root(session, functools.partial(self._take, parts, work))
+            parts = ranks.gather_on_root(next(blocks, None))
+            state = ranks.from_root(functools.partial(self._take, parts, work))
             if not isinstance(state, str) and self._samples.content:
                 blocks.close()
                 self._samples.content.recover(state)

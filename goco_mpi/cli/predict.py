@@ -11,8 +11,8 @@ from goco_mpi.cli.model_pass import ModelPass, run_command
 from goco_mpi.errors import InputError
 
 if TYPE_CHECKING:
+    from goco_mpi.core.ranks import Ranks
     from goco_mpi.data.new_samples import NewRows
-    from goco_mpi.mpi.session import Session
 
 
 def run(options: argparse.Namespace) -> int:
@@ -45,13 +45,13 @@ class _Predictions:
         self._write: Callable[[Any], None]
         self._n_written = self._n_taken = 0
 
-    def run(self, session: Session | None) -> None:
+    def run(self, ranks: Ranks) -> None:
         """Predict for all rows. Collective."""
-        is_root = session is None or session.root
+        is_root = ranks.root
         with ExitStack() as stack:
             if is_root:
                 self._write = stack.enter_context(self._output.opened())
-            self._pass.run(session, self)
+            self._pass.run(ranks, self)
         if is_root:
             self._pass.notify()
 

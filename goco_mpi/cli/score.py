@@ -7,12 +7,12 @@ import json
 import math
 from typing import TYPE_CHECKING
 
-from goco_mpi.cli.model_pass import ModelPass, from_root, run_command
+from goco_mpi.cli.model_pass import ModelPass, run_command
 from goco_mpi.data.tasks import notify
 
 if TYPE_CHECKING:
+    from goco_mpi.core.ranks import Ranks
     from goco_mpi.estimators.model_scores import Scores
-    from goco_mpi.mpi.session import Session
 
 TITLES = {"log_loss": "log loss", "auc": "AUC", "r2": "R2", "d2": "D2"}
 
@@ -26,18 +26,18 @@ class _Scoring:
     def __init__(self, options: argparse.Namespace) -> None:
         self._pass, self._as_json = ModelPass(options, "scoring", labelled=True), options.json
 
-    def run(self, session: Session | None) -> None:
+    def run(self, ranks: Ranks) -> None:
         """Score all rows, and print the result on rank 0. Collective."""
         from goco_mpi.estimators.model_scores import ClassScores, ClassWins, RegressionScores
 
         model, wins = self._pass.model, None
         sums = ClassScores(model) if model.labels else RegressionScores(model)
-        self._pass.run(session, sums)
-        from_root(session, sums.check)
+        self._pass.run(ranks, sums)
+        ranks.from_root(sums.check)
         if isinstance(sums, ClassScores) and len(model.labels) > 2:
-            wins = ClassWins(model, from_root(session, sums.ranking))
-            self._pass.run(session, wins)
-        if session is None or session.root:
+            wins = ClassWins(model, ranks.from_root(sums.ranking))
+            self._pass.run(ranks, wins)
+        if ranks.root:
             scores = sums.scores(wins) if isinstance(sums, ClassScores) else sums.scores()
             self._pass.notify()
             for text in scores.notices:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.data.reader_group import ReaderGroup
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.errors import InputError
 
 Array = NDArray[np.float64]
@@ -55,7 +56,7 @@ class Labels:
         return 2.0 * numbers - 1.0 if self.signed else numbers
 
 
-def find(targets: Array, n_samples: int, kind: str, group: ReaderGroup, are_words: bool = False) -> Labels | None:
+def find(targets: Array, n_samples: int, kind: str, group: Ranks, are_words: bool = False) -> Labels | None:
     """Return the labels of all targets, or None if the targets are not whole numbers. Collective.
 
     Parameters
@@ -65,7 +66,7 @@ def find(targets: Array, n_samples: int, kind: str, group: ReaderGroup, are_word
     n_samples : int
         Number of samples on all ranks.
     kind : {'logistic', 'softmax'}
-    group : ReaderGroup
+    group : Ranks
     are_words : bool
         Whether the targets stand for words. There may be any number of them.
 
@@ -75,7 +76,7 @@ def find(targets: Array, n_samples: int, kind: str, group: ReaderGroup, are_word
         If there are too many different values for classes.
     """
     whole = np.array_equal(targets, np.round(targets))
-    parts = group.gather(_distinct(targets) if whole else None)
+    parts: list[Any] = group.gather(_distinct(targets) if whole else None)
     if any(part is None for part in parts):
         return None
     values = _distinct(np.concatenate(parts))

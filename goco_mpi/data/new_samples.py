@@ -15,11 +15,11 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.core.preparation import Preparation
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.files.block_files import Block, BlockFiles
 from goco_mpi.data.files.text_files import TextFiles
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_source, open_unlabelled
 from goco_mpi.data.readers.formats import TABLES, find_files
 from goco_mpi.data.readers.svmlight import parse_lines
@@ -170,7 +170,7 @@ class NewSamples:
         """Yield the file of each block, and a function to call at once if it is wanted, which returns its reader."""
         if self.content is not None:
             try:
-                for block, _ in self.content.share(ReaderGroup()):
+                for block, _ in self.content.share():
                     yield block.file, functools.partial(self._reader, self.content, block)
             finally:
                 self.content.close()
@@ -179,8 +179,8 @@ class NewSamples:
             self._check_encoding(source.stored_encoding)
             self._check_width(source.n_features)
             length = max(1, source.block_bytes // max(1, source.row_bytes))
-            offsets = source.offsets(ReaderGroup()) if self._trained and self._trained.has_offsets else None
-            weights = source.weights(ReaderGroup()) if self._labelled else None
+            offsets = source.offsets(Ranks()) if self._trained and self._trained.has_offsets else None
+            weights = source.weights(Ranks()) if self._labelled else None
             self._check_offsets(offsets)
 
             def reader(start: int) -> Callable[[], NewRows]:

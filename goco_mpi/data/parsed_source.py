@@ -15,9 +15,9 @@ from typing import Any, Generic, Protocol, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.block_source import BlockSource
 from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.tasks import Progress, in_order
 from goco_mpi.errors import InputError
 
@@ -86,7 +86,7 @@ class ParsedSource(BlockSource, Generic[P]):
     Parameters
     ----------
     content : BlockFiles
-    group : ReaderGroup
+    group : Ranks
     streaming : bool
         Whether to parse the rank's part again when its features are requested, instead of keeping it.
     sample : bool
@@ -95,7 +95,7 @@ class ParsedSource(BlockSource, Generic[P]):
 
     quick_to_read = False
 
-    def __init__(self, content: BlockFiles, group: ReaderGroup, streaming: bool, sample: bool) -> None:
+    def __init__(self, content: BlockFiles, group: Ranks, streaming: bool, sample: bool) -> None:
         self.content, self._group, self._streaming, self._sample = content, group, streaming, sample
         self._kept: dict[Block, P] = {}
         self._targets: dict[Block, Any] = {}
@@ -144,8 +144,10 @@ class ParsedSource(BlockSource, Generic[P]):
         self._kept, self._targets = {}, {}
         progress = Progress(f"reading {self.name!r}", group.rank)
         n_each = self._tasks_per_rank()
-        if group.share is None or n_each < MIN_TASKS:
-            return self._parse_all(content.sample() if self._sample else content.share(group), progress)
+        if n_each < MIN_TASKS:
+            return self._parse_all(
+                content.sample() if self._sample else content.share(group.rank, group.size), progress
+            )
         seconds: list[float] = []
         failed = n_tasks = n_each * group.size
 
@@ -154,7 +156,7 @@ class ParsedSource(BlockSource, Generic[P]):
             if task > failed:
                 return []
             began_s, done = time.perf_counter(), min(len(seconds) / n_each, 1.0)
-            blocks = ((block, done) for block, _ in content.share(ReaderGroup(task, n_tasks)))
+            blocks = ((block, done) for block, _ in content.share(task, n_tasks))
             found = list(self._parse_all(blocks, progress))
             if found and isinstance(found[-1][1], Exception):
                 failed = task
@@ -166,7 +168,7 @@ class ParsedSource(BlockSource, Generic[P]):
         for task in range(n_tasks):  # the helpers of a rank begin with different tasks
             steps = [0, *(1 + (task + other) % n_others for other in range(n_others))]
             holders.append([(task // n_each + step) % group.size for step in steps])
-        results = group.share(holders, do)
+        results = group.share_tasks(holders, do)
         self.reading_s = group.gather(n_each * sum(seconds) / len(seconds) if seconds else math.inf)
         return itertools.chain.from_iterable(results.values())
 

@@ -18,8 +18,8 @@ from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.core.objectives import Objective, WeightedRows
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.problem import Problem
+from goco_mpi.core.ranks import Ranks, equal_part
 from goco_mpi.core.sums import in_one_piece
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_data
 from goco_mpi.data.samples import Samples, prepare
 from goco_mpi.data.source import Source
@@ -78,7 +78,7 @@ def piece_objective(
 
 
 def load_share(
-    source: Source, layout: Layout, worker: int, group: ReaderGroup, defer: bool = False
+    source: Source, layout: Layout, worker: int, group: Ranks, defer: bool = False
 ) -> tuple[RowObjective, list[int]]:
     """Read the data of one worker, and no other features. Collective.
 
@@ -89,7 +89,7 @@ def load_share(
     layout : Layout
     worker : int
         The worker that this rank reads for.
-    group : ReaderGroup
+    group : Ranks
         One rank for each worker.
     defer : bool
         Whether to read the shards that others own only when they are used. The source must stay open then.
@@ -111,7 +111,7 @@ def load_share(
 
 
 def read_share(
-    samples: Samples, layout: Layout, worker: int, group: ReaderGroup, summed: Container[int], defer: bool = False
+    samples: Samples, layout: Layout, worker: int, group: Ranks, summed: Container[int], defer: bool = False
 ) -> RowObjective:
     """Read the shards of a worker as `load_share`; it measures the ``summed`` ones for the scaling. Collective."""
     source, split, held = samples.source, samples.split, layout.placement.shards_of(worker)
@@ -143,7 +143,7 @@ def read_share(
     return local
 
 
-def _prepare_scores(samples: Samples, test: WeightedRows, group: ReaderGroup) -> None:
+def _prepare_scores(samples: Samples, test: WeightedRows, group: Ranks) -> None:
     weights = None if samples.weights is None else test.weights
     samples.objective.prepare_scores(test.targets, group.gather, weights, test.offsets)
 
@@ -184,7 +184,7 @@ class PooledProblem:
         """Return the data of one worker: the rows of its shards with their weights, and its part of the test rows."""
         index = [self.shards[shard] for shard in layout.placement.shards_of(worker)]
         held = self.train.chosen(np.concatenate(index) if index else np.empty(0, np.intp))
-        test = self.test.chosen(np.r_[ReaderGroup(worker, layout.n_workers).local_slice(self.test.n_rows)])
+        test = self.test.chosen(np.r_[equal_part(self.test.n_rows, worker, layout.n_workers)])
         local = model_objective(self.objective, layout, worker, held, self.sizes, test)
         local.preparation = self.preparation
         return local
@@ -222,10 +222,10 @@ def problem_of(config: RunConfig, source: Source) -> PooledProblem:
     InputError
         If the samples cannot be read, or do not fit the objective or the number of shards.
     """
-    samples = prepare(config, source, ReaderGroup())
+    samples = prepare(config, source, Ranks())
     test, train = samples.read([samples.split.test]), samples.read([samples.split.train], last_use=True)
-    _prepare_scores(samples, test, ReaderGroup())
-    preparation = samples.standardize(train, test, dict(enumerate(samples.split.shards)), ReaderGroup())
+    _prepare_scores(samples, test, Ranks())
+    preparation = samples.standardize(train, test, dict(enumerate(samples.split.shards)), Ranks())
     shards = [np.r_[positions] for positions in samples.split.shards]
     return PooledProblem(samples.objective, train, test, shards, preparation, config.data.intercept)
 

@@ -15,10 +15,10 @@ from goco_mpi.core import objectives
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.objectives import Objective, WeightedRows
 from goco_mpi.core.preparation import Preparation
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data import labels, standardize
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.read_rows import read_features, read_targets
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import PARTITIONS_BY_TARGET, Rows, Split, split, train_test_by_keys
 from goco_mpi.data.standardize import Scaling
@@ -94,7 +94,7 @@ class Samples:
         return {shard: rows.part(place) for shard, place in self.places(shards).items()}
 
     def standardize(
-        self, train: WeightedRows, test: WeightedRows, owned: Mapping[int, Rows], group: ReaderGroup
+        self, train: WeightedRows, test: WeightedRows, owned: Mapping[int, Rows], group: Ranks
     ) -> Preparation:
         """Scale the features in place if ``data.standardize`` is set, and return how they were prepared. Collective.
 
@@ -104,7 +104,7 @@ class Samples:
             The rows of this rank.
         owned : mapping of int to Rows
             For each shard that this rank sums up, where its rows are in ``train``. Each shard is summed up by one rank.
-        group : ReaderGroup
+        group : Ranks
         """
         source = self.source
         labels: NDArray[Any] | None = None if self.labels is None else self.labels.values
@@ -132,7 +132,7 @@ class Samples:
             standardize.apply(scaling, features)
         return replace(prepared, shift=scaling.shift, scale=scaling.scale)
 
-    def _first_intercept(self, train: WeightedRows, owned: Mapping[int, Rows], group: ReaderGroup) -> Array | None:
+    def _first_intercept(self, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks) -> Array | None:
         """Return the best one for the offsets alone, unless the method finds it itself. Collective."""
         options = self.config.method
         if train.offsets is None or not self.config.data.intercept:
@@ -149,7 +149,7 @@ class Samples:
         return np.array(float(f"{found:.9g}"))  # the same for any number of ranks
 
     def _with_lacking_outcomes(
-        self, prepared: Preparation, train: WeightedRows, owned: Mapping[int, Rows], group: ReaderGroup
+        self, prepared: Preparation, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks
     ) -> Preparation:
         """Return the preparation for values without events, if the penalty is too weak for them. Collective."""
         model, objective = self.config.model, self.objective
@@ -180,7 +180,7 @@ def _selected(values: Array, parts: Sequence[Rows]) -> Array:
     return np.concatenate([np.empty(0), *(values[rows] for rows in parts)])
 
 
-def prepare(config: RunConfig, source: Source, group: ReaderGroup) -> Samples:
+def prepare(config: RunConfig, source: Source, group: Ranks) -> Samples:
     """Find the labels and the rows of every shard. Collective.
 
     Raises
@@ -205,9 +205,7 @@ def prepare(config: RunConfig, source: Source, group: ReaderGroup) -> Samples:
     elif is_classification and source.labels is not None:
         local_targets = source.labels
     elif is_classification:
-        read: list[Array] = []
-        group.gather_or_raise(lambda: read.append(source.targets(part.start, part.stop)))
-        local_targets = read[0]
+        local_targets = group.on_all_ranks(lambda: source.targets(part.start, part.stop))
     groups = None
     if partition == "column":
         groups = group.from_root(lambda: source.column(str(config.data.partition_column)))

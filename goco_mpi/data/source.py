@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Self
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.data.reader_group import ReaderGroup
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.split import Split
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError
@@ -122,11 +122,11 @@ class Source(ABC):
         """
         return lambda: self.features(start, stop)
 
-    def weights(self, group: ReaderGroup) -> NDArray[np.float64] | None:
+    def weights(self, group: Ranks) -> NDArray[np.float64] | None:
         """Return the positive weights of all rows, if they have any. Collective."""
         return None
 
-    def offsets(self, group: ReaderGroup) -> NDArray[np.float64] | None:
+    def offsets(self, group: Ranks) -> NDArray[np.float64] | None:
         """Return the offset plus the logarithm of the exposure of all rows, if they have any. Collective."""
         return None
 

@@ -10,8 +10,8 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.core.random_streams import Purpose, stream
+from goco_mpi.core.ranks import Ranks, equal_part
 from goco_mpi.data.partition import partition
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.errors import InputError
 
 if TYPE_CHECKING:
@@ -101,8 +101,8 @@ def parts_of_test(n_test: int, n_workers: int, reader: int, n_readers: int) -> d
     >>> parts_of_test(30, n_workers=3, reader=1, n_readers=2)
     {1: slice(10, 20, None), 2: slice(20, 30, None)}
     """
-    workers = range(n_workers)[ReaderGroup(reader, n_readers).local_slice(n_workers)]
-    return {worker: ReaderGroup(worker, n_workers).local_slice(n_test) for worker in workers}
+    workers = range(n_workers)[equal_part(n_workers, reader, n_readers)]
+    return {worker: equal_part(n_test, worker, n_workers) for worker in workers}
 
 
 def train_test(n_samples: int, test_fraction: float, seed: int) -> tuple[Rows, Rows]:
@@ -129,7 +129,7 @@ def train_test(n_samples: int, test_fraction: float, seed: int) -> tuple[Rows, R
     return np.sort(order[n_test:]), np.sort(order[:n_test])
 
 
-def train_test_by_keys(config: DataConfig, source: Source, seed: int, group: ReaderGroup) -> tuple[Rows, Rows] | None:
+def train_test_by_keys(config: DataConfig, source: Source, seed: int, group: Ranks) -> tuple[Rows, Rows] | None:
     """Return training and test rows by ``data.groups`` or ``data.time``; None if they need neither. Collective.
 
     Raises
@@ -142,12 +142,11 @@ def train_test_by_keys(config: DataConfig, source: Source, seed: int, group: Rea
     from goco_mpi.core.paths.key_ranges import cuts_at, places_of
     from goco_mpi.core.sums import Computation, computed_alone
 
-    part, keys = group.local_slice(source.n_samples), list[NDArray[np.float64]]()
-    group.gather_or_raise(lambda: keys.append(source.fold_keys(part.start, part.stop)))
-    places = places_of(keys[0], by, seed)
+    part = group.local_slice(source.n_samples)
+    places = places_of(group.on_all_ranks(lambda: source.fold_keys(part.start, part.stop)), by, seed)
     ascending = np.sort(places)
     search = Computation("test rows", lambda: cuts_at([1.0 - config.test_fraction], lambda _: ascending))
-    if not len(cuts := computed_alone(search, lambda term: np.sum(group.gather(term(0)), axis=0))):
+    if not len(cuts := computed_alone(search, lambda term: np.sum(group.gather(np.asarray(term(0))), axis=0))):
         raise InputError(
             f"data.{by} = {getattr(config, by)!r} must have different values, to set test rows apart. Got only one. "
             "Name another column."

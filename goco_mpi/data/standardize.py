@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.data.reader_group import ReaderGroup
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.split import Rows, count
 
 Array = NDArray[np.float64]
@@ -84,7 +84,7 @@ def apply(scaling: Scaling, features: Any) -> None:
 
 
 def measure(
-    features: Any, owned: Mapping[int, Rows], n_features: int, n_shards: int, n_samples: int, group: ReaderGroup
+    features: Any, owned: Mapping[int, Rows], n_features: int, n_shards: int, n_samples: int, group: Ranks
 ) -> Scaling:
     """Return the scaling for the training rows of all ranks. Collective.
 
@@ -100,7 +100,7 @@ def measure(
     n_features, n_shards : int
     n_samples : int
         Training rows of all ranks.
-    group : ReaderGroup
+    group : Ranks
     """
     if not isinstance(features, np.ndarray):
         squares = {shard: _sparse_squares(features, rows, n_features) for shard, rows in owned.items()}
@@ -118,7 +118,7 @@ def by_deviation(
     owned: Mapping[int, Rows],
     n_shards: int,
     n_samples: int,
-    group: ReaderGroup,
+    group: Ranks,
     *,
     is_table: bool,
     intercept: bool,
@@ -258,7 +258,7 @@ def _block_rows(n_features: int) -> int:
     return max(1, BLOCK_BYTES // (8 * n_features))
 
 
-def _add_shards(parts: Mapping[int, Array], n_features: int, n_shards: int, group: ReaderGroup) -> Array:
+def _add_shards(parts: Mapping[int, Array], n_features: int, n_shards: int, group: Ranks) -> Array:
     """Return the sum of one vector per shard, added in the order of the shards. Collective."""
     total = np.zeros(n_features)
     width = max(1, GATHERED_BYTES // (8 * n_shards))

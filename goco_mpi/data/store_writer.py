@@ -15,8 +15,8 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.config.store_manifest import MANIFEST, SCHEMA_VERSION, Manifest, write_manifest
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data import store_format
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import PARTITIONS_BY_TARGET, split, train_test_by_keys
@@ -100,7 +100,7 @@ def _owners(config: DataConfig, source: Source, seed: int) -> tuple[NDArray[np.i
         targets = source.targets(0, source.n_samples) if config.partition_kind in PARTITIONS_BY_TARGET else None
         groups = None if config.partition_column is None else source.column(config.partition_column)
         found = split(
-            config, source.n_samples, seed, targets, groups, train_test_by_keys(config, source, seed, ReaderGroup())
+            config, source.n_samples, seed, targets, groups, train_test_by_keys(config, source, seed, Ranks())
         )
     owners = np.full(source.n_samples, len(found.shards), np.int32)
     for shard in range(len(found.shards)):
@@ -194,7 +194,7 @@ class _Writer:
         if source.stored_encoding is not None:
             small[store_format.ENCODING] = source.stored_encoding
         for name, read in ((store_format.WEIGHTS, source.weights), (store_format.OFFSETS, source.offsets)):
-            if (values := read(ReaderGroup())) is not None:
+            if (values := read(Ranks())) is not None:
                 small[name] = values[np.argsort(self._owners, kind="stable")]
         if "groups" in fixed or "time" in fixed:
             keys = source.fold_keys(0, source.n_samples)

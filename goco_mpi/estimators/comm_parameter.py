@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import copy
 import enum
+import os
 from typing import Any, Self
 
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.errors import ArgumentError
-from goco_mpi.mpi import rank_process
-from goco_mpi.mpi.standby.job_sums import JobSums, has_other_ranks, job_sums
+from goco_mpi.mpi import launcher, rank_process
 
 
 class SavedComm(enum.Enum):
@@ -62,8 +63,8 @@ class WithComm:
             self.comm = mpi.COMM_SELF
 
 
-def sums_of(model: Any) -> JobSums:
-    """Return the sums for a fit of a model: those of its ranks, or of this process if it cannot meet them. Collective.
+def ranks_of(model: Any) -> Ranks:
+    """Return the ranks for a fit of a model, or this process alone if it cannot meet them. Collective.
 
     Raises
     ------
@@ -72,9 +73,9 @@ def sums_of(model: Any) -> JobSums:
     """
     comm = model.comm
     if comm is SavedComm.SELF or (comm is not None and comm is not SavedComm.GROUP and _size(comm) == 1):
-        return JobSums()
+        return Ranks()
     place = rank_process.place_without_ranks(has_comm=_is_communicator(comm), needs_others=model.distributed)
-    if comm is SavedComm.GROUP and (model.distributed or (place is None and has_other_ranks())):
+    if comm is SavedComm.GROUP and (model.distributed or (place is None and _has_other_ranks())):
         raise ArgumentError(
             "comm was a group of ranks, which a pickle does not keep. Name the ranks for this fit with "
             "set_params(comm=...): a communicator, or None for the whole job. In a search, leave out n_jobs."
@@ -83,9 +84,12 @@ def sums_of(model: Any) -> JobSums:
         raise ArgumentError(f"distributed = True needs the rows of the other ranks, but {reason}.")
     rank_process.say_alone()
     if place is None:
-        is_alone = comm is SavedComm.GROUP
-        return JobSums() if is_alone else job_sums(getattr(model, "solver", None) == "goco", comm)
-    if model.distributed and (comm is not None or has_other_ranks()):
+        if comm is SavedComm.GROUP or (comm is None and not _has_other_ranks()):
+            return Ranks()
+        from goco_mpi.mpi.standby.group_ranks import ranks_of_fit  # it starts MPI
+
+        return ranks_of_fit(comm, getattr(model, "solver", None) == "goco")
+    if model.distributed and (comm is not None or _has_other_ranks()):
         advice = "Call fit in the main thread of every rank, and leave out n_jobs."
         if place == "mpi4py.futures":
             advice = "Pass comm=get_comm_workers() in a task that all workers run."
@@ -93,7 +97,17 @@ def sums_of(model: Any) -> JobSums:
             f"distributed = True needs the rows of the other ranks, which a fit in {place} cannot reach. {advice} "
             "For a model of these rows alone, leave out distributed."
         )
-    return JobSums()
+    return Ranks()
+
+
+def _has_other_ranks() -> bool:
+    """Return whether the job may have several ranks. The child of a rank gets the same answer as the rank."""
+    if rank_process.sees_other_ranks():
+        return True
+    n_ranks = launcher.inspect(dict(os.environ)).n_ranks
+    if n_ranks is None:  # perhaps an unknown launcher
+        return any(name.startswith(("PMI_", "PMIX_", "PALS_")) for name in os.environ)
+    return n_ranks > 1
 
 
 def _is_communicator(value: Any) -> bool:

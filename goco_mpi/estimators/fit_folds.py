@@ -11,8 +11,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.paths.folds import Folds, ListedFolds, SpreadFolds
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.core.vectors import Array
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.row_offsets import column_names, without
 
@@ -41,7 +41,7 @@ class FoldColumn:
         """Return a frame without its column of groups."""
         return without(x, [self.given]) if self.is_named and self.by == "groups" else x
 
-    def keys(self, x: Any, group: ReaderGroup) -> Array:
+    def keys(self, x: Any, group: Ranks) -> Array:
         """Return the `WeightedRows.fold_keys`, which are the same as in a file. Collective."""
         import pyarrow as pa
 

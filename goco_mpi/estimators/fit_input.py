@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, fields, replace
 from functools import cache
 from itertools import zip_longest
 from pathlib import Path
-from typing import Any, Literal, cast
+from typing import Any, Literal, TypeVar, cast
 
 import numpy as np
 import scipy.sparse as sp
@@ -20,18 +20,21 @@ from goco_mpi.config.data_keys import TABLE_RULES
 from goco_mpi.core import vectors
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.preparation import Preparation
+from goco_mpi.core.ranks import Ranks, equal_part
+from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.sums import Computation, Sum, Sums
 from goco_mpi.core.vectors import Array
 from goco_mpi.data.labels import Labels
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators import checks, table_input
+from goco_mpi.estimators.comm_parameter import ranks_of
 from goco_mpi.estimators.fit_folds import FoldColumn
 from goco_mpi.estimators.row_offsets import NO_OFFSETS, Roles, RowOffsets, as_keys, named_roles, without_unexposed
 from goco_mpi.estimators.same_rows import check_same
-from goco_mpi.estimators.training_rows import announce_missing_kernels, fit_sums, pieces_of_parts, rows_of_piece
-from goco_mpi.mpi.standby.job_sums import JobSums
+from goco_mpi.estimators.training_rows import announce_missing_kernels, pieces_of_parts
+from goco_mpi.mpi import launcher
 
+T = TypeVar("T")
 Targets = Literal["none", "classes", "number", "numbers"]
 
 FREE_PARAMETERS = ("verbose", "n_jobs", "random_state", "copy", "copy_X", "precompute", "selection", "comm", "cv")
@@ -44,7 +47,7 @@ class FitInput:
 
     Attributes
     ----------
-    sums : JobSums
+    ranks : Ranks
     piece : callable (piece) -> WeightedRows
         Returns a piece that this rank holds. Classes are numbered as by `Labels`.
     dtype : dtype
@@ -63,7 +66,7 @@ class FitInput:
         Returns all rows as they were given, if every rank has them.
     """
 
-    sums: JobSums
+    ranks: Ranks
     piece: Callable[[int], WeightedRows]
     dtype: np.dtype[Any]
     offsets: Roles = field(default_factory=dict)
@@ -76,7 +79,12 @@ class FitInput:
     @property
     def first(self) -> WeightedRows:
         """A piece of this rank, perhaps without rows."""
-        return self.piece(self.sums.holders.own(self.sums.rank)[0])
+        return self.piece(self.ranks.holders.own(self.ranks.rank)[0])
+
+    @property
+    def n_features(self) -> int:
+        """Number of columns, without an intercept."""
+        return int(self.first.features.shape[1])
 
     def sum(self, name: str, function: Callable[[WeightedRows, int], Any]) -> Sum:
         """Return the sum of a function of the rows of each piece and its number, with at least one dimension."""
@@ -88,7 +96,11 @@ class FitInput:
         def one_sum() -> Sums[Array]:
             return cast("Array", (yield self.sum(name, function)))
 
-        return self.sums.run(Computation(name, one_sum))
+        return self.run(Computation(name, one_sum))
+
+    def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
+        """Do as `Ranks.run` for a computation on these rows. Collective."""
+        return self.ranks.run(computation, term)
 
     def changed(self, change: Callable[[WeightedRows], WeightedRows]) -> FitInput:
         """Return changed rows. A piece is changed when this rank first computes it."""
@@ -114,15 +126,16 @@ def fit_input(
         If the input is invalid, or the ranks have different columns or parameters.
     """
     checks.check_switches(model.get_params())
-    sums = fit_sums(model)
-    rules = table_input.table_rules(model, sums, x)
+    ranks = ranks_of(model)
+    launcher.use_cores()
+    rules = table_input.table_rules(model, ranks, x)
     read = _of_source if table_input.is_source(x) else _of_arrays
-    return replace(read(model, sums, x, y, weights, kind, check_range, offsets, rules), table_rules=rules)
+    return replace(read(model, ranks, x, y, weights, kind, check_range, offsets, rules), table_rules=rules)
 
 
 def _of_arrays(
     model: Any,
-    sums: JobSums,
+    ranks: Ranks,
     x: Any,
     y: Any,
     weights: Any,
@@ -131,25 +144,25 @@ def _of_arrays(
     offsets: RowOffsets,
     rules: int,
 ) -> FitInput:
-    is_divided, of_folds = model.distributed and sums.holders.n_ranks > 1, _fold_column(model)
+    is_divided, of_folds = model.distributed and ranks.size > 1, _fold_column(model)
     by = None if of_folds is None else of_folds.by
     if is_divided:
-        x, y, offsets = _like_others(sums, x, None if kind == "none" else y, offsets)
+        x, y, offsets = _like_others(ranks, x, None if kind == "none" else y, offsets)
     names = [str(name) for name in getattr(x, "column_names", getattr(x, "columns", ()))]
     names = names if hasattr(x, "shape") and len(names) == x.shape[-1] else []
     if is_divided:
         places = [f"{name!r} as column {place}" for place, name in enumerate(names)]
-        _check_alike(sums, [offsets.description(), f"folds by {by or 'rows'}", *places], "no such column")
+        _check_alike(ranks, [offsets.description(), f"folds by {by or 'rows'}", *places], "no such column")
     frame, x, keys = x, offsets.without_columns(x), None
     if of_folds is not None:
-        group = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather) if is_divided else ReaderGroup()
+        group = ranks if is_divided else Ranks()
         keys, x = of_folds.keys(x, group), of_folds.features(x)
     if kind == "none":
         vars(model).pop("encoding_", None)
     else:
-        table_input.learn_encoding(model, sums, x, rules)
+        table_input.learn_encoding(model, ranks, x, rules)
         if x is not frame:  # new rows may have the other columns, too
-            table_input.name_offsets(model, sums, x, offsets.names, rules)
+            table_input.name_offsets(model, ranks, x, offsets.names, rules)
 
     def check() -> tuple[WeightedRows, Any]:
         features = _features(model, x, reset=True, ensure_all_finite=False, ensure_min_samples=int(not is_divided))
@@ -166,12 +179,12 @@ def _of_arrays(
         rows = WeightedRows(features, targets, own_weights, offsets=total, fold_keys=keys)
         return rows, checks.classes_in(targets) if kind == "classes" else np.empty(0)
 
-    rows, classes = sums.on_all_ranks(check) if is_divided else check()
+    rows, classes = ranks.on_all_ranks(check, any_error=True) if is_divided else check()
     facts, dtype = _facts(model, rows), rows.features.dtype
-    announce_missing_kernels(sums, rows.features.size * (sums.holders.n_ranks if is_divided else 1))
+    announce_missing_kernels(ranks, rows.features.size * (ranks.size if is_divided else 1))
     if is_divided:
-        _check_alike(sums, facts, "other ones")
-        dtype, classes = _of_all_ranks(sums, rows, classes)
+        _check_alike(ranks, facts, "other ones")
+        dtype, classes = _of_all_ranks(ranks, rows, classes)
     if kind == "classes":
         model.classes_ = classes
 
@@ -187,15 +200,15 @@ def _of_arrays(
 
     if is_divided:
         return FitInput(
-            sums, pieces_of_parts(sums, prepared(0, rows.n_rows)).__getitem__, dtype, offsets.roles, held_out_by=by
+            ranks, pieces_of_parts(ranks, prepared(0, rows.n_rows)).__getitem__, dtype, offsets.roles, held_out_by=by
         )
-    if sums.holders.n_ranks > 1:
+    if ranks.size > 1:
         # The means in an encoding may be rounded differently, too.
         settings, encoding = (facts, names, classes.tolist(), offsets.roles), getattr(model, "encoding_", None)
-        if (encoding := check_same(sums, rows_in, rows.features, settings, encoding)) is not None:
+        if (encoding := check_same(ranks, rows_in, rows.features, settings, encoding)) is not None:
             model.encoding_ = encoding
-    n_pieces = sums.holders.n_pieces
-    data = FitInput(sums, lambda piece: rows_in(rows_of_piece(rows.n_rows, piece, n_pieces)), dtype, offsets.roles)
+    n_pieces = ranks.holders.n_pieces
+    data = FitInput(ranks, lambda piece: rows_in(equal_part(rows.n_rows, piece, n_pieces)), dtype, offsets.roles)
     return replace(data, held_out_by=by, whole=None if model.distributed else lambda: prepared(0, rows.n_rows))
 
 
@@ -242,7 +255,7 @@ def _numbered(rows: WeightedRows, classes: NDArray[Any]) -> WeightedRows:
 
 def _of_source(
     model: Any,
-    sums: JobSums,
+    ranks: Ranks,
     x: Any,
     y: Any,
     weights: Any,
@@ -261,16 +274,18 @@ def _of_source(
         raise ArgumentError("The key standardize is only for linear models and goco run. Leave it out.")
     columns = offsets.roles | ({one.by: one.given} if (one := _fold_column(model)) else {})
     pieces, words, by = table_input.read_source(
-        model, sums, x, target, kind in ("number", "numbers"), table_rules=rules, **as_keys(columns, keys)
+        model, ranks, x, target, kind in ("number", "numbers"), table_rules=rules, **as_keys(columns, keys)
     )
-    own = [pieces[piece] for piece in sums.holders.own(sums.rank)]
-    _check_alike(sums, _facts(model, own[0]), "other ones")
-    data = FitInput(sums, pieces.__getitem__, own[0].features.dtype, named_roles(model), bool(keys.get("standardize")))
+    own = [pieces[piece] for piece in ranks.holders.own(ranks.rank)]
+    _check_alike(ranks, _facts(model, own[0]), "other ones")
+    data = FitInput(ranks, pieces.__getitem__, own[0].features.dtype, named_roles(model), bool(keys.get("standardize")))
     data = replace(data, held_out_by=by)
-    announce_missing_kernels(sums, own[0].features.size * sums.holders.n_pieces)
+    announce_missing_kernels(ranks, own[0].features.size * ranks.holders.n_pieces)
     if kind == "classes":
-        values = sums.on_all_ranks(lambda: np.concatenate([checks.classes_in(rows.targets) for rows in own]))
-        values = np.unique(np.concatenate(sums.gather(values)))
+        values = ranks.on_all_ranks(
+            lambda: np.concatenate([checks.classes_in(rows.targets) for rows in own]), any_error=True
+        )
+        values = np.unique(np.concatenate(ranks.gather(values)))
         labels = values if words is None else words[values.astype(np.intp)]
         model.classes_ = table_input.classes_of(model, labels)
         return data.changed(lambda rows: _numbered(rows, values))
@@ -282,21 +297,23 @@ def _of_source(
             if check_range is not None and rows.n_rows:
                 vectors.each(check_range, rows.targets)
 
-    sums.on_all_ranks(check)
+    ranks.on_all_ranks(check, any_error=True)
     return data
 
 
-def _like_others(sums: JobSums, x: Any, y: Any, offsets: RowOffsets) -> tuple[Any, Any, RowOffsets]:
+def _like_others(ranks: Ranks, x: Any, y: Any, offsets: RowOffsets) -> tuple[Any, Any, RowOffsets]:
     """Give a rank without rows the columns and types of the first rank that has some."""
-    empty = sums.gather(is_empty(x) and (y is None or is_empty(y)))
+    empty = ranks.gather(is_empty(x) and (y is None or is_empty(y)))
     if all(empty):
         raise ArgumentError("X must have rows on at least one rank. Got 0 samples on all.")
     if not any(empty):
         return x, y, offsets
     first = empty.index(False)
     none = RowOffsets(**{role: 1.0 if name is None else name for role, name in offsets.roles.items()})
-    found = sums.gather(sums.on_all_ranks(lambda: (_no_rows(x), _no_rows(y), none) if sums.rank == first else None))
-    return cast("tuple[Any, Any, RowOffsets]", found[first]) if empty[sums.rank] else (x, y, offsets)
+    found = ranks.gather_or_raise(
+        lambda: (_no_rows(x), _no_rows(y), none) if ranks.rank == first else None, any_error=True
+    )
+    return cast("tuple[Any, Any, RowOffsets]", found[first]) if empty[ranks.rank] else (x, y, offsets)
 
 
 def _no_rows(table: Any) -> Any:
@@ -319,8 +336,8 @@ def _facts(model: Any, rows: WeightedRows) -> list[str]:
     ]
 
 
-def _check_alike(sums: JobSums, facts: list[str], absent: str) -> None:
-    found = sums.gather(facts)
+def _check_alike(ranks: Ranks, facts: list[str], absent: str) -> None:
+    found = ranks.gather(facts)
     for rank, other in enumerate(found):
         if other != found[0]:
             first, own = next(pair for pair in zip_longest(found[0], other, fillvalue=absent) if pair[0] != pair[1])
@@ -330,9 +347,9 @@ def _check_alike(sums: JobSums, facts: list[str], absent: str) -> None:
             )
 
 
-def _of_all_ranks(sums: JobSums, rows: WeightedRows, classes: NDArray[Any]) -> tuple[np.dtype[Any], NDArray[Any]]:
+def _of_all_ranks(ranks: Ranks, rows: WeightedRows, classes: NDArray[Any]) -> tuple[np.dtype[Any], NDArray[Any]]:
     """Return the type of the features and the classes of all ranks together."""
-    found = sums.gather((rows.features.dtype, classes, _is_standardized(rows.features)) if rows.n_rows else None)
+    found = ranks.gather((rows.features.dtype, classes, _is_standardized(rows.features)) if rows.n_rows else None)
     dtypes, labels, standardized = zip(*filter(None, found), strict=True)
     if len({isinstance(own[0], str) for own in labels if len(own)}) > 1:
         raise ArgumentError("y must have labels of one type. Got words on some ranks and numbers on others.")
@@ -350,5 +367,5 @@ def _is_standardized(features: Any) -> bool:
     if sp.issparse(features) or abs(features[0, 0]) == 1.0:
         return False
     with np.errstate(all="ignore"):
-        sums = vectors.total(lambda part: np.array([part, part**2], np.float64).sum(axis=1), features[:, 0])
-    return bool(np.abs(sums / len(features) - [0.0, 1.0]).max() < 1e-6)
+        ranks = vectors.total(lambda part: np.array([part, part**2], np.float64).sum(axis=1), features[:, 0])
+    return bool(np.abs(ranks / len(features) - [0.0, 1.0]).max() < 1e-6)

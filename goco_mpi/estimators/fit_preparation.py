@@ -21,7 +21,7 @@ from goco_mpi.estimators.fit_input import FitInput
 def deviations(data: FitInput) -> Array:
     """Return the standard deviation of each feature, or 1. Rows with a weight above 0 count alike. Collective."""
     rows = data.changed(lambda own: without_duplicates(replace(own, weights=np.sign(own.weights))))
-    found = data.sums.run(Computation("deviations", lambda: column_moments(rows, allow_nan=False)))
+    found = data.run(Computation("deviations", lambda: column_moments(rows, allow_nan=False)))
     return from_moments(found.means, found.variances).scale
 
 
@@ -35,15 +35,15 @@ def preparation_of(model: Any, data: FitInput) -> Preparation:
     arrays = [role for role, name in data.offsets.items() if name is None]
     prepared = Preparation(labels=labels, feature_names=names, encoding=encoding)
     if model.out is not None:
-        parts = [(rows, slice(0, rows.n_rows)) for rows in map(data.piece, data.sums.holders.own(data.sums.rank))]
-        found = sampled_deviations(parts, data.first.features.shape[1], data.sums.gather)
+        parts = [(rows, slice(0, rows.n_rows)) for rows in map(data.piece, data.ranks.holders.own(data.ranks.rank))]
+        found = sampled_deviations(parts, data.n_features, data.ranks.gather)
         prepared = replace(prepared, deviations=found)
     return replace(prepared, offset_arrays=np.array(arrays)) if arrays else prepared
 
 
 def with_lacking_outcomes(prepared: Preparation, data: FitInput, loss: LinearLoss, intercept: bool) -> Preparation:
     """Return the preparation for values without events, if the penalty is too weak for them. Collective."""
-    n_features, objective = data.first.features.shape[1], replace(loss, scales=None).objective(1, intercept=False)
+    n_features, objective = data.n_features, replace(loss, scales=None).objective(1, intercept=False)
     if not is_unbounded(objective, loss.l1 + loss.l2, is_table=prepared.encoding is not None):
         return prepared
     counts = data.total("outcomes", lambda rows, _: value_counts(objective, rows, n_features))

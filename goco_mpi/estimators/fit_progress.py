@@ -14,7 +14,7 @@ from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.solvers.state import InterimResult, Watch
 from goco_mpi.core.sums import Computation, Sums
 from goco_mpi.core.vectors import Array
-from goco_mpi.mpi.standby.job_sums import JobSums
+from goco_mpi.estimators.fit_input import FitInput
 
 T = TypeVar("T")
 Iteration = tuple[int, int, float, float]
@@ -36,15 +36,15 @@ class FitProgress:
         The penalties from which the fit chooses. Only the iterations of its last fit are in the history.
     """
 
-    def __init__(self, sums: JobSums, verbose: bool, path: PathPlan | None = None) -> None:
+    def __init__(self, data: FitInput, verbose: bool, path: PathPlan | None = None) -> None:
         self.path, self._n_printed = path, 0
         self.states: dict[int, Any] = {}
         self.history: list[Iteration] = []
-        self._sums, self._prints = sums, verbose and sums.rank == 0
+        self._data, self._ranks, self._prints = data, data.ranks, verbose and data.ranks.rank == 0
         self._begin_s = time.perf_counter()
 
     def __enter__(self) -> Self:
-        self._print(f"ranks: {self._sums.holders.n_ranks}, threads per rank: {threads.count()}")
+        self._print(f"ranks: {self._ranks.size}, threads per rank: {threads.count()}")
         if self.states:
             self._print(f"resumed after {self.n_iterations} iterations")
             self._n_printed = len(self.scores.fits) if self.scores else 0
@@ -79,7 +79,7 @@ class FitProgress:
         return self._run(Computation("fit", algorithm, (self.states, self.history)))
 
     def _run(self, computation: Computation[T]) -> T:
-        return self._sums.run(computation)
+        return self._data.run(computation)
 
     def watch(self, target: int) -> Watch:
         """Return the interest in the states of the solver of a target."""

@@ -58,8 +58,8 @@ class FitRun(FitProgress):
     def __init__(
         self, model: Any, data: FitInput, losses: Sequence[LinearLoss], max_rounds: int, path: PathPlan | None
     ) -> None:
-        sums, n_ranks = data.sums, data.sums.holders.n_ranks
-        super().__init__(sums, bool(model.verbose), path)
+        ranks, n_ranks = data.ranks, data.ranks.size
+        super().__init__(data, bool(model.verbose), path)
         self._out, self._preparation = Path(model.out), data.preparation
         self._claim = Claim(self._out, "out =")
         n_rows, checksum, pattern = data.total(
@@ -75,7 +75,7 @@ class FitRun(FitProgress):
             parameters={name: text for name, text in settings.items() if name not in CHANGEABLE},
             n_ranks=n_ranks,
             n_rows=round(n_rows),
-            n_features=int(data.first.features.shape[1]),
+            n_features=data.n_features,
             checksum=round(checksum),
             kind=losses[0].kind,
             options=losses[0].options,
@@ -87,7 +87,7 @@ class FitRun(FitProgress):
 
         def begin() -> Any:
             with contextlib.ExitStack() as on_error:
-                ticket = on_error.enter_context(self._claim).take(bool(sums.session and sums.session.fault_tolerant))
+                ticket = on_error.enter_context(self._claim).take(ranks.fault_tolerant)
                 saved = fit_directory.begin(self._out, self._record, np.sqrt(squared_rounding))
                 on_error.pop_all()
             if saved:
@@ -104,18 +104,18 @@ class FitRun(FitProgress):
             status_files.begin(directory := status_files.directory_of(self._out), job)
             return ticket, directory, saved
 
-        begun: Any = sums.gather(sums.on_all_ranks(lambda: None if sums.rank else begin()))[0]
+        begun: Any = ranks.from_root(begin, any_error=True)
         ticket, self._status_directory, saved = begun
-        self._claim.join(ticket, sums.rank, n_ranks)
+        self._claim.join(ticket, ranks.rank, n_ranks)
         if saved:
             self.states, self.history, earlier_s = saved
             self._begin_s -= earlier_s
         self._work = RankWork(socket.gethostname(), threads.count())
         self._computation: Computation[Any] | None = None
-        self._due_s, self._asked_s, self._earlier_wait_s = 0.0, 0.0, sums.wait_s
+        self._due_s, self._asked_s, self._earlier_wait_s = 0.0, 0.0, ranks.wait_s
         self._writer: threading.Thread | None = None
         self._has_warned = self._is_released = False
-        self._status = StatusFile(self._status_directory, sums.rank, n_ranks, self._work.host, self._claim)
+        self._status = StatusFile(self._status_directory, ranks.rank, n_ranks, self._work.host, self._claim)
         self._status.start(**self._numbers())
 
     def __exit__(self, *error: object) -> None:
@@ -125,14 +125,14 @@ class FitRun(FitProgress):
         super().__exit__(*error)
 
     def _release(self) -> None:
-        if self._sums.rank == 0 and not self._claim.is_lost() and not self._is_released:
+        if self._ranks.rank == 0 and not self._claim.is_lost() and not self._is_released:
             status_files.end(self._status_directory)
         self._claim.close()
         self._is_released = True
 
     def _run(self, computation: Computation[T]) -> T:
         """Run a computation, and count this rank's pieces and seconds in it."""
-        work, own = self._work, self._sums.holders.own(self._sums.rank)
+        work, own = self._work, self._ranks.holders.own(self._ranks.rank)
         counted_until_s, lock = 0.0, threading.Lock()
 
         def timed(piece: int) -> Term:
@@ -147,7 +147,7 @@ class FitRun(FitProgress):
             return value
 
         self._computation = computation
-        return self._sums.run(computation, timed)
+        return self._data.run(computation, timed)
 
     def watch(self, target: int) -> Watch:
         """See `FitProgress`."""
@@ -164,7 +164,7 @@ class FitRun(FitProgress):
         self._status.update("running", **self._numbers())
         if self.n_iterations and self.seconds >= self._due_s and solver.can_be_saved:
             joining_s = 0.0 if self.states[target] is solver else self.seconds - self._asked_s
-            if self._sums.rank == 0:
+            if self._ranks.rank == 0:
                 self._save(self._record, earlier_s=joining_s)
             else:
                 self._due_s = self.seconds + max(MIN_PERIOD_S, PERIOD_PER_WRITE * joining_s)
@@ -185,14 +185,14 @@ class FitRun(FitProgress):
         self._preparation = preparation
         self._status.update("ended", **self._numbers())
         self._status.close()
-        ranks = self._sums.gather(self._work)
-        if self._sums.rank == 0:
+        work = self._ranks.gather(self._work)
+        if self._ranks.rank == 0:
             # A fit that had ended before keeps its account of the work.
-            earlier = fit_directory.read(self._out) if not any(rank.own_pieces for rank in ranks) else self._record
-            self._save(earlier if earlier.ranks else replace(earlier, ranks=ranks, warnings=warnings), table)
+            earlier = fit_directory.read(self._out) if not any(rank.own_pieces for rank in work) else self._record
+            self._save(earlier if earlier.ranks else replace(earlier, ranks=work, warnings=warnings), table)
             self._await_writer()
         self._release()  # another rank may begin the next fit in this directory
-        self._sums.gather(None)
+        self._ranks.gather(None)
         atomic_files.refresh(self._out)
         super().finish(table, warnings, preparation)
 
@@ -234,9 +234,9 @@ class FitRun(FitProgress):
             self._writer.join()
 
     def _numbers(self) -> dict[str, Any]:
-        work, holders = self._work, self._sums.holders
-        n_own, n_sums = len(holders.own(self._sums.rank)), 0 if self._computation is None else self._computation.n_sums
-        work.wait_s = self._sums.wait_s - self._earlier_wait_s
+        work, holders = self._work, self._ranks.holders
+        n_own, n_sums = len(holders.own(self._ranks.rank)), 0 if self._computation is None else self._computation.n_sums
+        work.wait_s = self._ranks.wait_s - self._earlier_wait_s
         return {
             "round": self.n_iterations,
             "gradients": (work.own_pieces + work.standby_pieces) / n_own,

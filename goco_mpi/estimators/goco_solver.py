@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import numpy as np
 
@@ -15,6 +15,7 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.piece_objective import PieceObjective
 from goco_mpi.core.problem import Problem, measure_columns
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.core.share_models.held_shares import check_size
 from goco_mpi.core.solvers.checks import INFINITE_LOSS
 from goco_mpi.core.solvers.solver import Start
@@ -22,7 +23,6 @@ from goco_mpi.core.solvers.state import Ending, Solution, SolverState
 from goco_mpi.core.sums import Computation
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.fit_progress import FitProgress
-from goco_mpi.mpi.standby.job_sums import TIME_LIMIT_S, JobSums
 from goco_mpi.protocol.actions import Compute
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.exchange import Exchange
@@ -51,7 +51,7 @@ class _Report(Observer):
 
 
 def minimize_by_gossip(
-    sums: JobSums, problem: Problem, start: Start, tolerance: float, max_rounds: int, progress: FitProgress, target: int
+    ranks: Ranks, problem: Problem, start: Start, tolerance: float, max_rounds: int, progress: FitProgress, target: int
 ) -> Solution:
     """Return the solution of the best rank, the same on all. Collective; it begins and ends on all ranks together.
 
@@ -69,28 +69,28 @@ def minimize_by_gossip(
         check_size(objective.n_params, "solver = 'goco'", "solver = 'lbfgs'")
     except InputError as error:
         raise ArgumentError(str(error)) from None
-    sums.run(Computation("columns", partial(measure_columns, problem)))  # which refuses values that are not finite
-    layout, context = _place(sums, problem, tolerance)
+    ranks.run(Computation("columns", partial(measure_columns, problem)))  # which refuses values that are not finite
+    layout, context = _place(ranks, problem, tolerance)
     observers: list[Observer] = [_Report(progress.watch(target).observe, start.n_passes)]
     rounds = partial(_rounds, layout, context, start, max_rounds - start.n_passes, observers)
-    sums.meet()
+    ranks.barrier()
     try:
         rank = (
             _alone(layout, context, rounds)
-            if sums.session is None
-            else _on_ranks(sums.session, layout, context, rounds)
+            if ranks.size == 1
+            else _on_ranks(cast("Session", ranks), layout, context, rounds)
         )
     except Exception as error:
-        sums.end_job(error)
+        ranks.end_job(error)
         raise
     counts = rank.all_counts()
     progress.count_work(counts["compute_s"], counts["wait_s"], counts["gradients"])
-    return _best(sums, rank, start.n_passes, progress, target)
+    return _best(ranks, rank, start.n_passes, progress, target)
 
 
-def _place(sums: JobSums, problem: Problem, tolerance: float) -> tuple[Layout, WorkerContext]:
+def _place(ranks: Ranks, problem: Problem, tolerance: float) -> tuple[Layout, WorkerContext]:
     """Return the layout whose shards are the pieces of a fit, and this rank's place in it."""
-    holders, held = sums.holders, sums.holders.held(sums.rank)
+    holders, held = ranks.holders, ranks.holders.held(ranks.rank)
     method = {"kind": "goco_exact", "tolerance": min(max(float(tolerance), LEAST_TOLERANCE), 1.0)}
     placement = {"replication": holders.copies, "ranks_per_node": holders.ranks_per_node}
     layout = lay_out(parse_config({"method": method, "placement": placement}), holders.n_ranks)
@@ -98,7 +98,7 @@ def _place(sums: JobSums, problem: Problem, tolerance: float) -> tuple[Layout, W
     local = PieceObjective(
         problem.objective, sizes, np.ones(len(held)), lambda place: problem.rows(held[place]), holders.n_pieces, None
     )
-    return layout, replace(layout.context(sums.rank, local), problem=problem)
+    return layout, replace(layout.context(ranks.rank, local), problem=problem)
 
 
 def _rounds(
@@ -127,6 +127,7 @@ def _on_ranks(
 ) -> RankRounds:
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
     from goco_mpi.mpi.run.driver import drive
+    from goco_mpi.mpi.standby.fit_ranks import TIME_LIMIT_S
 
     exchange, transport = connect_gossip(session, layout, context, with_loss=False)
     rank = rounds(exchange)
@@ -135,12 +136,12 @@ def _on_ranks(
     return rank
 
 
-def _best(sums: JobSums, rank: RankRounds, n_earlier: int, progress: FitProgress, target: int) -> Solution:
+def _best(ranks: Ranks, rank: RankRounds, n_earlier: int, progress: FitProgress, target: int) -> Solution:
     """Return the solution of the rank that has ended the rounds, or else of the one with the smallest error."""
     has_ended, negated_error = rank.merit()
     ending = Ending(rank.stop_reason == "tolerance", rank.warning()) if has_ended else None
     own = Solution(rank.params, n_earlier + rank.round, -negated_error, ending)
-    ends = sums.gather((rank.diverged, rank.merit(), own, rank.method_loss()))
+    ends = ranks.gather((rank.diverged, rank.merit(), own, rank.method_loss()))
     if any(diverged for diverged, *_ in ends):
         raise ArgumentError(INFINITE_LOSS)
     _, _, best, loss = max(ends, key=lambda end: end[1])

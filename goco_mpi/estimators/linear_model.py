@@ -116,7 +116,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         """Fit the model to the rows, with one loss for each target, and set its attributes."""
         n_classes = losses[0].n_classes or 0
         n_outputs = n_classes if n_classes > 2 else len(losses)
-        memory.check_model(data.first.features.shape[1], n_outputs, memory.VECTORS_OF_FIT, data.sums.gather)
+        memory.check_model(data.n_features, n_outputs, memory.VECTORS_OF_FIT, data.ranks.gather)
         if data.offsets and (error := offset_error(losses[0].objective(1, False), "exposure" in data.offsets)):
             raise ArgumentError(error)
         if self.standardize or data.standardize:
@@ -149,7 +149,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
     ) -> list[TargetFit]:
         """Return the optimum of each loss for these rows."""
         n_classes, intercept = losses[0].n_classes or 0, bool(self.fit_intercept)
-        start = self._start(n_classes if n_classes > 2 else len(losses), data.first.features.shape[1])
+        start = self._start(n_classes if n_classes > 2 else len(losses), data.n_features)
         max_rounds = MAX_ITERATIONS if self.max_iter is None else self.max_iter
         with self._progress(data, losses, max_rounds) as progress:
             found = solve(
@@ -170,7 +170,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         self, data: FitInput, losses: Sequence[LinearLoss], max_rounds: int, path: PathPlan | None = None
     ) -> FitProgress:
         if self.out is None:
-            return FitProgress(data.sums, bool(self.verbose), path)
+            return FitProgress(data, bool(self.verbose), path)
         from goco_mpi.estimators.fit_run import FitRun
 
         return FitRun(self, data, losses, max_rounds, path)

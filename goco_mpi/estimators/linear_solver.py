@@ -70,7 +70,7 @@ def solve(
     ArgumentError
         If the rows have no weight, or values that are not finite; on all ranks.
     """
-    n_features, holders = data.first.features.shape[1], data.sums.holders
+    n_features, holders = data.n_features, data.ranks.holders
     unfinished = f"fit did not converge in {max_rounds} iterations. Raise max_iter or tol."
     shared = data.changed(lambda rows: replace(rows, intercept=intercept))
 
@@ -110,7 +110,7 @@ def solve(
                 from goco_mpi.estimators.goco_solver import minimize_by_gossip
 
                 first = Start(solver.params(), n_passes=solver.n_passes)
-                solution = minimize_by_gossip(data.sums, problem, first, tolerance, max_rounds, progress, target)
+                solution = minimize_by_gossip(data.ranks, problem, first, tolerance, max_rounds, progress, target)
             else:
                 solution = yield from minimize(problem, solver, tolerance, max_rounds, watch)
             hessian = solution.hessian

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import numpy as np
 import sklearn.linear_model
@@ -32,8 +32,6 @@ from goco_mpi.estimators.linear_model import MAX_ITERATIONS, TOLERANCE, LinearMo
 from goco_mpi.estimators.linear_solver import TargetFit, solve
 from goco_mpi.estimators.scorers import RowScorer, scorer_of
 from goco_mpi.estimators.table_input import is_source
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -129,10 +127,10 @@ class PenaltyChoice(LinearModel, ABC):
     ) -> list[TargetFit]:
         """Return the optimum with the best penalty, which replaces that of the loss."""
         loss, intercept = replace(losses[0], l2=0.0, l1=0.0), bool(self.fit_intercept)
-        unit = replace(loss, l2=1.0, l1=1.0).objective(data.first.features.shape[1], intercept).penalty
+        unit = replace(loss, l2=1.0, l1=1.0).objective(data.n_features, intercept).penalty
         max_rounds = MAX_ITERATIONS if self.max_iter is None else self.max_iter
         of_folds, of_last = (PATH_TOLERANCE, TOLERANCE) if self.tol is None else (self.tol, self.tol)
-        rules = PathPlan.rules if self.out is None else of_first_rank(data, self._stored_rules)
+        rules = PathPlan.rules if self.out is None else data.ranks.from_root(self._stored_rules, any_error=True)
         first = partial(
             PathPlan,
             unit=unit,
@@ -186,9 +184,11 @@ class PenaltyChoice(LinearModel, ABC):
     def _folds(self, data: FitInput) -> Folds:
         """Return the same folds on all ranks, also if the splitter draws random numbers. Collective."""
         if not self._has_own_folds(data):
-            return of_first_rank(data, lambda: folds_of_scikit_learn(self.cv, self._arguments, is_classifier(self)))
+            return data.ranks.from_root(
+                lambda: folds_of_scikit_learn(self.cv, self._arguments, is_classifier(self)), any_error=True
+            )
         is_alike = type(self.cv) is GroupKFold and self._held_out_by(data) == "groups"
-        return of_first_rank(data, lambda: spread_folds(self.cv.n_splits if is_alike else self.cv))
+        return data.ranks.from_root(lambda: spread_folds(self.cv.n_splits if is_alike else self.cv), any_error=True)
 
     def _criterion(self, data: FitInput, scoring: Any, summed: Mapping[Any, str]) -> dict[str, Any]:
         """Return the ``criterion`` of a plan, and its ``scorer`` unless the score is ``summed`` over the ranks."""
@@ -205,11 +205,6 @@ class PenaltyChoice(LinearModel, ABC):
             model.classes_ = self.classes_
         of_fit = partial(RowScorer(scorer, data.whole(), self._arguments).of_fit, model)
         return {"criterion": scoring if isinstance(scoring, str) else "score", "scorer": of_fit}
-
-
-def of_first_rank(data: FitInput, action: Callable[[], T]) -> T:
-    """Return on all ranks what an action returns on the first one, or raise its error. Collective."""
-    return cast("T", data.sums.gather(data.sums.on_all_ranks(lambda: None if data.sums.rank else action()))[0])
 
 
 def checked_values(name: str, values: Any, or_zero: bool = True, at_most: float = np.inf) -> Array:

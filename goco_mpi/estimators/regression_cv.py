@@ -24,7 +24,7 @@ from goco_mpi.estimators.generalized_linear import GammaRegressor, PoissonRegres
 from goco_mpi.estimators.linear_model import LinearModel
 from goco_mpi.estimators.linear_regression import LinearRegressor, total_weight
 from goco_mpi.estimators.linear_solver import TargetFit
-from goco_mpi.estimators.penalty_choice import PenaltyChoice, checked_values, falling, of_first_rank
+from goco_mpi.estimators.penalty_choice import PenaltyChoice, checked_values, falling
 from goco_mpi.estimators.row_offsets import RowOffsets
 from goco_mpi.estimators.scorers import RowScorer, scorer_of
 
@@ -170,7 +170,7 @@ class RidgeCV(_RegressionChoice):
                 found |= dict.fromkeys(("cv_results_", "cv_values_"), results.reshape(shape))
             return found, scores
 
-        attributes, scores = of_first_rank(data, choose)
+        attributes, scores = data.ranks.from_root(choose, any_error=True)
         self.__dict__.update(attributes)
         return scores
 

@@ -13,12 +13,11 @@ from numpy.typing import NDArray
 from goco_mpi.core import checksums, threads
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.objectives.features import Features, nbytes
+from goco_mpi.core.ranks import Ranks, equal_part
 from goco_mpi.core.standby.terms import SparseTerm
 from goco_mpi.core.sums import Computation, Sum, Sums
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError
-from goco_mpi.estimators.training_rows import rows_of_piece
-from goco_mpi.mpi.standby.job_sums import JobSums
 
 T = TypeVar("T")
 
@@ -38,7 +37,7 @@ LARGEST = 1e200
 """Takes the place of larger values. Gaps count as a usual number."""
 
 
-def check_same(sums: JobSums, rows_in: Callable[[slice], WeightedRows], x: Features, settings: object, shared: T) -> T:
+def check_same(ranks: Ranks, rows_in: Callable[[slice], WeightedRows], x: Features, settings: object, shared: T) -> T:
     """Compare this rank's rows and settings with those of others, without waiting for slow ones. Collective.
 
     All ranks compare a sample, which has all rows of small data. The holders of each piece then compare all its rows.
@@ -46,7 +45,7 @@ def check_same(sums: JobSums, rows_in: Callable[[slice], WeightedRows], x: Featu
 
     Parameters
     ----------
-    sums : JobSums
+    ranks : Ranks
     rows_in : callable (slice) -> WeightedRows
         Returns some of the rows.
     x : ndarray or csr_array
@@ -61,14 +60,14 @@ def check_same(sums: JobSums, rows_in: Callable[[slice], WeightedRows], x: Featu
     ArgumentError
         If the rows or the settings differ. The whole job ends.
     """
-    n_rows, holders = x.shape[0], sums.holders
+    n_rows, holders = x.shape[0], ranks.holders
     n_in_run = max(int(n_rows * SAMPLE_BYTES / max(nbytes(x), 1)) // N_RUNS, 1)
     runs = [slice(0, n_rows)]
     if is_large := nbytes(x) > MAX_WHOLE_BYTES and n_rows >= holders.n_pieces:
         runs = [slice(start, start + n_in_run) for start in (n_rows * run // N_RUNS for run in range(N_RUNS))]
     own = np.hstack([_summary(rows_in(run), (settings, x.shape, x.size, x.dtype)) for run in runs])
-    rank, numbers, shared = sums.agree("rows", (sums.rank, own[0], shared))
-    _compare(sums, own, numbers, rank)
+    rank, numbers, shared = ranks.agree("rows", (ranks.rank, own[0], shared))
+    _compare(ranks, own, numbers, rank)
     if not is_large:
         return shared
 
@@ -77,7 +76,7 @@ def check_same(sums: JobSums, rows_in: Callable[[slice], WeightedRows], x: Featu
 
     @functools.cache
     def of_piece(piece: int) -> Array:
-        return _summary(rows_in(rows_of_piece(n_rows, piece, holders.n_pieces)), None, length)
+        return _summary(rows_in(equal_part(n_rows, piece, holders.n_pieces)), None, length)
 
     def of_all_pieces() -> Sums[Array]:
         def term(piece: int) -> SparseTerm:
@@ -86,24 +85,24 @@ def check_same(sums: JobSums, rows_in: Callable[[slice], WeightedRows], x: Featu
 
         return cast("Array", (yield Sum("rows", term))).reshape(holders.n_pieces, -1)
 
-    table = sums.run(Computation("rows", of_all_pieces))
-    held = holders.held(sums.rank)
+    table = ranks.run(Computation("rows", of_all_pieces))
+    held = holders.held(ranks.rank)
     for piece, own in zip(held, threads.each(of_piece, held), strict=True):
-        _compare(sums, own, table[piece], next(rank for rank in holders.holders(piece) if rank != sums.rank))
+        _compare(ranks, own, table[piece], next(rank for rank in holders.holders(piece) if rank != ranks.rank))
     return shared
 
 
-def _compare(sums: JobSums, own: Array, numbers: Array, rank: int) -> None:
+def _compare(ranks: Ranks, own: Array, numbers: Array, rank: int) -> None:
     """End the job if the numbers of another rank are not within the rounding errors of this rank's `_summary`."""
     if numbers.shape == own[0].shape and (np.abs(own[0] - numbers) <= own[1]).all():
         return
     error = ArgumentError(
-        f"fit must get the same arrays and parameters on every rank. Those of ranks {rank} and {sums.rank} differ by "
+        f"fit must get the same arrays and parameters on every rank. Those of ranks {rank} and {ranks.rank} differ by "
         "more than rounding errors. Split and shuffle with a fixed random_state, and keep the columns in one order. If "
         "each rank has rows of its own, use distributed=True for one model of all rows, or comm=MPI.COMM_SELF for one "
         "model per rank."
     )
-    sums.end_job(error)  # the other rank has passed
+    ranks.end_job(error)  # the other rank has passed
     raise error
 
 

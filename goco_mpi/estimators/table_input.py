@@ -14,13 +14,12 @@ from goco_mpi.config.data_keys import TABLE_RULES
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.read_rows import read_features, read_targets
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import keys_of_source, open_source
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.row_offsets import with_offset_features
-from goco_mpi.mpi.standby.job_sums import JobSums
 
 if TYPE_CHECKING:
     from goco_mpi.data.tables.reading import Identifiers
@@ -33,19 +32,19 @@ def is_source(features: Any) -> bool:
     return isinstance(features, str | Path) or (type(features) is dict and "source" in features)
 
 
-def table_rules(model: Any, sums: JobSums, features: Any) -> int:
+def table_rules(model: Any, ranks: Ranks, features: Any) -> int:
     """Return ``data.table_rules`` for a fit. One that continues in ``out`` keeps its rules. Collective."""
     found: int = TABLE_RULES
     if getattr(model, "out", None) is not None:
         from goco_mpi.record import fit_directory
 
-        found = sums.gather(0 if sums.rank else fit_directory.table_rules(Path(model.out)))[0]
+        found = ranks.from_root(lambda: fit_directory.table_rules(Path(model.out)))
     return features.get("table_rules", found) if type(features) is dict else found
 
 
 def read_source(
     model: Any,
-    sums: JobSums,
+    ranks: Ranks,
     source: str | Path | Mapping[str, Any],
     target: str | None,
     is_regression: bool,
@@ -68,24 +67,24 @@ def read_source(
     InputError
         If the source cannot be read; on all ranks.
     """
-    group, n_pieces = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather), sums.holders.n_pieces
+    group, n_pieces = ranks, ranks.holders.n_pieces
     config = group.from_root(lambda: _keys(source, NO_TARGET if target == "" else target, keys))
     is_guess = not isinstance(source, Mapping)
     identifiers: Identifiers = "drop beside words" if is_guess else "keep"
     with open_source(
         config, 0, group, is_guess=is_guess, identifiers=identifiers, is_regression=is_regression
     ) as samples:
-        if samples.unused_columns and sums.rank == 0:
+        if samples.unused_columns and ranks.rank == 0:
             notify(f"not used as features: {', '.join(map(repr, samples.unused_columns))}.")
-        weights = samples.weights(ReaderGroup() if samples.on_root else group)
-        offsets = samples.offsets(ReaderGroup() if samples.on_root else group)
+        weights = samples.weights(Ranks() if samples.on_root else group)
+        offsets = samples.offsets(Ranks() if samples.on_root else group)
         read: dict[int, WeightedRows] = {}
 
         def read_pieces() -> Any:
-            if samples.on_root and sums.rank > 0:
+            if samples.on_root and ranks.rank > 0:
                 return None
             n_rows = samples.n_samples if samples.split is None else samples.split.n_train
-            for piece in range(n_pieces) if samples.on_root else sums.holders.held(sums.rank):
+            for piece in range(n_pieces) if samples.on_root else ranks.holders.held(ranks.rank):
                 part = slice(n_rows * piece // n_pieces, n_rows * (piece + 1) // n_pieces)
                 features, targets = read_features(samples, [part], False, last_use=True), read_targets(samples, [part])
                 own = np.ones(len(targets)) if weights is None else weights[part].copy()
@@ -95,13 +94,13 @@ def read_source(
                 )
             return (
                 None
-                if sums.rank
+                if ranks.rank
                 else (samples.n_features, samples.feature_names, samples.stored_encoding, samples.words)
             )
 
         n_features, names, encoding, words = group.gather_or_raise(read_pieces)[0]
         describe_columns(model, n_features, names, encoding)
-        return sums.send_copies(read) if samples.on_root else read, words, config.held_out_by
+        return ranks.send_copies(read) if samples.on_root else read, words, config.held_out_by
 
 
 def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapping[str, Any]) -> DataConfig:
@@ -134,18 +133,18 @@ def classes_of(model: Any, labels: NDArray[Any]) -> NDArray[Any]:
     return np.asarray(model.encoding_.typed_labels(labels)) if hasattr(model, "encoding_") else labels
 
 
-def learn_encoding(model: Any, sums: JobSums, features: Any, rules: int) -> None:
+def learn_encoding(model: Any, ranks: Ranks, features: Any, rules: int) -> None:
     """Give a model the encoding of a frame with gaps or more than numbers. Collective if it is distributed.
 
     Of another frame only the means are kept, for gaps in new rows.
     """
     for name in ("encoding_", "_column_means"):
         vars(model).pop(name, None)
-    group = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather) if model.distributed else ReaderGroup()
+    group = ranks if model.distributed else Ranks()
     has_words = _is_frame(features) and not all(map(_holds_numbers, _types(features)))
     means = None if has_words else _means(features)
     has_gaps = means is not None and bool(np.isnan(means).any())
-    parts = group.gather((has_words or has_gaps, means, 0 if means is None else features.shape[0]))
+    parts: list[Any] = group.gather((has_words or has_gaps, means, 0 if means is None else features.shape[0]))
     if not any(needs_encoding for needs_encoding, _, _ in parts):
         n_rows = sum(n_own for _, _, n_own in parts)
         if n_rows and len({None if own is None else len(own) for _, own, _ in parts}) == 1:
@@ -162,13 +161,13 @@ def learn_encoding(model: Any, sums: JobSums, features: Any, rules: int) -> None
         describe_columns(model, 0, [column.name for column in encoding.columns], encoding.to_array())
 
 
-def name_offsets(model: Any, sums: JobSums, features: Any, names: Mapping[str, str], rules: int) -> None:
+def name_offsets(model: Any, ranks: Ranks, features: Any, names: Mapping[str, str], rules: int) -> None:
     """Note the columns of offsets and exposures in the encoding of a frame, which it then always has. Collective."""
     from msgspec.structs import replace
 
     from goco_mpi.data.tables.frames import encoding_of
 
-    group = ReaderGroup(sums.rank, sums.holders.n_ranks, sums.gather) if model.distributed else ReaderGroup()
+    group = ranks if model.distributed else Ranks()
     try:
         encoding = replace(getattr(model, "encoding_", None) or encoding_of(features, group, rules), **names)
     except InputError as error:

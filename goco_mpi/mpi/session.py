@@ -5,15 +5,15 @@ from __future__ import annotations
 import itertools
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from goco_mpi.core import threads
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.errors import GocoError, RunError, out_of_memory
-from goco_mpi.mpi import job_end, launcher, process_failures, rank_process
+from goco_mpi.mpi import job_end, large_messages, launcher, process_failures, rank_process, shared_tasks
 from goco_mpi.mpi.aborting import abort_job
-from goco_mpi.mpi.large_messages import broadcast
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
 from goco_mpi.record.memory import node_bytes
@@ -28,8 +28,8 @@ CLOCK_TRIALS = 5
 T = TypeVar("T")
 
 
-class Session:
-    """A private duplicate of a communicator, with errors that all ranks raise together. Collective.
+class Session(Ranks):
+    """The ranks of a communicator, of which it has a private duplicate. Collective.
 
     Use it as a context manager: an exception on only some of the ranks then aborts the whole job, so that no other rank
     hangs.
@@ -50,8 +50,6 @@ class Session:
         They stay the same when ``comm`` shrinks.
     host : str
     ranks_on_node : int
-    fault_tolerant : bool
-        Whether the job continues when one of its ranks fails.
 
     Raises
     ------
@@ -152,43 +150,15 @@ class Session:
             # MPICH asks the launcher to end the job only for the world. For other groups it relies on their ranks.
             abort_job(comm if self.fault_tolerant else MPI.COMM_WORLD)
 
-    def on_all_ranks(self, action: Callable[[], T]) -> T:
-        """Run ``action`` on every rank; if it fails on one rank, raise its error on all of them. Collective.
-
-        Returns
-        -------
-        T
-            The result of ``action`` on this rank.
-
-        Raises
-        ------
-        GocoError
-            On every rank, the error of the first rank that failed, marked as agreed.
-        """
-        result: T
-        own_error: GocoError | None = None
-        try:
-            result = action()
-        except GocoError as error:
-            own_error = error
-        self.barrier()  # wait without using the core, as ``action`` may take long on some ranks only
-        errors = self.comm.allgather(None if own_error is None else (type(own_error), str(own_error)))
-        first = next((error for error in errors if error is not None), None)
-        if first is not None:
-            kind, text = first
-            raise self.agreed(kind(text))
-        return result
+    def end_job(self, error: BaseException) -> None:
+        """See `Ranks`."""
+        self.abort(f"{self.prefix} {type(error).__name__}: {error}")
 
     def agreed(self, error: GocoError) -> GocoError:
-        """Return ``error`` marked as one that every rank raises, so that only rank 0 prints it."""
+        """See `Ranks`."""
         error.agreed = True
         error.silent = not self.root
         return error
-
-    def from_root(self, action: Callable[[], T]) -> T:
-        """Run ``action`` on rank 0, and return its result, or raise its error, on every rank. Collective."""
-        result = self.on_all_ranks(lambda: action() if self.root else None)
-        return cast("T", broadcast(self.comm, result))
 
     def check_identical(self, name: str, fingerprint: int) -> None:
         """Check that all ranks have the same ``fingerprint`` of an object, which ``name`` describes. Collective.
@@ -210,8 +180,26 @@ class Session:
         self.on_all_ranks(compare)
 
     def barrier(self) -> None:
-        """Wait for all ranks without using the core. Collective."""
+        """See `Ranks`."""
         wait(self.comm.Ibarrier())
+
+    def gather(self, part: T) -> list[T]:
+        """See `Ranks`."""
+        self.barrier()  # some ranks may have had much more work
+        return large_messages.all_values(self.comm, part)
+
+    def gather_on_root(self, part: T) -> list[T]:
+        """See `Ranks`."""
+        self.barrier()
+        return list(large_messages.one_by_one(self.comm, part))
+
+    def broadcast(self, value: T) -> T:
+        """See `Ranks`."""
+        return cast("T", large_messages.broadcast(self.comm, value))
+
+    def share_tasks(self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
+        """See `Ranks`. Fast ranks do the tasks of slow ones."""
+        return shared_tasks.share_tasks(self, holders, do)
 
     def clock_offset(self, clock: Callable[[], float] | None = None) -> float:
         """Return how far this rank's clock is ahead of rank 0's, in seconds. Collective.

@@ -26,10 +26,10 @@ def samples(n_bytes):
 
 def piece():
     """Rank 0 has nearly all rows, and sends copies of its pieces. Its rows of zeros take no memory there."""
-    from goco_mpi.mpi.standby.job_sums import job_sums
+    from goco_mpi.mpi.standby.fit_ranks import job_ranks
 
     block, _ = samples(1)
-    n_pieces = len(job_sums().holders.own(0))
+    n_pieces = len(job_ranks(False).holders.own(0))
     features = np.zeros((n_pieces * N_BYTES // WEIGHTS.nbytes if COMM.rank == 0 else len(block), len(WEIGHTS)))
     rows = np.linspace(0, len(features) - 1, 256 if COMM.rank == 0 else len(block), dtype=int)
     features[rows] = block[: len(rows)]

@@ -15,7 +15,6 @@ from goco_mpi.data.files import text_files
 from goco_mpi.data.files.block_files import WrongCutError
 from goco_mpi.data.files.listing import list_files
 from goco_mpi.data.parsed_source import CellError
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_source, svmlight
 from goco_mpi.data.tables import arrays, encoding
 from goco_mpi.errors import InputError
@@ -35,7 +34,7 @@ def test_blocks_never_end_within_quotes(tmp_path, monkeypatch):
         return [row for row in csv.reader(io.StringIO(text.decode(), newline="")) if row]
 
     def in_blocks():
-        return [row for block, _ in files.share(ReaderGroup()) for row in rows(files.fetch(block)())]
+        return [row for block, _ in files.share() for row in rows(files.fetch(block)())]
 
     rng, path, n_wrong = random.Random(0), tmp_path / "data", 0
     monkeypatch.setattr(text_files, "WINDOW_BYTES", 8)

@@ -4,13 +4,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from reader_groups import run_on_ranks
 
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data import labels
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.errors import InputError
 
 
 def find(targets, kind="softmax"):
-    return labels.find(np.asarray(targets, dtype=float), len(targets), kind, ReaderGroup())
+    return labels.find(np.asarray(targets, dtype=float), len(targets), kind, Ranks())
 
 
 def find_on_ranks(size, targets):

@@ -1,3 +1,5 @@
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 import scipy.sparse as sp
@@ -5,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from reader_groups import run_on_ranks
 
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data import standardize
-from goco_mpi.data.reader_group import ReaderGroup
 
 
 def random_features(seed=0, n=40, d=4, sparse=False, dtype=np.float64):
@@ -21,7 +23,7 @@ def random_features(seed=0, n=40, d=4, sparse=False, dtype=np.float64):
 def measure(features, n_features=None, n_shards=3):
     n, d = features.shape
     owned = dict(enumerate(np.array_split(np.arange(n), n_shards)))
-    return standardize.measure(features, owned, n_features or d, n_shards, n, ReaderGroup())
+    return standardize.measure(features, owned, n_features or d, n_shards, n, Ranks())
 
 
 def scaled(features):
@@ -98,7 +100,7 @@ def test_the_scaling_has_the_same_bits_on_any_ranks(size, n_shards, n, d, sparse
     # One process has the rows in the order of a file, the ranks have one shard after the other.
     features = random_features(1, n, d, sparse)
     places = np.array_split(np.random.default_rng(2).permutation(n), n_shards)
-    expected = standardize.measure(features, dict(enumerate(places)), d, n_shards, n, ReaderGroup())
+    expected = standardize.measure(features, dict(enumerate(places)), d, n_shards, n, Ranks())
     owner = data.draw(st.lists(st.integers(0, size - 1), min_size=n_shards, max_size=n_shards))
 
     def measure_own(group):
@@ -126,6 +128,6 @@ def test_many_columns_are_gathered_in_parts(monkeypatch):
 
     monkeypatch.setattr(standardize, "GATHERED_BYTES", 3 * 3 * 8)
     owned = dict(enumerate(np.array_split(np.arange(12), 3)))
-    found = standardize.measure(features, owned, 10, 3, 12, ReaderGroup(gather=gather))
+    found = standardize.measure(features, owned, 10, 3, 12, SimpleNamespace(gather=gather))
     assert np.array_equal(found.scale, expected.scale)
     assert gathered == [{3}, {3}, {3}, {1}] * 2

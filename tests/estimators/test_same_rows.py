@@ -7,8 +7,9 @@ import sklearn.linear_model
 
 from goco_mpi import Ridge
 from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.core.ranks import Ranks
+from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.estimators.same_rows import check_same, fingerprint
-from goco_mpi.mpi.standby.job_sums import JobSums
 
 RNG = np.random.default_rng(0)
 X, Y = RNG.standard_normal((3000, 4)) * [1e-3, 1.0, 1.0, 10.0], RNG.standard_normal(3000)
@@ -27,18 +28,21 @@ def rounded(x, form):
     return FORMS[form](x * (1.0 + RNG.uniform(-1.0, 1.0, x.shape) * (1e-6 if form == "float32" else 1e-14)))
 
 
-class FirstValue(JobSums):
+class FirstValue(Ranks):
     """Each call is another rank, and the first one wins."""
 
     def agree(self, name, value):
         return vars(self).setdefault("value", value)
 
 
-class OneOfEight(JobSums):
+HOLDERS = PieceHolders(n_pieces=56, n_ranks=8)
+
+
+class OneOfEight(Ranks):
     """Each call is another rank. ``terms`` has those of the pieces, from the first one."""
 
     def __init__(self, rank, first, terms):
-        super().__init__(rank, n_ranks=8)
+        self.rank, self.holders = rank, HOLDERS
         self.agree, self.terms = first.agree, terms
 
     def run(self, computation):
@@ -65,7 +69,7 @@ def test_large_data_are_compared_by_the_holders_of_pieces(form, monkeypatch):
         assert 2 * 3000 / 8 <= len(rows_read(rank, rounded(X, form), Y)) < 2.3 * 3000 / 8
     for change in CHANGES.values():
         x, y = change(X, Y)
-        for rank in JobSums(0, 8).holders.holders(1):  # which has the changed row
+        for rank in HOLDERS.holders(1):  # which has the changed row
             with pytest.raises(ValueError, match="more than rounding errors"):
                 rows_read(rank, FORMS[form](x), y)
 

@@ -24,7 +24,7 @@ from goco_mpi.core.sums import Computation
 from goco_mpi.data.store_writer import make_store
 from goco_mpi.estimators import fit_input
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.standby.job_sums import RankSums
+from goco_mpi.mpi.standby.fit_ranks import FitRanks
 from goco_mpi.record import fit_directory
 
 TIMEOUT_S = 60.0
@@ -155,7 +155,7 @@ def test_ranks_with_few_rows_or_none_train_along(session, name):
 def test_columns_in_another_order_are_refused(session, monkeypatch, name):
     x, y = load_iris(return_X_y=True)
     ended = []
-    monkeypatch.setattr(RankSums, "end_job", lambda sums, error: ended.append(error))
+    monkeypatch.setattr(FitRanks, "end_job", lambda sums, error: ended.append(error))
     for columns in (list("abcd"), range(4)):
         table = pd.DataFrame(x, columns=columns).iloc[:, [0, 2, 1, 3] if session.rank == 1 else slice(None)]
         with pytest.raises(ValueError, match=r"Rank 0 has '[b1]' as column 1, rank 1 has '[c2]'"):

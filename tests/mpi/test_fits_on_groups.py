@@ -106,13 +106,13 @@ def test_groups_have_searches_tables_and_directories(group, tmp_path):
 @pytest.mark.mpi(min_size=3)
 def test_freed_communicators_leave_no_threads(monkeypatch):
     before, kept, private = own_threads(), [], []
-    begin = piece_sums.ProgramSums.__init__
+    begin = piece_sums.SumDriver.__init__
 
-    def noting(sums, session, *arguments):
-        begin(sums, session, *arguments)
+    def noting(sums, session, *arguments, **options):
+        begin(sums, session, *arguments, **options)
         private.extend([session.comm, sums.transport._comm])
 
-    monkeypatch.setattr(piece_sums.ProgramSums, "__init__", noting)
+    monkeypatch.setattr(piece_sums.SumDriver, "__init__", noting)
     for seed in range(6):
         kept.append(WORLD.Split(COLOR))
         check(Ridge(comm=kept[-1], distributed=seed % 2 == 1), seed + COLOR, kept[-1])

@@ -8,7 +8,7 @@ from sklearn.datasets import load_breast_cancer
 from goco_mpi import LinearRegression, LogisticRegression, standby_sum, train
 from goco_mpi.core import objectives
 from goco_mpi.core.solvers.step_history import StepHistory
-from goco_mpi.mpi.standby.job_sums import RankSums
+from goco_mpi.mpi.standby.fit_ranks import FitRanks
 from goco_mpi.record.run_directory import read_run
 
 X, Y = load_breast_cancer(return_X_y=True)
@@ -22,8 +22,8 @@ def rounded(values, rank):
 @pytest.fixture
 def sums(session, monkeypatch):
     """Sums of this test alone, as mixed ranks stay mixed for the rest of their job."""
-    sums, direction = RankSums(session), StepHistory.direction
-    monkeypatch.setattr("goco_mpi.mpi.standby.job_sums._rank_sums", lambda for_gossip: sums)
+    sums, direction = FitRanks(session.comm), StepHistory.direction
+    monkeypatch.setattr("goco_mpi.mpi.standby.group_ranks.job_ranks", lambda for_gossip: sums)
 
     def own_direction(*arguments):
         step, slope = yield from direction(*arguments)
@@ -43,7 +43,7 @@ def test_rows_that_differ_by_rounding_give_one_model(session, sums):
         assert len(set(session.comm.allgather(b"".join(model.coef_.tobytes() for model in models)))) == 1
         np.testing.assert_allclose(models[0].coef_, wanted.coef_, atol=accuracy)
         assert models[1].score(X, Y) == pytest.approx(sklearn.linear_model.LinearRegression().fit(X, Y).score(X, Y))
-    assert sums._sums.rules.is_mixed
+    assert sums.driver.rules.is_mixed
 
 
 @pytest.mark.mpi(min_size=2)

@@ -15,7 +15,7 @@ from goco_mpi.core.standby.terms import SparseTerm
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi import broadcast_transport
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.standby.job_sums import RankSums
+from goco_mpi.mpi.standby.fit_ranks import FitRanks
 from goco_mpi.mpi.standby.piece_sums import PieceSums
 
 LIMIT_S = 60.0
@@ -224,9 +224,9 @@ def test_messages_arrive_while_a_piece_is_computed(session):
 
 @pytest.mark.mpi(min_size=2)
 def test_copies_of_pieces_reach_their_holders(session):
-    sums = RankSums(session)
+    sums = FitRanks(session.comm)
     held = sums.send_copies({piece: np.full(50_000, piece) for piece in sums.holders.own(session.rank)})
-    sums._sums.end()
+    sums.end()
     assert list(held) == sums.holders.held(session.rank)
     assert all((part == piece).all() and part.flags.writeable for piece, part in held.items())
 

@@ -6,13 +6,13 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from goco_mpi.data.reader_group import ReaderGroup
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.errors import InputError
 
 TIME_LIMIT_S = 60.0
 
 
-def run_on_ranks(size: int, action: Callable[[ReaderGroup], Any], return_errors: bool = False) -> list[Any]:
+def run_on_ranks(size: int, action: Callable[[Ranks], Any], return_errors: bool = False) -> list[Any]:
     """Return the result of ``action`` on each rank.
 
     If it raises an error on some ranks, that of the lowest is raised, or with ``return_errors`` returned in the place
@@ -30,8 +30,10 @@ def run_on_ranks(size: int, action: Callable[[ReaderGroup], Any], return_errors:
             barrier.wait()
             return gathered
 
+        ranks = Ranks()
+        ranks.rank, ranks.size, ranks.gather = rank, size, gather
         try:
-            results[rank] = action(ReaderGroup(rank, size, gather))
+            results[rank] = action(ranks)
         except BaseException as error:  # a failed pytest.raises is not an Exception
             results[rank] = error
             if not isinstance(error, InputError):

@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from goco_mpi.core import threads
+from goco_mpi.core.ranks import Ranks, equal_part
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.input_file import InputFile
-from goco_mpi.data.reader_group import ReaderGroup
 
 SAMPLED_BLOCKS = 8
 UNSAMPLED_BYTES = 16 << 20
@@ -73,14 +73,13 @@ class BlockFiles(ABC):
         """Change the reading so that the next pass avoids an error. All ranks must do so."""
         self.from_beginning = True
 
-    def threads_for(self, group: ReaderGroup) -> int:
+    def threads_for(self, group: Ranks) -> int:
         """Return the threads of this rank if the ranks can parse for each other, otherwise 0."""
-        can_share = group.share is not None and group.size > 1
-        return threads.count() if can_share and not any(map(self.is_stream, range(len(self.files)))) else 0
+        return threads.count() if group.size > 1 and not any(map(self.is_stream, range(len(self.files)))) else 0
 
-    def share(self, group: ReaderGroup) -> Iterator[tuple[Block, float]]:
-        """Yield the blocks that begin in a rank's equal part of all bytes, and how much of the part is before each."""
-        own = group.local_slice(self._starts[-1])
+    def share(self, part: int = 0, n_parts: int = 1) -> Iterator[tuple[Block, float]]:
+        """Yield the blocks that begin in an equal part of all bytes, and how much of the part is before each."""
+        own = equal_part(self._starts[-1], part, n_parts)
         for file, (start, stop) in enumerate(itertools.pairwise(self._starts)):
             if start < own.stop and own.start < stop:
                 for number, position in enumerate(self.positions(file)):

@@ -12,7 +12,7 @@ from goco_mpi.config.data_source import BUNDLED, GENERATED, NO_TARGET
 from goco_mpi.config.schema import DataConfig, RunConfig
 from goco_mpi.config.store_manifest import read_manifest
 from goco_mpi.core import objectives
-from goco_mpi.data.reader_group import ReaderGroup
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.readers.formats import PARSED, STORE, TABLES, find_files
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
@@ -65,7 +65,7 @@ class RootSource(Source):
 def open_source(
     config: DataConfig,
     seed: int,
-    group: ReaderGroup | None = None,
+    group: Ranks | None = None,
     streaming: bool = False,
     sample: bool = False,
     is_guess: bool = False,
@@ -79,7 +79,7 @@ def open_source(
     config : DataConfig
     seed : int
         For synthetic samples.
-    group : ReaderGroup, optional
+    group : Ranks, optional
         The processes that open it together (default: this process alone).
     streaming : bool
         Whether to parse tables and svmlight files again for each read, for files larger than memory.
@@ -103,7 +103,7 @@ def open_source(
     ...     source.n_samples, source.features(0, 10).shape
     (4000, (10, 50))
     """
-    group = ReaderGroup() if group is None else group
+    group = Ranks() if group is None else group
     # Rank 0 looks at the file for all ranks, to keep the load on the file system small.
     kind, files, by_all = group.from_root(lambda: _choose(config))
     if kind == STORE:
@@ -118,7 +118,7 @@ def open_source(
         if group.rank != 0 and not by_all:
             return None
         if kind in PARSED:
-            source = _open_parsed(kind, config, files, ReaderGroup(), streaming, sample, choices)
+            source = _open_parsed(kind, config, files, Ranks(), streaming, sample, choices)
         elif config.target == NO_TARGET and kind in FILE_OPENERS:
             source = open_unlabelled(kind, config)
         else:
@@ -143,7 +143,7 @@ def open_source(
     return source
 
 
-def open_data(config: RunConfig, group: ReaderGroup | None = None, streaming: bool = False) -> Source:
+def open_data(config: RunConfig, group: Ranks | None = None, streaming: bool = False) -> Source:
     """Open the samples of an experiment for its model, as `open_source` does. Collective."""
     is_regression = objectives.is_regression(config.model.kind)
     return open_source(config.data, config.seed, group, streaming, is_regression=is_regression)
@@ -175,7 +175,7 @@ def _open_parsed(
     kind: str,
     config: DataConfig,
     files: list[DataFile],
-    group: ReaderGroup,
+    group: Ranks,
     streaming: bool,
     sample: bool,
     choices: tuple[bool, Identifiers, bool],

@@ -13,10 +13,10 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.config.store_manifest import Manifest, damaged, read_manifest
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data import store_format
 from goco_mpi.data.block_source import BlockSource
 from goco_mpi.data.input_file import InputFile
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers.checks import as_finite
 from goco_mpi.data.split import Split
 from goco_mpi.data.standardize import Scaling
@@ -43,7 +43,7 @@ class StoreIndex:
     offsets: NDArray[np.float64] | None = None
 
 
-def open_store(config: DataConfig, group: ReaderGroup) -> ShardStore:
+def open_store(config: DataConfig, group: Ranks) -> ShardStore:
     """Open a directory made by ``goco shard``. Collective."""
     index = group.from_root(lambda: read_index(config))
     return ShardStore(config, index)
@@ -145,11 +145,11 @@ class ShardStore(BlockSource):
         self._verify(block, "targets", store_format.TARGETS, targets)
         return targets
 
-    def weights(self, group: ReaderGroup) -> NDArray[np.float64] | None:
+    def weights(self, group: Ranks) -> NDArray[np.float64] | None:
         """See `Source`."""
         return self._index.weights
 
-    def offsets(self, group: ReaderGroup) -> NDArray[np.float64] | None:
+    def offsets(self, group: Ranks) -> NDArray[np.float64] | None:
         """See `Source`."""
         return self._index.offsets
 

@@ -11,12 +11,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.compiled_text import compiled
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.files.text_files import TextFiles
 from goco_mpi.data.parsed_source import CellError, Parsed, ParsedSource, returnable
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers.checks import MAX_FEATURES, check_shapes
 from goco_mpi.errors import InputError
 
@@ -120,7 +120,7 @@ class SvmlightSource(ParsedSource[Lines]):
     sparse = True
 
     def __init__(
-        self, config: DataConfig, files: Sequence[DataFile], group: ReaderGroup, streaming: bool, sample: bool
+        self, config: DataConfig, files: Sequence[DataFile], group: Ranks, streaming: bool, sample: bool
     ) -> None:
         self.name, self.dtype = config.source, np.dtype(config.dtype)
         content = TextFiles(files)

@@ -19,12 +19,12 @@ from numpy.typing import NDArray
 from goco_mpi.config.data_keys import BY_ALL_ROWS
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile, unpacked_bytes
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.labels import MAX_CLASSES
 from goco_mpi.data.parsed_source import CellError, Parsed, ParsedSource
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers.checks import MAX_FEATURES
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts, to_numpy
@@ -73,7 +73,7 @@ def describe(
     kind: str,
     config: DataConfig,
     files: Sequence[DataFile],
-    group: ReaderGroup,
+    group: Ranks,
     is_guess: bool = False,
     identifiers: Identifiers = "keep",
     is_regression: bool = False,
@@ -106,7 +106,7 @@ class TableSource(ParsedSource[Any]):
     """
 
     def __init__(
-        self, config: DataConfig, described: tuple[str, bytes], group: ReaderGroup, streaming: bool, sample: bool
+        self, config: DataConfig, described: tuple[str, bytes], group: Ranks, streaming: bool, sample: bool
     ) -> None:
         kind, sent = described
         self.name, self.dtype, self._config = config.source, np.dtype(config.dtype), config
@@ -262,11 +262,11 @@ class TableSource(ParsedSource[Any]):
             values = to_numpy(pc.index_in(values.words, value_set=self._words), np.float64, -1)[values.codes]
         return np.asarray(values)
 
-    def weights(self, group: ReaderGroup) -> NDArray[np.float64] | None:
+    def weights(self, group: Ranks) -> NDArray[np.float64] | None:
         """See `Source`."""
         return None if self._plan.weights is None else self._of_all_rows("weights", group)
 
-    def offsets(self, group: ReaderGroup) -> NDArray[np.float64] | None:
+    def offsets(self, group: Ranks) -> NDArray[np.float64] | None:
         """See `Source`."""
         return self._of_all_rows("offsets", group) if self.encoding.has_offsets else None
 
@@ -275,7 +275,7 @@ class TableSource(ParsedSource[Any]):
         parts = [self.parsed_targets(block).fold_keys[rows] for block, rows in self._blocks(start, stop)]
         return np.concatenate([np.empty(0), *parts])
 
-    def _of_all_rows(self, field: str, group: ReaderGroup) -> NDArray[np.float64]:
+    def _of_all_rows(self, field: str, group: Ranks) -> NDArray[np.float64]:
         own = range(len(self.blocks))[group.local_slice(len(self.blocks))]
         parts = group.gather_or_raise(lambda: [getattr(self.parsed_targets(place), field) for place in own])
         return np.concatenate([values for part in parts for values in part])

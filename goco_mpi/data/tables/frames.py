@@ -17,10 +17,10 @@ from numpy.typing import NDArray
 from goco_mpi.config.data_keys import BY_ALL_ROWS, TABLE_RULES, WITH_AMOUNTS
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts
 from goco_mpi.data.tables.columns import Column, Names, Plan, listed
@@ -39,7 +39,7 @@ FIRST_ROWS = 2000
 """Rows of each rank that propose the kinds of the columns."""
 
 
-def encoding_of(frame: Any, group: ReaderGroup, rules: int = TABLE_RULES) -> Encoding:
+def encoding_of(frame: Any, group: Ranks, rules: int = TABLE_RULES) -> Encoding:
     """Return the encoding for the rows that the ranks of a group have together. Collective."""
     config, table = DataConfig(target=NO_TARGET, table_rules=rules), {}
 
@@ -106,16 +106,14 @@ def offsets_of(frame: Any, encoding: Encoding) -> NDArray[np.float64] | None:
     return np.concatenate(_new_rows(table, plan, encoding, lambda rows: rows.targets.offsets))
 
 
-def fold_keys_of(frame: Any, name: str, by: str, group: ReaderGroup) -> NDArray[np.float64]:
+def fold_keys_of(frame: Any, name: str, by: str, group: Ranks) -> NDArray[np.float64]:
     """Return the keys that a file has for this column as ``groups`` or as ``time``. Collective."""
-    table: dict[str, Any] = {}
-    group.gather_or_raise(lambda: table.update(_columns(frame, [name])))
+    table = group.on_all_ranks(lambda: _columns(frame, [name]))
     plan = Plan((), groups=Column(name, "category"))
     if by == "time":
         plan = encoding_of(pa.table(table), group).plan
         plan = replace(plan, features=(), time=plan.features[0])
-    parts: list[Any] = []
-    group.gather_or_raise(lambda: parts.extend(_each_block(table, lambda block: convert(block, plan, np.float64))))
+    parts = group.on_all_ranks(lambda: list(_each_block(table, lambda block: convert(block, plan, np.float64))))
     return np.concatenate([np.empty(0), *(rows.targets.fold_keys for rows in parts)])
 
 

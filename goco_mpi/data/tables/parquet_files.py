@@ -16,7 +16,6 @@ from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.input_file import as_input_error
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.tables.arrays import MAX_TEXT_BYTES, is_long_text
 from goco_mpi.data.tables.cells import typed_kind
 from goco_mpi.data.tables.columns import IDENTIFIER
@@ -146,7 +145,7 @@ class ParquetFiles(TableFiles):
             for name, values in found.items()
             if typed_kind(values.type) in (None, "category") or IDENTIFIER.fullmatch(name.strip())
         }
-        for block, _ in self.share(ReaderGroup()) if wanted else ():
+        for block, _ in self.share() if wanted else ():
             metadata = self.fetch(block)()
             if self._footer(block.file)[3][block.number].n_rows:
                 return found | {name: part[:FIRST_ROWS] for name, part in self.columns(block, metadata, wanted).items()}

@@ -11,22 +11,21 @@ import importlib
 import time
 from collections.abc import Callable
 from dataclasses import fields
-from typing import Any, cast
+from typing import cast
 
 import numpy as np
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.preparation import Preparation
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data.problem import piece_objective, read_share
 from goco_mpi.data.read_rows import read_features
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.samples import Samples, prepare
 from goco_mpi.data.source import Source
 from goco_mpi.data.tasks import notify
 from goco_mpi.mpi import large_messages
-from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
 
@@ -36,7 +35,7 @@ PROBED_PART, MIN_PROBE_BYTES = 1 / 64, 2 << 20
 """Part of its rows with which a rank measures its speed, and their smallest size."""
 
 
-def late_ranks(source: Source, layout: Layout, group: ReaderGroup) -> frozenset[int]:
+def late_ranks(source: Source, layout: Layout, group: Ranks) -> frozenset[int]:
     """Return the slow readers whose shards all have another holder. Collective."""
     if layout.method.exchange != "standby" or layout.config.record.optimum or group.size == 1:
         return frozenset()
@@ -50,7 +49,7 @@ def late_ranks(source: Source, layout: Layout, group: ReaderGroup) -> frozenset[
     return frozenset(np.flatnonzero(~on_time).tolist())
 
 
-def _probe(source: Source, group: ReaderGroup) -> float:
+def _probe(source: Source, group: Ranks) -> float:
     """Estimate the time for this rank's equal part from its first rows; 0 if it is small, or in whole blocks."""
     part, n_rows = group.local_slice(source.n_samples), int(PROBED_PART * source.n_samples / group.size)
     if n_rows * source.row_bytes < MIN_PROBE_BYTES or source.cuts is not None:
@@ -85,21 +84,11 @@ def load_without(
     return local, samples.split.sizes
 
 
-def reader_group(comm: MPI.Intracomm) -> ReaderGroup:
-    """Return the ranks of a communicator as readers."""
-
-    def gather(part: object) -> list[Any]:
-        wait(comm.Ibarrier())  # without using the core, as some ranks read more than others
-        return large_messages.all_values(comm, part)
-
-    return ReaderGroup(comm.Get_rank(), comm.Get_size(), gather)
-
-
 def _load(
     late: frozenset[int], rank: int, source: Source, layout: Layout, comm: MPI.Intracomm
 ) -> tuple[Samples, RowObjective]:
     """Load the shards of a rank that is on time. Collective over these ranks, which are ``comm``."""
-    group, placement = reader_group(comm), layout.placement
+    group, placement = Session(comm), layout.placement
     samples = prepare(layout.config, source, group)
     held, own = placement.shards_of(rank), summed_shards(layout, rank, late)
     local = read_share(samples, layout, rank, group, own)

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
-from typing import Any
+from dataclasses import dataclass
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.data.problem import load_share, problem_of
-from goco_mpi.data.reader_group import ReaderGroup
 from goco_mpi.data.readers import open_data, shared_bytes
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
@@ -75,7 +72,7 @@ def load(
         If the data cannot be read, or do not fit the config; the same on every rank.
     """
     start = time.perf_counter()
-    config, group = layout.config, _reader_group(session)
+    config, group = layout.config, session
     try:
         with ExitStack() as opened:
             source = opened.enter_context(open_data(config, group))
@@ -97,15 +94,6 @@ def load(
             return local, Loading(sizes, source, time.perf_counter() - start, late)
     except InputError as error:  # all ranks raise the same
         raise session.agreed(error) from None
-
-
-def _reader_group(session: Session) -> ReaderGroup:
-    def share(holders: Sequence[Sequence[int]], do: Callable[[int], Any]) -> dict[int, Any]:
-        from goco_mpi.mpi.shared_tasks import share_tasks  # only tables need it
-
-        return share_tasks(session, holders, do)
-
-    return replace(late_loading.reader_group(session.comm), share=share)
 
 
 def _distribute(session: Session, layout: Layout, source: Source) -> tuple[ModelObjective, list[int]]:

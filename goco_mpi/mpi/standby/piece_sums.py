@@ -56,6 +56,9 @@ class SumDriver:
         Time without a new piece after which the missing ones are an error.
     limit : str
         Name of the option with the time limit of `close`, for its error.
+    in_program : bool
+        Whether the thread also answers between the calls, as a program may be in a call of MPI that waits for a late
+        rank. It is an `InputError` if MPI does not allow that.
 
     Attributes
     ----------
@@ -63,11 +66,25 @@ class SumDriver:
     transport : BroadcastTransport
     wait_s : float
         Seconds that `drive` has waited for other ranks.
+    notice : WaitNotice or None
+        Receives the time without progress.
     """
 
+    notice: WaitNotice | None = None
+
     def __init__(
-        self, session: Session, holders: PieceHolders, time_limit_s: float = math.inf, limit: str = "stop.shutdown_s"
+        self,
+        session: Session,
+        holders: PieceHolders,
+        time_limit_s: float = math.inf,
+        limit: str = "stop.shutdown_s",
+        in_program: bool = False,
     ) -> None:
+        if in_program and session.size > 1 and (advice := thread_advice("multiple")):
+            raise session.agreed(
+                InputError(f"Sums without waiting need MPI with the thread level MPI.THREAD_MULTIPLE. {advice}")
+            )
+        self._in_program, self._has_failed = in_program, False
         self.rules = Computations(session.rank, holders, time.perf_counter, latency_s(session.share_cores))
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
         self.transport = connect(session.comm, self.rules, session.poll_s, limit, self.rules.looked)
@@ -77,6 +94,8 @@ class SumDriver:
         if session.size > 1 and MPI.Query_thread() >= MPI.THREAD_SERIALIZED:
             period_s = max(ANSWER_EVERY_S, POLLS_PER_ANSWER * session.poll_s)
             self._thread = ProgressThread(self._answer, period_s).__enter__()
+            if in_program:
+                self._thread.resume()
 
     def _answer(self) -> None:
         while self.transport.progress():
@@ -95,12 +114,20 @@ class SumDriver:
         RunError
             If pieces are missing, and none has arrived for the time limit, or all ranks that hold them have failed.
         """
-        self._waited_s, sums = 0.0, self.rules.sums
+        if self._has_failed:
+            raise RunError("An earlier sum has ended with an error. Its pieces would be mixed with those of this one.")
+        between_calls = self._thread if self._in_program else None
+        if between_calls is not None:
+            between_calls.pause()
+        self._has_failed, self._waited_s, sums = True, 0.0, self.rules.sums
         while True:
             try:
                 action = next(actions)
             except StopIteration as end:
                 self.transport.progress()
+                self._has_failed = False
+                if between_calls is not None:
+                    between_calls.resume()
                 return cast("T", end.value)
             if isinstance(action, ComputePiece):
                 compute(action)
@@ -148,6 +175,8 @@ class SumDriver:
     def _wait(self, until: float) -> None:
         """Wait until a message arrives or a time."""
         sums, agreement, began_s = self.rules.sums, self.rules.agreement, time.perf_counter()
+        if self.notice is not None:
+            until = min(until, began_s + LONGEST_WAIT_S)
         awaited, end_s = (sums.progress, agreement.number), min(until, began_s + self._time_limit_s - self._waited_s)
         self.transport.progress(end_s)
         self.wait_s += time.perf_counter() - began_s
@@ -161,6 +190,8 @@ class SumDriver:
             piece = sums.missing()[0]
             ranks = sorted(self._holders.holders(piece))
             raise RunError(f"Ranks {ranks} did not compute piece {piece} within {self._time_limit_s:g} s. {FROZEN}")
+        if self.notice is not None:
+            self.notice.waited(self._waited_s)
 
     def _loss(self, piece: int) -> RunError:
         """Return the error for a piece that no remaining rank can add."""
@@ -197,53 +228,6 @@ class SumDriver:
         self.rules.sums.left.add(self._session.rank)
         self.transport.close(time_limit_s=time_limit_s)
 
-
-class ProgramSums(SumDriver):
-    """A driver that also answers between its calls, as the program may be in a call of MPI that waits for a late rank.
-
-    Attributes
-    ----------
-    notice : WaitNotice or None
-        Receives the time without progress.
-
-    Raises
-    ------
-    InputError
-        If MPI does not allow calls from several threads.
-    """
-
-    notice: WaitNotice | None = None
-
-    def __init__(self, session: Session, holders: PieceHolders, time_limit_s: float) -> None:
-        if session.size > 1 and (advice := thread_advice("multiple")):
-            raise session.agreed(
-                InputError(f"Sums without waiting need MPI with the thread level MPI.THREAD_MULTIPLE. {advice}")
-            )
-        super().__init__(session, holders, time_limit_s, "time_limit_s")
-        self._has_failed = False
-        if self._thread is not None:
-            self._thread.resume()
-
-    def drive(self, actions: Actions[T], compute: Callable[[ComputePiece], None]) -> T:
-        """See `SumDriver`."""
-        if self._has_failed:
-            raise RunError("An earlier sum has ended with an error. Its pieces would be mixed with those of this one.")
-        if self._thread is not None:
-            self._thread.pause()
-        self._has_failed = True
-        result = super().drive(actions, compute)
-        self._has_failed = False
-        if self._thread is not None:
-            self._thread.resume()
-        return result
-
-    def _wait(self, until: float) -> None:
-        if self.notice is None:
-            super()._wait(until)
-        else:
-            super()._wait(min(until, time.perf_counter() + LONGEST_WAIT_S))
-            self.notice.waited(self._waited_s)
-
     def agree(self, value: T, name: str = "agree") -> T:
         """Return the value that one of the ranks has passed, the same one on every rank."""
         return self.drive(self.rules.agree(name, value), lambda action: None)
@@ -256,7 +240,7 @@ class ProgramSums(SumDriver):
             shrink(self._session, limit_s)
 
 
-class PieceSums(ProgramSums):
+class PieceSums(SumDriver):
     """Sums of one function over all pieces. Collective.
 
     Parameters
@@ -282,7 +266,7 @@ class PieceSums(ProgramSums):
             copies = default_copies(session.size)
             holders = PieceHolders(len(pieces), session.size, copies, ranks_per_node=session.ranks_per_node())
         self._function, self._pieces = function, {piece: pieces[piece] for piece in holders.held(session.rank)}
-        super().__init__(session, holders, time_limit_s)
+        super().__init__(session, holders, time_limit_s, "time_limit_s", in_program=True)
 
     @property
     def n_standby(self) -> int:

@@ -11,18 +11,18 @@ import threading
 from array import array
 from typing import cast
 
+from goco_mpi.core.ranks import Ranks
 from goco_mpi.errors import RunError
-from goco_mpi.mpi import job_end, launcher
+from goco_mpi.mpi import job_end
 from goco_mpi.mpi.polling import wait
-from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.standby.job_sums import TIME_LIMIT_S, RankSums
+from goco_mpi.mpi.standby.fit_ranks import TIME_LIMIT_S, FitRanks, job_ranks
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
 
-_all_sums: list[GroupSums] = []
+_all_sums: list[GroupRanks] = []
 
 
-class GroupSums(RankSums):
+class GroupRanks(FitRanks):
     """Runs computations on the ranks of a communicator. Collective.
 
     Attributes
@@ -34,44 +34,41 @@ class GroupSums(RankSums):
     """
 
     def __init__(self, comm: MPI.Intracomm, for_gossip: bool) -> None:
-        session = Session(comm)
-        if not (launch := launcher.inspect()).is_guess:  # other groups use cores, too
-            session.ranks_on_node = max(session.ranks_on_node, launch.n_local)
-        super().__init__(session, for_gossip)
+        super().__init__(comm, for_gossip)
         self._for_gossip, self.n_users, self.is_open = for_gossip, 0, True
         self._left_rank, self._last_meeting = array("i", [-1]), MPI.Request()
         self._closer: threading.Thread | None = None
 
     def serves(self, comm: MPI.Intracomm, for_gossip: bool) -> bool:
         """Return whether a fit on a communicator can use these sums."""
-        return self.is_open and for_gossip == self._for_gossip and comm.Compare(self._session.comm) == MPI.CONGRUENT
+        return self.is_open and for_gossip == self._for_gossip and comm.Compare(self.comm) == MPI.CONGRUENT
 
     @property
     def has_ended(self) -> bool:
         """Whether all ranks have left, and the threads and communicators are freed."""
         return self._closer is not None and not self._closer.is_alive()
 
-    def meet(self) -> None:
-        """See `JobSums`. A rank that has left answers one more meeting with its number."""
-        if self._session.fault_tolerant:
-            super().meet()
+    def barrier(self) -> None:
+        """See `Ranks`. A rank that has left answers one more meeting with its number."""
+        if self.fault_tolerant:
+            super().barrier()
             return
-        self._notice.wait_for_all(self._session.comm.Iallreduce(MPI.IN_PLACE, self._left_rank, MPI.MAX))
+        self.notice.wait_for_all(self.comm.Iallreduce(MPI.IN_PLACE, self._left_rank, MPI.MAX))
         if (rank := self._left_rank[0]) >= 0:
             error = RunError(f"fit needs rank {rank} of comm, which has ended or has freed comm. {ADVICE}")
             self.end_job(error)
             raise error
 
     def leave(self) -> None:
-        """See `RankSums`."""
+        """See `FitRanks`."""
         self.is_open = False
         if self._closer is None:
             self._leave()
 
     def _leave(self) -> None:
-        if self._left_rank[0] < 0 and not self._session.fault_tolerant:
+        if self._left_rank[0] < 0 and not self.fault_tolerant:
             self._left_rank[0] = self.rank
-            self._last_meeting = self._session.comm.Iallreduce(MPI.IN_PLACE, self._left_rank, MPI.MAX)
+            self._last_meeting = self.comm.Iallreduce(MPI.IN_PLACE, self._left_rank, MPI.MAX)
         super().leave()
 
     def end_later(self) -> None:
@@ -84,7 +81,7 @@ class GroupSums(RankSums):
                 self._closer = closer
 
     def end(self) -> None:
-        """See `RankSums`."""
+        """See `FitRanks`."""
         if self._closer is None:
             self._close()
         else:
@@ -95,13 +92,24 @@ class GroupSums(RankSums):
         self._leave()
         super().end()
         wait(self._last_meeting)
-        if not self._session.fault_tolerant:  # that would wait for failed ranks
-            self._session.close()
+        if not self.fault_tolerant:  # that would wait for failed ranks
+            self.close()
 
 
-def group_sums(comm: MPI.Intracomm, for_gossip: bool) -> GroupSums:
-    """Return the sums of a communicator. Collective; only the first call waits for the other ranks."""
-    used = cast("dict[bool, GroupSums] | None", comm.Get_attr(_key()))
+def ranks_of_fit(comm: MPI.Intracomm | None, for_gossip: bool) -> Ranks:
+    """Return the ranks of a communicator, or of the whole job, at the start of a fit. Collective."""
+    if comm is None or comm.Compare(MPI.COMM_WORLD) in (MPI.IDENT, MPI.CONGRUENT):
+        ranks = job_ranks(for_gossip)
+    else:
+        ranks = _group_ranks(MPI.Intracomm(comm), for_gossip)  # not a subclass with other methods
+    if isinstance(ranks, FitRanks):
+        ranks.notice.begin_call()
+    return ranks
+
+
+def _group_ranks(comm: MPI.Intracomm, for_gossip: bool) -> GroupRanks:
+    """Return the ranks of a communicator. Collective; only the first call waits for the others."""
+    used = cast("dict[bool, GroupRanks] | None", comm.Get_attr(_key()))
     if used is None:
         comm.Set_attr(_key(), used := {})
     if for_gossip not in used or not used[for_gossip].is_open:
@@ -110,7 +118,7 @@ def group_sums(comm: MPI.Intracomm, for_gossip: bool) -> GroupSums:
     return used[for_gossip]
 
 
-def _shared_or_new(comm: MPI.Intracomm, for_gossip: bool) -> GroupSums:
+def _shared_or_new(comm: MPI.Intracomm, for_gossip: bool) -> GroupRanks:
     """Return the sums of an earlier communicator with these ranks, unless one of the ranks has freed that."""
     for sums in [sums for sums in _all_sums if sums.has_ended]:
         _all_sums.remove(sums)
@@ -124,7 +132,7 @@ def _shared_or_new(comm: MPI.Intracomm, for_gossip: bool) -> GroupSums:
         if all_have_it[0]:
             return earlier
         earlier.end_later()
-    _all_sums.append(sums := GroupSums(comm, for_gossip))
+    _all_sums.append(sums := GroupRanks(comm, for_gossip))
     sums.end_with_process(on_all_ranks=False)
     return sums
 
@@ -133,7 +141,7 @@ def _shared_or_new(comm: MPI.Intracomm, for_gossip: bool) -> GroupSums:
 def _key() -> int:
     """Return the key of the attribute in which a communicator keeps its sums."""
 
-    def release(comm: MPI.Comm, key: int, used: dict[bool, GroupSums]) -> None:
+    def release(comm: MPI.Comm, key: int, used: dict[bool, GroupRanks]) -> None:
         for sums in used.values():
             sums.n_users -= 1
             if not sums.n_users:

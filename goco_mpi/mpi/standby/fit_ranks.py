@@ -1,0 +1,144 @@
+"""The ranks of fits, with sums that any number of fits use one after the other.
+
+The sums start at the first use, and end with the process. A rank that is late in one fit therefore does not delay the
+next one.
+"""
+
+from __future__ import annotations
+
+import functools
+import math
+from collections.abc import Callable, Mapping
+from typing import TypeVar
+
+from goco_mpi.core import threads
+from goco_mpi.core.ranks import Ranks
+from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies, default_n_pieces
+from goco_mpi.core.standby.rank_groups import default_n_groups
+from goco_mpi.core.standby.terms import Term
+from goco_mpi.core.sums import Computation
+from goco_mpi.mpi import job_end, launcher
+from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.standby.piece_sums import SumDriver
+from goco_mpi.mpi.start import MPI, pkl5
+from goco_mpi.mpi.wait_notice import WaitNotice
+
+T = TypeVar("T")
+
+TIME_LIMIT_S = 3600.0
+"""Time without a new piece after which a sum fails. Two ranks may do something else for long between two fits."""
+PIECES_OF_TWO_RANKS = 4
+"""Two ranks cannot spread the work of a slow one, and each further piece costs a pass over the vector."""
+MIN_RANKS_IN_TWO_GROUPS = 16
+"""A group of half so many still spreads the pieces of a slow rank singly, and a rank sends half the messages."""
+
+
+def holders_of_fit(n_ranks: int, ranks_per_node: int = 1, for_gossip: bool = False) -> PieceHolders:
+    """Return the holders of the pieces of a fit. With ``for_gossip`` the pieces are the shares of exact GOCO."""
+    if for_gossip:
+        from goco_mpi.core.share_models.grid import share_holders
+
+        return share_holders(n_ranks, default_copies(n_ranks), ranks_per_node)
+    n_pieces = PIECES_OF_TWO_RANKS if n_ranks == 2 else default_n_pieces(n_ranks)
+    n_groups = max(default_n_groups(n_ranks), 1 + (n_ranks >= MIN_RANKS_IN_TWO_GROUPS))
+    return PieceHolders(n_pieces, n_ranks, default_copies(n_ranks), n_groups, ranks_per_node)
+
+
+class FitRanks(Session):
+    """A session that runs computations without waiting for slow ranks. Collective.
+
+    Attributes
+    ----------
+    driver : SumDriver
+    notice : WaitNotice
+        Says so if a fit waits long for ranks that may not have joined it.
+    """
+
+    def __init__(self, comm: MPI.Intracomm | None = None, for_gossip: bool = False) -> None:
+        super().__init__(comm)
+        if comm is not None and not (launch := launcher.inspect()).is_guess:  # other groups use cores, too
+            self.ranks_on_node = max(self.ranks_on_node, launch.n_local)
+        self.holders = holders_of_fit(self.size, self.ranks_per_node(), for_gossip)
+        self.driver = SumDriver(self, self.holders, TIME_LIMIT_S, "time_limit_s", in_program=True)
+        self.driver.notice = self.notice = WaitNotice()
+        self._ended = False
+
+    @property
+    def wait_s(self) -> float:
+        """See `Ranks`."""
+        return self.driver.wait_s
+
+    def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
+        """See `Ranks`."""
+        try:
+            with threads.single_blas():  # once, and not for each piece
+                return self.driver.run(
+                    computation, functools.partial(self.driver.compute, term=term or computation.term)
+                )
+        except Exception as error:
+            if not computation.is_agreed:  # the next sum of this rank would not be that of the others
+                self.end_job(error)
+            raise
+
+    def agree(self, name: str, value: T) -> T:
+        """See `Ranks`."""
+        try:
+            return self.driver.agree(value, name)
+        except Exception as error:
+            self.end_job(error)
+            raise
+
+    def barrier(self) -> None:
+        """See `Ranks`."""
+        job_end.needs_all_ranks()
+        self.notice.wait_for_all(self.comm.Ibarrier())
+
+    def send_copies(self, pieces: Mapping[int, T]) -> dict[int, T]:
+        """See `Ranks`."""
+        comm, rank = pkl5.Intracomm(self.comm), self.rank  # it sends any size, and does not copy arrays
+        source = {piece: sender for sender, sent in enumerate(self.gather(list(pieces))) for piece in sent}
+        sends = [
+            comm.isend(part, holder, tag=piece)
+            for piece, part in pieces.items()
+            for holder in self.holders.holders(piece)
+            if holder != rank
+        ]
+        held = {
+            piece: pieces[piece] if source[piece] == rank else comm.recv(source=source[piece], tag=piece)
+            for piece in self.holders.held(rank)
+        }
+        for send in sends:
+            send.wait()
+        return held
+
+    def end_with_process(self, on_all_ranks: bool = True) -> None:
+        """End when the process does. It first leaves all its sums, as a rank may wait in another one than the first."""
+        job_end.at_end(self.leave, is_first=True, on_all_ranks=on_all_ranks)
+        job_end.at_end(self.end, on_all_ranks=on_all_ranks)
+
+    def leave(self) -> None:
+        """Begin no further sum. A rank that needs this one then fails, and does not wait."""
+        self.driver.rules.sums.left.add(self.rank)
+
+    def end(self) -> None:
+        """Answer late ranks until all have ended. Collective."""
+        if self._ended:
+            return
+        self._ended = True
+        try:
+            self.driver.end(math.inf)
+        except Exception as error:
+            self.end_job(error)
+
+
+@functools.cache
+def job_ranks(for_gossip: bool) -> Ranks:
+    """Return all ranks of the job. Collective; only the first call waits for the other ranks."""
+    job_end.needs_all_ranks()
+    WaitNotice().wait_for_all(MPI.COMM_WORLD.Ibarrier())
+    if MPI.COMM_WORLD.Get_size() == 1:
+        Session().close()  # which checks that the launcher has started no more
+        return Ranks()
+    ranks = FitRanks(None, for_gossip)
+    ranks.end_with_process()
+    return ranks
