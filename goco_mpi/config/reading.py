@@ -25,7 +25,6 @@ from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.data_source import NO_PATHS, matches, split_source
 from goco_mpi.config.default_method import default_method
 from goco_mpi.config.keys import Key, allowed, keys_of, value_of
-from goco_mpi.config.renamed_keys import refuse_old_names
 from goco_mpi.config.schema import ROUNDS_OF_EXACT_GOCO, MethodOptions, RunConfig, builtin, replace
 from goco_mpi.config.store_manifest import is_store, read_manifest
 from goco_mpi.core.methods import method_class, method_kinds
@@ -117,7 +116,6 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     'uncoded'
     """
     raw = builtin(raw)
-    refuse_old_names(flat(raw))
     options = options_class(raw)
     refuse_unknown_keys(raw, [options])
     given = {"kind": _kind(raw), **raw.get("method", {})}
@@ -200,7 +198,6 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
     for key, value in settings.items():
         put(raw, key, value, f"{where}{key}")
     given = flat(raw)
-    refuse_old_names(given)
     known, known_before = keys_of(options_class(raw)), keys_of(before)
 
     def is_dropped(name: str) -> bool:

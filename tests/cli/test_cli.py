@@ -242,7 +242,6 @@ BAD_INPUT: dict[str, tuple[list[str], list[str]]] = {
     "no equals sign": (["rounds"], ["--set", "'rounds'"]),
     "straggler out of range": (["inject.kind=slow", "inject.ranks=[3]"], ["inject.ranks", "3"]),
     "more shards than samples": (["data.shards=1000"], ["data.shards", "1000"]),
-    "old key": (["stragglers.kind=slow"], ["stragglers.kind is now inject.kind."]),
 }
 
 

@@ -1,4 +1,4 @@
-"""The experiment file: its keys, wrong values, old names, and changes by --set."""
+"""The experiment file: its keys, wrong values, and changes by --set."""
 
 import json
 import math
@@ -18,7 +18,6 @@ from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.keys import keys_of, value_of
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import RunConfig, parse_config, read_config
-from goco_mpi.config.renamed_keys import REMOVED, RENAMED, VALUES
 from goco_mpi.config.schema import to_dict
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.methods.goco import GocoOptions
@@ -219,37 +218,6 @@ def test_a_key_that_is_not_text_is_unknown():
 def test_without_similar_keys_all_are_listed():
     message = refusal({"record": {"qqq": 1}})
     assert "Known keys: every, optimum" in message
-
-
-OLD_KEYS = [
-    *((old, f"{old} is now {new}.") for old, new in RENAMED.items()),
-    *((old, f"{old} no longer exists. {why} Leave it out.") for old, why in REMOVED.items()),
-]
-
-
-@pytest.mark.parametrize(("old", "answer"), OLD_KEYS, ids=[old for old, _ in OLD_KEYS])
-def test_every_old_key_is_answered_with_the_new_one(tmp_path, old, answer):
-    assert old not in ALL_KEYS
-    assert refusal(nested(old, 1)) == answer
-    with pytest.raises(InputError, match=rf"^{re.escape(answer)}$"):
-        read_config(write(tmp_path, ""), [f"{old}=1"])
-
-
-@pytest.mark.parametrize(("key", "old"), VALUES)
-def test_every_old_value_is_answered_with_the_new_one(tmp_path, key, old):
-    new = VALUES[key, old]
-    assert refusal(nested(key, old)) == f"{key} = {old!r} is now {new}."
-    for former in (name for name, now in RENAMED.items() if now == key):
-        whole = new if " = " in new else f"{key} = {new}"
-        with pytest.raises(InputError, match=rf"^{re.escape(f'{former} = {old!r} is now {whole}.')}$"):
-            read_config(write(tmp_path, ""), [f"{former}={old}"])
-
-
-def test_new_names_exist():
-    for new in RENAMED.values():
-        assert new.partition(" = ")[0] in ALL_KEYS
-    for key, _ in VALUES:
-        assert key in ALL_KEYS
 
 
 PLAIN = st.one_of(

@@ -38,7 +38,6 @@ from goco_mpi.config.reading import (
     refuse_unknown_keys,
     resolve_paths,
 )
-from goco_mpi.config.renamed_keys import refuse_old_names
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.errors import InputError, check_one_of, check_range
@@ -162,7 +161,6 @@ def _base(base: Any, directory: Path) -> dict[str, Any]:
         tables = base
     else:
         raise InputError(f"base must be the name of an experiment file, or its tables. Got {base!r}.")
-    refuse_old_names(flat(tables))
     refuse_unknown_keys(tables, [options_class(tables)])
     return tables
 
@@ -199,7 +197,6 @@ def _grid(tables: Any, base: dict[str, Any]) -> dict[str, list[Any]]:
 
 def _check_known(settings: dict[str, Any], where: str, base: dict[str, Any]) -> None:
     """Refuse keys that no experiment has. Those that a member's method lacks are refused with the member."""
-    refuse_old_names(settings)
     tables: dict[str, Any] = {}
     for key, value in settings.items():
         if key != RANKS:
