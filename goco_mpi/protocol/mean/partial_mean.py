@@ -23,7 +23,6 @@ from __future__ import annotations
 import math
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -249,10 +248,10 @@ class PartialMean:
         """Give the final state to a rank that has missed the last order, or has not received all of the state."""
         version = self.version // STEPS * STEPS + 1 + self._rank
         members = tuple(sorted((self._rank, rank)))
+        answers = tuple(number if other == rank else 0 for other in range(self._n_ranks))
         order = Order(
-            version, self.version, self.step, members, (rank,), (), self._times.gradient_s, True, self._counted
+            version, self.version, self.step, members, (rank,), (), self._times.gradient_s, True, self._counted, answers
         )
-        order = replace(order, answers=tuple(number if other == rank else 0 for other in range(self._n_ranks)))
         self._agreement.send(rank, Kind.ORDER, order.encoded())
         if rank in self.outboxes and self._final is not None:
             self.outboxes[rank].append(Message(Kind.STATE, version, 0, self._final))

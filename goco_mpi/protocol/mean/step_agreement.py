@@ -20,10 +20,10 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping
-from dataclasses import replace
 from statistics import median
 from typing import Any
 
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from goco_mpi.protocol.actions import Wait

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any
+from typing import Any, Self
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -47,8 +47,20 @@ class Waiting(IntEnum):
     """Until all ranks take part."""
 
 
-@dataclass(frozen=True)
-class Report:
+class _Encodable(msgspec.Struct, frozen=True, array_like=True):
+    """Fields that are sent as MessagePack."""
+
+    def encoded(self) -> Vector:
+        """Return the bytes as a vector of uint16, the smallest type that a message can have."""
+        return np.frombuffer(msgspec.msgpack.encode(self, enc_hook=np.generic.item), np.uint8).astype(np.uint16)
+
+    @classmethod
+    def decode(cls, numbers: Vector) -> Self:
+        """Return the fields that a vector stands for."""
+        return msgspec.msgpack.decode(numbers.astype(np.uint8).tobytes(), type=cls)
+
+
+class Report(_Encodable, frozen=True):
     """The report of a rank that is ready.
 
     Attributes
@@ -91,22 +103,8 @@ class Report:
     n_voters: int
     needs_all: bool
 
-    def encoded(self) -> Vector:
-        """Return it as a vector."""
-        head = [self.number, self.seen, self.version, self.step, self.seconds, self.finishing, self.needs_all]
-        return np.array([*head, self.waiting, self.n_numbers, self.held, self.n_voters, *self.counted], np.float64)
 
-    @classmethod
-    def decode(cls, numbers: Vector) -> Report:
-        """Return the report that a vector stands for."""
-        number, seen, version, step, seconds, finishing, needs_all, *rest = numbers.tolist()
-        waiting, n_numbers, held, n_voters, *counted = map(int, rest)
-        head = int(number), int(seen), int(version), int(step), seconds, bool(finishing)
-        return cls(*head, tuple(counted), Waiting(waiting), n_numbers, held, n_voters, bool(needs_all))
-
-
-@dataclass(frozen=True)
-class Order:
+class Order(_Encodable, frozen=True):
     """The members of the next steps.
 
     Attributes
@@ -198,25 +196,3 @@ class Order:
             holder=holder if passes_on else None,
             n_voters=min(report.n_voters for report in reports.values()),
         )
-
-    def encoded(self) -> Vector:
-        """Return it as a vector."""
-        roles = np.zeros(len(self.counted))
-        for value, ranks in ((1, self.members), (2, self.behind), (4, self.regulars)):
-            roles[list(ranks)] += value
-        head = [self.version, self.base, self.step, self.seconds, self.finishing, self.waiting, self.n_numbers]
-        head += [-1 if self.holder is None else self.holder, self.n_voters]
-        return np.array([*head, *roles, *self.counted, *self.answers], np.float64)
-
-    @classmethod
-    def decode(cls, numbers: Vector) -> Order:
-        """Return the order that a vector stands for."""
-        version, base, step, seconds, finishing, waiting, n_numbers, holder, n_voters, *rest = numbers.tolist()
-        n_ranks = len(rest) // 3
-        members, behind, regulars = (
-            tuple(rank for rank in range(n_ranks) if int(rest[rank]) & value) for value in (1, 2, 4)
-        )
-        counted, answers = tuple(map(int, rest[n_ranks : 2 * n_ranks])), tuple(map(int, rest[2 * n_ranks :]))
-        head = int(version), int(base), int(step), members, behind, regulars
-        tail = Waiting(int(waiting)), int(n_numbers), None if holder < 0 else int(holder), int(n_voters)
-        return cls(*head, seconds, bool(finishing), counted, answers, *tail)
