@@ -19,9 +19,9 @@ from numpy.typing import NDArray
 
 from goco_mpi.core import vectors
 from goco_mpi.core.objectives import LeastSquares, Objective, WeightedRows
-from goco_mpi.core.objectives.offsets import offset_sums, typical_offset
 from goco_mpi.core.objectives.passes import GradientPass, moments
 from goco_mpi.core.random_streams import Purpose, stream
+from goco_mpi.core.scores import offset_sums, typical_offset
 from goco_mpi.core.slices import WHOLE, Slices
 from goco_mpi.core.standby.column_terms import ColumnSet, ColumnTerm, taken
 from goco_mpi.core.standby.terms import Term

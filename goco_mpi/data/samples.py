@@ -139,7 +139,7 @@ class Samples:
             return None
         if options.preconditioned or method_class(options.kind).has_standby_holders:
             return None
-        from goco_mpi.core.objectives.offsets import best_intercept
+        from goco_mpi.core.scores import best_intercept
 
         def total(own: Array) -> Array:
             return np.asarray(np.sum(group.gather(own), axis=0))

@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from goco_mpi.core.objectives import LeastSquares, LinearLoss, Objective
-from goco_mpi.core.objectives.offsets import best_intercept
+from goco_mpi.core.scores import best_constant
 from goco_mpi.core.vectors import Array
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators import checks
@@ -88,10 +88,8 @@ class _LinkedRegressor(LinearRegressor, ABC):
         self._check_range(targets)
         weights = checks.checked_weights(sample_weight, len(targets))
         weights, offsets = without_unexposed(targets, weights, offsets)
-        if offsets is None:
-            constant = np.full(len(targets), loss.first_intercept(float(np.average(targets, weights=weights))))
-        else:
-            constant = offsets + best_intercept(loss, targets, weights, offsets)
+        constant = best_constant(loss, targets, weights, offsets)
+        if offsets is not None:
             outputs = np.where(weights > 0.0, outputs, constant)
         return float(1.0 - (weights @ loss.losses(outputs, targets)) / (weights @ loss.losses(constant, targets)))
 

@@ -14,9 +14,8 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core import spread
-from goco_mpi.core.objectives.offsets import best_intercept
 from goco_mpi.core.ranking import Points, Quantiles, Ranking
+from goco_mpi.core.scores import Spread, best_constant, joined, loss_of_constant, spread_of
 from goco_mpi.core.vectors import Array
 from goco_mpi.data.new_samples import NewRows
 from goco_mpi.errors import InputError
@@ -100,7 +99,7 @@ class RegressionScores(_Sums):
     def begin(self) -> None:
         """Forget all rows."""
         super().begin()
-        self._spread = spread.Spread()
+        self._spread = Spread()
 
     def _sums(self, outputs: Array, targets: Array, weights: Array, offsets: Array | None) -> tuple[Any, ...]:
         loss = self._model.loss
@@ -108,15 +107,15 @@ class RegressionScores(_Sums):
             raise InputError(f"The targets of a model of the kind '{loss.name}' {error} Leave out these samples.")
         with np.errstate(over="ignore", invalid="ignore"):
             total = float((weights * loss.losses(outputs, targets)).sum())
-        return len(targets), float(weights.sum()), total, spread.spread_of(loss, targets, weights, offsets)
+        return len(targets), float(weights.sum()), total, spread_of(loss, targets, weights, offsets)
 
     def _add(self, *sums: Any) -> None:
-        self._spread = spread.joined(self._model.loss, [self._spread, *sums])
+        self._spread = joined(self._model.loss, [self._spread, *sums])
 
     def scores(self) -> Scores:
         """Return the scores of all rows."""
         loss, notices = self._model.loss, []
-        name, constant = loss.score_name.lower(), spread.loss_of_constant(loss, self._spread)
+        name, constant = loss.score_name.lower(), loss_of_constant(loss, self._spread)
         explained = 1.0 - self._loss / constant if constant > 0.0 else math.nan
         if not math.isfinite(self._loss):
             notices.append("the deviance is not finite: some predictions are too large, or out of the targets' range.")
@@ -200,7 +199,7 @@ class ClassScores(_Sums):
         ranking, loss = self._offsets.ranking(), self._model.loss
         classes, offsets, weights = ranking.points
         signs = 2.0 * classes - 1.0
-        outputs = offsets + best_intercept(loss, signs, weights, offsets)
+        outputs = best_constant(loss, signs, weights, offsets)
         return {
             "log_loss": float(np.average(loss.losses(outputs, signs), weights=weights)),
             "auc": ranking.auc_of_two(),

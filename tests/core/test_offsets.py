@@ -10,8 +10,8 @@ from solving import solution_of
 
 from goco_mpi.core import checksums, objectives
 from goco_mpi.core.objectives import WeightedRows, kernels, passes
-from goco_mpi.core.objectives.offsets import best_intercept
 from goco_mpi.core.problem import Problem
+from goco_mpi.core.scores import best_intercept
 
 KINDS = ["least_squares", "logistic", "poisson", "gamma", "tweedie"]
 

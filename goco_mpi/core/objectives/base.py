@@ -29,6 +29,7 @@ from goco_mpi.core.objectives.features import BLOCK_BYTES, Array, Buffers, Featu
 from goco_mpi.core.objectives.passes import GradientPass, class_groups
 from goco_mpi.core.objectives.penalties import Penalty
 from goco_mpi.core.objectives.weighted_rows import WeightedRows
+from goco_mpi.core.scores import best_constant
 
 
 class Objective(ABC):
@@ -53,6 +54,8 @@ class Objective(ABC):
     """Whether the targets are numbers, and not classes."""
     quadratic = False
     """Whether the Hessian is constant."""
+    deviance_power: float | None = None
+    """The power of the Tweedie deviance, if the loss is half of one."""
     score_name = "accuracy"
     """The name of the mean of the `scores`."""
     test_variance: float | None = None
@@ -168,8 +171,8 @@ class Objective(ABC):
         def total(own: Any) -> Any:
             return np.sum(gather(own), axis=0)
 
-        own = weights.sum(), weights @ targets, targets.min(initial=np.inf), targets.max(initial=-np.inf)
-        sizes, sums, lowest, highest = np.array(gather(own)).T
+        own = weights.sum(), targets.min(initial=np.inf), targets.max(initial=-np.inf)
+        sizes, lowest, highest = np.array(gather(own)).T
         if not (weight := float(sizes.sum())):
             return
         is_constant = lowest.min() == highest.max()
@@ -177,12 +180,7 @@ class Objective(ABC):
             classes = np.maximum(targets, 0.0).astype(np.intp)
             self.test_baseline = float(total(np.bincount(classes, weights, max(self.n_outputs, 2))).max()) / weight
             return
-        if offsets is None:
-            outputs = np.full(len(targets), self.first_intercept(sums.sum() / weight))
-        else:
-            from goco_mpi.core.objectives.offsets import best_intercept
-
-            outputs = offsets + best_intercept(self, targets, weights, offsets, total)
+        outputs = best_constant(self, targets, weights, offsets, total)
         if not self.is_regression:
             self.test_baseline = float(total(weights @ np.asarray(self._scores(outputs, targets)))) / weight
         elif not is_constant or (offsets is not None and highest.max()):

@@ -14,6 +14,7 @@ class LeastSquares(Objective):
     name = "least_squares"
     is_regression = True
     quadratic = True
+    deviance_power = 0.0
     score_name = "R2"
 
     def residuals(self, outputs: Array, targets: Array, losses: Array | None) -> None:

@@ -26,7 +26,7 @@ class Tweedie(Objective):
     def __init__(self, n_features: int, l2: float | Array, power: float = 1.5, link: str = "auto") -> None:
         super().__init__(n_features, l2)
         check_one_of("link", link, ("auto", "identity", "log"))
-        self.power = float(power)
+        self.power = self.deviance_power = float(power)
         self._is_log = link == "log" or (link == "auto" and power > 0.0)
         self.quadratic = not (power or self._is_log)
 
