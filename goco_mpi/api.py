@@ -143,8 +143,8 @@ def train(
             resume_point = directory.prepare(resolved, verbose)
             if resume_point.is_finished:
                 return session.from_root(lambda: read_result(directory.path))
-            with directory.running(resolved, resume_point) as writers:
-                control = Control([*observers, *writers], requests(stop_file(directory.path)), resume_point)
+            with directory.running() as writer:
+                control = Control([*observers, writer], requests(stop_file(directory.path)), resume_point)
                 outcome = train_experiment(session, resolved, control, warm)
                 record = directory.write(resolved, outcome)
             return _result(session, resolved, outcome, record, directory.path)

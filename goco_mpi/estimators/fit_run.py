@@ -33,9 +33,8 @@ from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_input import FitInput, settings_of
 from goco_mpi.estimators.fit_progress import FitProgress, FitState, T
 from goco_mpi.estimators.same_rows import fingerprint, sketch
-from goco_mpi.mpi.status_file import StatusFile
-from goco_mpi.record import atomic_files, fit_directory, status_files
-from goco_mpi.record.claim import Claim
+from goco_mpi.mpi.output import Check, OutputDirectory
+from goco_mpi.record import fit_directory
 from goco_mpi.record.fit_directory import FitRecord, RankWork
 from goco_mpi.record.flatten import flatten
 
@@ -61,7 +60,8 @@ class FitRun(FitProgress):
         ranks, n_ranks = data.ranks, data.ranks.size
         super().__init__(data, bool(model.verbose), path)
         self._out, self._preparation = Path(model.out), data.preparation
-        self._claim = Claim(self._out, "out =")
+        self._work = RankWork(socket.gethostname(), threads.count())
+        self._directory = OutputDirectory(ranks, self._work.host, self._out, "out =")
         n_rows, checksum, pattern = data.total(
             "checksum", lambda rows, piece: [rows.n_rows, fingerprint(rows, piece), checksums.of_pattern(rows.features)]
         )
@@ -86,49 +86,30 @@ class FitRun(FitProgress):
         )
 
         def begin() -> Any:
-            with contextlib.ExitStack() as on_error:
-                ticket = on_error.enter_context(self._claim).take(ranks.fault_tolerant)
-                saved = fit_directory.begin(self._out, self._record, np.sqrt(squared_rounding))
-                on_error.pop_all()
-            if saved:
+            if saved := fit_directory.begin(self._out, self._record, np.sqrt(squared_rounding)):
                 has_same_bits = fit_directory.read(self._out).checksum == self._record.checksum
                 saved = {target: _continued(one, has_same_bits) for target, one in saved[0].items()}, *saved[1:]
                 self.states, self.history = saved[:2]
-            job = {
-                "n_ranks": n_ranks,
-                "method": "goco_exact" if model.solver == "goco" else "lbfgs",
-                "rounds": max_rounds * (len(losses) + (0 if path is None else path.n_fits)),
-                "first_rounds": [self.n_iterations] * n_ranks,
-                "period_s": status_files.period_s(n_ranks),
-            }
-            status_files.begin(directory := status_files.directory_of(self._out), job)
-            return ticket, directory, saved
+            self._directory.describe_job(
+                method="goco_exact" if model.solver == "goco" else "lbfgs",
+                rounds=max_rounds * (len(losses) + (0 if path is None else path.n_fits)),
+                first_rounds=[self.n_iterations] * n_ranks,
+            )
+            return saved
 
-        begun: Any = ranks.from_root(begin, any_error=True)
-        ticket, self._status_directory, saved = begun
-        self._claim.join(ticket, ranks.rank, n_ranks)
-        if saved:
+        if saved := self._directory.open(begin, any_error=True):
             self.states, self.history, earlier_s = saved
             self._begin_s -= earlier_s
-        self._work = RankWork(socket.gethostname(), threads.count())
         self._computation: Computation[Any] | None = None
         self._due_s, self._asked_s, self._earlier_wait_s = 0.0, 0.0, ranks.wait_s
         self._writer: threading.Thread | None = None
-        self._has_warned = self._is_released = False
-        self._status = StatusFile(self._status_directory, ranks.rank, n_ranks, self._work.host, self._claim)
-        self._status.start(**self._numbers())
+        self._has_warned = False
+        self._directory.status.start(**self._numbers())
 
     def __exit__(self, *error: object) -> None:
-        self._status.close()
         self._await_writer()
-        self._release()
+        self._directory.close()  # also after `finish`: only now can other nodes see the model
         super().__exit__(*error)
-
-    def _release(self) -> None:
-        if self._ranks.rank == 0 and not self._claim.is_lost() and not self._is_released:
-            status_files.end(self._status_directory)
-        self._claim.close()
-        self._is_released = True
 
     def _run(self, computation: Computation[T]) -> T:
         """Run a computation, and count this rank's pieces and seconds in it."""
@@ -161,7 +142,7 @@ class FitRun(FitProgress):
     def observe(self, target: int, solver: InterimResult) -> FitState:
         """See `FitProgress`."""
         state = super().observe(target, solver)
-        self._status.update("running", **self._numbers())
+        self._directory.status.update(**self._numbers())
         if self.n_iterations and self.seconds >= self._due_s and solver.can_be_saved:
             joining_s = 0.0 if self.states[target] is solver else self.seconds - self._asked_s
             if self._ranks.rank == 0:
@@ -183,17 +164,15 @@ class FitRun(FitProgress):
     def finish(self, table: Array, warnings: list[str], preparation: Preparation) -> None:
         """See `FitProgress`. The directory is complete when any rank returns."""
         self._preparation = preparation
-        self._status.update("ended", **self._numbers())
-        self._status.close()
+        self._directory.status.finish(**self._numbers())
         work = self._ranks.gather(self._work)
         if self._ranks.rank == 0:
             # A fit that had ended before keeps its account of the work.
             earlier = fit_directory.read(self._out) if not any(rank.own_pieces for rank in work) else self._record
             self._save(earlier if earlier.ranks else replace(earlier, ranks=work, warnings=warnings), table)
             self._await_writer()
-        self._release()  # another rank may begin the next fit in this directory
+        self._directory.close()  # another rank may begin the next fit in this directory
         self._ranks.gather(None)
-        atomic_files.refresh(self._out)
         super().finish(table, warnings, preparation)
 
     def _save(self, record: FitRecord, table: Array | None = None, earlier_s: float = 0.0) -> None:
@@ -220,14 +199,17 @@ class FitRun(FitProgress):
 
     def _write(self, record: FitRecord, state: Any, model: tuple[Array, Preparation] | None) -> None:
         """Write into the directory. If another job has taken it, write only the model, into a new one."""
-        try:
-            self._claim.check()
-            fit_directory.write(self._out, record, state, model, self._claim.check)
-        except ArgumentError:
-            if model is not None:
-                (other := atomic_files.spare_name(self._out)).mkdir()
-                fit_directory.write(other, record, state, model)
-                print(f"{self._claim.loss}. The model is in {str(other)!r}.", file=sys.stderr)
+
+        def write(path: Path, check: Check) -> None:
+            check()
+            path.mkdir(exist_ok=True)
+            fit_directory.write(path, record, state, model, check)
+
+        if model is None:
+            with contextlib.suppress(ArgumentError):
+                write(self._out, self._directory.claim.check)
+        elif message := self._directory.save(write, "The model"):
+            print(message, file=sys.stderr)
 
     def _await_writer(self) -> None:
         if self._writer is not None:

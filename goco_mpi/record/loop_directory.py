@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
@@ -73,11 +74,20 @@ def check_output(out: Path, force: bool) -> None:
     atomic_files.check_output(out, force, option="out", kind="directory", marker=FILE)
 
 
-def write(out: Path, steps: int, wall_s: float, ranks: list[RankSummary], environment: dict[str, Any]) -> None:
-    """Write the record. An earlier one is replaced when the new one is complete.
+def write(
+    out: Path,
+    steps: int,
+    wall_s: float,
+    ranks: list[RankSummary],
+    environment: dict[str, Any],
+    check: Callable[[], None],
+) -> None:
+    """Write the record. An earlier one is replaced when the new one is complete, unless ``check`` raises an error.
 
     Raises
     ------
+    InputError
+        If ``out`` has become something else than a record.
     RunError
         If it cannot be written.
     """
@@ -91,6 +101,8 @@ def write(out: Path, steps: int, wall_s: float, ranks: list[RankSummary], enviro
     try:
         with atomic_files.atomic_directory(out) as directory:
             (directory / FILE).write_text(json.dumps(document, indent=2) + "\n")
+            check_output(out, force=True)
+            check()
     except OSError as error:
         raise RunError(f"The record {str(out)!r} cannot be written: {error.strerror or error}.") from None
 

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from goco_mpi.mpi.output import StatusFile
 from goco_mpi.mpi.run.status_writer import LOSS_TIME_FRACTION, LossClock, StatusWriter
 from goco_mpi.protocol.counters import GradientCounts
 from goco_mpi.record import status_files
@@ -73,7 +74,7 @@ def status_of_rank_1(directory: Path) -> dict[str, Any]:
 def test_last_status_has_last_numbers_and_ends_its_thread(tmp_path: Path) -> None:
     status_files.begin(tmp_path / "s", {"n_ranks": 2})
     before = threading.active_count()
-    writer, rank = StatusWriter(tmp_path / "s", 1, 2, "node1"), rank_with()
+    writer, rank = StatusWriter(StatusFile(tmp_path / "s", 1, 2, "node1")), rank_with()
     writer.start(rank)
     rank.round = 4
     writer.after_round(rank)
@@ -84,12 +85,12 @@ def test_last_status_has_last_numbers_and_ends_its_thread(tmp_path: Path) -> Non
     assert status["loss"] == 1.5
     assert status["suspects"] == list(range(40))
     assert threading.active_count() == before
-    writer.close()  # twice is safe
+    writer.finish(rank)  # twice is safe
 
 
 def test_a_loss_that_is_not_finite_is_left_out(tmp_path: Path) -> None:
     status_files.begin(tmp_path / "s", {"n_ranks": 2})
-    writer, rank = StatusWriter(tmp_path / "s", 1, 2, "node1"), rank_with(params=np.array([np.inf]))
+    writer, rank = StatusWriter(StatusFile(tmp_path / "s", 1, 2, "node1")), rank_with(params=np.array([np.inf]))
     writer.start(rank)
     writer.after_round(rank)
     writer.finish(rank)
@@ -110,7 +111,7 @@ def test_status_is_written_whole_while_being_copied(tmp_path: Path, monkeypatch:
             written.append(status_of_rank_1(tmp_path / "s"))
             return 0.5
 
-    writer = StatusWriter(tmp_path / "s", 1, 2, "node1")
+    writer = StatusWriter(StatusFile(tmp_path / "s", 1, 2, "node1"))
     writer.start(rank_with())
     while not (tmp_path / "s" / "rank1").exists():
         time.sleep(1e-3)
@@ -123,7 +124,7 @@ def test_status_is_written_whole_while_being_copied(tmp_path: Path, monkeypatch:
 
 
 def test_a_node_without_the_directory_writes_nothing(tmp_path: Path) -> None:
-    writer, rank = StatusWriter(tmp_path / "nowhere", 1, 2, "node1"), rank_with()
+    writer, rank = StatusWriter(StatusFile(tmp_path / "nowhere", 1, 2, "node1")), rank_with()
     writer.start(rank)
     writer.after_round(rank)
     writer.finish(rank)
@@ -131,7 +132,7 @@ def test_a_node_without_the_directory_writes_nothing(tmp_path: Path) -> None:
 
 
 def test_a_status_is_tried_again_after_a_failure(tmp_path, monkeypatch):
-    writer, rank = StatusWriter(tmp_path / "s", 1, 2, "node1"), rank_with()
+    writer, rank = StatusWriter(StatusFile(tmp_path / "s", 1, 2, "node1")), rank_with()
     has_failed, write = threading.Event(), status_files.write
 
     def noted(*arguments):
@@ -149,5 +150,5 @@ def test_a_status_is_tried_again_after_a_failure(tmp_path, monkeypatch):
 
 
 def test_a_writer_that_never_started_can_be_closed(tmp_path: Path) -> None:
-    StatusWriter(tmp_path, 0, 1, "node").close()
+    StatusFile(tmp_path, 0, 1, "node").close()
     assert list(tmp_path.iterdir()) == []

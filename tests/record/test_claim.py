@@ -1,11 +1,13 @@
 """One job at a time uses a directory, and a job that has ended keeps no other from it."""
 
+import contextlib
 import json
 import os
 import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -16,7 +18,7 @@ from goco_mpi.cli.main import main
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.estimators.fit_run import FitRun
-from goco_mpi.record import checkpoint_files, claim, loop_directory
+from goco_mpi.record import atomic_files, checkpoint_files, claim, loop_directory, status_files
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.flatten import flatten
 
@@ -216,6 +218,48 @@ def test_a_displaced_loop_saves_its_record_elsewhere(tmp_path, monkeypatch):
     run_loop(tmp_path / "loop", lambda: take_over(tmp_path / "loop", monkeypatch))
     (saved,) = tmp_path.glob("loop.saved-*")
     assert loop_directory.read(saved).steps == 1 and not (tmp_path / "loop").exists()
+
+
+JOBS = {
+    "run": lambda out: train({**EXPERIMENT, "checkpoint": {}}, out=out),
+    "fit": lambda out: LinearRegression(out=out).fit(X, X[:, 0]),
+    "loop": run_loop,
+}
+
+
+@pytest.mark.parametrize("kind", JOBS)
+def test_a_job_displaced_while_it_saves_replaces_nothing(kind, tmp_path, monkeypatch):
+    out, temporary = tmp_path / "out", atomic_files._temporary
+
+    def displace(path):
+        if path.name in ("out", "model.npz"):
+            monkeypatch.setattr(atomic_files, "_temporary", temporary)
+            take_over(out, monkeypatch)
+        return temporary(path)
+
+    monkeypatch.setattr(atomic_files, "_temporary", displace)
+    with pytest.raises(RunError, match="taken by another job") if kind == "run" else contextlib.nullcontext():
+        JOBS[kind](out)
+    result = "model.npz" if kind == "fit" else f"{kind}.json"
+    assert len(list(tmp_path.glob(f"out.saved-*/{result}"))) == 1 and not (out / result).exists()
+    assert (tmp_path / "out.status" / "claim").exists() and (tmp_path / "out.status" / "job").exists()
+
+
+@pytest.mark.parametrize("kind", JOBS)
+def test_files_that_appear_during_a_job_are_kept(kind, tmp_path, monkeypatch):
+    out = tmp_path / "out"
+    monkeypatch.setattr(status_files, "begin", lambda *_: (out.mkdir(exist_ok=True), (out / "notes").touch()))
+    with pytest.raises(RunError, match="has changed") if kind == "run" else contextlib.nullcontext():
+        JOBS[kind](out)
+    assert (out / "notes").exists() and len(list(tmp_path.glob(f"out*/{kind}.json"))) == 1
+
+
+@pytest.mark.parametrize("kind", JOBS)
+def test_a_job_interrupted_at_its_start_releases_the_directory(kind, tmp_path, monkeypatch):
+    monkeypatch.setattr(status_files, "begin", mock.Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        JOBS[kind](tmp_path / "out")
+    assert not (tmp_path / "out.status").exists()
 
 
 def test_a_loop_follows_an_unfinished_one_of_its_program(tmp_path):

@@ -12,6 +12,7 @@ from typing import Any
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.mpi.output import Check, OutputDirectory
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.status_writer import StatusWriter
@@ -19,12 +20,10 @@ from goco_mpi.mpi.run.training import check_data
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import retry_without_failed_ranks
 from goco_mpi.mpi.stop.stop_requests import check_no_stop_file, stop_file
-from goco_mpi.record import atomic_files, status_files
-from goco_mpi.record.claim import Claim, Ticket
 from goco_mpi.record.outcome import Outcome
 
 
-class RunDirectory:
+class RunDirectory(OutputDirectory):
     """The directory in which a run is recorded, and what to do with an earlier run in it. Call `close` at the end.
 
     Parameters
@@ -38,9 +37,8 @@ class RunDirectory:
     """
 
     def __init__(self, session: Session, path: Path, force: bool, resume: bool) -> None:
-        self.path, self.force, self.resume = path, force, resume
-        self._session, self._claim = session, Claim(path, "--out")
-        self._status = path
+        super().__init__(session, session.host, path, "--out")
+        self._session, self.force, self.resume = session, force, resume
 
     def prepare(self, config: RunConfig, verbose: bool) -> ResumePoint:
         """Claim the directory, check that the run can be recorded, and return its resume point. Collective.
@@ -51,20 +49,13 @@ class RunDirectory:
             If the directory cannot be used, or belongs to another experiment, other data or a running job.
         """
         session = self._session
-
-        def on_root() -> tuple[Ticket | None, ResumePoint, Path]:
-            ticket = self._claim.take(session.fault_tolerant)
-            return ticket, self._find_resume_point(config, verbose), status_files.directory_of(self.path)
-
-        # Other nodes must not look for a path before it exists: NFS would remember its absence.
-        ticket, point, self._status = session.from_root(on_root)
-        self._claim.join(ticket, session.rank, session.size)
+        point = self.open(lambda: self._find_resume_point(config, verbose))
         if point.is_finished:
             if point.data is not None and (point.stamp is None or point.stamp != point.data.files):
                 check_data(session, config, point)
             if session.root:
                 _print(f"{str(self.path)!r} is finished, and is not run again.")
-        return replace(point, claim=self._claim)
+        return replace(point, claim=self.claim)
 
     def _find_resume_point(self, config: RunConfig, verbose: bool) -> ResumePoint:
         from goco_mpi.mpi.run import same_data  # the other ranks may need neither
@@ -77,6 +68,10 @@ class RunDirectory:
             point = resume.find_resume_point(self.path, config, self._session.size, self.resume, self.force)
             if self.resume and verbose:
                 self._print_beginning(config, point)
+            first_rounds = point.checkpoints[0].rounds if point.checkpoints else [0] * self._session.size
+            self.describe_job(
+                rounds=config.rounds, first_rounds=first_rounds, method=config.method.kind, source=config.data.source
+            )
         try:
             return replace(point, stamp=same_data.stamp_of_files(config.data))
         except InputError:  # loading raises it again, unless the data of a finished run have been deleted
@@ -94,28 +89,13 @@ class RunDirectory:
             advice = "" if keeps else " With --set checkpoint.every=100 it saves one every 100 rounds."
             _print(f"{str(self.path)!r} has no checkpoint: the run starts from the beginning.{advice}")
 
-    def close(self) -> None:
-        """Give up the claim, and let this node see the record."""
-        self._claim.close(self._session.root)
-        atomic_files.refresh(self.path)
-
     @contextlib.contextmanager
-    def running(self, config: RunConfig, resume_point: ResumePoint) -> Iterator[list[StatusWriter]]:
-        """Create status files for ``goco watch``, and yield the observers that write them. Collective.
-
-        Status files and stop file are deleted when the run has ended.
-        """
-        session = self._session
-        if session.root:
-            status_files.begin(self._status, _job(config, session.size, resume_point))
-        writers = [StatusWriter(self._status, session.rank, session.size, session.host, self._claim)]
+    def running(self) -> Iterator[StatusWriter]:
+        """Yield the observer that writes the status. The stop file is deleted when the run has ended."""
         try:
-            yield writers
+            yield StatusWriter(self.status)
         finally:
-            for writer in writers:
-                writer.close()
-            if session.root and not self._claim.is_lost():
-                status_files.end(self._status)
+            if self._session.root and not self.claim.is_lost():
                 with contextlib.suppress(OSError):
                     stop_file(self.path).unlink(missing_ok=True)
 
@@ -144,28 +124,17 @@ class RunDirectory:
         """Write the record; under another name if something else has taken its place during the run."""
         from goco_mpi.record.run_directory import write_run
 
-        try:
-            self._claim.check()
-            return write_run(self.path, config, environment, outcome, self.force or self.resume, self._claim.check)
-        except InputError:
-            if outcome.resumed_from is not None and not outcome.resumed_from.path.exists():
-                outcome = replace(outcome, resumed_from=None, events=None, timeline=None)
-            other = atomic_files.spare_name(self.path)
-            write_run(other, config, environment, outcome, force=False)
-            what = self._claim.loss if self._claim.was_lost else f"--out {str(self.path)!r} has changed during the run"
-            raise RunError(f"{what}, and is not replaced. The complete result is in {str(other)!r}.") from None
+        result: dict[str, Any] = {}
 
+        def write(path: Path, check: Check) -> None:
+            kept = outcome
+            if path != self.path and outcome.resumed_from is not None and not outcome.resumed_from.path.exists():
+                kept = replace(outcome, resumed_from=None, events=None, timeline=None)
+            result.update(write_run(path, config, environment, kept, self.force or self.resume, check))
 
-def _job(config: RunConfig, n_ranks: int, resume_point: ResumePoint) -> dict[str, Any]:
-    """Return the facts about the run that ``goco watch`` needs."""
-    return {
-        "n_ranks": n_ranks,
-        "rounds": config.rounds,
-        "first_rounds": resume_point.checkpoints[0].rounds if resume_point.checkpoints else [0] * n_ranks,
-        "method": config.method.kind,
-        "source": config.data.source,
-        "period_s": status_files.period_s(n_ranks),
-    }
+        if message := self.save(write, "The complete result"):
+            raise RunError(message)
+        return result
 
 
 def _print(text: str) -> None:

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import math
 import time
-from pathlib import Path
 from typing import Any
 
-from goco_mpi.mpi.status_file import StatusFile
+from goco_mpi.mpi.output import StatusFile
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds
-from goco_mpi.record.claim import Claim
 
 LOSS_TIME_FRACTION = 0.01
 """Fraction of its time that a rank may spend on the loss for its status."""
@@ -53,19 +51,10 @@ class LossClock:
 
 
 class StatusWriter(Observer):
-    """Notes the status of one rank while the run lasts.
+    """Notes the status of one rank while the run lasts."""
 
-    Parameters
-    ----------
-    directory : Path
-    rank, size : int
-    host : str
-    claim : Claim, optional
-        As for `StatusFile`.
-    """
-
-    def __init__(self, directory: Path, rank: int, size: int, host: str, claim: Claim | None = None) -> None:
-        self._file = StatusFile(directory, rank, size, host, claim)
+    def __init__(self, file: StatusFile) -> None:
+        self._file = file
         self._clock = LossClock(self._file.period_s)
         self._loss: dict[str, float] = {}
         self._start_s = 0.0
@@ -87,16 +76,11 @@ class StatusWriter(Observer):
             self._clock.computed(rank.round, now - before, (now - self._start_s) / n_rounds)
             self._loss = {"loss": part} if math.isfinite(part) else {}
         if self._file.is_due:
-            self._file.update("running", **self._numbers(rank))
+            self._file.update(**self._numbers(rank))
 
     def finish(self, rank: RankRounds) -> None:
         """Write the last status."""
-        self._file.update("ended", **self._numbers(rank))
-        self.close()
-
-    def close(self) -> None:
-        """End the thread, also after an error."""
-        self._file.close()
+        self._file.finish(**self._numbers(rank))
 
     def _numbers(self, rank: RankRounds) -> dict[str, Any]:
         counts = rank.worker.gradients.counts

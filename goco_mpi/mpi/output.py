@@ -1,0 +1,179 @@
+"""The directory that a run, a fit or a training loop writes, and its status. This module does not start MPI."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+from goco_mpi.core.ranks import Ranks
+from goco_mpi.errors import InputError
+from goco_mpi.record import atomic_files, status_files
+from goco_mpi.record.claim import Claim, Ticket
+
+FINAL_WRITE_LIMIT_S = 2.0
+"""Time that a rank waits at the end of the run until its last status is written."""
+
+T = TypeVar("T")
+Check = Callable[[], None]
+"""Called right before a file is replaced. It raises an InputError if another job has taken the directory."""
+
+
+class OutputDirectory:
+    """A directory that one job has from `open` to `close`.
+
+    Parameters
+    ----------
+    ranks : Ranks
+    host : str
+    path : Path
+    option : str
+        The option that sets ``path``, such as ``--out``, for messages.
+
+    Attributes
+    ----------
+    claim : Claim
+    status : StatusFile
+        That of this rank, after `open`.
+    """
+
+    def __init__(self, ranks: Ranks, host: str, path: Path, option: str) -> None:
+        self._ranks, self._host, self.path, self._option = ranks, host, path, option
+        self.claim = Claim(path, option)
+        self._is_open = False
+
+    def open(self, prepare: Callable[[], T], any_error: bool = False, replaces_own: bool = False) -> T:
+        """Claim the directory and run ``prepare`` on the root; return its result on every rank. Collective.
+
+        ``any_error`` is that of `Ranks.from_root`, and ``replaces_own`` that of `Claim.take`.
+
+        Raises
+        ------
+        InputError
+            On every rank, if another job is using the directory, or if ``prepare`` refuses it.
+        """
+        ranks = self._ranks
+
+        def on_root() -> tuple[Ticket | None, T, Path]:
+            try:
+                ticket = self.claim.take(ranks.fault_tolerant, replaces_own)
+                return ticket, prepare(), status_files.directory_of(self.path)
+            except BaseException:
+                self.claim.close()
+                raise
+
+        # Other nodes must not look for a path before it exists: NFS would remember its absence.
+        ticket, prepared, self._status_directory = ranks.from_root(on_root, any_error)
+        self.claim.join(ticket, ranks.rank, ranks.size)
+        self.status = StatusFile(self._status_directory, ranks.rank, ranks.size, self._host, self.claim)
+        self._is_open = True
+        return prepared
+
+    def describe_job(self, **facts: Any) -> None:
+        """Write the facts about the job that ``goco watch`` needs. Call it at the end of ``prepare``."""
+        job = {"n_ranks": self._ranks.size, **facts, "period_s": status_files.period_s(self._ranks.size)}
+        status_files.begin(status_files.directory_of(self.path), job)
+
+    def save(self, write: Callable[[Path, Check], None], name: str) -> str | None:
+        """Write the result, on the root.
+
+        If the claim is lost or ``write`` raises an InputError, the result goes into a new directory. The return value
+        is then a message that says so, and that calls the result by its ``name``.
+        """
+        with contextlib.suppress(InputError):
+            self.claim.check()
+            write(self.path, self.claim.check)
+            return None
+        spare = atomic_files.spare_name(self.path)
+        write(spare, lambda: None)
+        changed = f"{self._option} {str(self.path)!r} has changed during the run"
+        return (
+            f"{self.claim.loss if self.claim.was_lost else changed}, and is not replaced. {name} is in {str(spare)!r}."
+        )
+
+    def close(self) -> None:
+        """Delete the status, give up the claim, and let this node see the result. It may be called again."""
+        if self._is_open:
+            self.status.close()
+            if self._ranks.root and not self.claim.is_lost():
+                status_files.end(self._status_directory)
+                self._is_open = False  # any later status is that of another job
+        self.claim.close(self._ranks.root)
+        atomic_files.refresh(self.path)
+
+
+class StatusFile:
+    """The status file of one rank, for `goco watch`.
+
+    The rank only copies a few numbers, and a thread writes them. A slow file system delays only the thread.
+
+    Parameters
+    ----------
+    directory : Path
+        Created by rank 0 with `goco_mpi.record.status_files`. A rank whose node does not see it tries again.
+    rank, size : int
+        This rank, and the number of ranks. With many ranks each writes less often.
+    host : str
+    claim : Claim, optional
+        No status is written when it is lost.
+
+    Attributes
+    ----------
+    period_s : float
+        Seconds between two writes.
+    """
+
+    def __init__(self, directory: Path, rank: int, size: int, host: str, claim: Claim | None = None) -> None:
+        self._directory, self._rank, self._host, self._claim = directory, rank, host, claim
+        self.period_s = status_files.period_s(size)
+        self._numbers: dict[str, Any] = {}
+        self._due_s = self._start_s = 0.0
+        self._ended = threading.Event()
+        self._thread: threading.Thread | None = None
+
+    def start(self, **numbers: Any) -> None:
+        """Write the first status, and start the thread."""
+        self._start_s = time.perf_counter()
+        self.update(**numbers)
+        self._thread = threading.Thread(target=self._write_periodically, name="goco_mpi.status", daemon=True)
+        self._thread.start()
+
+    @property
+    def is_due(self) -> bool:
+        """Whether it is time for new numbers."""
+        return time.perf_counter() >= self._due_s
+
+    def update(self, state: str = "running", **numbers: Any) -> None:
+        """Note new numbers; the state is ``running`` or ``ended``."""
+        now = time.perf_counter()
+        self._due_s = now + self.period_s
+        noted = {"host": self._host, "state": state, "noted_s": round(now - self._start_s, 3)}
+        self._numbers = {**noted, **numbers}  # a new dictionary, as the thread may be writing the previous one
+
+    def finish(self, **numbers: Any) -> None:
+        """Write the last status."""
+        self.update("ended", **numbers)
+        self.close()
+
+    def close(self) -> None:
+        """End the thread after a last write, also after an error."""
+        self._ended.set()
+        if self._thread is not None:
+            self._thread.join(FINAL_WRITE_LIMIT_S)  # with a limit, as the file system may hang
+
+    def _write_periodically(self) -> None:
+        is_seen = False
+        while self._claim is None or not self._claim.was_lost:
+            last = self._ended.is_set()
+            status = {**self._numbers, "up_s": round(time.perf_counter() - self._start_s, 3)}
+            if not is_seen:
+                atomic_files.refresh(self._directory)
+            with contextlib.suppress(OSError):
+                status_files.write(self._directory, self._rank, status)
+                is_seen = True
+            if last:
+                return
+            self._ended.wait(self.period_s)
