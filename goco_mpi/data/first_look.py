@@ -14,7 +14,7 @@ from goco_mpi.core.objectives import LeastSquares, Logistic, Softmax, is_regress
 from goco_mpi.core.objectives.tweedie import Poisson, Tweedie
 from goco_mpi.data.parsed_source import ParsedSource
 from goco_mpi.data.readers import open_source
-from goco_mpi.data.readers.formats import TABLES, find_files
+from goco_mpi.data.readers.formats import TABLES, find_files, open_table
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
 
@@ -84,8 +84,6 @@ def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
     doubts: list[str] = []
     kind, files = find_files(config)
     if config.target is None and kind in TABLES:
-        from goco_mpi.data.tables.table_files import open_table
-
         table = open_table(kind, config, files)
         roles = config.weights, config.offset, config.exposure, config.groups, config.time
         names, unused = table.names(), {*table.index, *config.ignore, *roles}

@@ -21,7 +21,7 @@ from goco_mpi.data.files.text_files import TextFiles
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.readers import open_source, open_unlabelled
-from goco_mpi.data.readers.formats import TABLES, find_files
+from goco_mpi.data.readers.formats import TABLES, find_files, open_table
 from goco_mpi.data.readers.svmlight import parse_lines
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts
@@ -29,7 +29,7 @@ from goco_mpi.data.tables.cells import Array
 from goco_mpi.data.tables.columns import ROLES, Column, Plan, listed
 from goco_mpi.data.tables.encoding import Encoding, other_spellings, reading_keys
 from goco_mpi.data.tables.new_rows import with_decimal, with_keys
-from goco_mpi.data.tables.table_files import TableFiles, open_table
+from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.table_rows import convert
 from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import read_run

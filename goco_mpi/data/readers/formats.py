@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,8 @@ from goco_mpi.errors import InputError
 
 if TYPE_CHECKING:
     from goco_mpi.data.files.listing import DataFile
+    from goco_mpi.data.tables.encoding import Encoding
+    from goco_mpi.data.tables.table_files import TableFiles
 
 STORE = "store"
 
@@ -132,3 +135,14 @@ def _format_of_content(file: DataFile) -> str:
         f"data.source {file.path!r} has no known suffix, and its content is in none of the formats svmlight, npz, npy, "
         "hdf5, parquet and csv."
     )
+
+
+def open_table(kind: str, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> TableFiles:
+    """Open the files of a table in the format csv or parquet; those of new rows with the encoding of the model."""
+    if kind == "parquet":
+        from goco_mpi.data.tables.parquet_files import ParquetFiles
+
+        return ParquetFiles(config, files, trained)
+    from goco_mpi.data.tables.csv_files import CsvFiles
+
+    return CsvFiles(config, files, trained)

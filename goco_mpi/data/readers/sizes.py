@@ -9,6 +9,7 @@ import numpy as np
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.files.text_files import TextFiles
+from goco_mpi.data.readers.formats import open_table
 
 SAMPLE_BYTES = 2 << 20
 
@@ -20,7 +21,6 @@ def estimated_bytes(kind: str, config: DataConfig, files: Sequence[DataFile]) ->
         text, part = TextFiles(by_size).first_text_part(SAMPLE_BYTES)
         return int(text.count(b":") * (value_bytes + 4) / part)
     from goco_mpi.data.readers.tables import first_reading
-    from goco_mpi.data.tables.table_files import open_table
 
     table = open_table(kind, config, files)
     kinds = [column.kind for column in first_reading(table).plan.features]

@@ -26,6 +26,7 @@ from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.labels import MAX_CLASSES
 from goco_mpi.data.parsed_source import CellError, Parsed, ParsedSource
 from goco_mpi.data.readers.checks import MAX_FEATURES
+from goco_mpi.data.readers.formats import open_table
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts, to_numpy
 from goco_mpi.data.tables.columns import Plan, listed, similar
@@ -34,7 +35,7 @@ from goco_mpi.data.tables.evidence import Findings
 from goco_mpi.data.tables.new_rows import MAX_VOTERS
 from goco_mpi.data.tables.reading import Identifiers, MisfitError, Reading
 from goco_mpi.data.tables.summary import TableSummary
-from goco_mpi.data.tables.table_files import TableFiles, open_table
+from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.table_rows import TableRows, convert
 from goco_mpi.data.tasks import in_order, notify
 from goco_mpi.errors import InputError

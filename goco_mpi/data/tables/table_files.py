@@ -10,10 +10,8 @@ import pyarrow as pa
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block, BlockFiles
-from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.tables.arrays import texts
 from goco_mpi.data.tables.columns import Names, folded, listed
-from goco_mpi.data.tables.encoding import Encoding
 from goco_mpi.errors import InputError
 
 
@@ -104,14 +102,3 @@ class TableFiles(BlockFiles):
                 f"{self.subject(file)} must have the same columns as {self.files[0].path!r}. Only one of them has "
                 f"{listed((first | own)[name] for name in differing)}. Name the common ones in data.columns."
             )
-
-
-def open_table(kind: str, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> TableFiles:
-    """Open the files of a table in the format csv or parquet; those of new rows with the encoding of the model."""
-    if kind == "parquet":
-        from goco_mpi.data.tables.parquet_files import ParquetFiles
-
-        return ParquetFiles(config, files, trained)
-    from goco_mpi.data.tables.csv_files import CsvFiles
-
-    return CsvFiles(config, files, trained)
