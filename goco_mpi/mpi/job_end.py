@@ -166,5 +166,5 @@ def _start_mpi() -> None:
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(EXIT_GRACE_S)
     with contextlib.suppress(GocoError):  # no usable MPI, in which no other rank can wait
-        import goco_mpi.mpi.session  # noqa: F401
+        import goco_mpi.mpi.start  # noqa: F401
     signal.alarm(0)

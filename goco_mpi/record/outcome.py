@@ -15,6 +15,9 @@ from goco_mpi.core.preparation import Preparation
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
 from goco_mpi.record.data_identity import DataIdentity
 
+STACKED_BYTES = 64 << 20
+"""Size up to which the parameters of all ranks together are kept in memory."""
+
 TableRows = Sequence[dict[str, Any]]
 
 

@@ -13,9 +13,6 @@ if TYPE_CHECKING:
     from goco_mpi.config.schema import RunConfig
     from goco_mpi.record.outcome import Outcome
 
-STACKED_BYTES = 64 << 20
-"""Size up to which the parameters of all ranks together are kept in memory."""
-
 STATUS = {
     "rounds": (0, "All rounds are done."),
     "target_loss": (1, "The loss reached stop.target_loss."),

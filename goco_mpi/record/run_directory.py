@@ -33,8 +33,7 @@ from goco_mpi.core import metrics
 from goco_mpi.core.objectives import is_regression, score_name
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record import atomic_files, data_identity
-from goco_mpi.record.outcome import Outcome, TableRows
-from goco_mpi.record.result import STACKED_BYTES
+from goco_mpi.record.outcome import STACKED_BYTES, Outcome, TableRows
 from goco_mpi.record.software import software
 
 SCHEMA_VERSION = 4

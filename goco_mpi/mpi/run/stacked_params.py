@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.mpi.large_messages import one_by_one
 from goco_mpi.mpi.session import Session
-from goco_mpi.record.result import STACKED_BYTES
+from goco_mpi.record.outcome import STACKED_BYTES
 
 Array = NDArray[np.float64]
 
