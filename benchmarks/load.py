@@ -12,6 +12,7 @@ import os
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -22,8 +23,10 @@ from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig, replace
 from goco_mpi.core.ranks import Ranks
-from goco_mpi.data.problem import load_share
+from goco_mpi.data.load import load_rows
+from goco_mpi.data.problem import local_objective
 from goco_mpi.data.readers import open_source
+from goco_mpi.data.run_samples import divide
 
 N_SHARDS = 8
 
@@ -67,7 +70,7 @@ def _goco_s(config: RunConfig) -> float:
     layout = lay_out(config, 1)
     start = time.process_time()
     with open_source(config.data, config.seed) as source:
-        local, _ = load_share(source, layout, 0, Ranks())
+        local = local_objective(load_rows(source, Ranks(), layout.placement, partial(divide, layout.config)), layout, 0)
     seconds = time.process_time() - start
     assert local.n_rows == source.n_samples
     return seconds

@@ -24,7 +24,7 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.core.ranks import Ranks
     from goco_mpi.data import missing_kernels
     from goco_mpi.data.readers import open_data
-    from goco_mpi.data.samples import default_l2, prepare
+    from goco_mpi.data.run_samples import default_l2, divide
 
     check_range("--ranks", options.ranks, 1, 2**31)
     launcher.limit_threads(launcher.inspect())
@@ -32,7 +32,7 @@ def run(options: argparse.Namespace) -> int:
     layout = lay_out(given, options.ranks)
     config = layout.config
     with open_data(config, streaming=True) as source:
-        samples = prepare(config, source, Ranks())
+        samples = divide(config, source, Ranks())
         n_train, n_test = samples.split.n_train, samples.split.n_test
         data_mib = source.row_bytes * n_train / MIB
         small = source.on_root

@@ -114,6 +114,13 @@ class Ranks:
         """Run an action on the root, and return its result, or raise its error, on every rank. Collective."""
         return cast("T", self.broadcast(self.on_all_ranks(lambda: action() if self.root else None, any_error)))
 
+    def on_behalf_of(self, others: frozenset[int], action: Callable[[Ranks], T], part: Callable[[int, T], T]) -> T:
+        """Run a collective action without some ranks, which get their results from one that has run it. Collective.
+
+        ``action`` gets the ranks that run it, and ``part(rank, result)`` returns the result for a rank.
+        """
+        return part(self.rank, self.on_all_ranks(lambda: action(self)))
+
     def agreed(self, error: GocoError) -> GocoError:
         """Return an error that every rank raises, marked so that only the root prints it."""
         return error
@@ -140,6 +147,10 @@ class Ranks:
         """
         assert self.size == 1  # the pieces of other ranks would be missing
         return computed_alone(computation, lambda own: self.holders.total(term or own))
+
+    def have_finished(self) -> bool:
+        """Return whether the other ranks have ended the next computation without this one."""
+        return False
 
     def agree(self, name: str, value: T) -> T:
         """Return the value that one of the ranks has passed, the same one on every rank."""

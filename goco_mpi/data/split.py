@@ -152,7 +152,7 @@ def train_test_by_keys(config: DataConfig, source: Source, seed: int, group: Ran
             "Name another column."
         )
     is_test = np.concatenate(group.gather(places >= cuts[0]))
-    return _as_slice(np.flatnonzero(~is_test)), _as_slice(np.flatnonzero(is_test))
+    return as_slice(np.flatnonzero(~is_test)), as_slice(np.flatnonzero(is_test))
 
 
 def split(
@@ -190,10 +190,10 @@ def split(
         concentration=config.concentration,
         groups=None if groups is None else groups[train],
     )
-    return Split(train, test, tuple(_as_slice(shard) for shard in shards))
+    return Split(train, test, tuple(as_slice(shard) for shard in shards))
 
 
-def _as_slice(rows: NDArray[np.intp]) -> Rows:
+def as_slice(rows: NDArray[np.intp]) -> Rows:
     """Return consecutive row numbers as a slice, which takes no memory; return others unchanged."""
     if len(rows) and rows[-1] - rows[0] == len(rows) - 1 and (np.diff(rows) == 1).all():
         return slice(int(rows[0]), int(rows[-1]) + 1)

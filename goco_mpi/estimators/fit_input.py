@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, fields, replace
 from functools import cache
 from itertools import zip_longest
@@ -25,6 +25,7 @@ from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.sums import Computation, Sum, Sums
 from goco_mpi.core.vectors import Array
 from goco_mpi.data.labels import Labels
+from goco_mpi.data.load import HeldRows
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators import checks, table_input
 from goco_mpi.estimators.comm_parameter import ranks_of
@@ -64,6 +65,8 @@ class FitInput:
         The meaning of the ``fold_keys`` of the rows.
     whole : callable () -> WeightedRows, or None
         Returns all rows as they were given, if every rank has them.
+    loaded : HeldRows or None
+        The rows as they were read, if they are from a file.
     """
 
     ranks: Ranks
@@ -75,11 +78,17 @@ class FitInput:
     table_rules: int = TABLE_RULES
     held_out_by: str | None = None
     whole: Callable[[], WeightedRows] | None = None
+    loaded: HeldRows | None = None
+
+    @property
+    def summed(self) -> Sequence[int]:
+        """The pieces that this rank counts when all ranks meet."""
+        return self.ranks.holders.own(self.ranks.rank) if self.loaded is None else self.loaded.summed
 
     @property
     def first(self) -> WeightedRows:
-        """A piece of this rank, perhaps without rows."""
-        return self.piece(self.ranks.holders.own(self.ranks.rank)[0])
+        """Some rows of this rank, perhaps none, which show the form of the features and the targets."""
+        return self.piece(self.summed[0]) if self.loaded is None else self.loaded.train
 
     @property
     def n_features(self) -> int:
@@ -100,7 +109,14 @@ class FitInput:
 
     def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
         """Do as `Ranks.run` for a computation on these rows. Collective."""
-        return self.ranks.run(computation, term)
+        if self.loaded is None or not self.loaded.late:
+            return self.ranks.run(computation, term)
+        self.loaded.read_until(self.ranks.have_finished)
+        try:
+            return self.ranks.run(computation, term)
+        finally:
+            if computation.is_agreed and not self.ranks.fault_tolerant:  # which would wait for failed ranks
+                self.ranks.barrier()  # after a fit, a program may delete the file that a late rank reads
 
     def changed(self, change: Callable[[WeightedRows], WeightedRows]) -> FitInput:
         """Return changed rows. A piece is changed when this rank first computes it."""
@@ -273,19 +289,17 @@ def _of_source(
     if kind == "none" and "standardize" in keys:
         raise ArgumentError("The key standardize is only for linear models and goco run. Leave it out.")
     columns = offsets.roles | ({one.by: one.given} if (one := _fold_column(model)) else {})
-    pieces, words, by = table_input.read_source(
+    held, by = table_input.load_source(
         model, ranks, x, target, kind in ("number", "numbers"), table_rules=rules, **as_keys(columns, keys)
     )
-    own = [pieces[piece] for piece in ranks.holders.own(ranks.rank)]
-    _check_alike(ranks, _facts(model, own[0]), "other ones")
-    data = FitInput(ranks, pieces.__getitem__, own[0].features.dtype, named_roles(model), bool(keys.get("standardize")))
-    data = replace(data, held_out_by=by)
-    announce_missing_kernels(ranks, own[0].features.size * ranks.holders.n_pieces)
+    own, words = [held.piece(piece) for piece in held.summed], held.preparation.labels
+    _check_alike(ranks, _facts(model, held.train), "other ones")
+    data = FitInput(ranks, held.piece, held.train.features.dtype, named_roles(model), bool(keys.get("standardize")))
+    data = replace(data, held_out_by=by, loaded=held)
+    announce_missing_kernels(ranks, sum(ranks.gather(sum(rows.features.size for rows in own))))
     if kind == "classes":
-        values = ranks.on_all_ranks(
-            lambda: np.concatenate([checks.classes_in(rows.targets) for rows in own]), any_error=True
-        )
-        values = np.unique(np.concatenate(ranks.gather(values)))
+        found = ranks.gather_or_raise(lambda: [checks.classes_in(rows.targets) for rows in own], any_error=True)
+        values = np.unique(np.concatenate([classes for of_rank in found for classes in of_rank]))
         labels = values if words is None else words[values.astype(np.intp)]
         model.classes_ = table_input.classes_of(model, labels)
         return data.changed(lambda rows: _numbered(rows, values))

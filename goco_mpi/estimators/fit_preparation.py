@@ -35,7 +35,7 @@ def preparation_of(model: Any, data: FitInput) -> Preparation:
     arrays = [role for role, name in data.offsets.items() if name is None]
     prepared = Preparation(labels=labels, feature_names=names, encoding=encoding)
     if model.out is not None:
-        parts = [(rows, slice(0, rows.n_rows)) for rows in map(data.piece, data.ranks.holders.own(data.ranks.rank))]
+        parts = [(rows, slice(0, rows.n_rows)) for rows in map(data.piece, data.summed)]
         found = sampled_deviations(parts, data.n_features, data.ranks.gather)
         prepared = replace(prepared, deviations=found)
     return replace(prepared, offset_arrays=np.array(arrays)) if arrays else prepared

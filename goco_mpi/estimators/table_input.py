@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,10 +15,12 @@ from sklearn.utils.validation import validate_data
 from goco_mpi.config.data_keys import TABLE_RULES
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.ranks import Ranks
-from goco_mpi.data.read_rows import read_features, read_targets
+from goco_mpi.core.ranks import Ranks, equal_part
+from goco_mpi.data.load import HeldRows, load_rows
 from goco_mpi.data.readers import keys_of_source, open_source
+from goco_mpi.data.samples import Samples
+from goco_mpi.data.source import Source
+from goco_mpi.data.split import Split
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.row_offsets import with_offset_features
@@ -42,24 +46,23 @@ def table_rules(model: Any, ranks: Ranks, features: Any) -> int:
     return features.get("table_rules", found) if type(features) is dict else found
 
 
-def read_source(
+def load_source(
     model: Any,
     ranks: Ranks,
     source: str | Path | Mapping[str, Any],
     target: str | None,
     is_regression: bool,
     **keys: Any,
-) -> tuple[dict[int, WeightedRows], NDArray[np.str_] | None, str | None]:
-    """Read the pieces that this rank holds from files or a shard store, and describe the model's columns. Collective.
+) -> tuple[HeldRows, str | None]:
+    """Load the pieces that this rank holds from files or a shard store, and describe the model's columns. Collective.
 
     A table is read as ``goco init`` would choose. The test rows of a shard store are left out.
     With an empty ``target`` the source needs none. ``keys`` are further ones of ``[data]``.
 
     Returns
     -------
-    pieces : dict of int to WeightedRows
-    words : ndarray of str or None
-        If the targets are words: the different ones. The targets are then their positions.
+    rows : HeldRows
+        If their preparation has labels, the targets are positions in them.
     held_out_by : {'groups', 'time'} or None
 
     Raises
@@ -67,40 +70,25 @@ def read_source(
     InputError
         If the source cannot be read; on all ranks.
     """
-    group, n_pieces = ranks, ranks.holders.n_pieces
-    config = group.from_root(lambda: _keys(source, NO_TARGET if target == "" else target, keys))
+    config = ranks.from_root(lambda: _keys(source, NO_TARGET if target == "" else target, keys))
     is_guess = not isinstance(source, Mapping)
     identifiers: Identifiers = "drop beside words" if is_guess else "keep"
-    with open_source(
-        config, 0, group, is_guess=is_guess, identifiers=identifiers, is_regression=is_regression
-    ) as samples:
-        if samples.unused_columns and ranks.rank == 0:
-            notify(f"not used as features: {', '.join(map(repr, samples.unused_columns))}.")
-        weights = samples.weights(Ranks() if samples.on_root else group)
-        offsets = samples.offsets(Ranks() if samples.on_root else group)
-        read: dict[int, WeightedRows] = {}
 
-        def read_pieces() -> Any:
-            if samples.on_root and ranks.rank > 0:
-                return None
-            n_rows = samples.n_samples if samples.split is None else samples.split.n_train
-            for piece in range(n_pieces) if samples.on_root else ranks.holders.held(ranks.rank):
-                part = slice(n_rows * piece // n_pieces, n_rows * (piece + 1) // n_pieces)
-                features, targets = read_features(samples, [part], False, last_use=True), read_targets(samples, [part])
-                own = np.ones(len(targets)) if weights is None else weights[part].copy()
-                keys = read_targets(samples, [part], fold_keys=True) if config.held_out_by else None
-                read[piece] = WeightedRows(
-                    features, targets, own, offsets=None if offsets is None else offsets[part].copy(), fold_keys=keys
-                )
-            return (
-                None
-                if ranks.rank
-                else (samples.n_features, samples.feature_names, samples.stored_encoding, samples.words)
-            )
+    def divide(opened: Source, readers: Ranks) -> Samples:
+        n_rows, n_pieces = opened.n_samples if opened.split is None else opened.split.n_train, ranks.holders.n_pieces
+        split = Split(slice(0, n_rows), slice(0, 0), tuple(equal_part(n_rows, k, n_pieces) for k in range(n_pieces)))
+        weights, offsets = opened.weights(readers), opened.offsets(readers)
+        return Samples(split=split, weights=weights, offsets=offsets, has_fold_keys=bool(config.held_out_by))
 
-        n_features, names, encoding, words = group.gather_or_raise(read_pieces)[0]
-        describe_columns(model, n_features, names, encoding)
-        return ranks.send_copies(read) if samples.on_root else read, words, config.held_out_by
+    with ExitStack() as stack:
+        opened = open_source(config, 0, ranks, is_guess=is_guess, identifiers=identifiers, is_regression=is_regression)
+        stack.enter_context(opened)
+        if opened.unused_columns and ranks.root:
+            notify(f"not used as features: {', '.join(map(repr, opened.unused_columns))}.")
+        rows = load_rows(opened, ranks, ranks.holders.placement(), divide, getattr(model, "solver", None) != "goco")
+        weakref.finalize(rows, stack.pop_all().close)  # a late rank still reads
+    describe_columns(model, rows.train.features.shape[1], rows.preparation.feature_names, rows.preparation.encoding)
+    return rows, config.held_out_by
 
 
 def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapping[str, Any]) -> DataConfig:

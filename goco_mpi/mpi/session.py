@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import sys
 import time
@@ -196,6 +197,22 @@ class Session(Ranks):
     def broadcast(self, value: T) -> T:
         """See `Ranks`."""
         return cast("T", large_messages.broadcast(self.comm, value))
+
+    def on_behalf_of(self, others: frozenset[int], action: Callable[[Ranks], T], part: Callable[[int, T], T]) -> T:
+        """See `Ranks`."""
+        if not others:
+            return super().on_behalf_of(others, action, part)
+        is_other, first = self.rank in others, min(set(range(self.size)) - others)
+        comm = cast("MPI.Intracomm", self.comm.Split(is_other, self.rank))
+        group = Session(comm)
+        comm.Free()
+        with contextlib.closing(group):
+            result = cast("T", self.on_all_ranks(lambda: None if is_other else action(group)))
+        if is_other:
+            return cast("T", large_messages.receive(self.comm, first))
+        for other in sorted(others) if self.rank == first else ():
+            large_messages.send(self.comm, part(other, result), other)
+        return part(self.rank, result)
 
     def share_tasks(self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
         """See `Ranks`. Fast ranks do the tasks of slow ones."""

@@ -6,6 +6,7 @@ from the config and the data. If the parameters agree, the asynchronous run foll
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 import zipfile
 from dataclasses import dataclass
@@ -204,7 +205,8 @@ def _parameters(
         weights = np.nextafter(
             problem.train.weights, problem.train.weights * np.resize([0.0, 2.0], problem.train.n_rows)
         )
-        rounded = dataclasses.replace(problem, train=problem.train.changed(weights=weights))
+        rounded = copy.copy(problem)
+        rounded.train = problem.train.changed(weights=weights)
         contexts = layout.contexts([rounded.local_objective(layout, worker) for worker in range(n_workers)])
         disturbed = replay_gossip(layout.method, contexts, mixings, schedule, events, start, drawn, starts())
         best = [int(np.abs(found - read_params(run.path)[0]).max(axis=1).argmin())] * n_workers

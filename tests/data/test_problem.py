@@ -1,5 +1,7 @@
 """A worker that reads its own data has the same bits as in one process that reads all data."""
 
+from functools import partial
+
 import numpy as np
 import pytest
 import scipy.sparse as sp
@@ -8,8 +10,10 @@ from reader_groups import run_on_ranks
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.data import read_rows
-from goco_mpi.data.problem import load_share, problem_of
+from goco_mpi.data.load import load_rows
+from goco_mpi.data.problem import PooledProblem, local_objective
 from goco_mpi.data.readers.array_source import ArraySource
+from goco_mpi.data.run_samples import divide
 from goco_mpi.data.split import Split
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError
@@ -63,6 +67,11 @@ def arrays(local):
     yield from (np.array(local.sizes), local.weights)
 
 
+def load_share(source, layout, worker, group, defer=False):
+    rows = load_rows(source, group, layout.placement, partial(divide, layout.config), defers_copies=defer)
+    return local_objective(rows, layout, worker), rows.sizes
+
+
 def load_shares(layout, make_source):
     """Return the share and the sizes of the shards that each worker reads."""
     return run_on_ranks(layout.n_workers, lambda group: load_share(make_source(), layout, group.rank, group))
@@ -80,7 +89,7 @@ def assert_same(local, expected):
 def test_workers_read_the_same_shares_as_one_process(partition, kind, sparse):
     config = configure(kind, partition=partition)
     layout = lay_out(config, N_WORKERS)
-    problem = problem_of(config, source(kind, sparse))
+    problem = PooledProblem(config, source(kind, sparse))
     for worker, (local, sizes) in enumerate(load_shares(layout, lambda: source(kind, sparse))):
         assert_same(local, problem.local_objective(layout, worker))
         assert sizes == problem.sizes
@@ -98,7 +107,7 @@ def test_features_not_read_yet_do_not_change_the_loss(monkeypatch):
 
     config = configure("logistic", partition="in_order")
     layout = lay_out(config, N_WORKERS)
-    problem = problem_of(config, source("logistic"))
+    problem = PooledProblem(config, source("logistic"))
     x = np.random.default_rng(0).standard_normal(problem.objective.n_params)
     monkeypatch.setattr(np, "empty", with_old_values)
     shares = run_on_ranks(N_WORKERS, lambda group: load_share(source("logistic"), layout, group.rank, group, True))
@@ -118,7 +127,7 @@ def test_features_not_read_yet_do_not_change_the_loss(monkeypatch):
 def test_other_data_keys_give_the_same_shares_too(data, dtype):
     config = configure(**{"partition": "in_order", **data})
     layout = lay_out(config, N_WORKERS)
-    problem = problem_of(config, source(dtype=dtype))
+    problem = PooledProblem(config, source(dtype=dtype))
     assert problem.train.features.dtype == dtype
     for worker, (local, _) in enumerate(load_shares(layout, lambda: source(dtype=dtype))):
         assert_same(local, problem.local_objective(layout, worker))
@@ -127,7 +136,7 @@ def test_other_data_keys_give_the_same_shares_too(data, dtype):
 def test_ranks_share_the_test_rows_of_a_regression():
     config = configure("least_squares", test_fraction=0.5)
     layout = lay_out(config, N_WORKERS)
-    problem = problem_of(config, source("least_squares"))
+    problem = PooledProblem(config, source("least_squares"))
     for worker, (local, _) in enumerate(load_shares(layout, lambda: source("least_squares"))):
         expected = problem.local_objective(layout, worker)
         for mine, theirs in ((local.coded, expected.coded), (local.owned, expected.owned)):
@@ -162,7 +171,7 @@ def test_known_splits_scalings_and_labels_are_used():
 
     config = configure(test_fraction=0.9)
     layout = lay_out(config, N_WORKERS)
-    problem, sources = problem_of(config, prepared()), [prepared() for _ in range(N_WORKERS)]
+    problem, sources = PooledProblem(config, prepared()), [prepared() for _ in range(N_WORKERS)]
     assert (problem.train.n_rows, problem.test.n_rows) == (110, 33)
     found = run_on_ranks(N_WORKERS, lambda group: load_share(sources[group.rank], layout, group.rank, group))
     for worker, (local, sizes) in enumerate(found):

@@ -1,20 +1,21 @@
-"""Runs that begin without a rank that reads slowly."""
+"""Runs and fits that begin without a rank that reads slowly, or lack the memory for their rows."""
 
 import time
+from pathlib import Path
 from types import SimpleNamespace
-from unittest import mock
 
 import numpy as np
 import pytest
 
-from goco_mpi import train
+from goco_mpi import LogisticRegression, LogisticRegressionCV, train
 from goco_mpi.cli.main import main
-from goco_mpi.data import parsed_source, readers
+from goco_mpi.data import parsed_source, readers, slow_readers
 from goco_mpi.data.files import text_files
+from goco_mpi.data.load import HeldRows
 from goco_mpi.data.samples import Samples
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import large_messages, shared_tasks
-from goco_mpi.mpi.run import late_loading
+from goco_mpi.record import memory
 
 pytestmark = pytest.mark.mpi(min_size=2)
 
@@ -37,26 +38,79 @@ def table(session, tmp_path, monkeypatch):
     return write
 
 
+def slow_reader(monkeypatch, slow, joins=False):
+    """Let a rank read nothing before the others have ended, unless it joins. Return whether it has read, by attempt."""
+    read_until, has_read = HeldRows.read_until, []
+
+    def read(rows, has_ended):
+        if rows.unread:
+            while not joins and not has_ended():
+                time.sleep(0.001)
+            read_until(rows, lambda: not joins)
+            has_read.append(not rows.unread)
+
+    monkeypatch.setattr(slow_readers, "_probe", lambda source, group: 100.0 if group.rank == slow else 1.0)
+    monkeypatch.setattr(HeldRows, "read_until", read)
+    return has_read
+
+
+ENTRIES = {
+    "run": lambda experiment, out: train(experiment, out=out).x,
+    "fit": lambda experiment, out: LogisticRegression().fit(experiment["data"]["source"], "label").coef_,
+    "recorded fit": lambda experiment, out: (
+        LogisticRegressionCV(Cs=[1e-4, 1.0, 1e4], cv=2, class_weight="balanced", standardize=True, out=out)
+        .fit(experiment["data"]["source"], "label")
+        .coef_
+    ),
+}
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("slow", "joins"), [(0, False), (1, True)])
+@pytest.mark.parametrize("entry", ENTRIES)
+def test_training_ends_without_a_slow_reader(session, table, tmp_path, monkeypatch, entry, slow, joins):
+    experiment, out = table(), session.comm.bcast(tmp_path) / "out"
+    expected = ENTRIES[entry](experiment, None)
+    has_read, reads = slow_reader(monkeypatch, slow, joins), []
+    read = Samples.read
+    monkeypatch.setattr(Samples, "read", lambda *given, **named: (read(*given, **named), reads.append(1))[0])
+    np.testing.assert_array_equal(ENTRIES[entry](experiment, out), expected)
+    assert set(has_read) == ({joins} if session.rank == slow else set())
+    assert bool(reads) == (joins or session.rank != slow)
+
+
+@pytest.mark.parametrize("entry", ["run", "fit"])
+def test_rows_beyond_the_memory_are_refused_before_they_are_read(table, monkeypatch, entry):
+    monkeypatch.setattr(memory, "MIN_CHECKED_BYTES", 10_000)
+    monkeypatch.setattr(memory, "node_bytes", lambda: 10_000)
+    monkeypatch.delattr(Samples, "read")
+    with pytest.raises(InputError, match=r"table\.csv' needs at least .* of memory in the job"):
+        ENTRIES[entry](table(), None)
+
+
+def test_no_rank_leaves_a_fit_while_another_reads(session, table, monkeypatch):
+    experiment, read_until = table(), HeldRows.read_until
+    path = Path(experiment["data"]["source"])
+
+    def read(rows, has_ended):  # the rank is in the middle of a block when the others end
+        while rows.unread and not has_ended():
+            time.sleep(0.001)
+        time.sleep(0.2 * bool(rows.unread))
+        read_until(rows, lambda: False)
+
+    slow_reader(monkeypatch, 1)
+    monkeypatch.setattr(HeldRows, "read_until", read)
+    found = ENTRIES["fit"](experiment, None)
+    path.unlink(missing_ok=True)
+    assert len(set(session.gather(found.tobytes()))) == 1
+
+
 @pytest.mark.medium
 @pytest.mark.parametrize(("slow", "joins", "rounds"), [(0, False, 100), (1, False, 4), (1, True, 100)])
 def test_a_late_rank_does_not_change_the_result(session, table, tmp_path, monkeypatch, slow, joins, rounds):
     experiment, out = table() | {"rounds": rounds}, session.comm.bcast(tmp_path) / "run"
     expected = train(experiment)
-    read_until, late = late_loading.read_until, []
-
-    def read(has_ended, local, source):
-        late.append(reads.call_count)
-        while not joins and not has_ended():
-            time.sleep(0.001)
-        read_until(lambda: not joins, local, source)
-        late[-1] = reads.call_count - late[-1]
-
-    monkeypatch.setattr(late_loading, "_probe", lambda source, group: 100.0 if group.rank == slow else 1.0)
-    monkeypatch.setattr(late_loading, "read_until", read)
-    reads, read_later = mock.Mock(), Samples.read_later
-    monkeypatch.setattr(
-        Samples, "read_later", lambda *arguments, **named: (read_later(*arguments, **named), reads())[0]
-    )
+    late = slow_reader(monkeypatch, slow, joins)
     found = train(experiment, out=out)
     assert late == [joins] * (session.rank == slow)
     assert found.status == expected.status
@@ -70,7 +124,7 @@ def test_a_late_rank_does_not_change_the_result(session, table, tmp_path, monkey
 def test_a_rank_that_joins_late_computes_the_same_pieces(session, table, monkeypatch):
     experiment = table()
     expected = train(experiment)
-    monkeypatch.setattr(late_loading, "_probe", lambda source, group: 100.0 * (group.rank == 1))
+    monkeypatch.setattr(slow_readers, "_probe", lambda source, group: 100.0 * (group.rank == 1))
 
     def after_round(round_, x):  # rank 0 stands still, so that the shards that it shares with rank 1 need that rank
         if (session.rank, round_) == (0, 1):
@@ -82,8 +136,8 @@ def test_a_rank_that_joins_late_computes_the_same_pieces(session, table, monkeyp
 
 
 def test_the_only_holder_of_a_shard_is_never_late(table, monkeypatch):
-    monkeypatch.setattr(late_loading, "_probe", lambda source, group: 100.0 * (group.rank == 1))
-    monkeypatch.delattr(late_loading, "load_without")
+    monkeypatch.setattr(slow_readers, "_probe", lambda source, group: 100.0 * (group.rank == 1))
+    monkeypatch.delattr(HeldRows, "read_until")
     assert train(table() | {"placement": {"replication": 1}}).success
 
 
@@ -120,8 +174,8 @@ def test_a_slow_first_read_makes_a_rank_late(session, monkeypatch, capsys):
     experiment = {"data": {"source": "synthetic_regression", "standardize": True}, "model": {"kind": "least_squares"}}
     expected = train(experiment)
     clock = iter([0.0, 10.0 if session.rank == 1 else 1.0])
-    monkeypatch.setattr(late_loading, "time", SimpleNamespace(perf_counter=clock.__next__))
-    monkeypatch.setattr(late_loading, "MIN_PROBE_BYTES", 1)
-    monkeypatch.setattr(late_loading, "notify", print)
+    monkeypatch.setattr(slow_readers, "time", SimpleNamespace(perf_counter=clock.__next__))
+    monkeypatch.setattr(slow_readers, "MIN_PROBE_BYTES", 1)
+    monkeypatch.setattr(slow_readers, "notify", print)
     np.testing.assert_array_equal(train(experiment).x, expected.x)
     assert ("slow to read: rank 1." in capsys.readouterr().out) == session.root

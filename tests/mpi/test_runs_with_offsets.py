@@ -7,9 +7,8 @@ from resumption import common_directory
 
 from goco_mpi import PoissonRegressor, load_model, train
 from goco_mpi.cli.main import main
-from goco_mpi.data import readers
+from goco_mpi.data import readers, slow_readers
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.run import late_loading
 
 TABLE = claims()
 
@@ -20,7 +19,7 @@ def test_a_run_with_exposures_reaches_the_optimum(session, monkeypatch, reading)
     if reading != "on_root":
         monkeypatch.setattr(readers, "SMALL_BYTES", 0)
     if reading == "late":
-        monkeypatch.setattr(late_loading, "late_ranks", lambda *_: frozenset([1]))
+        monkeypatch.setattr(slow_readers, "late_ranks", lambda *_: frozenset([1]))
     with common_directory(session) as directory:
         path, run = directory / "t.csv", directory / "run"
         session.from_root(lambda: TABLE.to_csv(path, index=False))

@@ -87,3 +87,8 @@ class ArraySource(Source):
     def column(self, name: str) -> NDArray[Any]:
         """See `Source`."""
         return super().column(name) if self._columns is None else self._columns[name]
+
+    def close(self) -> None:
+        """See `Source`. The features may be in memory, which is freed."""
+        super().close()
+        self._features = None

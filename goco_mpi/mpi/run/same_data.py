@@ -13,11 +13,11 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.config.store_manifest import MANIFEST
 from goco_mpi.core import checksums
 from goco_mpi.core.local_objective import RowObjective
+from goco_mpi.data.load import HeldRows
 from goco_mpi.data.readers.formats import STORE, TABLES, find_files
 from goco_mpi.data.split import parts_of_test
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.run.late_loading import summed_shards
 from goco_mpi.mpi.run.loading import Loading
 from goco_mpi.mpi.session import Session
 from goco_mpi.record.data_identity import DataIdentity
@@ -91,12 +91,12 @@ def _identity(
     session: Session, layout: Layout, local: RowObjective, loading: Loading, stamp: str | None
 ) -> DataIdentity:
     """Return the same identity, whichever ranks have read which rows. Late ranks have none, and add nothing."""
-    assert loading.source is not None and loading.sizes is not None
-    source = loading.source
+    assert loading.rows is not None and loading.rows.source is not None
+    held, source = loading.rows, loading.rows.source
     n_rows, known = session.comm.bcast((source.n_samples, source.checksum) if session.root else None)
     own: dict[tuple[str, int], int] = {}
-    if known is None and session.rank not in loading.late:
-        own = _checksums(session.rank, layout, local, loading.late, n_test=n_rows - sum(loading.sizes))
+    if known is None and session.rank not in held.late:
+        own = _checksums(session.rank, layout.n_workers, held, n_test=n_rows - sum(held.sizes))
     if session.root and (prepared := local.preparation) is not None:
         names = [None if array is None else array.tolist() for array in (prepared.labels, prepared.feature_names)]
         scaling = [array for array in (prepared.shift, prepared.scale) if array is not None]
@@ -106,17 +106,14 @@ def _identity(
     return DataIdentity(_digest(of_all), n_rows, local.n_params, stamp)
 
 
-def _checksums(
-    rank: int, layout: Layout, local: RowObjective, late: frozenset[int], n_test: int
-) -> dict[tuple[str, int], int]:
+def _checksums(rank: int, n_ranks: int, held: HeldRows, n_test: int) -> dict[tuple[str, int], int]:
     """Return the checksums of the shards and of the parts of the test rows for which a rank is responsible."""
-    assert local.test is not None
-    held = layout.placement.shards_of(rank)
-    rows = {("shard", shard): local.rows_of(held.index(shard)) for shard in summed_shards(layout, rank, late)}
-    on_time = [other for other in range(layout.n_workers) if other not in late]
-    parts = parts_of_test(n_test, layout.n_workers, on_time.index(rank), len(on_time))
+    assert held.test is not None
+    rows = {("shard", shard): held.piece(shard) for shard in held.summed}
+    on_time = [other for other in range(n_ranks) if other not in held.late]
+    parts = parts_of_test(n_test, n_ranks, on_time.index(rank), len(on_time))
     first = min(part.start for part in parts.values())
-    rows |= {("test", k): local.test.part(slice(part.start - first, part.stop - first)) for k, part in parts.items()}
+    rows |= {("test", k): held.test.part(slice(part.start - first, part.stop - first)) for k, part in parts.items()}
     return {name: checksums.of_rows(one) for name, one in rows.items()}
 
 

@@ -13,7 +13,7 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.run import evaluate, late_loading
+from goco_mpi.mpi.run import evaluate
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.driver import drive
@@ -112,7 +112,7 @@ def minimize_problem(session: Session, problem: RankInput, control: Control) -> 
         control = dataclasses.replace(control, observers=[*control.observers, losses])
     run = set_up(session, problem, control)
     config = problem.layout.config
-    thread = None
+    thread, late = None, () if problem.loading.rows is None else problem.loading.rows.late
     if config.method.progress_thread:
         from goco_mpi.mpi.progress_thread import ProgressThread
 
@@ -120,10 +120,10 @@ def minimize_problem(session: Session, problem: RankInput, control: Control) -> 
     with contextlib.nullcontext() if thread is None else thread:
         session.barrier()
         _cancel_if_requested(session, run.rank, control.requests)
-        if session.rank in problem.loading.late:
+        if session.rank in late:
             _read_late(run)
         drive(run.rank, run.transport, thread)
-    if problem.loading.late and not run.rank.exchange.stopped:
+    if late and not run.rank.exchange.stopped:
         run.rank.exchange.stop()  # also after the last round, as late ranks may still read
     run.transport.close(run.rank.round, run.rank.counts.rounds, run.rank.diverged, config.stop.shutdown_s)
     if session.fault_tolerant:
@@ -136,8 +136,8 @@ def minimize_problem(session: Session, problem: RankInput, control: Control) -> 
 
 def _read_late(run: Run) -> None:
     """Read this rank's shards, while the others begin without it."""
-    local, source, exchange = run.problem.local, run.problem.loading.source, run.rank.exchange
-    if isinstance(local, RowObjective) and source is not None and isinstance(exchange, StandbyExchange):
+    rows, exchange = run.problem.loading.rows, run.rank.exchange
+    if rows is not None and isinstance(exchange, StandbyExchange):
         last_s = time.perf_counter()
 
         def has_ended() -> bool:
@@ -149,7 +149,7 @@ def _read_late(run: Run) -> None:
             last_s = time.perf_counter()
             return exchange.stopped or exchange.sums.ended
 
-        late_loading.read_until(has_ended, local, source)
+        rows.read_until(has_ended)
 
 
 def _cancel_if_requested(session: Session, rank: RankRounds, requests: StopRequests | None) -> None:

@@ -1,0 +1,211 @@
+"""The samples of an experiment: their labels, shards, objective and scaling."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.config.schema import RunConfig
+from goco_mpi.core import objectives
+from goco_mpi.core.methods import method_class
+from goco_mpi.core.objectives import Objective, WeightedRows
+from goco_mpi.core.preparation import Preparation
+from goco_mpi.core.ranks import Ranks
+from goco_mpi.core.without_events import is_unbounded, value_counts
+from goco_mpi.data import labels, standardize
+from goco_mpi.data.labels import Labels
+from goco_mpi.data.lacking_outcomes import examined
+from goco_mpi.data.samples import Samples
+from goco_mpi.data.source import Source
+from goco_mpi.data.split import PARTITIONS_BY_TARGET, Rows, split, train_test_by_keys
+from goco_mpi.errors import InputError
+from goco_mpi.record import hardware, memory
+
+Array = NDArray[np.float64]
+
+MAX_PARAMS = 2**31
+
+
+@dataclass(frozen=True, eq=False, kw_only=True)
+class RunSamples(Samples):
+    """Samples whose rows are prepared for the model of an experiment.
+
+    Attributes
+    ----------
+    config : RunConfig
+    labels : Labels or None
+        None for regression.
+    total_weight : float
+        Of the training rows; their number if they have no weights.
+    """
+
+    config: RunConfig
+    labels: Labels | None
+    objective: Objective
+    total_weight: float
+
+    def read(self, source: Source, parts: Sequence[Rows], last_use: bool = False) -> WeightedRows:
+        """See `Samples`. The rows have numbered classes, and their weights in F."""
+        rows, n_train = super().read(source, parts, last_use), self.split.n_train
+        if error := self.objective.target_error(rows.targets):
+            raise InputError(
+                f"The targets of model.kind = '{self.objective.name}' {error} Leave out these samples, or use "
+                "'least_squares'."
+            )
+        targets = rows.targets if self.labels is None else self.labels.encode(rows.targets)
+        return replace(rows, targets=targets, weights=rows.weights * (n_train / self.total_weight) * (1.0 / n_train))
+
+    def prepare(
+        self, source: Source, train: WeightedRows, test: WeightedRows, owned: Mapping[int, Rows], group: Ranks
+    ) -> Preparation:
+        """See `Samples`. The features are scaled in place if ``data.standardize`` is set."""
+        weights = None if self.weights is None else test.weights
+        self.objective.prepare_scores(test.targets, group.gather, weights, test.offsets)
+        labels: NDArray[Any] | None = None if self.labels is None else self.labels.values
+        if labels is not None and source.words is not None:
+            labels = source.words[labels.astype(np.intp)]
+        prepared = replace(super().prepare(source, train, test, owned, group), labels=labels)
+        prepared = self._with_lacking_outcomes(prepared, train, owned, group)
+        prepared = replace(prepared, first_intercept=self._first_intercept(train, owned, group))
+        if not self.config.data.standardize:
+            parts = [(train, rows) for rows in owned.values()]
+            return replace(prepared, deviations=standardize.sampled_deviations(parts, source.n_features, group.gather))
+        of_all = len(self.split.shards), self.split.n_train, group
+        scaling = source.scaling or standardize.measure(train.features, owned, source.n_features, *of_all)
+        if source.sparse and not source.keeps_first_scaling:
+            is_table, intercept = prepared.encoding is not None, self.intercept
+            scaling = standardize.by_deviation(
+                scaling, train.features, owned, *of_all, is_table=is_table, intercept=intercept
+            )
+        for features in (train.features, test.features):
+            standardize.apply(scaling, features)
+        return replace(prepared, shift=scaling.shift, scale=scaling.scale)
+
+    def _first_intercept(self, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks) -> Array | None:
+        """Return the best one for the offsets alone, unless the method finds it itself. Collective."""
+        options = self.config.method
+        if train.offsets is None or not self.intercept:
+            return None
+        if options.preconditioned or method_class(options.kind).has_standby_holders:
+            return None
+        from goco_mpi.core.scores import best_intercept
+
+        def total(own: Array) -> Array:
+            return np.asarray(np.sum(group.gather(own), axis=0))
+
+        weights = train.weights * _is_owned(train.n_rows, owned)
+        found = best_intercept(self.objective, train.targets, weights, train.offsets, total)
+        return np.array(float(f"{found:.9g}"))  # the same for any number of ranks
+
+    def _with_lacking_outcomes(
+        self, prepared: Preparation, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks
+    ) -> Preparation:
+        """Return the preparation for values without events, if the penalty is too weak for them. Collective."""
+        model, objective = self.config.model, self.objective
+        strength = self.total_weight * (float(objective.strengths[0]) + model.l1)
+        if not is_unbounded(objective, strength, is_table=prepared.encoding is not None):
+            return prepared
+        n_features = objective.n_features - self.intercept
+        counts = value_counts(objective, replace(train, weights=_is_owned(train.n_rows, owned)), n_features)
+        places, total = np.flatnonzero(counts), np.zeros(counts.size)
+        for others, values in group.gather((places, counts.reshape(-1)[places])):
+            total[others] += values
+        return examined(prepared, total.reshape(counts.shape), self.intercept)
+
+
+def _is_owned(n_rows: int, owned: Mapping[int, Rows]) -> Array:
+    found = np.zeros(n_rows)
+    for rows in owned.values():
+        found[rows] = 1.0
+    return found
+
+
+def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
+    """Find the labels and the rows of every shard. Collective.
+
+    Raises
+    ------
+    InputError
+        If the samples do not fit the objective or the number of shards.
+    """
+    kind, n_samples = config.model.kind, source.n_samples
+    is_classification = not objectives.is_regression(kind)
+    if source.words is not None and not is_classification:
+        raise InputError(
+            f"model.kind = '{kind}' needs numbers as targets. Got words, such as {str(source.words[0])!r}. Use "
+            "'logistic' for two different words, and 'softmax' for more."
+        )
+    partition = config.data.partition_kind if source.split is None else None
+    part = group.local_slice(n_samples)
+    targets: Array | None = None
+    local_targets = np.empty(0)
+    if partition in PARTITIONS_BY_TARGET:
+        targets = np.concatenate(group.gather_or_raise(lambda: source.targets(part.start, part.stop)))
+        local_targets = targets[part]
+    elif is_classification and source.labels is not None:
+        local_targets = source.labels
+    elif is_classification:
+        local_targets = group.on_all_ranks(lambda: source.targets(part.start, part.stop))
+    groups = None
+    if partition == "column":
+        groups = group.from_root(lambda: source.column(str(config.data.partition_column)))
+    found = labels.find(local_targets, n_samples, kind, group, source.words is not None) if is_classification else None
+    rows = source.split or split(
+        config.data,
+        n_samples,
+        config.seed,
+        targets,
+        groups,
+        train_test_by_keys(config.data, source, config.seed, group),
+    )
+    weights = source.weights(group)
+    total_weight = rows.n_train if weights is None else float(weights[rows.train].sum())
+    if found is not None and len(found.values) * source.n_features > MAX_PARAMS:
+        raise InputError(
+            f"A model must have at most {MAX_PARAMS} parameters. Got {len(found.values)} classes and "
+            f"{source.n_features} features. Choose another target, or use fewer features."
+        )
+    model, n_classes = config.model, None if found is None else len(found.values)
+    n_outputs = n_classes if n_classes and kind == objectives.Softmax.name else 1
+    memory.check_model(source.n_features, n_outputs, memory.VECTORS_OF_RUN, group.gather)
+    l2 = default_l2(kind, total_weight) if model.l2 is None else model.l2
+    loss = objectives.LinearLoss(kind, l2, model.l1, model.positive, n_classes, model.options)
+    objective = loss.objective(source.n_features, config.data.intercept, hardware.block_bytes(hardware.cache_bytes(2)))
+    objective.unit_weight = 1.0 / total_weight
+    if (offsets := source.offsets(group)) is not None:
+        _check_offsets(objective, source)
+    return RunSamples(
+        split=rows,
+        weights=weights,
+        offsets=offsets,
+        has_fold_keys=bool(config.data.held_out_by and config.path.penalty),
+        intercept=config.data.intercept,
+        objective=objective,
+        config=config,
+        labels=found,
+        total_weight=total_weight,
+    )
+
+
+def _check_offsets(objective: Objective, source: Source) -> None:
+    from goco_mpi.core.objectives.offsets import offset_error
+    from goco_mpi.data.tables.encoding import Encoding
+
+    assert source.stored_encoding is not None  # only tables have offsets
+    if error := offset_error(objective, Encoding.from_array(source.stored_encoding).exposure is not None, "data."):
+        raise InputError(error)
+
+
+def default_l2(kind: str, n_train: float) -> float:
+    """Return the strength of the regulariser of scikit-learn's LinearRegression, or of its LogisticRegression.
+
+    Examples
+    --------
+    >>> default_l2("least_squares", 200), default_l2("softmax", 200)
+    (0.0, 0.005)
+    """
+    return 0.0 if objectives.is_regression(kind) else 1.0 / n_train
