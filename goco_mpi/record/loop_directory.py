@@ -87,7 +87,7 @@ def write(
     Raises
     ------
     InputError
-        If ``out`` has become something else than a record.
+        If ``out`` has become a file.
     RunError
         If it cannot be written.
     """
@@ -98,9 +98,15 @@ def write(
         "ranks": [asdict(rank) for rank in ranks],
         "environment": {**software(), **environment},
     }
+    text = json.dumps(document, indent=2) + "\n"
     try:
+        if out.is_dir() and not is_loop(out):  # the program may have put its own files there
+            with atomic_files.atomic_file(out / FILE) as file:
+                file.write(text.encode())
+                check()
+            return
         with atomic_files.atomic_directory(out) as directory:
-            (directory / FILE).write_text(json.dumps(document, indent=2) + "\n")
+            (directory / FILE).write_text(text)
             check_output(out, force=True)
             check()
     except OSError as error:

@@ -252,6 +252,7 @@ def test_files_that_appear_during_a_job_are_kept(kind, tmp_path, monkeypatch):
     with pytest.raises(RunError, match="has changed") if kind == "run" else contextlib.nullcontext():
         JOBS[kind](out)
     assert (out / "notes").exists() and len(list(tmp_path.glob(f"out*/{kind}.json"))) == 1
+    assert (out / f"{kind}.json").exists() == (kind != "run")
 
 
 @pytest.mark.parametrize("kind", JOBS)
