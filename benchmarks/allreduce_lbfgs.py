@@ -19,7 +19,6 @@ from numpy.typing import NDArray
 from goco_mpi.config.compatibility import with_ranks
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.standby.terms import added
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.run.loading import load
@@ -47,18 +46,18 @@ def train(options: dict[str, Any], callback: Callable[[int, NDArray[np.float64]]
         layout = lay_out(with_ranks(parse_config(options), session.size), session.size)
         local, loading = load(session, layout, stack)
         method, context = layout.method, layout.context(session.rank, local, sum(loading.sizes or ()))
-        state = method.start(np.zeros(local.n_params), context)
+        run = method.start(np.zeros(local.n_params), context)
         round_ = 0
-        while method.end_reason(state) is None and round_ < layout.config.rounds:
+        while run.end_reason() is None and round_ < layout.config.rounds:
             durations = [layout.stragglers.duration_s(rank, round_) for rank in range(session.size)]
             gradient_s = min(durations[session.rank], sorted(durations)[-1 - n_skipped])
-            end = time.perf_counter() + gradient_s * method.work(state, context)
-            own = added([method.term(state, context, shard) for shard in context.shards])
+            end = time.perf_counter() + gradient_s * run.next_sum.work
+            own = added([run.term(shard) for shard in context.shards])
             time.sleep(max(end - time.perf_counter(), 0.0))
             total = np.empty_like(own)
             wait(session.comm.Iallreduce(own, total, MPI.SUM))
-            method.receive(state, np.empty(0), [Received(total, 0)], Mixing(np.empty(0), 0), 0.0)
+            run.end_round(total)
             round_ += 1
             with contextlib.suppress(StopIteration):
-                callback(round_, state.params)
+                callback(round_, run.params)
         return loading.load_s

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from goco_mpi.protocol.observer import Observer
 
 if TYPE_CHECKING:
-    from goco_mpi.protocol.rounds import RankRounds
+    from goco_mpi.protocol.observed_rounds import Rounds
 
 LINE_EVERY_S = 10.0
 BAR_EVERY_S = 0.1
@@ -40,12 +40,12 @@ class Progress(Observer):
         self._first = 0, 0.0
         self._path: dict[str, Any] | None = None
 
-    def start(self, rank: RankRounds) -> None:
+    def start(self, rank: Rounds) -> None:
         """Begin, on rank 0."""
-        if rank.worker.context.worker == 0:
-            self.begin(rank.n_rounds, rank.worker.context.n_workers, rank.round)
+        if rank.context.worker == 0:
+            self.begin(rank.n_rounds, rank.context.n_workers, rank.round)
 
-    def after_round(self, rank: RankRounds) -> None:
+    def after_round(self, rank: Rounds) -> None:
         """Show the round."""
         if time.monotonic() - self._last_s >= self._every_s:
             self._path = rank.path()

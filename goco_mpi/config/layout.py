@@ -21,6 +21,7 @@ from goco_mpi.core.codes import Code
 from goco_mpi.core.completion_rates import SILENT_ROUNDS
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import Method, WorkerContext, method_class
+from goco_mpi.core.methods.lbfgs import Lbfgs
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE, common_option
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.objectives import WeightedRows
@@ -262,21 +263,24 @@ def _takes_over(config: RunConfig, holders: Placement, stragglers: StragglerMode
 
 def _with_path(config: RunConfig, penalty: str) -> Method[Any]:
     from goco_mpi.core.paths.folds import SpreadFolds
-    from goco_mpi.core.paths.run_method import LbfgsPath
+    from goco_mpi.core.paths.plan import PathPlan
 
     path, tolerance = config.path, cast("float", config.method.tolerance)
     strengths = np.unique(path.values)[::-1].copy() if path.values else path.count
-    return LbfgsPath(
-        tolerance,
-        penalty,
+    plan = PathPlan(
         SpreadFolds(path.folds, path.held_out, config.seed),
+        objectives.Penalty(np.empty(0)),
+        (float(penalty == "l1"),),
         strengths,
-        path.tolerance,
+        tolerance=path.tolerance,
+        is_mean=True,
+        name=f"model.{penalty}",
         rules=path.rules,
         weights_are_counts=path.weights_are_counts,
         held_out_by=config.data.held_out_by,
         has_test_rows=config.data.test_fraction > 0.0,
     )
+    return Lbfgs(tolerance, plan)
 
 
 def _piece_holders(config: RunConfig, n_workers: int) -> PieceHolders:

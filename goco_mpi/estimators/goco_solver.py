@@ -25,10 +25,11 @@ from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.fit_progress import FitProgress
 from goco_mpi.protocol.actions import Compute
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.exchange import Exchange
+from goco_mpi.protocol.exchange import VectorExchange
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
 from goco_mpi.protocol.gossip.silence import SilenceWatch
 from goco_mpi.protocol.gradient_work import GradientWork
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
 
@@ -46,7 +47,7 @@ class _Report(Observer):
     def __init__(self, observe: Callable[[SolverState], object], n_earlier: int) -> None:
         self._observe, self._n_earlier = observe, n_earlier
 
-    def after_round(self, rank: RankRounds) -> None:
+    def after_round(self, rank: Rounds) -> None:
         self._observe(Start(rank.params, value=rank.method_loss(), n_passes=self._n_earlier + rank.round))
 
 
@@ -102,7 +103,12 @@ def _place(ranks: Ranks, problem: Problem, tolerance: float) -> tuple[Layout, Wo
 
 
 def _rounds(
-    layout: Layout, context: WorkerContext, start: Start, n_rounds: int, observers: list[Observer], exchange: Exchange
+    layout: Layout,
+    context: WorkerContext,
+    start: Start,
+    n_rounds: int,
+    observers: list[Observer],
+    exchange: VectorExchange,
 ) -> RankRounds:
     assert layout.grid is not None  # the method has one
     gradients = GradientWork(context.worker, context.local, layout.stragglers, "drop")
@@ -112,7 +118,7 @@ def _rounds(
     return RankRounds(worker, state, exchange, n_rounds, observers, time.perf_counter)
 
 
-def _alone(layout: Layout, context: WorkerContext, rounds: Callable[[Exchange], RankRounds]) -> RankRounds:
+def _alone(layout: Layout, context: WorkerContext, rounds: Callable[[VectorExchange], RankRounds]) -> RankRounds:
     """Go through the rounds without MPI."""
     options = GossipOptions(Deadline(0.0, 1.0))
     rank = rounds(GossipExchange(0, [], layout.method.message_size_in(context), options, time.perf_counter))
@@ -123,7 +129,7 @@ def _alone(layout: Layout, context: WorkerContext, rounds: Callable[[Exchange], 
 
 
 def _on_ranks(
-    session: Session, layout: Layout, context: WorkerContext, rounds: Callable[[Exchange], RankRounds]
+    session: Session, layout: Layout, context: WorkerContext, rounds: Callable[[VectorExchange], RankRounds]
 ) -> RankRounds:
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
     from goco_mpi.mpi.run.driver import drive

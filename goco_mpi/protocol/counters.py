@@ -58,6 +58,13 @@ class GradientCounts:
     late_gradients: int = 0
     shard_gradients: int = 0
 
+    def add_pieces(self, n_computed: int, n_own: int) -> None:
+        """Count the shards of a standby sum that this rank computed, of which it owns ``n_own``."""
+        self.gradients += n_computed >= n_own
+        self.partial_gradients += 0 < n_computed < n_own
+        self.late_gradients += n_computed == 0
+        self.shard_gradients += n_computed
+
 
 @dataclass
 class ExchangeCounts:

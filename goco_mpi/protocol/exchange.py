@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.mixing import Received
-from goco_mpi.core.sums import Computation
-from goco_mpi.protocol.actions import Action, Wait
+from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.counters import ExchangeCounts
 
 Array = NDArray[np.float64]
 
 
 class Exchange(ABC):
-    """The state of a rank's exchange: messages to send, neighbours to wait for, and messages that have arrived.
+    """A rank's knowledge of the other ranks, for observers: stops, checkpoints, failures and messages.
 
     An exchange never waits and never calls MPI. A *transport* carries its messages: that of `goco_mpi.mpi`, the event
     queue of `goco_mpi.simulate.timed`, or a test.
@@ -43,14 +42,6 @@ class Exchange(ABC):
         before it mixes the messages that it has received.
     final_checkpoint_id : int
         Last checkpoint of a finished neighbour, 0 for none.
-    compute_s : float
-        Seconds of the last wait in which this rank computed pieces of a standby sum.
-    computed : sequence of int
-        The shards whose pieces it computed then, as positions among those that it holds.
-    n_own_pieces : int
-        Number of pieces that it computes unless it is late.
-    work : float or None
-        That of the last sum, if the method has gone on to the next one already.
     """
 
     degree: int = 0
@@ -61,42 +52,9 @@ class Exchange(ABC):
     checkpoint_id: int = 0
     newest_checkpoint_id: int = 0
     final_checkpoint_id: int = 0
-    compute_s: float = 0.0
-    computed: Sequence[int] = ()
-    n_own_pieces: int = 0
-    work: float | None = None
-
-    @property
-    def gradient_obsolete(self) -> bool:
-        """Whether no rank needs the gradient that this rank is computing."""
-        return False
-
-    @property
-    def is_mixed(self) -> bool:
-        """Whether the ranks of exact sums have found that they round differently."""
-        return False
-
-    def begin(self, computation: Computation[Any] | None, round_: int) -> None:
-        """Begin the rounds with this one. A method on exact sums has a computation."""
-        return
-
-    def begin_round(self, round_: int, step: int, params: Array) -> None:
-        """Begin a round, before its gradient is computed at ``params``; ``step`` counts the rounds of this rank."""
-        return
-
-    @abstractmethod
-    def wait(self, round_: int, action: Wait) -> Iterator[Action]:
-        """Wait for what the rank receives in a round; ``action`` is the object to yield for that."""
-
-    @abstractmethod
-    def received(self, round_: int) -> tuple[Array, list[Received]]:
-        """Return this rank's own message, and the newest vector of each neighbour or the mean over all ranks.
-
-        Both are valid until the next call of any other method.
-        """
 
     def received_steps(self) -> list[int]:
-        """Return the senders' steps of the vectors that `received` returns, -1 where there is none."""
+        """Return the senders' steps of the vectors that were mixed, -1 where there is none."""
         return []
 
     def n_completed_rounds(self) -> float:
@@ -110,10 +68,6 @@ class Exchange(ABC):
     @abstractmethod
     def stop(self) -> None:
         """Stop the run. `stopped` becomes true on this rank, and on the others when a message reports it."""
-
-    def start_leaving(self) -> bool:
-        """Report that this rank leaves to those that wait for its vector; return whether to wait for their answer."""
-        return False
 
     def request_checkpoint(self) -> bool:
         """Request a checkpoint from all ranks; return whether this rank writes its part before its next round."""
@@ -140,17 +94,18 @@ class Exchange(ABC):
         """Return the arrival time of each neighbour's newest message (NaN: none), and whether it is a suspect."""
         return [], []
 
-    def state_dict(self) -> dict[str, Any]:
-        """Return what a checkpoint stores of the exchange (`goco_mpi.record.flatten`)."""
-        return {}
-
-    def load_state_dict(self, state: dict[str, Any]) -> None:
-        """Restore what `state_dict` returned, before the first round."""
-        return
-
 
 class VectorExchange(Exchange):
     """An exchange in which the rank sends one vector per round, which its method writes."""
+
+    @property
+    def gradient_obsolete(self) -> bool:
+        """Whether no rank needs the gradient that this rank is computing."""
+        return False
+
+    def begin_round(self, round_: int, step: int, params: Array) -> None:
+        """Begin a round, before its gradient is computed at ``params``; ``step`` counts the rounds of this rank."""
+        return
 
     @property
     def must_flush(self) -> bool:
@@ -181,7 +136,7 @@ class VectorExchange(Exchange):
     def start_send(self, round_: int, step: int) -> None:
         """Start to send the vector that `send_buffer` returned."""
 
-    def wait(self, round_: int, action: Wait) -> Iterator[Action]:
+    def wait(self, round_: int, action: Wait) -> Iterator[Wait]:
         """Wait for the vectors of a round; ``action`` is the object to yield for that."""
         until: float | None = self.begin_wait(round_)
         while until is not None:
@@ -205,3 +160,22 @@ class VectorExchange(Exchange):
     @abstractmethod
     def submit_loss(self, round_: int, value: float) -> None:
         """Send this rank's part of the loss to all ranks, together with the next vectors."""
+
+    @abstractmethod
+    def received(self, round_: int) -> tuple[Array, list[Received]]:
+        """Return this rank's own message, and the newest vector of each neighbour or the mean over all ranks.
+
+        Both are valid until the next call of any other method.
+        """
+
+    def start_leaving(self) -> bool:
+        """Report that this rank leaves to those that wait for its vector; return whether to wait for their answer."""
+        return False
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return what a checkpoint stores of the exchange (`goco_mpi.record.flatten`)."""
+        return {}
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        """Restore what `state_dict` returned, before the first round."""
+        return

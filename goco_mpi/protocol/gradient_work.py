@@ -172,14 +172,6 @@ class GradientWork:
         part = len(self._finished) / self._local.n_shards
         return FinishedGradient(Gradient(self._vector, self._params, part), self._step, self._finished)
 
-    def count_pieces(self, n_computed: int, n_own: int) -> None:
-        """Count the shards of a standby sum that this rank computed, of which it owns ``n_own``."""
-        counts = self.counts
-        counts.gradients += n_computed >= n_own
-        counts.partial_gradients += 0 < n_computed < n_own
-        counts.late_gradients += n_computed == 0
-        counts.shard_gradients += n_computed
-
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint, without a gradient in progress: a resumed run starts that again."""
         return {"last": self.last, "counts": list(astuple(self.counts))}
@@ -187,4 +179,4 @@ class GradientWork:
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore what `state_dict` returned, before the first gradient."""
         self.last = state["last"]
-        self.counts = GradientCounts(*state["counts"])
+        vars(self.counts).update(vars(GradientCounts(*state["counts"])))

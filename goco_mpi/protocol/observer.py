@@ -9,13 +9,13 @@ if TYPE_CHECKING:
     import numpy as np
     from numpy.typing import NDArray
 
-    from goco_mpi.protocol.rounds import RankRounds
+    from goco_mpi.protocol.observed_rounds import Rounds
 
 
 class Observer:
     """An object that is called at fixed points of a rank's rounds. Subclasses define the methods that they need.
 
-    The argument ``rank`` of each method is the rank's `RankRounds`. Among others it has
+    The argument ``rank`` of each method is the rank's `Rounds`. Among others it has
 
     - ``round``, ``params`` and ``last``, which describes the previous round;
     - ``local_loss(params)``: this rank's part of the training loss F. The parts of all ranks add up to F. A rank whose
@@ -25,6 +25,9 @@ class Observer:
 
     A method must be quick, as the neighbours wait meanwhile, and must not change the objects that it reads. A slow rank
     may jump over rounds. Ranks may have different observers.
+
+    With the default method a round is one sum: `before_send` comes before the rank computes its shards, and
+    `before_mix` when it has the total.
 
     Attributes
     ----------
@@ -42,29 +45,29 @@ class Observer:
 
     needs_loss = False
 
-    def start(self, rank: RankRounds) -> None:
+    def start(self, rank: Rounds) -> None:
         """Is called before the first round."""
 
-    def before_round(self, rank: RankRounds) -> None:
+    def before_round(self, rank: Rounds) -> None:
         """Is called before the gradient of a round begins."""
 
-    def before_send(self, rank: RankRounds) -> None:
+    def before_send(self, rank: Rounds) -> None:
         """Is called before the rank takes its local step and sends its vector."""
 
-    def before_mix(self, rank: RankRounds) -> None:
+    def before_mix(self, rank: Rounds) -> None:
         """Is called after the wait, before the rank mixes the vectors that have arrived."""
 
-    def after_round(self, rank: RankRounds) -> None:
+    def after_round(self, rank: Rounds) -> None:
         """Is called after mixing.
 
         ``rank.last`` describes the exchange. ``rank.round`` is the next round, or still the same one if the exchange
         was in the middle of a gradient.
         """
 
-    def poll(self, rank: RankRounds) -> None:
+    def poll(self, rank: Rounds) -> None:
         """Is called between rounds and between the blocks of a gradient, to check a clock or a request."""
 
-    def finish(self, rank: RankRounds) -> None:
+    def finish(self, rank: Rounds) -> None:
         """Is called after the last round."""
 
     def state_dict(self) -> dict[str, Any]:
@@ -86,7 +89,7 @@ class CallAfterRound(Observer):
     def __init__(self, function: Callable[[int, NDArray[np.float64]], object]) -> None:
         self._function = function
 
-    def after_round(self, rank: RankRounds) -> None:
+    def after_round(self, rank: Rounds) -> None:
         """Call the function."""
         try:
             rank.run_callback(self._function, rank.round, rank.params)

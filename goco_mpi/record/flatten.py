@@ -191,8 +191,8 @@ class _Decoder:
                 return tuple(self.value(item) for item in content)
             case "deque":
                 return deque((self.value(item) for item in content), node["maxlen"])
-            case "not_saved" if content == "WorkerContext" and "Computation" in self._not_saved:
-                return None  # a retired state of lbfgs had one
+            case "not_saved" if "Computation" in self._not_saved:
+                return None  # in earlier releases, the state of lbfgs had its context or its computation
             case "not_saved":
                 return self._not_saved[content]
             case "reference":

@@ -7,8 +7,8 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.protocol.counters import CumulativeCost
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.record.events import NONE, EventLog
 
 Array = NDArray[np.float64]
@@ -46,11 +46,11 @@ class Snapshots(Observer):
         self.attendances: list[Attendance] = []
         self.errors: dict[int, float] = {}
 
-    def start(self, rank: RankRounds) -> None:
+    def start(self, rank: Rounds) -> None:
         """Take the first snapshot."""
         self._append(rank.round, rank.counts.wall_s, rank)
 
-    def after_round(self, rank: RankRounds) -> None:
+    def after_round(self, rank: Rounds) -> None:
         """Take a snapshot if this is the first time at or past the next multiple of ``every``."""
         due = rank.round - rank.round % self.every
         if self.rounds[-1] >= due:
@@ -59,7 +59,7 @@ class Snapshots(Observer):
             self.thin(2 * self.every)
         self._append(due, rank.elapsed_at(rank.last.mixed_s), rank)
 
-    def replace_last(self, round_: int, rank: RankRounds) -> None:
+    def replace_last(self, round_: int, rank: Rounds) -> None:
         """Keep the final parameters as those of the last round, in place of snapshots of that round or later ones."""
         while self.rounds and self.rounds[-1] >= round_:
             for values in (self.rounds, self.times_s, self.params, self.costs, self.attendances):
@@ -77,34 +77,13 @@ class Snapshots(Observer):
         self.attendances = [self.attendances[i] for i in keep]
         self.errors = {round_: self.errors[round_] for round_ in self.rounds}
 
-    def _append(self, round_: int, time_s: float, rank: RankRounds) -> None:
+    def _append(self, round_: int, time_s: float, rank: Rounds) -> None:
         self.rounds.append(round_)
         self.times_s.append(time_s)
         self.params.append(rank.result.copy())
         self.costs.append(rank.cost())
         self.attendances.append(rank.attendance)
         self.errors[round_] = -rank.merit()[1]
-
-
-class KnownLosses(Observer):
-    """The losses that a method on exact sums has computed, so that the history needs no further pass over the data.
-
-    Attributes
-    ----------
-    by_round : dict of int to float
-        F at the parameters after so many rounds; NaN if it is unknown.
-    """
-
-    def __init__(self) -> None:
-        self.by_round: dict[int, float] = {}
-
-    def start(self, rank: RankRounds) -> None:
-        """Note the loss of a resumed run."""
-        self.after_round(rank)
-
-    def after_round(self, rank: RankRounds) -> None:
-        """Note the loss."""
-        self.by_round[rank.round] = rank.total_loss()
 
 
 class EventRecorder(Observer):
@@ -123,15 +102,15 @@ class EventRecorder(Observer):
         self._degree = degree
         self._log = EventLog(degree, n_shards)
 
-    def after_round(self, rank: RankRounds) -> None:
+    def after_round(self, rank: Rounds) -> None:
         """Record the round."""
         last = rank.last
         if last.gradient is None:
-            self._log.append(last.round, NONE, rank.exchange.received_steps(), rank.exchange.computed)
+            self._log.append(last.round, NONE, rank.exchange.received_steps(), last.pieces)
         else:
             self._log.append(last.round, last.gradient.step, rank.exchange.received_steps(), last.gradient.shards)
 
-    def finish(self, rank: RankRounds) -> None:
+    def finish(self, rank: Rounds) -> None:
         """Record in which round the rank sends its last message."""
         self._log.append(rank.round, NONE, [NONE] * self._degree)
 
@@ -152,11 +131,11 @@ class TimelineRecorder(Observer):
         self._rows: list[list[float]] = []
         self._suspects: list[bool] = []
 
-    def before_send(self, rank: RankRounds) -> None:
+    def before_send(self, rank: Rounds) -> None:
         """Note the suspects: the wait that follows may change them."""
         self._suspects = rank.exchange.arrivals()[1]
 
-    def after_round(self, rank: RankRounds) -> None:
+    def after_round(self, rank: Rounds) -> None:
         """Record the times of the round."""
         last, arrived_s = rank.last, rank.exchange.arrivals()[0]
         self._rows.append([last.sent_s, last.waited_s, last.mixed_s, *arrived_s, *self._suspects])

@@ -22,7 +22,7 @@ from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.errors import divergence
 from goco_mpi.protocol.gradient_work import GradientWork
-from goco_mpi.protocol.rounds import DIVERGED_SQUARED_NORM
+from goco_mpi.protocol.observed_rounds import has_diverged
 from goco_mpi.simulate.matrix_rounds import Count, Observe
 
 Array = NDArray[np.float64]
@@ -96,7 +96,7 @@ def run_in_lockstep(
         for state, message, inbox, mixing in zip(states, messages, deliver(messages, t), mixings, strict=True):
             method.receive(state, message, inbox, mixing, eta)
         stacked_params = np.stack([method.result(state) for state in states])
-        if not np.vdot(stacked_params, stacked_params) < DIVERGED_SQUARED_NORM:
+        if has_diverged(stacked_params):
             raise divergence(t, eta if method.steps else None)
         best = max(states, key=method.merit)
         if method.has_standby_holders:

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from functools import partial
 
 import numpy as np
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.local_objective import ModelObjective
-from goco_mpi.core.methods import Method, State, WorkerContext
 from goco_mpi.core.methods.preconditioned import Preconditioned
+from goco_mpi.core.solvers.solver import Start
+from goco_mpi.core.solvers.solver_run import SolverRun
 from goco_mpi.core.standby.piece_holders import shard_holders
 from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.stragglers import StragglerModel
-from goco_mpi.core.sums import computed_alone
+from goco_mpi.core.sums import Sum, Sums, computed_alone
 from goco_mpi.core.vectors import Array
 from goco_mpi.protocol.standby.sum_messages import bytes_of_round
 from goco_mpi.simulate.timed import Network, Pacing
@@ -57,40 +59,12 @@ class PreconditionerSetUp:
             replace(layout.context(worker, local), shards=tuple(holders.held(worker)), holders=holders)
             for worker, local in enumerate(self._local_objectives)
         ]
-        mixings = [layout.mixing(worker) for worker in range(layout.n_workers)]
-        method, n_sums = _EmptySums(self._sums), len(self._sums)
+        zeros, n_sums = SolverRun(self._sums_of_zeros, Start(np.zeros(1))), len(self._sums)
         stragglers = stragglers.for_one_copy(float(layout.placement.replication.mean()))
-        run = Network(method, contexts, mixings, self.schedule, stragglers, cost, Pacing(), n_sums, np.zeros(1)).run()
+        run = Network(zeros, contexts, [], self.schedule, stragglers, cost, Pacing(), n_sums, zeros.params).run()
         return float(np.median([rank["wall_s"] for rank in run.ranks])) if run.last_round == n_sums else np.inf
 
-
-@dataclass
-class _Count(State):
-    n_sums: int = 0
-
-
-class _EmptySums(Method[_Count]):
-    """Sums of zeros, each with a given work and length."""
-
-    exchange = "standby"
-
-    def __init__(self, sums: Sequence[tuple[float, int]]) -> None:
-        self._sums = sums
-
-    def start(self, params: Array, context: WorkerContext) -> _Count:
-        return _Count(params)
-
-    def needs_gradient(self, state: _Count, round_: int) -> bool:
-        return False
-
-    def work(self, state: _Count, context: WorkerContext) -> float:
-        return self._sums[state.n_sums][0]
-
-    def term(self, state: _Count, context: WorkerContext, shard: int) -> Array:
-        return np.zeros(self._sums[state.n_sums][1])
-
-    def send(self, *arguments: object, **named: object) -> None:
-        """Do nothing: the terms are the messages."""
-
-    def receive(self, state: _Count, *arguments: object, **named: object) -> None:
-        state.n_sums += 1
+    def _sums_of_zeros(self, start: Start) -> Sums[None]:
+        """Ask for sums with the work and the lengths of the real ones."""
+        for work, size in self._sums:
+            yield Sum("zeros", partial(lambda size, piece: np.zeros(size), size), work)

@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 from goco_mpi.core.methods import Gradient, Method, State, WorkerContext
 from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.solvers.solver_run import SolverRun
 from goco_mpi.errors import RunError
 from goco_mpi.protocol.gradient_work import FinishedGradient
 from goco_mpi.record.events import NONE, EventLog, Events
@@ -363,3 +364,41 @@ class _Worker:
             self.method.receive(self.state, self.message, self.inbox, self.mixing, step_size(self.round))
             self.inbox, self.step = [], self.step + 1
         self.message = None
+
+
+def replay_sums(run: SolverRun, contexts: Sequence[WorkerContext], events: Sequence[Events], disturbed: bool) -> Array:
+    """Return the final parameters of all workers of a recorded run on exact sums.
+
+    The events say which worker has computed which shard. That does not change the sums. ``disturbed`` adds rounding
+    errors to each sum, which shows how much they affect the result.
+
+    Raises
+    ------
+    RunError
+        If no worker has computed some shard in a round.
+    """
+    holders = contexts[0].holders
+    assert holders is not None  # every context of a layout has them
+    first = min(int(own.rounds[0]) for own in events)
+    for round_ in range(first, max(int(own.rounds[-1]) for own in events)):
+        if run.end_reason() is not None:  # a run that resumed after its end has a round without a sum
+            break
+        _check_complete(contexts, events, round_)
+        total = holders.total(run.term)
+        if disturbed:
+            signs = 1 - 2 * (np.arange(total.size) % 2)
+            total = total * (1 + signs * np.finfo(total.dtype).eps).astype(total.dtype)
+        run.end_round(total)
+    return np.tile(run.params, (len(contexts), 1))
+
+
+def _check_complete(contexts: Sequence[WorkerContext], events: Sequence[Events], round_: int) -> None:
+    """Check that the workers together have computed all shards, in a round that all of them have recorded."""
+    steps = [np.flatnonzero(own.rounds[:-1] == round_) for own in events]
+    if not all(len(found) == 1 for found in steps):
+        return  # a worker stopped before it had recorded this round, in which it may have computed shards
+    missing = set(range(contexts[0].n_shards))
+    for context, own, step in zip(contexts, events, steps, strict=True):
+        missing -= {context.shards[place] for place in own.finished_shards(int(step[0])) or ()}
+    if missing:
+        raise RunError(f"The events are inconsistent: no rank has computed shard {min(missing)} in round {round_}.")

@@ -18,8 +18,8 @@ from numpy.typing import NDArray
 from goco_mpi.config.layout import batch, lay_out, step_schedule
 from goco_mpi.config.reading import recorded_config
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.methods import Method, State, WorkerContext
-from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION
+from goco_mpi.core.methods import Method, WorkerContext
+from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION, resume
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.survivors import ranks_text
@@ -38,8 +38,7 @@ from goco_mpi.record.run_directory import (
     read_tables,
 )
 from goco_mpi.simulate.preconditioner_set_up import PreconditionerSetUp
-from goco_mpi.simulate.replay_events import Start, replay_allreduce, replay_gossip
-from goco_mpi.simulate.standby_rounds import replay_sums
+from goco_mpi.simulate.replay_events import Start, replay_allreduce, replay_gossip, replay_sums
 
 Array = NDArray[np.float64]
 
@@ -174,13 +173,13 @@ def _parameters(
             contexts[0].problem.n_ranks = 1
         events = [Events(table, 0) for table in tables]
 
-        def first_state() -> State:
-            found = starts()
-            state: State = layout.method.start(start, contexts[0]) if found is None else max(found, key=_round).state
-            return state
+        def replayed(disturbed: bool) -> Array:
+            solver = layout.method.start(start, contexts[0])
+            if (stored := starts()) is not None:
+                resume(solver, max(stored, key=_round).state)
+            return replay_sums(solver, contexts, events, disturbed)
 
-        found = replay_sums(layout.method, contexts, first_state(), events)
-        return found, replay_sums(layout.method, contexts, first_state(), events, disturbed=True)
+        return replayed(disturbed=False), replayed(disturbed=True)
     if layout.method.exchange == "allreduce":
         events = [Events(table, 0) for table in tables]
         found = replay_allreduce(layout.method, contexts, schedule, events, start, drawn, starts=starts())

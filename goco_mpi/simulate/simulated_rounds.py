@@ -28,9 +28,11 @@ from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE, Ended, LossChecks, 
 from goco_mpi.core.sums import in_one_piece
 from goco_mpi.data.named_warnings import explained
 from goco_mpi.data.problem import load_problem
-from goco_mpi.errors import InputError
+from goco_mpi.errors import InputError, divergence
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
+from goco_mpi.protocol.observed_rounds import has_diverged
+from goco_mpi.protocol.standby.sum_messages import bytes_of_round
 from goco_mpi.record.convergence import judged
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.simulate.lockstep import run_in_lockstep
@@ -39,7 +41,6 @@ from goco_mpi.simulate.matrix.matrix_adaptive_weights import StackedAdaptiveWeig
 from goco_mpi.simulate.matrix.matrix_gradients import StackedGradients
 from goco_mpi.simulate.matrix_rounds import Count, Observe, simulate
 from goco_mpi.simulate.preconditioner_set_up import PreconditionerSetUp
-from goco_mpi.simulate.standby_rounds import simulate_sums
 
 Array = NDArray[np.float64]
 
@@ -207,10 +208,7 @@ class Simulation:
         """Simulate the rounds with the method itself, one worker after the other. It is slower, and works for all."""
         start = self.start.copy()
         if self.layout.method.exchange == "standby":
-            stacked_params, self.end_reason = simulate_sums(
-                self.layout.method, self.contexts, self.config.rounds, start, observe, count, self._sent_bytes.append
-            )
-            return stacked_params
+            return self._run_sums(observe, count)
         return run_in_lockstep(
             self.method,
             self.contexts,
@@ -225,6 +223,21 @@ class Simulation:
             count=count,
             ended=self._ended,
         )
+
+    def _run_sums(self, observe: Observe, count: Count) -> Array:
+        """Simulate rounds that are exact sums. All workers have the same state, and none is slow."""
+        run, holders = self.method.start(self.start, self.contexts[0]), self.layout.piece_holders
+        for t in range(self.config.rounds + 1):
+            stacked_params, self.end_reason = np.tile(run.params, (holders.n_ranks, 1)), run.end_reason()
+            if not observe(t, stacked_params.copy()) or self.end_reason is not None or t == self.config.rounds:
+                break
+            if run.next_sum.work == 1.0:
+                count(holders.n_pieces)
+            run.end_round(total := holders.total(run.term))
+            self._sent_bytes.append(bytes_of_round(total, holders))
+            if has_diverged(run.params):
+                raise divergence(t, None)
+        return stacked_params
 
     def _ended(self, reason: str | None, warning: str | None) -> None:
         self.end_reason, self.warning = reason, warning

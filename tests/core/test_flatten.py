@@ -14,12 +14,12 @@ from experiment_tables import changed
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.methods import Gradient, Method, State, method_kinds
+from goco_mpi.core.methods.lbfgs import RoundState, resume
 from goco_mpi.core.mixing import Received
 from goco_mpi.data.problem import load_problem
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.gradient_work import FinishedGradient
 from goco_mpi.record.flatten import flatten, restore
-from goco_mpi.simulate.standby_rounds import advance
 
 N_WORKERS = 4
 HALF = 7
@@ -31,9 +31,12 @@ LOGISTIC = {
 
 EXPERIMENTS: dict[str, dict[str, Any]] = {
     # Exact GOCO leaves out the state of its rows, and so goes on with other steps.
-    **{kind: {"method": {"kind": kind}} for kind in method_kinds() if kind not in ("gradient_coding", "goco_exact")},
+    **{
+        kind: {"method": {"kind": kind}}
+        for kind in method_kinds()
+        if kind not in ("gradient_coding", "goco_exact", "lbfgs")
+    },
     "average": {"method": {"kind": "goco", "average": True}},
-    "lbfgs": {"method": {"kind": "lbfgs"}, **LOGISTIC},  # least squares would end within the first half
     "allreduce with lbfgs": {"method": {"kind": "allreduce", "solver": "lbfgs"}},
     "lbfgs of a convex loss": {"method": {"kind": "allreduce", "solver": "lbfgs"}, **LOGISTIC},
     "gradient coding": {"method": {"kind": "gradient_coding"}, "placement": {"kind": "cyclic"}},
@@ -63,10 +66,6 @@ class Network:
 
     def go(self, states: list[State], rounds: range) -> None:
         for round_ in rounds:
-            if self.method.exchange == "standby":
-                for state in states:
-                    advance(self.method, state, self.places)
-                continue
             messages = [np.zeros(self.method.message_size(self.n_params)) for _ in states]
             for state, local, message in zip(states, self.local_objectives, messages, strict=True):
                 gradient = None
@@ -112,6 +111,23 @@ def test_every_method_continues_from_its_restored_state(name: str, half: int) ->
     for state, other in zip(states, restored, strict=True):
         np.testing.assert_array_equal(state.params, other.params)
     assert any(np.abs(state.params - params).max() > 0.0 for state, params in zip(states, at_half, strict=True))
+
+
+@pytest.mark.parametrize("half", [0, 1, HALF])
+def test_the_default_method_continues_from_its_restored_state(half: int) -> None:
+    network = Network({"method": {"kind": "lbfgs"}, **LOGISTIC})  # least squares would end within the first half
+    run, resumed, *_ = network.start()
+
+    def go(one: Any, first: int, last: int) -> None:
+        for _ in range(first, last):
+            one.end_round(network.places[0].holders.total(one.term))
+
+    go(run, 0, half)
+    stored = through_a_file(RoundState(run.params, run.solver, run.n_repeated))
+    go(run, half, 2 * HALF)
+    go(resumed, half - resume(resumed, stored), 2 * HALF)
+    np.testing.assert_array_equal(resumed.params, run.params)
+    assert (run.params != stored.params).any()
 
 
 def test_numbers_and_containers_are_restored() -> None:

@@ -16,13 +16,11 @@ from goco_mpi import minimize
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.methods import lbfgs
-from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
-from goco_mpi.simulate.standby_rounds import advance
 
 RAW: dict[str, Any] = {
     "data": {"source": "breast_cancer", "standardize": True},
@@ -91,18 +89,18 @@ def test_both_holders_of_a_shard_compute_the_same_bits(n_ranks: int, n_shards: i
 
     def term(shard: int, holder: int = 0) -> np.ndarray:
         rank = holders.holders(shard)[holder]
-        return method.term(states[rank], contexts[rank], shard)
+        return states[rank].term(shard)
 
-    while method.end_reason(state := states[0]) is None:
-        stages.add(state.computation.next_sum.name)
+    while (state := states[0]).end_reason() is None:
+        stages.add(state.next_sum.name)
         for shard in range(0, n_shards, 3):
             assert term(shard).tobytes() == term(shard, 1).tobytes()
         total = holders.total(term)
         for one in states:
-            method.receive(one, np.empty(0), [Received(total, 0)], Mixing(np.empty(0), 0), 0.0)
+            one.end_round(total)
     assert stages == {"moments", "gradient", "hessian", "check"}
     objective, rows = simulation.problem.objective, simulation.problem.pooled_rows()
-    assert method.loss(state) == pytest.approx(objective.loss(state.params, rows), rel=1e-13)
+    assert state.solver.loss() == pytest.approx(objective.loss(state.params, rows), rel=1e-13)
 
 
 def test_least_squares_needs_one_step() -> None:
@@ -112,7 +110,7 @@ def test_least_squares_needs_one_step() -> None:
     method, contexts = simulation.layout.method, simulation.contexts
     state = method.start(np.zeros(len(expected)), contexts[0])
     for _ in ("columns", "gradient", "hessian", "gradient"):
-        advance(method, state, contexts)
+        state.end_round(simulation.layout.piece_holders.total(state.term))
     np.testing.assert_allclose(state.params, expected, rtol=0, atol=1e-10 * np.abs(expected).max())
 
 
@@ -129,7 +127,7 @@ def test_points_rotate_with_the_features(tmp_path: Path) -> None:
         state = method.start(np.zeros(20), contexts[0])
         points = []
         for _ in range(4):
-            advance(method, state, contexts)
+            state.end_round(simulation.layout.piece_holders.total(state.term))
             points.append(state.params)
         ends.append(np.array(points))
     np.testing.assert_allclose(ends[1] @ rotation.T, ends[0], rtol=0, atol=1e-12 * np.abs(ends[0]).max())
@@ -184,7 +182,7 @@ def test_a_loss_that_is_not_finite_ends_the_run() -> None:
     method = simulation.layout.method
     state = method.start(np.full(simulation.problem.objective.n_params, 1e200), simulation.contexts[0])
     for _ in ("columns", "gradient"):
-        advance(method, state, simulation.contexts)
+        state.end_round(simulation.layout.piece_holders.total(state.term))
     assert np.isnan(state.params).all()
 
 

@@ -25,8 +25,8 @@ from goco_mpi.mpi.stop.signals import StopSignals
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.gradient_work import FinishedGradient
+from goco_mpi.protocol.observed_rounds import LastRound
 from goco_mpi.protocol.observer import CallAfterRound
-from goco_mpi.protocol.rounds import LastRound
 from goco_mpi.record.outcome import Outcome
 
 INF = math.inf

@@ -174,7 +174,7 @@ class Method(ABC, Generic[S]):
         ``gossip``: messages between neighbours in the graph, some of which may be late.
         ``allreduce``: the mean over all workers, which waits for all.
         ``central``: messages between worker 0 and the others (`goco_mpi.core.methods.master`).
-        ``standby``: the sum of `term` over all shards, without waiting for late workers.
+        ``standby``: exact sums over all shards, without waiting for late workers. Only ``lbfgs`` has them.
     has_standby_holders : bool
         Whether each shard has an owner, and its other holders compute it only if the owner is late. The method then
         places the shards itself, and all workers end with the parameters of one of them.
@@ -291,11 +291,11 @@ class Method(ABC, Generic[S]):
         return
 
     def computation(self, state: S) -> Computation[Any] | None:
-        """Return the algorithm whose sums are the rounds, with ``exchange = 'standby'``."""
+        """Return the algorithm whose sums are the rounds. Runs call neither this, nor `term` and `work`."""
         return None
 
     def term(self, state: S, context: WorkerContext, shard: int) -> Array:
-        """Return what a shard adds to the sum of this round, with ``exchange = 'standby'``."""
+        """Return what a shard adds to the sum of this round."""
         raise NotImplementedError
 
     def work(self, state: S, context: WorkerContext) -> float:

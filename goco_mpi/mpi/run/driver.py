@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
-from goco_mpi.mpi.standby.piece_sums import SumDriver
-from goco_mpi.mpi.start import MPI
-from goco_mpi.protocol.actions import Call, Compute, ComputePiece, Wait
+from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.rounds import RankRounds
 
 if TYPE_CHECKING:
@@ -39,9 +36,6 @@ def drive(rank: RankRounds, transport: Transport, progress_thread: ProgressThrea
     progress_thread : ProgressThread, optional
         Receives messages while a block of the gradient is computed.
     """
-    if isinstance(transport, SumDriver):
-        _drive_sums(rank, transport)
-        return
     compute_block = rank.worker.gradients.compute_block
     for action in rank.run():
         if isinstance(action, Wait):
@@ -52,24 +46,3 @@ def drive(rank: RankRounds, transport: Transport, progress_thread: ProgressThrea
             if in_progress:
                 transport.take_in_all()
                 action.late = time.perf_counter() >= action.until
-
-
-def _drive_sums(rank: RankRounds, driver: SumDriver) -> None:
-    """Go through the rounds of a method on exact sums, whose pieces last as long as the artificial slowness demands."""
-
-    def run_callback(function: Callable[..., object], *arguments: object) -> object:
-        # Mixed ranks need the answers of one that is slow in the user's code.
-        answers = driver.rules.is_mixed and MPI.Query_thread() >= MPI.THREAD_MULTIPLE
-        return driver.call(function, *arguments) if answers else function(*arguments)
-
-    rank.run_step, rank.run_callback = driver.call, run_callback
-    try:
-        for action in rank.run():
-            if isinstance(action, ComputePiece):
-                driver.compute(action, rank.compute_piece, rank.piece_s())
-            elif isinstance(action, Call):
-                driver.call(action.function)
-            else:
-                driver.progress(action.until)
-    finally:
-        driver.stop_answering()

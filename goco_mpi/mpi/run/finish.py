@@ -24,6 +24,7 @@ from goco_mpi.mpi.run import evaluate
 from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.run.stacked_params import stack
 from goco_mpi.mpi.session import Session
+from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.memory import peak_mib
 from goco_mpi.record.outcome import Outcome, RankFailure, needs_more_rounds
@@ -46,11 +47,10 @@ class _End(NamedTuple):
     attendance: attendance.Attendance
 
 
-def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: Path | None) -> Outcome | None:
+def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | None:
     """Return the outcome of a run on `Session.root`, and None on the other ranks. Collective.
 
-    If a rank fails meanwhile the call can be repeated. ``losses`` has F by round as far as this rank knows it, and
-    ``scratch`` is a directory for large temporary files.
+    If a rank fails meanwhile the call can be repeated. ``scratch`` is a directory for large temporary files.
 
     Raises
     ------
@@ -67,7 +67,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
             rank.stop_reason,
             rank.diverged,
             rank.warning(),
-            rank.exchange.is_mixed,
+            isinstance(rank, SumRounds) and rank.rules.is_mixed,
             rank.merit(),
             rank.attendance,
         )
@@ -78,7 +78,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
     equal = layout.method.has_standby_holders
     # A solver that has ended has the result, even if a rank that rounds differently has taken more rounds.
     newest = max(range(len(ends)), key=lambda place: (ends[place].merit, ends[place].round))
-    path = None
+    losses, path = rank.losses, None
     if equal:
         losses, params, path = broadcast(session.comm, (losses, rank.params, rank.path()), newest)
         rank.adopt(params)
@@ -123,7 +123,7 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
         history=history,
         ranks=ranks,
         stacked_params=stacked_params,
-        step_size=rank.worker.step_size(0),
+        step_size=run.step_size(0),
         wall_s=max(row["wall_s"] for row in ranks),
         loss_optimum=None,
         stopped_by=stopped_by,
@@ -153,12 +153,12 @@ def evaluate_run(session: Session, run: Run, losses: dict[int, float], scratch: 
 
 def _take_penalty(run: Run, strength: float) -> None:
     """Give the objective the penalty that a path has chosen. The data were prepared as if there were none."""
-    from goco_mpi.core.paths.run_method import LbfgsPath
+    from goco_mpi.core.paths.path_run import PathRun
     from goco_mpi.core.without_events import WEAK_PENALTY
 
-    local, method = run.problem.local, run.problem.layout.method
-    assert isinstance(local, RowObjective) and isinstance(method, LbfgsPath)
-    method.penalise(local.objective, local.intercept, strength)
+    local, rank = run.problem.local, run.rank
+    assert isinstance(local, RowObjective) and isinstance(rank, SumRounds) and isinstance(rank.computation, PathRun)
+    local.objective.penalty = rank.computation.penalty(strength)
     if local.preparation is not None and strength * sum(run.problem.loading.sizes or ()) >= WEAK_PENALTY:
         local.preparation = replace(local.preparation, warning=None, category_counts=None, category_starts=None)
 
@@ -178,7 +178,7 @@ def _assessed(
     best = max(ends, key=lambda end: (end.merit, end.round))
     has_own_error = layout.grid is not None and best.reason == "tolerance"
     tolerance = gossip_tolerance(layout.config) or DEFAULT_TOLERANCE if is_judged and not has_own_error else None
-    found = assessed(session, layout, run.rank.worker.context, ranks, ended, tolerance)
+    found = assessed(session, layout, run.rank.context, ranks, ended, tolerance)
     return replace(found, error=-best.merit[1], allowed=math.inf) if has_own_error else found
 
 
@@ -188,7 +188,7 @@ def _check_divergence(session: Session, run: Run, ends: Sequence[_End]) -> None:
     if rounds := [end.round for end in ends if end.diverged]:
         if reason := next((end.warning for end in ends if end.warning), None):
             raise session.agreed(RunError(reason))
-        step_size = None if has_own_steps(run.problem.layout.config) else rank.worker.step_size(rank.round)
+        step_size = None if has_own_steps(run.problem.layout.config) else run.step_size(rank.round)
         raise session.agreed(divergence(min(rounds), step_size, run.problem.layout.config.method))
 
 

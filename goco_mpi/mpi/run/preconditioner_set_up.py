@@ -17,6 +17,7 @@ from goco_mpi.mpi.run.driver import Transport
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import ANSWER_EVERY_S, SumDriver
 from goco_mpi.protocol.actions import ComputePiece
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds
 
@@ -55,10 +56,11 @@ class PreconditionerSetUp(Observer):
         """Return the learning rate of a round."""
         return self._schedule(round_)
 
-    def start(self, rank: RankRounds) -> None:
+    def start(self, rank: Rounds) -> None:
         """Compute the preconditioner and the learning rates."""
-        layout, holders, problem = self._layout, self._holders, replace(rank.worker.context).terms
+        layout, holders, problem = self._layout, self._holders, replace(rank.context).terms
         assert isinstance(problem, Problem)  # a copy, whose memory is freed again; custom objectives are refused before
+        assert isinstance(rank, RankRounds)  # only gossip has a preconditioner
         computation = layout.preconditioning(problem)
         stragglers = layout.stragglers.for_one_copy(float(layout.placement.replication.mean()))
 
@@ -88,7 +90,7 @@ class PreconditionerSetUp(Observer):
     def _answer(self) -> bool:
         """Answer late ranks; return whether there may still be one."""
         if self._all_have_result is not None:
-            self._driver.take_in_all()
+            self._driver.transport.progress()
             self._count()
             if self._all_have_result():
                 self._all_have_result = None

@@ -12,6 +12,7 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Encoding
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, Survivors, ranks_text, shards_text
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds
 
@@ -41,25 +42,26 @@ class RankFailureHandler(Observer):
         self._sizes = sizes
         self.noticed: dict[int, int] = {}
 
-    def poll(self, rank: RankRounds) -> None:
+    def poll(self, rank: Rounds) -> None:
         """In a standby sum, continue without failed ranks before the next round: the last one may not have ended."""
-        if self._layout.method.exchange == "standby":
+        if not isinstance(rank, RankRounds):
             self.before_send(rank)
 
-    def before_send(self, rank: RankRounds) -> None:
+    def before_send(self, rank: Rounds) -> None:
         """Continue without ranks that have failed since the last round, or stop the run if that is not possible."""
         if not (failed := rank.exchange.newly_failed()):
             return
-        worker, config = rank.worker.context.worker, self._layout.config
+        worker, config = rank.context.worker, self._layout.config
         self.noticed.update(dict.fromkeys(failed, rank.round))
         survivors = self._layout.without(self.noticed)
-        weights = survivors.weights[worker, self._layout.placement.shards_of(worker)]
-        if not np.array_equal(weights, self._local.weights):
-            rank.encoding = Encoding(weights)
-        if config.method.learning_rate is None:
-            rank.step_scale = survivors.step_scale
         rank.local_loss = self.with_new_owners(worker, survivors).loss
-        rank.remove_failed(survivors.alive)
+        if isinstance(rank, RankRounds):
+            weights = survivors.weights[worker, self._layout.placement.shards_of(worker)]
+            if not np.array_equal(weights, self._local.weights):
+                rank.encoding = Encoding(weights)
+            if config.method.learning_rate is None:
+                rank.step_scale = survivors.step_scale
+            rank.remove_failed(survivors.alive)
         if not survivors.connected:
             rank.stop(DISCONNECTED)
         elif survivors.lost_shards and config.stop.on_lost_shard == "stop":
@@ -74,7 +76,7 @@ class RankFailureHandler(Observer):
         placement = self._layout.placement
         return self._local.owning(survivors.owned(rank, placement.shards_of(rank)), placement.n_shards)
 
-    def _print(self, failed: Sequence[int], rank: RankRounds, survivors: Survivors) -> None:
+    def _print(self, failed: Sequence[int], rank: Rounds, survivors: Survivors) -> None:
         text = f"goco: {ranks_text(list(failed))} failed in round {rank.round}"
         if survivors.lost_shards:
             text += f", {shards_text(survivors.lost_shards, self._sizes)} lost"

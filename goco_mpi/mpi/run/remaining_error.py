@@ -23,8 +23,8 @@ from goco_mpi.mpi.process_failures import is_process_failure
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds
 
 WEIGHT_BEHIND = 1e-12
 """Weight in the mean of a rank that is far behind. It is above 0, as all ranks may be."""
@@ -51,12 +51,12 @@ class ToleranceCheck(Observer):
         self._n_sums, self._has_failed = 0, False
         self._first_loss: float | None = None
 
-    def before_round(self, rank: RankRounds) -> None:
+    def before_round(self, rank: Rounds) -> None:
         """Compute this rank's part of the first loss. A preconditioner has moved a regression to its best constant."""
         if self._first_loss is None:
             self._first_loss = rank.local_loss(self._start if rank.round else rank.params)
 
-    def after_round(self, rank: RankRounds) -> None:
+    def after_round(self, rank: Rounds) -> None:
         """Go on with the check as far as that needs no waiting."""
         if self._has_failed or rank.exchange.n_failed:
             return
@@ -72,7 +72,7 @@ class ToleranceCheck(Observer):
                 raise
             self._has_failed = True
 
-    def _take_sum(self, rank: RankRounds) -> None:
+    def _take_sum(self, rank: Rounds) -> None:
         self._request, total = None, self._total
         if self._n_sums % 2:
             mean = total[:-1] / total[-1]

@@ -28,6 +28,7 @@ from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.objectives import kernel_check
+from goco_mpi.core.solvers.solver_run import SolverRun
 from goco_mpi.core.step_size import StepSchedule, noisy_curvature
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import launcher
@@ -43,10 +44,11 @@ from goco_mpi.mpi.start import MPI, thread_advice
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.exchange import Exchange
+from goco_mpi.protocol.exchange import VectorExchange
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
-from goco_mpi.protocol.standby.standby_exchange import StandbyExchange
+from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import CheckpointFiles, CompleteCheckpoint
 from goco_mpi.record.recorders import EventRecorder, Snapshots, TimelineRecorder
 
@@ -132,8 +134,9 @@ class Run:
     Attributes
     ----------
     problem : RankInput
-    rank : RankRounds
-    transport : Transport
+    rank : Rounds
+    transport : SumDriver or Transport
+    step_size : callable (round) -> float
     recorders : Recorders
     resumed_from : CompleteCheckpoint or None
     clock_offset_s : float
@@ -142,11 +145,12 @@ class Run:
     """
 
     problem: RankInput
-    rank: RankRounds
-    transport: Transport
+    rank: Rounds
+    transport: SumDriver | Transport
+    step_size: Callable[[int], float]
     recorders: Recorders
     resumed_from: CompleteCheckpoint | None
-    clock_offset_s: float
+    clock_offset_s: float = 0.0
     tolerance_check: ToleranceCheck | None = None
 
 
@@ -174,15 +178,42 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
         if resume_point.checkpoints:
             resumed_from, stored = resume.read(session, resume_point, state)
             files.protect(resumed_from)
-            if layout.method.exchange == "standby":
+            if isinstance(state, SolverRun):
                 stored |= resume.newest_state(session, stored)
     # Connect after everything that may fail: a transport has posted receives, which only its end completes.
     with_loss = config.stop.target_loss is not None or any(observer.needs_loss for observer in control.observers)
     with_loss = session.comm.allreduce(with_loss, MPI.LOR)
-    exchange, transport = _connect(session, layout, context, with_loss)
+    recorders = _recorders(session, problem, files)
+    observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
+    if isinstance(state, SolverRun):
+        driver = SumDriver(session, layout.piece_holders)
+        rank = SumRounds(state, driver.rules, layout.stragglers, context, config.rounds, observers, time.perf_counter)
+        run = Run(problem, rank, driver, schedule, recorders, resumed_from)
+    else:
+        rounds, transport, check = _vector_rounds(
+            session, problem, context, state, schedule, observers, with_loss, is_new=resumed_from is None
+        )
+        run = Run(problem, rounds, transport, rounds.worker.step_size, recorders, resumed_from, tolerance_check=check)
     if resume_point is not None:
-        exchange.checkpoint_id = exchange.newest_checkpoint_id = resume_point.newest_id
-    recorders = _recorders(session, problem, exchange, files)
+        run.rank.exchange.checkpoint_id = run.rank.exchange.newest_checkpoint_id = resume_point.newest_id
+    if resumed_from is not None:
+        run.rank.load_state_dict(stored)
+    return dataclasses.replace(run, clock_offset_s=session.clock_offset()) if recorders.timeline else run
+
+
+def _vector_rounds(
+    session: Session,
+    problem: RankInput,
+    context: WorkerContext,
+    state: State,
+    schedule: StepSchedule,
+    observers: list[Observer],
+    with_loss: bool,
+    is_new: bool,
+) -> tuple[RankRounds, Transport, ToleranceCheck | None]:
+    """Return the rounds of a method that exchanges vectors, whose own observers come last. Collective."""
+    layout, local, config = problem.layout, problem.local, problem.layout.config
+    exchange, transport = _connect(session, layout, context, with_loss)
     worker = Worker(
         layout.method,
         context,
@@ -191,7 +222,6 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
         schedule,
         _gradient_deadline(layout),
     )
-    observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
     check = None
     if (tolerance := gossip_tolerance(config)) is not None:
         from goco_mpi.mpi.run.remaining_error import ToleranceCheck
@@ -204,14 +234,10 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
     if config.method.preconditioned:
         from goco_mpi.mpi.run.preconditioner_set_up import PreconditionerSetUp
 
-        transport = sums = PreconditionerSetUp(session, layout, transport, is_new=resumed_from is None)
+        transport = sums = PreconditionerSetUp(session, layout, transport, is_new)
         worker = dataclasses.replace(worker, method=sums.method, step_size=sums.step_size)
         observers.append(sums)
-    rank = RankRounds(worker, state, exchange, config.rounds, observers, time.perf_counter)
-    if resumed_from is not None:
-        rank.load_state_dict(stored)
-    clock_offset_s = session.clock_offset() if recorders.timeline else 0.0
-    return Run(problem, rank, transport, recorders, resumed_from, clock_offset_s, check)
+    return RankRounds(worker, state, exchange, config.rounds, observers, time.perf_counter), transport, check
 
 
 def _check_options(config: RunConfig, local: LocalObjective) -> None:
@@ -295,7 +321,7 @@ def _checkpoint_files(
     return files
 
 
-def _recorders(session: Session, problem: RankInput, exchange: Exchange, files: CheckpointFiles | None) -> Recorders:
+def _recorders(session: Session, problem: RankInput, files: CheckpointFiles | None) -> Recorders:
     layout, config = problem.layout, problem.layout.config
     single = config.method.late_gradients == "partial" or layout.method.has_standby_holders
     failures: RankFailureHandler | None = None
@@ -305,7 +331,7 @@ def _recorders(session: Session, problem: RankInput, exchange: Exchange, files: 
         failures = RankFailureHandler(layout, problem.local, problem.loading.sizes)
     return Recorders(
         snapshots=Snapshots(config.record.every),
-        events=EventRecorder(exchange.degree, problem.local.n_shards if single else 0),
+        events=EventRecorder(len(layout.graph.neighbors(session.rank)), problem.local.n_shards if single else 0),
         timeline=TimelineRecorder() if config.record.timeline else None,
         checkpoints=None if files is None else CheckpointWriter(config.checkpoint, files, session.prefix),
         failures=failures,
@@ -318,17 +344,15 @@ def _gradient_deadline(layout: Layout) -> Deadline:
     return Deadline(math.inf if central else layout.config.method.gradient_deadline_s, GRADIENT_DEADLINE)
 
 
-def _connect(session: Session, layout: Layout, context: WorkerContext, with_loss: bool) -> tuple[Exchange, Transport]:
+def _connect(
+    session: Session, layout: Layout, context: WorkerContext, with_loss: bool
+) -> tuple[VectorExchange, Transport]:
     """Return the exchange that the method needs, carrying the loss or not, and its transport. Collective."""
-    kind = layout.method.exchange
-    if kind == "allreduce":
+    if layout.method.exchange == "allreduce":
         from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
 
         reductions = AllreduceTransport(session.comm, layout.method.message_size_in(context), session.poll_s)
         return reductions.exchange, reductions
-    if kind == "standby":
-        driver = SumDriver(session, layout.piece_holders)
-        return StandbyExchange(driver.rules.sums, layout.placement.shards_of(session.rank), driver.rules), driver
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip  # the default method needs none of its modules
 
     return connect_gossip(session, layout, context, with_loss)

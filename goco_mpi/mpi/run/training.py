@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import time
+from collections.abc import Callable
 from pathlib import Path
+from typing import cast
 
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.layout import Layout, lay_out
@@ -13,21 +15,24 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.errors import InputError
+from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.run import evaluate, late_loading
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.run.driver import drive
+from goco_mpi.mpi.run.driver import Transport, drive
 from goco_mpi.mpi.run.finish import evaluate_run
 from goco_mpi.mpi.run.loading import Loading, load
-from goco_mpi.mpi.run.setup import Control, RankInput, Run, set_up
+from goco_mpi.mpi.run.setup import Control, RankInput, set_up
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import retry_without_failed_ranks, shrink
+from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
+from goco_mpi.protocol.actions import ComputePiece
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.rounds import RankRounds
-from goco_mpi.protocol.standby.standby_exchange import StandbyExchange
+from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.outcome import Outcome
-from goco_mpi.record.recorders import KnownLosses
 
 LISTENING = 0.1
 """Time in which a late rank takes in messages, relative to that in which it reads."""
@@ -107,52 +112,68 @@ def minimize_problem(session: Session, problem: RankInput, control: Control) -> 
 
     Results and errors are those of `train_experiment`.
     """
-    losses = KnownLosses()
-    if problem.layout.method.exchange == "standby":
-        control = dataclasses.replace(control, observers=[*control.observers, losses])
-    run = set_up(session, problem, control)
-    config = problem.layout.config
-    thread = None
-    if config.method.progress_thread:
-        from goco_mpi.mpi.progress_thread import ProgressThread
-
-        thread = ProgressThread(run.transport.take_in_all)
-    with contextlib.nullcontext() if thread is None else thread:
-        session.barrier()
-        _cancel_if_requested(session, run.rank, control.requests)
-        if session.rank in problem.loading.late:
-            _read_late(run)
-        drive(run.rank, run.transport, thread)
-    if problem.loading.late and not run.rank.exchange.stopped:
-        run.rank.exchange.stop()  # also after the last round, as late ranks may still read
-    run.transport.close(run.rank.round, run.rank.counts.rounds, run.rank.diverged, config.stop.shutdown_s)
+    run, config = set_up(session, problem, control), problem.layout.config
+    session.barrier()
+    _cancel_if_requested(session, run.rank, control.requests)
+    if isinstance(run.transport, SumDriver):
+        _take_sums(cast("SumRounds", run.rank), run.transport, problem)
+    else:
+        _exchange_vectors(cast("RankRounds", run.rank), run.transport, config)
     if session.fault_tolerant:
         shrink(session, config.stop.shutdown_s)
     scratch = None if control.resume_point is None else control.resume_point.directory.parent
-    return retry_without_failed_ranks(
-        session, lambda: evaluate_run(session, run, losses.by_round, scratch), config.stop.shutdown_s
-    )
+    return retry_without_failed_ranks(session, lambda: evaluate_run(session, run, scratch), config.stop.shutdown_s)
 
 
-def _read_late(run: Run) -> None:
+def _take_sums(rank: SumRounds, driver: SumDriver, problem: RankInput) -> None:
+    """Go through the rounds of exact sums, and close their transport."""
+
+    def run_callback(function: Callable[..., object], *arguments: object) -> object:
+        # Mixed ranks need the answers of one that is slow in the user's code.
+        answers = driver.rules.is_mixed and MPI.Query_thread() >= MPI.THREAD_MULTIPLE
+        return driver.call(function, *arguments) if answers else function(*arguments)
+
+    def compute(action: ComputePiece) -> None:
+        driver.compute(action, rank.computation.term, rank.piece_s())
+
+    rank.run_callback = run_callback
+    try:
+        if rank.context.worker in problem.loading.late:
+            _read_late(rank, driver, problem)
+        driver.drive(rank.run(), compute, survives_loss=True)
+    finally:
+        driver.stop_answering()
+    if problem.loading.late and not rank.exchange.stopped:
+        rank.exchange.stop()  # also after the last round, as late ranks may still read
+    driver.close(time_limit_s=problem.layout.config.stop.shutdown_s)
+
+
+def _exchange_vectors(rank: RankRounds, transport: Transport, config: RunConfig) -> None:
+    """Go through the rounds of any other method, and close their transport."""
+    with ProgressThread(transport.take_in_all) if config.method.progress_thread else contextlib.nullcontext() as thread:
+        drive(rank, transport, thread)
+    transport.close(rank.round, rank.counts.rounds, rank.diverged, config.stop.shutdown_s)
+
+
+def _read_late(rank: SumRounds, driver: SumDriver, problem: RankInput) -> None:
     """Read this rank's shards, while the others begin without it."""
-    local, source, exchange = run.problem.local, run.problem.loading.source, run.rank.exchange
-    if isinstance(local, RowObjective) and source is not None and isinstance(exchange, StandbyExchange):
+    local, source, sums = problem.local, problem.loading.source, driver.rules.sums
+    if isinstance(local, RowObjective) and source is not None:
         last_s = time.perf_counter()
 
         def has_ended() -> bool:
             nonlocal last_s
             # The message about the end may be behind others, each of which leaves when the one before has arrived.
             until = time.perf_counter() + LISTENING * (time.perf_counter() - last_s)
-            while run.transport.progress(until) and not exchange.sums.ended:
+            while driver.transport.progress(until) and not sums.ended:
                 pass
             last_s = time.perf_counter()
-            return exchange.stopped or exchange.sums.ended
+            return rank.exchange.stopped or sums.ended
 
         late_loading.read_until(has_ended, local, source)
 
 
-def _cancel_if_requested(session: Session, rank: RankRounds, requests: StopRequests | None) -> None:
+def _cancel_if_requested(session: Session, rank: Rounds, requests: StopRequests | None) -> None:
     """Cancel the rounds on all ranks if one of them was asked to stop during the set-up. Collective."""
     reason = None if requests is None else requests.pending(time.perf_counter())
     if session.comm.allreduce(reason is not None, MPI.LOR):

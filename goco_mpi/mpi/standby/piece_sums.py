@@ -106,13 +106,14 @@ class SumDriver:
         self.drive(self.rules.run(computation), compute)
         return computation.result()
 
-    def drive(self, actions: Actions[T], compute: Callable[[ComputePiece], None]) -> T:
+    def drive(self, actions: Actions[T], compute: Callable[[ComputePiece], None], survives_loss: bool = False) -> T:
         """Perform the actions of the rules, and return their result. ``compute`` calls `compute` with a term.
 
         Raises
         ------
         RunError
             If pieces are missing, and none has arrived for the time limit, or all ranks that hold them have failed.
+            With ``survives_loss`` the actions end by themselves in the second case.
         """
         if self._has_failed:
             raise RunError("An earlier sum has ended with an error. Its pieces would be mixed with those of this one.")
@@ -135,7 +136,7 @@ class SumDriver:
                 self.call(action.function)
             else:
                 self._wait(action.until)
-            if sums.ended and (lost := sums.lost()):
+            if sums.ended and not survives_loss and (lost := sums.lost()):
                 raise self._loss(lost[0])
 
     def compute(self, action: ComputePiece, term: Callable[[int], Term], duration_s: float = 0.0) -> None:
@@ -208,15 +209,7 @@ class SumDriver:
         if thread is not None:
             thread.__exit__(None, None, None)
 
-    def progress(self, until: float) -> bool:
-        """Transfer messages; see `BroadcastTransport.progress`."""
-        return self.transport.progress(until)
-
-    def take_in_all(self) -> None:
-        """Transfer messages without waiting."""
-        self.transport.progress()
-
-    def close(self, round_: int = 0, step: int = 0, diverged: bool = False, time_limit_s: float = math.inf) -> None:
+    def close(self, time_limit_s: float = math.inf) -> None:
         """Begin no further sum, and answer the other ranks until all have their last total. Collective.
 
         Raises

@@ -13,8 +13,8 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import StopConfig
 from goco_mpi.mpi.stop.stop_requests import StopRequests
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds
 
 Array = NDArray[np.float64]
 
@@ -64,7 +64,7 @@ class StopConditions(Observer):
         self._n_small = 0  # successive windows with a small norm
         self._origin: Array | None = None
 
-    def start(self, rank: RankRounds) -> None:
+    def start(self, rank: Rounds) -> None:
         """Start the clock and the first window."""
         if self._config.time_limit_s is not None:
             self._end_s = rank.clock() + self._config.time_limit_s
@@ -74,7 +74,7 @@ class StopConditions(Observer):
             self._origin = rank.params.copy()
             self._window_start = self._last_round = rank.round
 
-    def poll(self, rank: RankRounds) -> None:
+    def poll(self, rank: Rounds) -> None:
         """Check the time limit and the requests."""
         if rank.stop_reason is None:
             now = rank.clock()
@@ -83,7 +83,7 @@ class StopConditions(Observer):
             elif (request := self._requests.pending(now)) is not None:
                 rank.stop(request)
 
-    def after_round(self, rank: RankRounds) -> None:
+    def after_round(self, rank: Rounds) -> None:
         """Check the loss and the gradient norm."""
         if rank.stop_reason is not None:
             return
@@ -101,7 +101,7 @@ class StopConditions(Observer):
             if round_ - self._window_start >= self.check_every + self._n_small and self._n_gradients:
                 self._end_window(self._origin, round_, rank)
 
-    def _exchange_loss(self, rank: RankRounds) -> None:
+    def _exchange_loss(self, rank: Rounds) -> None:
         exchange = rank.exchange
         if exchange.n_failed != self._n_failed:  # the parts sent before the failure no longer add up to F
             self._n_failed, self._next_loss_round = exchange.n_failed, 0
@@ -109,7 +109,7 @@ class StopConditions(Observer):
             rank.submit_loss()
             self._next_loss_round = rank.round + self.check_every
 
-    def _end_window(self, origin: Array, round_: int, rank: RankRounds) -> None:
+    def _end_window(self, origin: Array, round_: int, rank: Rounds) -> None:
         assert self._config.gradient_norm is not None  # otherwise there is no window
         norm = float(np.linalg.norm(rank.params - origin)) / self._distance
         self._n_small = self._n_small + 1 if norm <= self._config.gradient_norm else 0

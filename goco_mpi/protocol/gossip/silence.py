@@ -7,8 +7,9 @@ import math
 from goco_mpi.core.share_models.grid import Grid
 from goco_mpi.core.survivors import ranks_text, shards_text
 from goco_mpi.errors import RunError
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import MAX_ROUNDS_BEHIND, RankRounds
+from goco_mpi.protocol.rounds import MAX_ROUNDS_BEHIND
 
 MIN_ROUNDS = MAX_ROUNDS_BEHIND + 3
 """Rounds without an answer after which a neighbour is silent. One that only computes answers earlier."""
@@ -32,16 +33,16 @@ class SilenceWatch(Observer):
         self._places: dict[int, list[int]] = {}
         self._newest: dict[int, tuple[float, int, float]] = {}
 
-    def start(self, rank: RankRounds) -> None:
+    def start(self, rank: Rounds) -> None:
         """Find the shares to watch, and the places of their holders among the neighbours."""
-        holders, places = self._grid.holders, {other: k for k, other in enumerate(rank.worker.context.neighbors)}
+        holders, places = self._grid.holders, {other: k for k, other in enumerate(rank.context.neighbors)}
         self._places = {
             share: [places[holder] for holder in holders.holders(share)]
             for share in places
             if places.keys() >= set(holders.holders(share))
         }
 
-    def poll(self, rank: RankRounds) -> None:
+    def poll(self, rank: Rounds) -> None:
         """Note the newest message of each share's holders, and the round and time at which this rank first saw it."""
         if not rank.is_idle:
             return

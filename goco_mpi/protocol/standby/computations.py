@@ -46,7 +46,7 @@ class Computations:
 
     Parameters
     ----------
-    rank, holders, clock, latency_s
+    rank, holders, clock, latency_s, bytes_per_s
         See `StandbySum`.
 
     Attributes
@@ -58,8 +58,15 @@ class Computations:
         Whether the ranks have found that they round differently.
     """
 
-    def __init__(self, rank: int, holders: PieceHolders, clock: Callable[[], float], latency_s: float) -> None:
-        self.sums = StandbySum(rank, holders, clock, latency_s)
+    def __init__(
+        self,
+        rank: int,
+        holders: PieceHolders,
+        clock: Callable[[], float],
+        latency_s: float,
+        bytes_per_s: float | None = None,
+    ) -> None:
+        self.sums = StandbySum(rank, holders, clock, latency_s, bytes_per_s)
         self.agreement = Agreement(rank, holders.n_ranks, holders.copies, clock, latency_s)
         self.shares = Shares(rank, holders, self.sums, clock)
         self.is_mixed = False

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -17,6 +17,7 @@ from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing
+from goco_mpi.core.solvers.solver_run import SolverRun
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.protocol.array_messages import Message, n_bytes
 from goco_mpi.protocol.counters import CumulativeCost
@@ -25,14 +26,16 @@ from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
 from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 from goco_mpi.protocol.gossip.gossip_exchange import GossipOptions, Neighbor
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE, SendBuffer
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.rounds import RankRounds, Worker
+from goco_mpi.protocol.standby.computations import Computations
 from goco_mpi.protocol.standby.patience import LATENCY_S
-from goco_mpi.protocol.standby.standby_sum import StandbySum
+from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.events import Events
 from goco_mpi.record.recorders import EventRecorder
 from goco_mpi.simulate.timed.event_queue import Kind, Queue, rare_garbage_collection
-from goco_mpi.simulate.timed.shared_states import SharedStates
-from goco_mpi.simulate.timed.timed_exchange import TimedAllreduceExchange, TimedGossipExchange, TimedStandbyExchange
+from goco_mpi.simulate.timed.shared_solver import shared
+from goco_mpi.simulate.timed.timed_exchange import TimedAllreduceExchange, TimedGossipExchange, TimedSumTransport
 from goco_mpi.simulate.timed.timed_rank import SimulatedGradientWork, TimedRank
 
 Array = NDArray[np.float64]
@@ -95,14 +98,15 @@ class TimedRun:
 
 
 class Network:
-    """Simulated ranks that exchange vectors.
+    """Simulated ranks that exchange vectors, or take exact sums.
 
     An allreduce begins when the last rank has reached it. It takes 2 log2 N latencies and the time to send twice its
     bytes.
 
     Parameters
     ----------
-    method : Method
+    method : Method or SolverRun
+        Exact sums use neither mixings, nor step sizes, nor the pacing, and record no events.
     contexts : sequence of WorkerContext, length n_workers
     mixings : sequence of Mixing, length n_workers
     step_size : callable round -> float
@@ -129,7 +133,7 @@ class Network:
 
     def __init__(
         self,
-        method: Method[Any],
+        method: Method[Any] | SolverRun,
         contexts: Sequence[WorkerContext],
         mixings: Sequence[Mixing],
         step_size: Callable[[int], float],
@@ -153,20 +157,14 @@ class Network:
         self._exchanges: list[Any] = []
         self._ranks: list[TimedRank] = []
         self._recorders: list[EventRecorder] = []
-        message_size = start.size if method.exchange == "standby" else method.message_size_in(contexts[0])
-        if method.exchange == "standby":
-            method = cast("Method[Any]", SharedStates(method))
+        if isinstance(method, SolverRun) or method.exchange == "standby":
+            self._add_sums(method if isinstance(method, SolverRun) else method.start(start, contexts[0]), contexts)
+            return
+        message_size = method.message_size_in(contexts[0])
         for context, mixing in zip(contexts, mixings, strict=True):
             clock = partial(self._clock, context.worker)
             if method.exchange == "allreduce":
                 exchange: Any = TimedAllreduceExchange(len(contexts), message_size, self._reduce)
-            elif method.exchange == "standby":
-                assert context.holders is not None  # every context of a layout has them
-                sums = StandbySum(context.worker, context.holders, clock, cost.latency_s + LATENCY_S, cost.bytes_per_s)
-                transmit = partial(self._transmit_piece, context.worker)
-                exchange = TimedStandbyExchange(
-                    sums, context.shards, cost.overhead_s, transmit, lambda: self._queue.now
-                )
             else:
                 deadline = message_deadline(pacing.message_deadline_s, method.is_patient)
                 neighbors = [
@@ -180,7 +178,6 @@ class Network:
             gradients = SimulatedGradientWork(
                 context.worker, local, stragglers, pacing.late_gradients, batch, cost, clock
             )
-            rank = self.rank_class(self._queue, exchange, gradients, self._round_changed)
             worker = Worker(
                 method, context, mixing, gradients, step_size, Deadline(pacing.gradient_deadline_s, GRADIENT_DEADLINE)
             )
@@ -191,10 +188,23 @@ class Network:
                     n_single_shards = local.n_shards
                 recorders = [EventRecorder(exchange.degree, n_single_shards)]
                 self._recorders += recorders
-            rank.rounds = RankRounds(worker, method.start(start, context), exchange, n_rounds, recorders, clock)
-            self._ranks.append(rank)
+            rounds = RankRounds(worker, method.start(start, context), exchange, n_rounds, recorders, clock)
+            self._ranks.append(self.rank_class(self._queue, rounds, exchange, gradients, self._round_changed))
         # For each worker, the indices of its neighbours by their number.
         self._indices = [{neighbor: index for index, neighbor in enumerate(one.neighbors)} for one in contexts]
+
+    def _add_sums(self, run: SolverRun, contexts: Sequence[WorkerContext]) -> None:
+        """Add the ranks of exact sums."""
+        cost, stragglers = self._cost, self._stragglers
+        for context, own in zip(contexts, shared(run, len(contexts)), strict=True):
+            assert context.holders is not None  # every context of a layout has them
+            clock, transmit = partial(self._clock, context.worker), partial(self._transmit_piece, context.worker)
+            rules = Computations(context.worker, context.holders, clock, cost.latency_s + LATENCY_S, cost.bytes_per_s)
+            transport = TimedSumTransport(rules.sums, cost.overhead_s, transmit, lambda: self._queue.now)
+            work = SimulatedGradientWork(context.worker, context.local, stragglers, "drop", None, cost, clock)
+            rounds = SumRounds(own, rules, stragglers, context, self._n_rounds, [], clock)
+            self._exchanges.append(transport)
+            self._ranks.append(self.rank_class(self._queue, rounds, transport, work, self._round_changed))
 
     def _clock(self, worker: int) -> float:
         """Return a worker's time: that of the queue, and the time that it has just spent on messages."""
@@ -298,11 +308,11 @@ class Network:
 
     def _stacked(self) -> Array:
         """Return the parameters of all workers. If the method has one result, all get those of the best worker."""
-        if (newest := self._newest()).worker.method.has_standby_holders:
+        if (newest := self._newest()).has_one_result:
             return np.tile(newest.params, (len(self._ranks), 1))
         return np.stack([rank.rounds.result for rank in self._ranks])
 
-    def _newest(self) -> RankRounds:
+    def _newest(self) -> Rounds:
         return max((rank.rounds for rank in self._ranks), key=lambda one: (one.merit(), one.round))
 
     def _spent(self) -> CumulativeCost:

@@ -13,7 +13,6 @@ from goco_mpi.core.mixing import Received
 from goco_mpi.protocol.allreduce_exchange import AllreduceExchange
 from goco_mpi.protocol.array_messages import Message, n_bytes
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions, Neighbor
-from goco_mpi.protocol.standby.standby_exchange import StandbyExchange
 from goco_mpi.protocol.standby.standby_sum import StandbySum
 from goco_mpi.protocol.standby.sum_messages import Kind
 
@@ -114,13 +113,12 @@ class TimedGossipExchange(GossipExchange):
         return super().received(round_)
 
 
-class TimedStandbyExchange(StandbyExchange):
-    """A standby sum whose messages take some of the rank's time.
+class TimedSumTransport:
+    """Carries the messages of standby sums, which take some of the rank's time.
 
     Parameters
     ----------
-    sums, shards
-        As in `StandbyExchange`.
+    sums : StandbySum
     overhead_s : float
         The rank's own time per message sent or received.
     transmit : callable (rank, message) -> None
@@ -132,12 +130,11 @@ class TimedStandbyExchange(StandbyExchange):
     def __init__(
         self,
         sums: StandbySum,
-        shards: Sequence[int],
         overhead_s: float,
         transmit: Callable[[int, Message], None],
         now: Callable[[], float],
     ) -> None:
-        super().__init__(sums, shards)
+        self.sums = sums
         self.busy_s = 0.0
         self._now = now
         self._last_s = 0.0

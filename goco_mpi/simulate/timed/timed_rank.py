@@ -11,10 +11,13 @@ from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Encoding, base
 from goco_mpi.core.minibatches import Batch, n_rows
 from goco_mpi.core.stragglers import StragglerModel
+from goco_mpi.core.sums import Sum
 from goco_mpi.errors import divergence
-from goco_mpi.protocol.actions import Action, Compute, ComputePiece, Wait
+from goco_mpi.protocol.actions import Call, Compute, ComputePiece, Wait
 from goco_mpi.protocol.gradient_work import FinishedGradient, GradientWork
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.rounds import RankRounds
+from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.simulate.timed.event_queue import Kind, Queue
 from goco_mpi.simulate.timed.gradient_task import Task
 from goco_mpi.simulate.timed.timed_exchange import TimedExchange
@@ -101,6 +104,7 @@ class TimedRank:
     Parameters
     ----------
     queue : Queue
+    rounds : Rounds
     exchange : TimedExchange
     gradients : SimulatedGradientWork
     round_changed : callable (TimedRank, int) -> None
@@ -108,22 +112,20 @@ class TimedRank:
 
     Attributes
     ----------
-    rounds : RankRounds
-        To be set before `begin`.
     done : bool
         Whether the rank has sent its last message.
     """
 
-    rounds: RankRounds
-
     def __init__(
         self,
         queue: Queue,
+        rounds: Rounds,
         exchange: TimedExchange,
         gradients: SimulatedGradientWork,
         round_changed: Callable[[TimedRank, int], None],
     ) -> None:
         self._queue = queue
+        self.rounds = rounds
         self._exchange = exchange
         self._gradients = gradients
         self._round_changed = round_changed
@@ -151,10 +153,12 @@ class TimedRank:
 
     def _continue(self) -> None:
         """Run the rounds up to their next action, and perform it after the time that the rank needs for messages."""
-        action, task, busy_s = next(self._actions, None), self._task, self._exchange.busy_s
-        if self.rounds.diverged:
-            last = self.rounds.last
-            raise divergence(last.round, last.step_size if self.rounds.worker.method.steps else None)
+        while isinstance(action := next(self._actions, None), Call):  # the steps of a solver take no time
+            action.function()
+        rounds, task, busy_s = self.rounds, self._task, self._exchange.busy_s
+        if rounds.diverged:
+            has_steps = isinstance(rounds, RankRounds) and rounds.worker.method.steps
+            raise divergence(rounds.last.round, rounds.last.step_size if has_steps else None)
         if task is not None:
             if isinstance(action, Compute) and task is self._gradients.task and busy_s == 0.0:
                 return  # the gradient in progress continues unchanged
@@ -168,7 +172,7 @@ class TimedRank:
         else:
             self._perform(action)
 
-    def _perform(self, action: Action | None) -> None:
+    def _perform(self, action: Compute | ComputePiece | Wait | None) -> None:
         self._exchange.busy_s = 0.0
         if self.rounds.round != self._round:
             before, self._round = self._round, self.rounds.round
@@ -181,7 +185,6 @@ class TimedRank:
         elif isinstance(action, ComputePiece):
             self._compute_piece(action)
         else:
-            assert isinstance(action, Wait)  # simulated ranks round alike, and agree on nothing
             self._wait(action)
 
     def _wait(self, action: Wait) -> None:
@@ -199,13 +202,14 @@ class TimedRank:
         if not action.is_needed:
             self._continue()
             return
-        own_s = self._gradients.piece_s(self.rounds.round, self.rounds.work())
-        duration_s = max(own_s, self.rounds.piece_s())
+        assert isinstance(self.rounds, SumRounds)  # no other rounds have pieces
+        request = self.rounds.computation.next_sum
+        duration_s = max(self._gradients.piece_s(self.rounds.round, request.work), self.rounds.piece_s())
         self._piece, self._listening = action, True
-        self._at(self._queue.now + duration_s, Kind.FINISH, partial(self._end_piece, action))
+        self._at(self._queue.now + duration_s, Kind.FINISH, partial(self._end_piece, action, request))
 
-    def _end_piece(self, action: ComputePiece) -> None:
-        action.value = self.rounds.compute_piece(action.piece)
+    def _end_piece(self, action: ComputePiece, request: Sum) -> None:
+        action.value = request.of(action.piece)
         self._continue()
 
     def _compute(self, action: Compute) -> None:

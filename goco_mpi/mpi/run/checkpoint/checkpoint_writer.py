@@ -12,8 +12,8 @@ from collections.abc import Callable
 from goco_mpi.config.schema import CheckpointConfig
 from goco_mpi.core.methods import State
 from goco_mpi.errors import InputError
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.record.checkpoint_files import CheckpointFiles
 
 
@@ -71,27 +71,27 @@ class CheckpointWriter(Observer):
         self._prepared: Callable[[], None] | None = None
         self.n_written = self.n_skipped = self.n_failed = 0
 
-    def start(self, rank: RankRounds) -> None:
+    def start(self, rank: Rounds) -> None:
         """Start the clock."""
         self._start_s = time.perf_counter()
         self._schedule(rank.round)
 
-    def before_round(self, rank: RankRounds) -> None:
+    def before_round(self, rank: Rounds) -> None:
         """Write this rank's part if one is due before the gradient."""
         if not rank.exchange.n_failed and self._is_due(rank):
             self._make(rank)
 
-    def before_send(self, rank: RankRounds) -> None:
+    def before_send(self, rank: Rounds) -> None:
         """Write this rank's part if a received message asks for one."""
         if self._is_requested(rank):
             self._make(rank)
 
-    def before_mix(self, rank: RankRounds) -> None:
+    def before_mix(self, rank: Rounds) -> None:
         """Write this rank's part of a checkpoint if a message that has arrived requests one."""
         if self._is_requested(rank):
             self._make(rank, after_sending=True)
 
-    def finish(self, rank: RankRounds) -> None:
+    def finish(self, rank: Rounds) -> None:
         """Write the final checkpoint, unless this rank has written its part of a finished neighbour's.
 
         In a run without regular checkpoints it is only written in `complete`.
@@ -99,7 +99,7 @@ class CheckpointWriter(Observer):
         exchange = rank.exchange
         if exchange.n_failed or rank.diverged or exchange.diverged or self._has_final(rank):
             return
-        if self._periodic or exchange.stopped or rank.worker.method.has_standby_holders:
+        if self._periodic or exchange.stopped or rank.has_one_result:
             exchange.final_checkpoint_id = max(exchange.checkpoint_id + 1, exchange.newest_checkpoint_id)
             self._make(rank)
 
@@ -126,15 +126,15 @@ class CheckpointWriter(Observer):
             "checkpoints_failed": self.n_failed,
         }
 
-    def _is_requested(self, rank: RankRounds) -> bool:
+    def _is_requested(self, rank: Rounds) -> bool:
         """Return whether this rank knows of a checkpoint that it has not written its part of."""
         exchange = rank.exchange
         return exchange.newest_checkpoint_id > exchange.checkpoint_id and not exchange.n_failed
 
-    def _has_final(self, rank: RankRounds) -> bool:
+    def _has_final(self, rank: Rounds) -> bool:
         return 0 < rank.exchange.final_checkpoint_id <= rank.exchange.checkpoint_id
 
-    def _is_due(self, rank: RankRounds) -> bool:
+    def _is_due(self, rank: Rounds) -> bool:
         if self._is_requested(rank):
             return True
         if self._has_final(rank):
@@ -146,13 +146,13 @@ class CheckpointWriter(Observer):
             return rank.exchange.request_checkpoint()
         return False
 
-    def _make(self, rank: RankRounds, after_sending: bool = False) -> None:
+    def _make(self, rank: Rounds, after_sending: bool = False) -> None:
         """Copy the rank's state as its part of the next checkpoint, and start a thread that writes it."""
         try:
             write = self._begin(rank, after_sending)
         except TypeError as error:  # the state of a user's method; see `check_storable`
             self.n_failed += 1
-            if self.n_failed == 1 and rank.worker.context.worker == 0:
+            if self.n_failed == 1 and rank.context.worker == 0:
                 self._print(f"cannot be made: {error}. The run continues without checkpoints")
             return
         if write is None:
@@ -162,7 +162,7 @@ class CheckpointWriter(Observer):
         else:
             self._prepared = write
 
-    def _begin(self, rank: RankRounds, after_sending: bool) -> Callable[[], None] | None:
+    def _begin(self, rank: Rounds, after_sending: bool) -> Callable[[], None] | None:
         """Take the next checkpoint id and copy the state; return the function that writes it, or None to skip it."""
         from goco_mpi.record.flatten import flatten
 
@@ -179,7 +179,7 @@ class CheckpointWriter(Observer):
         if part is None:
             return None
         text, arrays = part
-        worker = rank.worker.context.worker
+        worker = rank.context.worker
 
         def write() -> None:
             for checkpoint_id in ids:

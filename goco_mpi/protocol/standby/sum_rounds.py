@@ -1,0 +1,189 @@
+"""The rounds of one rank with the default method: each is one exact sum of a solver, whose pieces are the shards.
+
+A rank that ends the run reports that to all others. They end at once, also in the middle of a round, and the parameters
+of the newest round are the result.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import astuple
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+from goco_mpi.core.methods import WorkerContext
+from goco_mpi.core.methods.lbfgs import RoundState, resume
+from goco_mpi.core.solvers.solver_run import SolverRun
+from goco_mpi.core.standby.terms import read_only
+from goco_mpi.core.stragglers import StragglerModel
+from goco_mpi.core.vectors import Array
+from goco_mpi.protocol.actions import Call, Wait
+from goco_mpi.protocol.counters import ExchangeCounts, GradientCounts
+from goco_mpi.protocol.exchange import Exchange
+from goco_mpi.protocol.observed_rounds import Rounds, has_diverged
+from goco_mpi.protocol.observer import Observer
+from goco_mpi.protocol.standby.computations import Actions, Computations
+from goco_mpi.protocol.standby.standby_sum import StandbySum
+
+
+class SumRounds(Rounds):
+    """Takes the sums of a computation by the same rules as `Computations.run`, and calls observers between them.
+
+    Parameters
+    ----------
+    computation : SolverRun
+    rules : Computations
+    stragglers : StragglerModel
+        The artificial slowness.
+    context, n_rounds, observers, clock
+        See `Rounds`.
+    """
+
+    has_one_result = True
+
+    def __init__(
+        self,
+        computation: SolverRun,
+        rules: Computations,
+        stragglers: StragglerModel,
+        context: WorkerContext,
+        n_rounds: int,
+        observers: Sequence[Observer],
+        clock: Callable[[], float],
+    ) -> None:
+        others = _OtherRanks(rules.sums, computation)
+        super().__init__(context, computation, others, GradientCounts(), n_rounds, observers, clock)
+        self.computation, self.rules, self._stragglers = computation, rules, stragglers
+        # Observers that were written for earlier releases find these two here.
+        self.worker = SimpleNamespace(context=context, gradients=SimpleNamespace(counts=self.gradient_counts))
+
+    def run(self) -> Actions[None]:
+        """Go through all rounds."""
+        first_round = self.round
+        self.losses[self.round] = self.total_loss()
+        self._start()
+        while not self.diverged and not self._is_over():
+            self._notify("before_round")
+            if self._is_over():
+                break
+            yield from self._round(first_round)
+            if (reason := self.computation.end_reason()) is not None:
+                self.stop(reason)
+            self.diverged = has_diverged(self.params)
+        self._finish()
+        self.counts.wall_s = self.elapsed_at(self.clock())
+
+    def _round(self, first_round: int) -> Actions[None]:
+        """Take the next sum, and let the solver go on with it."""
+        computation, sums, last = self.computation, self.rules.sums, self.last
+        self._notify("before_send")
+        began_s, computed_s = self.clock(), sums.compute_s
+        total, work = None, 0.0
+        if computation.request is not None:  # otherwise it had ended in its checkpoint
+            if (found := (yield from self._unless_stopped(self._next_total()))) is None:
+                return
+            total, work = found
+            yield Wait(0.0)  # so that this rank's last pieces leave at once
+        compute_s = sums.compute_s - computed_s  # it comes before the wait in the timeline
+        last.round, last.sent_s, last.waited_s = self.round, began_s + compute_s, self.clock()
+        last.pieces = [self.context.shards.index(piece) for piece in sums.computed]
+        self._notify("before_mix")
+        yield Call(partial(computation.end_round, total))
+        self.counts.compute_s += compute_s
+        if sums.n_own and work == 1.0:
+            self.gradient_counts.add_pieces(len(last.pieces), sums.n_own)
+        # A rank that has taken over another one's state skips to its round.
+        self._count_round(max(self.round + 1, first_round + computation.n_sums))
+        self.losses[self.round] = self.total_loss()
+        self._notify("after_round")
+
+    def _next_total(self) -> Actions[tuple[Array | None, float]]:
+        """Return the total of a sum, and its work. A slice is answered here, as its iteration needs the other teams."""
+        computation = self.computation
+        if (total := (yield from self.rules.next_total(computation))) is None:
+            return None, 0.0
+        request = computation.next_sum
+        if not request.is_sliced:
+            return read_only(total), request.work
+        yield Call(partial(computation.answer, read_only(total)))
+        yield from self.rules.next_sum(computation)
+        return None, request.work
+
+    def _unless_stopped(self, actions: Actions[Any]) -> Actions[Any]:
+        """Return the result of actions; None as soon as another rank has ended the run, or a piece is lost."""
+        while not self.rules.sums.ended:
+            try:
+                yield next(actions)
+            except StopIteration as end:
+                return end.value
+        self.exchange.stopped = True
+        return None
+
+    def piece_s(self) -> float:
+        """Return how long the artificial slowness makes a piece of this round at least, in seconds."""
+        gradient_s = self._stragglers.duration_s(self.context.worker, self.round)
+        return gradient_s * self.computation.next_sum.work * self.context.n_workers / self.context.n_shards
+
+    def known_loss(self) -> float | None:
+        """See `Rounds`."""
+        return self.computation.solver.loss()
+
+    def merit(self) -> tuple[bool, float]:
+        """See `Rounds`."""
+        return self.computation.end_reason() is not None, -math.inf
+
+    def warning(self) -> str | None:
+        """See `Rounds`."""
+        return self.computation.warning()
+
+    def path(self) -> dict[str, Any] | None:
+        """See `Rounds`."""
+        return self.computation.path()
+
+    def state_dict(self, after_sending: bool = False) -> dict[str, Any]:
+        """See `Rounds`."""
+        return super().state_dict() | {
+            "state": RoundState(self.params, self.computation.solver, self.computation.n_repeated),
+            "gradients": {"last": None, "counts": list(astuple(self.gradient_counts))},
+            "exchange": {"counts": self.rules.counts},
+        }
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        """See `Rounds`."""
+        super().load_state_dict(state)
+        self.round -= resume(self.computation, state["state"])
+        vars(self.gradient_counts).update(vars(GradientCounts(*state["gradients"]["counts"])))
+        self.rules.sums.counts = state["exchange"]["counts"]
+
+
+class _OtherRanks(Exchange):
+    """The view of observers on the other ranks. The suspects are those whose pieces standby holders compute."""
+
+    def __init__(self, sums: StandbySum, computation: SolverRun) -> None:
+        self._sums, self._computation = sums, computation
+        self._removed: set[int] = set()
+
+    def total_loss(self) -> float:
+        loss = self._computation.solver.loss()
+        return math.nan if loss is None else loss
+
+    def stop(self) -> None:
+        self.stopped = True
+        self._sums.end_all()
+
+    @property
+    def n_failed(self) -> int:
+        return len(self._removed)
+
+    def newly_failed(self) -> list[int]:
+        new = sorted(self._sums.failed - self._removed)
+        self._removed.update(new)
+        return new
+
+    def suspects(self) -> list[int]:
+        return sorted(self._sums.late)
+
+    def counts(self) -> ExchangeCounts:
+        return self._sums.counts
