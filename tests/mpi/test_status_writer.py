@@ -57,7 +57,7 @@ def rank_with(**changes: Any) -> Any:
             "round": 3,
             "loss_part": lambda: float(params.sum()),
             "counts": SimpleNamespace(wait_s=0.25),
-            "worker": SimpleNamespace(gradients=SimpleNamespace(counts=GradientCounts(2, 1, 4))),
+            "gradient_counts": GradientCounts(2, 1, 4),
             "exchange": SimpleNamespace(suspects=lambda: list(range(40))),
             **changes,
         }

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi.mpi.status_file import StatusFile
+from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.record.claim import Claim
 
 LOSS_TIME_FRACTION = 0.01
@@ -71,13 +71,13 @@ class StatusWriter(Observer):
         self._start_s = 0.0
         self._first_round = 0
 
-    def start(self, rank: RankRounds) -> None:
+    def start(self, rank: Rounds) -> None:
         """Write the first status."""
         self._first_round = rank.round
         self._start_s = time.perf_counter()
         self._file.start(**self._numbers(rank))
 
-    def after_round(self, rank: RankRounds) -> None:
+    def after_round(self, rank: Rounds) -> None:
         """Copy the rank's numbers if a new status is due."""
         if self._clock.due(rank.round):
             before = time.perf_counter()
@@ -89,7 +89,7 @@ class StatusWriter(Observer):
         if self._file.is_due:
             self._file.update("running", **self._numbers(rank))
 
-    def finish(self, rank: RankRounds) -> None:
+    def finish(self, rank: Rounds) -> None:
         """Write the last status."""
         self._file.update("ended", **self._numbers(rank))
         self.close()
@@ -98,8 +98,8 @@ class StatusWriter(Observer):
         """End the thread, also after an error."""
         self._file.close()
 
-    def _numbers(self, rank: RankRounds) -> dict[str, Any]:
-        counts = rank.worker.gradients.counts
+    def _numbers(self, rank: Rounds) -> dict[str, Any]:
+        counts = rank.gradient_counts
         return {
             "round": rank.round,
             "gradients": counts.gradients + counts.partial_gradients,
