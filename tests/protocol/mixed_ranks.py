@@ -9,6 +9,7 @@ import sys
 from collections import Counter
 from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 from unittest import mock
 
 import numpy as np
@@ -16,6 +17,7 @@ from network import Schedule, Stop
 from small_problems import PROBLEMS
 from sum_runs import SumRun
 
+from goco_mpi.core.methods.lbfgs import Lbfgs
 from goco_mpi.core.objectives import fused
 from goco_mpi.core.solvers import checks, line_search, preconditioner, step_history
 from goco_mpi.core.standby.column_terms import ColumnTerm
@@ -91,6 +93,21 @@ class Solving(SumRun):
             problem.check(self.living[0].results[number])
 
 
+class SolvingInRounds(Solving):
+    """Ranks that fit one linear model in the rounds of ``goco run``."""
+
+    def program(self, rank):
+        (linear,) = self.problems
+        problem = linear.problem(self.holders.n_pieces)
+        run = Lbfgs(linear.tolerance).start(np.zeros(problem.objective.n_params), SimpleNamespace(terms=problem))
+        yield from self.take_rounds(rank, run, 1000, term=partial(_term, run, self.processors[rank.number]))
+
+    def check_results(self):
+        """Check that the result is the optimum."""
+        assert self.error is None, self.error
+        self.problems[0].check(replace(self.newest.computation.result(), params=self.newest.params))
+
+
 def _term(computation, processor, piece):
     term = computation.term(piece)
     if isinstance(term, ColumnTerm):
@@ -99,12 +116,10 @@ def _term(computation, processor, piece):
     return rounded(dense(term), processor)
 
 
-def solve(problems, n_ranks, mixed=False, stops=(), n_groups=0, **options):
+def solve(problems, n_ranks, mixed=False, stops=(), n_groups=0, kind=Solving, **options):
     """Return the living ranks of a checked run, in which all ranks round differently or none."""
     holders, processors = PieceHolders(2 * n_ranks, n_ranks, n_groups=n_groups), (1 + np.arange(n_ranks)) * mixed
-    return (
-        Solving(Schedule(n_ranks, tuple(stops), **options), holders, problems, processors.tolist()).run().check().living
-    )
+    return kind(Schedule(n_ranks, tuple(stops), **options), holders, problems, processors.tolist()).run().check().living
 
 
 def judge(seed, max_ranks=40):

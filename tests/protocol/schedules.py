@@ -7,7 +7,7 @@ from functools import partial
 from gossip_runs import GossipRun
 from mean_runs import MeanRun
 from network import FOR_EVER, LONG_S, Schedule, Stop
-from sum_runs import Choices
+from sum_runs import Choices, ChoicesInRounds
 
 from goco_mpi.protocol.mean.step_orders import Waiting
 
@@ -18,6 +18,8 @@ SWEPT = {
     "sums": partial(Choices, ranks="equal", length="short"),
     "sums of mixed ranks": partial(Choices, ranks="mixed", length="divided"),
     "sums in slices": partial(Choices, ranks="own", length="sliced"),
+    "rounds of mixed ranks": partial(ChoicesInRounds, ranks="mixed", length="short"),
+    "rounds in slices with a stop": partial(ChoicesInRounds, ranks="equal", length="sliced", stops_run={1: 2}),
     "gossip": partial(GossipRun, n_rounds=4, restarts=True),
     "gossip that waits": partial(GossipRun, n_rounds=5, late_gradients="wait", stops_run={0: 1}),
 }
@@ -66,8 +68,8 @@ def _mean(rng, n_ranks):
     return MeanRun(random_schedule(rng, n_ranks, 3 * n_steps * (n_ranks - 1), 0.1), n_steps, waiting, leaves)
 
 
-def _sums(rng, n_ranks):
-    return Choices(
+def _sums(rng, n_ranks, make_run=Choices):
+    return make_run(
         random_schedule(rng, n_ranks, 6 * n_ranks, 2e-3),
         rng.choice(["equal", "mixed", "own"]),
         rng.choice(["short", "divided", "sliced"]),
@@ -78,6 +80,11 @@ def _sums(rng, n_ranks):
     )
 
 
+def _sum_rounds(rng, n_ranks):
+    stops_run = {rng.randrange(n_ranks): rng.randrange(3)} if rng.random() < 0.3 else {}
+    return _sums(rng, n_ranks, partial(ChoicesInRounds, n_rounds=rng.choice([2, 100, 100]), stops_run=stops_run))
+
+
 def _gossip(rng, n_ranks):
     n_rounds = rng.randint(3, 12)
     stops_run = {rng.randrange(n_ranks): rng.randrange(n_rounds)} if rng.random() < 0.3 else {}
@@ -85,7 +92,7 @@ def _gossip(rng, n_ranks):
     return GossipRun(random_schedule(rng, n_ranks, 2 * n_rounds, 0.1), n_rounds, late_gradients, restarts, stops_run)
 
 
-SAMPLED = {"mean": _mean, "sums": _sums, "gossip": _gossip}
+SAMPLED = {"mean": _mean, "sums": _sums, "rounds of sums": _sum_rounds, "gossip": _gossip}
 
 
 def sample(protocol, seed, max_ranks=12):

@@ -4,18 +4,26 @@ import math
 from collections import defaultdict
 from dataclasses import dataclass, field
 from functools import partial
+from types import SimpleNamespace
 
 import numpy as np
 from network import FOR_EVER, LONG_S, Broadcast, Network, Schedule, Stop
 
+from goco_mpi.core.methods import WorkerContext
+from goco_mpi.core.solvers.solver import Start
+from goco_mpi.core.solvers.solver_run import SolverRun
+from goco_mpi.core.solvers.state import Ending
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.standby.terms import SparseTerm
+from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.core.sums import Computation, Reached, Share, Sum, Team, agreed
 from goco_mpi.errors import RunError
 from goco_mpi.protocol.actions import Call, ComputePiece
+from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.standby.agreement import LOST_QUORUM, voters
 from goco_mpi.protocol.standby.computations import Computations
 from goco_mpi.protocol.standby.sum_messages import MAX_WHOLE_SIZE, Kind
+from goco_mpi.protocol.standby.sum_rounds import SumRounds
 
 PIECE_S, CALL_S, LATENCY_S = 1e-3, 2e-4, 2e-4
 LOOK_S = 0.2
@@ -38,6 +46,7 @@ class Rank:
     computed: list = field(default_factory=list)
     choices: dict = field(default_factory=dict)
     is_done: bool = False
+    rounds: SumRounds | None = None
 
 
 class SumRun:
@@ -91,11 +100,25 @@ class SumRun:
         yield from self.drive(rank, rank.rules.run(computation), term or computation.term)
         self.note_result(rank, computation.outcome)
 
+    def take_rounds(self, rank, computation, n_rounds, observers=(), term=None):
+        """Go through the rounds of ``goco run``, and note their parameters."""
+        holders, local = self.holders, SimpleNamespace(loss=None)
+        shards, stragglers = tuple(holders.held(rank.number)), StragglerModel(Injection(), holders.n_ranks)
+        context = WorkerContext(rank.number, holders.n_ranks, (), local, None, holders.n_pieces, shards=shards)
+        rank.rounds = SumRounds(computation, rank.rules, stragglers, context, n_rounds, observers, self.network.clock)
+        yield from self.drive(rank, rank.rounds.run(), term or computation.term, survives_loss=True)
+        self.note_result(rank, rank.rounds.params.tolist())
+
+    @property
+    def newest(self):
+        """The rounds whose parameters are the result of ``goco run``."""
+        return max((rank.rounds for rank in self.living), key=lambda rounds: (rounds.merit(), rounds.round))
+
     def note_result(self, rank, result):
         rank.results.append(result)
         rank.ended_s.append(self.network.now)
 
-    def drive(self, rank, actions, term):
+    def drive(self, rank, actions, term, survives_loss=False):
         """Perform the actions of the rules, and return their result."""
         transport, sums = rank.transport, rank.rules.sums
         while True:
@@ -117,7 +140,7 @@ class SumRun:
                 action.function()
             else:
                 yield from transport.progress(action.until)
-            if sums.ended and (lost := sums.lost()):
+            if sums.ended and not survives_loss and (lost := sums.lost()):
                 raise RunError(f"All ranks that hold piece {lost[0]} have failed.")
 
     def _work(self, rank, seconds, is_needed):
@@ -233,7 +256,10 @@ class Choices(SumRun):
                 total = np.concatenate((yield Share("parts", total)))
             assert total[:n_pieces].tolist() == [point] * n_pieces, f"rank {number} has {total[:n_pieces]} at {point}"
             found = (*found, point)
-            yield Reached(found)
+            yield Reached(self._state(found))
+        return found
+
+    def _state(self, found):
         return found
 
     def check_results(self):
@@ -242,6 +268,52 @@ class Choices(SumRun):
         assert all(rank.results == longest[: len(rank.results)] for rank in self.living), "the results differ"
         assert all(len(result) == self.N_ITERATIONS for result in longest)
         assert self.error is not None or len(longest) == self.n_computations
+
+
+class ChoicesInRounds(Choices, Observer):
+    """The same iterations as the rounds of ``goco run``. ``stops_run`` has the round in which a rank stops it."""
+
+    N_ITERATIONS = 3
+
+    def __init__(self, schedule, ranks, length, n_rounds=100, stops_run=None, **options):
+        super().__init__(schedule, ranks, length, **options)
+        self.n_rounds, self.stops_run, self.seen = n_rounds, stops_run or {}, defaultdict(list)
+
+    def program(self, rank):
+        run = SolverRun(lambda state: self._algorithm(rank.number, tuple(state.params().tolist())), self._state(()))
+        yield from self.take_rounds(rank, run, self.n_rounds, [self])
+
+    def _state(self, found):
+        ending = Ending(converged=True) if len(found) == self.N_ITERATIONS else None
+        return Start(np.array(found), value=-float(len(found)), ending=ending)
+
+    def poll(self, rank):
+        if rank.round >= self.stops_run.get(rank.context.worker, math.inf):
+            rank.stop("signal")
+
+    def after_round(self, rank):
+        assert rank.exchange.total_loss() == -len(rank.params)
+        assert rank.round >= len(rank.params), "a rank has taken over a state without its round"
+        self.seen[rank.context.worker].append(rank.round)
+
+    def _check_progress(self):
+        """The end of a run waits for all ranks, so the others may wait for one that freezes while it stops the run."""
+        if not any(stop.rank in self.stops_run for stop, _ in self.network.stopped):
+            super()._check_progress()
+
+    def check_results(self):
+        """Rounds rise, all ranks are on the way to one result, and only a request or lost data end the run early."""
+        assert all(rounds == sorted(set(rounds)) for rounds in self.seen.values())
+        if self.error is not None:
+            return
+        newest = self.newest
+        if self.kind != "mixed":  # such a rank may end with its own points, before it has taken over another state
+            assert all(rank.results[0] == newest.params[: len(rank.results[0])].tolist() for rank in self.living)
+        has_stopped = any(rank.rounds.stop_reason for rank in self.ranks if rank.rounds)
+        is_complete = any(rank.rounds.round >= self.n_rounds for rank in self.ranks if rank.rounds)
+        assert has_stopped or is_complete or self._may_end()
+        if not (self.stops_run or self.network.failed or is_complete):
+            assert (newest.stop_reason, len(newest.params)) == ("tolerance", self.N_ITERATIONS)
 
 
 def _unit(length, point, piece):

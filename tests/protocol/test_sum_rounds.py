@@ -1,0 +1,37 @@
+"""The rounds of ``goco run`` with the default method, on the simulated network."""
+
+import pytest
+from mixed_ranks import SolvingInRounds, solve
+from network import FOR_EVER, LONG_S, Schedule, Stop
+from small_problems import PROBLEMS
+from sum_runs import ChoicesInRounds
+
+
+@pytest.mark.variants(3)
+@pytest.mark.parametrize("seconds", [LONG_S, FOR_EVER], ids=["frozen", "killed"])
+@pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])
+@pytest.mark.parametrize("name", ["logistic", "lasso", "in slices"])
+def test_the_others_reach_the_optimum_without_one_rank(name, mixed, seconds):
+    first, *_ = solve([PROBLEMS[name](0)], 4, mixed, [Stop(2, seconds, after_sends=5)], kind=SolvingInRounds)
+    assert first.rules.is_mixed == mixed
+    assert 2 in first.rounds.exchange.suspects()
+
+
+def test_a_stop_request_ends_the_others_within_their_round():
+    run = ChoicesInRounds(Schedule(4), "equal", "short", stops_run={1: 1}).run().check()
+    assert [rank.rounds.stop_reason for rank in run.ranks] == [None, "signal", None, None]
+    assert all(rank.rounds.exchange.stopped for rank in run.ranks)
+    assert run.newest.round == 1
+
+
+def test_lost_pieces_end_the_rounds_without_an_error():
+    stops = tuple(Stop(rank, FOR_EVER, at_s=0.0) for rank in (1, 2))
+    run = ChoicesInRounds(Schedule(3, stops), "equal", "short").run().check()
+    assert (run.error, run.newest.round, run.newest.exchange.newly_failed()) == (None, 0, [1, 2])
+
+
+def test_observers_get_all_hooks_of_each_sum_in_order():
+    calls, of_round = [], ["before_round", "before_send", "before_mix", "after_round"]
+    hooks = {name: lambda self, rank, name=name: calls.append(name) for name in ["start", *of_round, "finish"]}
+    type("Noting", (ChoicesInRounds,), hooks)(Schedule(1), "equal", "short", copies=1).run().check()
+    assert calls == ["start", *3 * of_round, "finish"]
