@@ -166,6 +166,8 @@ def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> I
     yield from ("", "[method]", *_keys(method)) if method else ()
     if method.get("kind") == "goco" and "momentum" not in method and not is_regression(found.model):
         yield TRY_MOMENTUM
+    if method.get("kind", "lbfgs") == "lbfgs":
+        yield from ("", "[stop]", "sum_wait_s = 3600  # abort if frozen ranks hold up a sum for so long")
     yield from ("", "[checkpoint]", "every = 10  # rounds; after a failure continue with goco run --resume")
 
 

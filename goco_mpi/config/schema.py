@@ -137,6 +137,9 @@ class StopConfig(Table, frozen=True):
     """Time that finished ranks wait for the others. Then the job is aborted."""
     on_lost_shard: Annotated[str, one_of("stop", "continue")] = "stop"
     """Reaction if all ranks that hold a shard have failed: ``stop`` with an error, or ``continue`` without it."""
+    sum_wait_s: Annotated[Seconds, POSITIVE] | None = None
+    """Time that an exact sum waits without progress, as when all holders of a shard are frozen. Then the job is
+    aborted. Default: no limit."""
 
 
 class SimulateConfig(Table, frozen=True):

@@ -120,7 +120,7 @@ def assessed(
     problem = Problem(
         of_shards.objective, lambda piece: of_shards.rows(holders.shards[piece]), holders.n_pieces, of_shards.intercept
     )
-    driver = SumDriver(remaining, holders)
+    driver = SumDriver(remaining, holders, layout.config.stop.sum_wait_s)
 
     def run(computation: Computation[Any]) -> Any:
         return driver.run(computation, partial(driver.compute, term=computation.term))

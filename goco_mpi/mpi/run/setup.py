@@ -186,7 +186,7 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
     recorders = _recorders(session, problem, files)
     observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
     if isinstance(state, SolverRun):
-        driver = SumDriver(session, layout.piece_holders)
+        driver = SumDriver(session, layout.piece_holders, config.stop.sum_wait_s)
         rank = SumRounds(state, driver.rules, layout.stragglers, context, config.rounds, observers, time.perf_counter)
         run = Run(problem, rank, driver, schedule, recorders, resumed_from)
     else:

@@ -59,7 +59,7 @@ class FitRanks(Session):
         if comm is not None and not (launch := launcher.inspect()).is_guess:  # other groups use cores, too
             self.ranks_on_node = max(self.ranks_on_node, launch.n_local)
         self.holders = holders_of_fit(self.size, self.ranks_per_node(), for_gossip)
-        self.driver = SumDriver(self, self.holders, TIME_LIMIT_S, "time_limit_s", in_program=True)
+        self.driver = SumDriver(self, self.holders, TIME_LIMIT_S, option="", closing_option="", in_program=True)
         self.driver.notice = self.notice = WaitNotice()
         self._ended = False
 

@@ -6,6 +6,7 @@ The estimators, ``goco run``, the set-up of preconditioned gossip and `goco_mpi.
 from __future__ import annotations
 
 import math
+import sys
 import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -37,10 +38,11 @@ ANSWER_EVERY_S = 2e-3
 POLLS_PER_ANSWER = 30
 """The same as a multiple of the sleep of a waiting rank, where ranks share cores."""
 LONGEST_WAIT_S = 1.0
-"""Time after which a waiting program checks whether a notice is due."""
+"""Time after which a waiting rank checks whether a notice is due."""
 ROUNDING = 1e-6
 """Relative error of a sum of durations."""
-FROZEN = "They are frozen, or much slower than the others. Raise time_limit_s if that is expected."
+LONG_WAIT_S = 60.0
+"""Time without progress after which a rank names those for which it waits, once."""
 
 
 class SumDriver:
@@ -52,10 +54,10 @@ class SumDriver:
     ----------
     session : Session
     holders : PieceHolders
-    time_limit_s : float
+    time_limit_s : float, optional
         Time without a new piece after which the missing ones are an error.
-    limit : str
-        Name of the option with the time limit of `close`, for its error.
+    option, closing_option : str
+        Names of the user's options for this limit and for that of `close`, for messages; empty if there is none.
     in_program : bool
         Whether the thread also answers between the calls, as a program may be in a call of MPI that waits for a late
         rank. It is an `InputError` if MPI does not allow that.
@@ -76,8 +78,9 @@ class SumDriver:
         self,
         session: Session,
         holders: PieceHolders,
-        time_limit_s: float = math.inf,
-        limit: str = "stop.shutdown_s",
+        time_limit_s: float | None = None,
+        option: str = "stop.sum_wait_s",
+        closing_option: str = "stop.shutdown_s",
         in_program: bool = False,
     ) -> None:
         if in_program and session.size > 1 and (advice := thread_advice("multiple")):
@@ -87,8 +90,9 @@ class SumDriver:
         self._in_program, self._has_failed = in_program, False
         self.rules = Computations(session.rank, holders, time.perf_counter, latency_s(session.share_cores))
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
-        self.transport = connect(session.comm, self.rules, session.poll_s, limit, self.rules.looked)
-        self._session, self._holders, self._time_limit_s = session, holders, time_limit_s
+        self.transport = connect(session.comm, self.rules, session.poll_s, closing_option, self.rules.looked)
+        self._session, self._holders, self._option, self._has_named_ranks = session, holders, option, False
+        self._time_limit_s = math.inf if time_limit_s is None else time_limit_s
         self.wait_s = self._waited_s = self._overslept_s = 0.0
         self._thread: ProgressThread | None = None
         if session.size > 1 and MPI.Query_thread() >= MPI.THREAD_SERIALIZED:
@@ -176,8 +180,7 @@ class SumDriver:
     def _wait(self, until: float) -> None:
         """Wait until a message arrives or a time."""
         sums, agreement, began_s = self.rules.sums, self.rules.agreement, time.perf_counter()
-        if self.notice is not None:
-            until = min(until, began_s + LONGEST_WAIT_S)
+        until = min(until, began_s + LONGEST_WAIT_S)
         awaited, end_s = (sums.progress, agreement.number), min(until, began_s + self._time_limit_s - self._waited_s)
         self.transport.progress(end_s)
         self.wait_s += time.perf_counter() - began_s
@@ -186,13 +189,23 @@ class SumDriver:
         if (sums.progress, agreement.number) != awaited:
             self._waited_s = 0.0
         elif self._waited_s >= self._time_limit_s * (1.0 - ROUNDING):
-            if silent := agreement.silent_voters or self.rules.shares.silent:
-                raise RunError(f"Ranks {silent} did not answer within {self._time_limit_s:g} s. {FROZEN}")
-            piece = sums.missing()[0]
-            ranks = sorted(self._holders.holders(piece))
-            raise RunError(f"Ranks {ranks} did not compute piece {piece} within {self._time_limit_s:g} s. {FROZEN}")
+            advice = f"Raise {self._option} if that is expected." if self._option else "Check their nodes."
+            raise RunError(f"{self._delay(self._time_limit_s)} {advice}")
+        elif self._waited_s >= LONG_WAIT_S and not self._has_named_ranks:
+            self._has_named_ranks = True
+            limit = "without a limit" if self._time_limit_s == math.inf else f"for at most {self._time_limit_s:g} s"
+            advice = f" Set {self._option} to change that." if self._option else ""
+            sys.stderr.write(f"goco: {self._delay(LONG_WAIT_S)} Rank {self._session.rank} waits {limit}.{advice}\n")
         if self.notice is not None:
             self.notice.waited(self._waited_s)
+
+    def _delay(self, seconds: float) -> str:
+        """Return the sentences that name the ranks for which this one has waited so long."""
+        ranks, action = self.rules.agreement.silent_voters or self.rules.shares.silent, "answer"
+        if not ranks:
+            piece = min(self.rules.sums.missing(), default=0)
+            ranks, action = sorted(self._holders.holders(piece)), f"compute piece {piece}"
+        return f"Ranks {ranks} did not {action} within {seconds:g} s. They are frozen, or much slower than the others."
 
     def _loss(self, piece: int) -> RunError:
         """Return the error for a piece that no remaining rank can add."""
@@ -259,7 +272,7 @@ class PieceSums(SumDriver):
             copies = default_copies(session.size)
             holders = PieceHolders(len(pieces), session.size, copies, ranks_per_node=session.ranks_per_node())
         self._function, self._pieces = function, {piece: pieces[piece] for piece in holders.held(session.rank)}
-        super().__init__(session, holders, time_limit_s, "time_limit_s", in_program=True)
+        super().__init__(session, holders, time_limit_s, "time_limit_s", "time_limit_s", in_program=True)
 
     @property
     def n_standby(self) -> int:
