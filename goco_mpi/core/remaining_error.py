@@ -173,7 +173,8 @@ def solving(
     problem: Problem, params: Array, tolerance: float = EXACT_TOLERANCE, max_passes: int = MAX_EXACT_PASSES
 ) -> Computation[Found]:
     """Return the steps of the exact solver from some parameters."""
-    from goco_mpi.core.solvers.solver import Start, minimize
+    from goco_mpi.core.solvers.solver import minimize
+    from goco_mpi.core.solvers.start import Start
     from goco_mpi.core.solvers.state import Watch
 
     def solve(first: SolverState) -> Sums[Found]:

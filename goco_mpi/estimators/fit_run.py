@@ -24,7 +24,7 @@ from goco_mpi.core.paths.plan import PathPlan
 from goco_mpi.core.paths.search import PathState
 from goco_mpi.core.preparation import Preparation
 from goco_mpi.core.solvers.retired import Retired, start_of_fit
-from goco_mpi.core.solvers.solver import Start
+from goco_mpi.core.solvers.start import Start
 from goco_mpi.core.solvers.state import InterimResult, Watch
 from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.sums import Computation

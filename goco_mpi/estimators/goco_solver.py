@@ -18,7 +18,7 @@ from goco_mpi.core.problem import Problem, measure_columns
 from goco_mpi.core.ranks import Ranks
 from goco_mpi.core.share_models.held_shares import check_size
 from goco_mpi.core.solvers.checks import INFINITE_LOSS
-from goco_mpi.core.solvers.solver import Start
+from goco_mpi.core.solvers.start import Start
 from goco_mpi.core.solvers.state import Ending, Solution, SolverState
 from goco_mpi.core.sums import Computation
 from goco_mpi.errors import ArgumentError, InputError

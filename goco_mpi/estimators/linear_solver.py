@@ -13,7 +13,8 @@ from goco_mpi.core.objectives import LinearLoss, WeightedRows
 from goco_mpi.core.paths.plan import PathScores
 from goco_mpi.core.paths.search import PathState, choose_penalty
 from goco_mpi.core.problem import Problem
-from goco_mpi.core.solvers.solver import Start, minimize
+from goco_mpi.core.solvers.solver import minimize
+from goco_mpi.core.solvers.start import Start
 from goco_mpi.core.solvers.state import Solution
 from goco_mpi.core.sums import Computation, Sums, computed_alone
 from goco_mpi.core.vectors import Array

@@ -41,8 +41,10 @@ _RETIRED = (
 _RENAMED = {
     f"goco_mpi.core.{old}": f"goco_mpi.core.{new}"
     for old, new in {
-        "methods.lbfgs_solver:SolverState": "methods.allreduce_lbfgs:TrialState",
+        "methods.lbfgs_solver:SolverState": "methods.allreduce:TrialState",
         "preconditioning.recent_params:RecentParamsState": "methods.preconditioned:RecentParamsState",
+        "solvers.solver:Start": "solvers.start:Start",
+        "methods.allreduce_lbfgs:TrialState": "methods.allreduce:TrialState",
         "solvers.columns:Columns": "problem:Columns",
         **dict.fromkeys(_RETIRED, "solvers.retired:Retired"),
     }.items()

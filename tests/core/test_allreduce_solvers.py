@@ -13,9 +13,8 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
 from goco_mpi.core import objectives
 from goco_mpi.core.local_objective import ModelObjective
-from goco_mpi.core.methods import Gradient, WorkerContext, allreduce_lbfgs
-from goco_mpi.core.methods.allreduce import GradientDescent
-from goco_mpi.core.methods.allreduce_lbfgs import Pairs, times
+from goco_mpi.core.methods import Gradient, WorkerContext, allreduce
+from goco_mpi.core.methods.allreduce import GradientDescent, Pairs, times
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.data.problem import load_problem
@@ -26,7 +25,7 @@ from goco_mpi.simulate.replay_run import Replay
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
 HELD = np.ones((1, 0), dtype=bool)
-SOLVERS = {"descent": GradientDescent(), "lbfgs": allreduce_lbfgs.AllreduceLbfgs()}
+SOLVERS = {"descent": GradientDescent(), "lbfgs": allreduce.AllreduceLbfgs()}
 NO_MIXING = Mixing(np.empty(0), 0)
 GAPS = (1e-3, 1e-6, 1e-10)
 

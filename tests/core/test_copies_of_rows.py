@@ -7,7 +7,8 @@ from sklearn.datasets import load_breast_cancer
 
 from goco_mpi.core.objectives import LinearLoss, WeightedRows
 from goco_mpi.core.problem import Problem
-from goco_mpi.core.solvers.solver import Start, minimize
+from goco_mpi.core.solvers.solver import minimize
+from goco_mpi.core.solvers.start import Start
 from goco_mpi.core.standby.terms import added
 from goco_mpi.core.sums import Computation, computed_alone
 

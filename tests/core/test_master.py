@@ -12,7 +12,7 @@ from goco_mpi.config.schema import to_dict
 from goco_mpi.core import codes, encoding, objectives, placement
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import Gradient, WorkerContext
-from goco_mpi.core.methods.allreduce_lbfgs import AllreduceLbfgs
+from goco_mpi.core.methods.allreduce import AllreduceLbfgs
 from goco_mpi.core.methods.gradient_coding import GradientCoding
 from goco_mpi.core.methods.sgc import Sgc
 from goco_mpi.core.mixing import Mixing, Received

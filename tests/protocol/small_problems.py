@@ -17,7 +17,8 @@ from goco_mpi.core.paths.search import PathState, choose_penalty
 from goco_mpi.core.placement import uncoded
 from goco_mpi.core.problem import CustomProblem, Problem
 from goco_mpi.core.solvers import l1_solver  # noqa: F401  (a later import would keep a patched limit)
-from goco_mpi.core.solvers.solver import Start, minimize
+from goco_mpi.core.solvers.solver import minimize
+from goco_mpi.core.solvers.start import Start
 from goco_mpi.core.solvers.state import Watch
 from goco_mpi.core.sums import Computation
 from goco_mpi.estimators.fit_input import FitInput

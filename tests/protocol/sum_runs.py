@@ -10,8 +10,8 @@ import numpy as np
 from network import FOR_EVER, LONG_S, Broadcast, Network, Schedule, Stop
 
 from goco_mpi.core.methods import WorkerContext
-from goco_mpi.core.solvers.solver import Start
 from goco_mpi.core.solvers.solver_run import SolverRun
+from goco_mpi.core.solvers.start import Start
 from goco_mpi.core.solvers.state import Ending
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.standby.terms import SparseTerm

@@ -12,7 +12,8 @@ from small_problems import PROBLEMS, SLICED, Linear
 from goco_mpi.core.slices import Slices
 from goco_mpi.core.solvers import hessian_sums
 from goco_mpi.core.solvers.lbfgs import LbfgsState
-from goco_mpi.core.solvers.solver import Start, minimize
+from goco_mpi.core.solvers.solver import minimize
+from goco_mpi.core.solvers.start import Start
 from goco_mpi.core.solvers.state import Watch
 from goco_mpi.core.sums import Computation
 from goco_mpi.protocol.standby import agreement

@@ -2,7 +2,8 @@
 
 from functools import partial
 
-from goco_mpi.core.solvers.solver import Start, minimize
+from goco_mpi.core.solvers.solver import minimize
+from goco_mpi.core.solvers.start import Start
 from goco_mpi.core.standby.terms import added
 from goco_mpi.core.sums import Computation
 from goco_mpi.record.flatten import flatten, restore

@@ -12,7 +12,7 @@ from typing import Any
 from goco_mpi.core.methods.base import Encoding, Gradient, Method, State, WorkerContext
 from goco_mpi.errors import InputError, check_one_of
 
-SHARED = ("adaptive_weights", "allreduce_lbfgs", "averaged", "base", "master", "options", "preconditioned")
+SHARED = ("adaptive_weights", "averaged", "base", "master", "options", "preconditioned")
 """The files of this folder that are no methods."""
 
 

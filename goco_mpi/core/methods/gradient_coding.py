@@ -4,7 +4,7 @@
     grad F = (1/N) sum_{i finished} a_i g_i                a' B = (1, ..., 1)
 
 With every shard on d workers the master does not wait for the d - 1 slowest. The gradient is exact, so that it can use
-L-BFGS (`goco_mpi.core.methods.allreduce_lbfgs`).
+L-BFGS (`goco_mpi.core.methods.allreduce`).
 
 References
 ----------
@@ -17,7 +17,7 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.methods.allreduce_lbfgs import AllreduceLbfgs
+from goco_mpi.core.methods.allreduce import AllreduceLbfgs
 from goco_mpi.core.methods.base import Array, WorkerContext
 from goco_mpi.core.methods.master import MasterMethod
 from goco_mpi.core.methods.options import MethodOptions

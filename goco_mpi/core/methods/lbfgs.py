@@ -79,8 +79,9 @@ class Lbfgs(Method[Any]):
         InputError
             If the objective has no loss of single shards.
         """
-        from goco_mpi.core.solvers.solver import Start, minimize  # ranks of other methods do not need the solvers
+        from goco_mpi.core.solvers.solver import minimize  # ranks of other methods do not need the solvers
         from goco_mpi.core.solvers.solver_run import SolverRun
+        from goco_mpi.core.solvers.start import Start
         from goco_mpi.core.solvers.state import Watch
 
         problem, watch = context.terms, Watch(needs_params=True)

@@ -22,7 +22,8 @@ from goco_mpi.core.paths.plan import PathPlan, PathScores, ScoredFit
 from goco_mpi.core.paths.scoring import held_out_scores
 from goco_mpi.core.paths.strengths import strengths_of
 from goco_mpi.core.problem import Problem
-from goco_mpi.core.solvers.solver import Start, minimize
+from goco_mpi.core.solvers.solver import minimize
+from goco_mpi.core.solvers.start import Start
 from goco_mpi.core.solvers.state import InterimResult, Solution, SolverState, Watch
 from goco_mpi.core.sums import Reached, Sums, agreed
 from goco_mpi.core.vectors import Array

@@ -18,7 +18,7 @@ from goco_mpi.core import slices as slicing
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.slices import Slices
 from goco_mpi.core.solvers.lbfgs import LbfgsState
-from goco_mpi.core.solvers.solver import Start
+from goco_mpi.core.solvers.start import Start
 from goco_mpi.core.solvers.state import SolverState, Watch
 from goco_mpi.core.sums import Sums, Team, agreed
 from goco_mpi.core.vectors import Array

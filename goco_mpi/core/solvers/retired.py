@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core.solvers.solver import Start
+from goco_mpi.core.solvers.start import Start
 from goco_mpi.core.vectors import Array
 
 
