@@ -25,7 +25,7 @@ from goco_mpi.core.methods.lbfgs import Lbfgs
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE, common_option
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.placement import Placement
+from goco_mpi.core.placement import Placement, of_pieces
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
 from goco_mpi.core.step_size import StepSchedule
@@ -216,7 +216,7 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
         graph, holders = grid.topology, grid.placement()
     else:
         graph, standby = _topology(config, n_workers), method.exchange == "standby"
-        holders = _piece_holders(config, n_workers).placement() if standby else _placement(config, n_workers)
+        holders = of_pieces(_piece_holders(config, n_workers)) if standby else _placement(config, n_workers)
     code = codes.build(config.placement.kind, holders, config.seed) if method.exact else None
     stragglers = StragglerModel(
         config.inject,

@@ -10,6 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.random_streams import Purpose, stream
+from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.errors import InputError, check_one_of, check_range
 
 
@@ -83,6 +84,14 @@ class Placement:
         """Return the number of workers that hold both shards of each pair, shape (n_shards, n_shards)."""
         held = self.held.astype(np.int64)
         return held.T @ held
+
+
+def of_pieces(holders: PieceHolders) -> Placement:
+    """Return which rank has the data of which piece of a sum, and which one owns it."""
+    held = np.zeros((holders.n_ranks, holders.n_pieces), dtype=np.bool_)
+    for piece in range(holders.n_pieces):
+        held[holders.holders(piece), piece] = True
+    return Placement(held, np.array([holders.owner(piece) for piece in range(holders.n_pieces)]))
 
 
 def pairwise_balanced(n_workers: int, n_shards: int, replication: int | NDArray[np.int64], seed: int) -> Placement:

@@ -15,6 +15,7 @@ from sklearn.utils.validation import validate_data
 from goco_mpi.config.data_keys import TABLE_RULES
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
+from goco_mpi.core.placement import of_pieces
 from goco_mpi.core.ranks import Ranks, equal_part
 from goco_mpi.data.load import HeldRows, load_rows
 from goco_mpi.data.readers import keys_of_source, open_source
@@ -85,7 +86,7 @@ def load_source(
         stack.enter_context(opened)
         if opened.unused_columns and ranks.root:
             notify(f"not used as features: {', '.join(map(repr, opened.unused_columns))}.")
-        rows = load_rows(opened, ranks, ranks.holders.placement(), divide, getattr(model, "solver", None) != "goco")
+        rows = load_rows(opened, ranks, of_pieces(ranks.holders), divide, getattr(model, "solver", None) != "goco")
         weakref.finalize(rows, stack.pop_all().close)  # a late rank still reads
     describe_columns(model, rows.train.features.shape[1], rows.preparation.feature_names, rows.preparation.encoding)
     return rows, config.held_out_by

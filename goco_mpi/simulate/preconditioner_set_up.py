@@ -12,9 +12,9 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods.preconditioned import Preconditioned
+from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.core.solvers.solver_run import SolverRun
 from goco_mpi.core.solvers.start import Start
-from goco_mpi.core.standby.piece_holders import shard_holders
 from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.core.sums import Sum, Sums, computed_alone

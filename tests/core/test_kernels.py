@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from goco_mpi.core import objectives
-from goco_mpi.core.objectives import WeightedRows, kernels
+from goco_mpi.core.objectives import WeightedRows, kernels, loss_kernels
 
 if kernels.compiled is None:
     pytest.skip("the compiled kernels were not built: no compiler", allow_module_level=True)
@@ -73,7 +73,7 @@ def test_kernels_agree_with_numpy_but_for_rounding(
     kind, sparse = case
     objective, rows, params = make(kind, sparse, seed, n_rows, n_features, dtype, wide, scale, density)
     objective.block_bytes = block_bytes
-    assert kernels.supports(kind, rows) == (n_rows > 0 or not sparse)
+    assert loss_kernels.supports(kind, rows) == (n_rows > 0 or not sparse)
     found = results(objective, rows, params)
     with numpy_alone():
         expected = results(objective, rows, params)
@@ -152,13 +152,13 @@ def test_targets_that_are_no_class_are_handled_as_with_numpy():
 def test_csr_values_that_are_all_one_are_detected(kind, dtype, wide):
     objective, rows, params = make(kind, True, 4, 150, 20, dtype, wide)
     rows.features.data[:] = 1.0
-    assert kernels.supports(kind, rows)
+    assert loss_kernels.supports(kind, rows)
     assert rows.matrix.all_ones
     found = results(objective, rows, params)
     almost = rows.features.copy()
     almost.data[-1] = 2.0
     other = dataclasses.replace(rows, features=almost)
-    assert kernels.supports(kind, other)
+    assert loss_kernels.supports(kind, other)
     assert not other.matrix.all_ones
     assert np.abs(results(objective, other, params)[1] - found[1]).max() > 1e-6
     with numpy_alone():

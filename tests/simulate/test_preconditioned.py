@@ -10,7 +10,7 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.core import placement
 from goco_mpi.core.methods import Gradient
 from goco_mpi.core.mixing import Received
-from goco_mpi.core.standby.piece_holders import shard_holders
+from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.simulate.planning.candidates import Planner
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core.objectives.features import Array
+from goco_mpi.core.vectors import Array
 
 N_ROWS, N_COLUMNS, N_CLASSES = 23, 43, 9
 """They leave a remainder in each unrolled loop."""

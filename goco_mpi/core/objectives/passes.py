@@ -16,7 +16,7 @@ import numpy as np
 
 from goco_mpi.core import threads, vectors
 from goco_mpi.core.abandoning import optional
-from goco_mpi.core.objectives import kernels
+from goco_mpi.core.objectives import kernels, loss_kernels
 from goco_mpi.core.objectives.features import Array, Buffers, nbytes
 from goco_mpi.core.objectives.matrix import CACHED_BYTES
 from goco_mpi.core.objectives.weighted_rows import WeightedRows
@@ -57,15 +57,17 @@ class GradientPass:
     ) -> None:
         self._objective, self._rows, self._out, self._with_loss = objective, rows, out, with_loss
         self._params = np.ascontiguousarray(params, dtype=np.float64)
-        self._loss, self._has_loss = 0.0, kernels.has_loss(objective.name, rows)
+        self._loss, self._has_loss = 0.0, loss_kernels.has_loss(objective.name, rows)
 
     def run(self) -> float:
         """Make the whole pass, and return the loss."""
         objective, rows, out = self._objective, self._rows, self._out
-        is_compiled = kernels.supports(objective.name, rows, objective.n_outputs)
+        is_compiled = loss_kernels.supports(objective.name, rows, objective.n_outputs)
         if is_compiled and rows.matrix.is_plain_dense and out is not None and len(out) > 1 and not out.any():
             number, block_bytes = kernels.KINDS[objective.name], kernels.BLOCK_FACTOR * objective.block_bytes
-            loss, out[...] = kernels.of_dense_tasks(number, self._params, rows, block_bytes, len(out), self._with_loss)
+            loss, out[...] = loss_kernels.of_dense_tasks(
+                number, self._params, rows, block_bytes, len(out), self._with_loss
+            )
             return loss
         with threads.single_blas():
             for wave in self._waves(in_steps=False):
@@ -90,8 +92,8 @@ class GradientPass:
         objective, rows, out, matrix = self._objective, self._rows, self._out, self._rows.matrix
         add: Callable[[slice, Array | None, bool], float] = self._add
         block_bytes = objective.block_bytes
-        if kernels.supports(objective.name, rows, objective.n_outputs) and (out is None or out.flags.c_contiguous):
-            add = partial(kernels.add, kernels.KINDS[objective.name], self._params, rows)
+        if loss_kernels.supports(objective.name, rows, objective.n_outputs) and (out is None or out.flags.c_contiguous):
+            add = partial(loss_kernels.add, kernels.KINDS[objective.name], self._params, rows)
             # A sparse row takes longer with each output. Smaller blocks keep the time between two blocks the same.
             block_bytes = kernels.BLOCK_FACTOR * block_bytes // (1 if matrix.is_dense else objective.n_outputs)
         else:
@@ -251,19 +253,19 @@ def moments(objective: Objective, table: Array, rows: WeightedRows, powers: tupl
 
     The result has shape (n_powers, n_columns, n_outputs).
     """
-    if not (rows.matrix.is_dense and objective.name in kernels.MOMENTS and kernels.supports(objective.name, rows)):
+    if not (rows.matrix.is_dense and objective.name in kernels.MOMENTS and loss_kernels.supports(objective.name, rows)):
         parts = [rows.matrix.pull_back(own, powers) for _, own in curvature_groups(objective, table, rows)]
         return parts[0] if len(parts) == 1 else np.concatenate(parts, axis=2)
 
     def compute(task: slice) -> Array:
         out = np.zeros(2 * len(table))
-        kernels.add(kernels.MOMENTS[objective.name], table.reshape(-1), rows, task, out, False)
+        loss_kernels.add(kernels.MOMENTS[objective.name], table.reshape(-1), rows, task, out, False)
         return out.reshape(2, -1, 1)
 
     sums: Array
     if rows.matrix.is_plain_dense:
         number, n_bytes = kernels.MOMENTS[objective.name], sys.maxsize
-        sums = kernels.of_dense_tasks(number, table.reshape(-1), rows, n_bytes, 2 * len(table), False)[1].reshape(
+        sums = loss_kernels.of_dense_tasks(number, table.reshape(-1), rows, n_bytes, 2 * len(table), False)[1].reshape(
             2, -1, 1
         )
     else:

@@ -10,7 +10,7 @@ from functools import cached_property
 
 import numpy as np
 
-from goco_mpi.core.placement import Placement
+from goco_mpi.core.placement import Placement, of_pieces
 from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.topology import Topology, from_edges
 
@@ -118,4 +118,4 @@ class Grid:
     def placement(self) -> Placement:
         """Return which rank holds which shard, and which one owns it."""
         owners = np.array([self._shard_owners.owner(shard) for shard in range(self.n_shards)])
-        return Placement(self.holders.placement().held[:, owners], owners)
+        return Placement(of_pieces(self.holders).held[:, owners], owners)

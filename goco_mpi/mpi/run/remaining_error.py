@@ -15,7 +15,7 @@ from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.problem import Problem
 from goco_mpi.core.remaining_error import Assessment, Ended, LossChecks, assess
-from goco_mpi.core.standby.piece_holders import shard_holders
+from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.core.sums import Computation
 from goco_mpi.core.vectors import Array
 from goco_mpi.mpi.polling import wait
