@@ -43,6 +43,7 @@ ROUNDING = 1e-6
 """Relative error of a sum of durations."""
 LONG_WAIT_S = 60.0
 """Time without progress after which a rank names those for which it waits, once."""
+FROZEN = "They are frozen, or much slower than the others."
 
 
 class SumDriver:
@@ -201,11 +202,11 @@ class SumDriver:
 
     def _delay(self, seconds: float) -> str:
         """Return the sentences that name the ranks for which this one has waited so long."""
-        ranks, action = self.rules.agreement.silent_voters or self.rules.shares.silent, "answer"
-        if not ranks:
-            piece = min(self.rules.sums.missing(), default=0)
-            ranks, action = sorted(self._holders.holders(piece)), f"compute piece {piece}"
-        return f"Ranks {ranks} did not {action} within {seconds:g} s. They are frozen, or much slower than the others."
+        if silent := self.rules.agreement.silent_voters or self.rules.shares.silent:
+            return f"Ranks {silent} did not answer within {seconds:g} s. {FROZEN}"
+        piece = min(self.rules.sums.missing(), default=0)
+        ranks = sorted(self._holders.holders(piece))
+        return f"Ranks {ranks} did not compute piece {piece} within {seconds:g} s. {FROZEN}"
 
     def _loss(self, piece: int) -> RunError:
         """Return the error for a piece that no remaining rank can add."""
