@@ -162,7 +162,7 @@ coverage: $(READY)
 	$(LIMIT) $(MPIEXEC) -n 3 env $(subst -m pytest,-m coverage run -m pytest,$(PYTEST)) --only-mpi -q tests/mpi
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report --skip-covered --show-missing --fail-under=90
-	$(BIN)/coverage report --include='goco_mpi/core/*' --skip-covered --show-missing --fail-under=97
+	$(BIN)/coverage report --include='goco_mpi/core/*,goco_mpi/linear/*,goco_mpi/pieces/*,goco_mpi/compute/*' --skip-covered --show-missing --fail-under=97
 
 bench: $(READY)  ## the usual benchmarks, or some: BENCHMARKS='sums paper' (benchmarks/README.md)
 	$(BIN)/python -m benchmarks $(BENCHMARKS) --mpiexec '$(MPIEXEC)'

@@ -8,7 +8,7 @@ import pytest
 collect_ignore_glob = [] if find_spec("torch") else ["goco_mpi/torch/*", "benchmarks/network_t*"]
 collect_ignore = [] if find_spec("lightning") else ["goco_mpi/torch/lightning_strategy.py"]
 # A failed build leaves these in place of the extensions.
-collect_ignore += ["goco_mpi/core/objectives/_kernels.py", "goco_mpi/data/_text.py"]
+collect_ignore += ["goco_mpi/compute/_kernels.py", "goco_mpi/data/_text.py"]
 
 
 @pytest.hookimpl(trylast=True)

@@ -15,7 +15,7 @@ from typing import IO
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 
-FOLDER = "goco_mpi/core/objectives/"
+FOLDER = "goco_mpi/compute/"
 HEADERS = sorted(map(str, Path(FOLDER).glob("_kernels_*.h")))
 HAS_LIMITED_API = not sysconfig.get_config_var("Py_GIL_DISABLED")
 # They follow CFLAGS. The kernels need their order of operations, which -Ofast and Intel's icx would change.
@@ -96,7 +96,7 @@ def reason_of(compiler: str, printed: str, error: Exception) -> str:
 setup(
     ext_modules=[
         Extension(
-            "goco_mpi.core.objectives._kernels",
+            "goco_mpi.compute._kernels",
             [FOLDER + "_kernels.c"],
             depends=HEADERS,
             py_limited_api=HAS_LIMITED_API,

@@ -22,8 +22,8 @@ from sklearn import datasets, linear_model, metrics
 
 import goco_mpi
 from benchmarks.measuring import Row, Setup
-from goco_mpi.core.sums import Computation
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.sums import Computation
 
 Model = tuple[str, float, float]
 """The class, and the strength and L1 ratio of the penalty on the mean loss."""

@@ -19,10 +19,10 @@ from numpy.typing import NDArray
 from goco_mpi.config.compatibility import with_ranks
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core.standby.terms import added
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.run.loading import load
 from goco_mpi.mpi.session import Session
+from goco_mpi.pieces.terms import added
 
 
 def train(options: dict[str, Any], callback: Callable[[int, NDArray[np.float64]], None], n_skipped: int) -> float:

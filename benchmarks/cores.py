@@ -18,7 +18,7 @@ from benchmarks.measuring import Row, Setup, figure
 from benchmarks.peer_programs.logistic_fit import memory_mib
 from benchmarks.workload_data import load
 from goco_mpi import LogisticRegression
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session

@@ -13,7 +13,7 @@ from benchmarks.exact_goco import LATE, data_sets
 from benchmarks.gossip import Tables
 from benchmarks.measuring import Row, Setup
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE
+from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
 BUILT_IN = {

@@ -17,9 +17,9 @@ from scipy.special import expit
 from threadpoolctl import threadpool_limits
 
 from benchmarks.measuring import Row, Setup, figure
-from goco_mpi.core import objectives
 from goco_mpi.core.local_objective import ModelObjective
-from goco_mpi.core.objectives import Objective, WeightedRows
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.record import hardware
 
 Array = NDArray[np.float64]

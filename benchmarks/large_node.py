@@ -23,7 +23,7 @@ from unittest import mock
 
 from benchmarks.workload_data import TOLERANCE, load
 from goco_mpi import LogisticRegression
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 
 N_CORES, N_CORES_IN_BLAS = 128, 64
 PERIOD_US = 500

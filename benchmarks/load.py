@@ -22,11 +22,11 @@ from benchmarks.measuring import Row, Setup, figure
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig, replace
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.load import load_rows
 from goco_mpi.data.problem import local_objective
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.run_samples import divide
+from goco_mpi.pieces.ranks import Ranks
 
 N_SHARDS = 8
 

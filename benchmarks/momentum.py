@@ -17,8 +17,8 @@ from benchmarks.measuring import Row, Setup
 from benchmarks.real_tables import rdatasets
 from goco_mpi.cli.init import MOMENTUM
 from goco_mpi.cli.main import main
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core.vectors import Array
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 
 REPEATS = 3

@@ -14,7 +14,7 @@ import numpy as np
 from benchmarks.freezing import Freeze
 from benchmarks.measuring import Row, Setup, figure
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ import numpy as np
 from benchmarks import busiest_rank, cores, large_node, stopped_rank
 from benchmarks.measuring import Row, Setup, figure
 from benchmarks.workload_data import TOLERANCE, load
-from goco_mpi.core.objectives import LinearLoss, WeightedRows
-from goco_mpi.core.objectives.passes import GradientPass
+from goco_mpi.linear.objectives import LinearLoss, WeightedRows
+from goco_mpi.linear.objectives.passes import GradientPass
 
 GAINS_OF_2_RANKS = {"dense": 1.7, "flights": None, "text": None, "clicks": 1.4, "images": None}
 GAINS_OF_16_RANKS = {"dense": 7.0, "images": 7.0, "text": 2.0, "clicks": 4.5, "clicks4": 6.0, "tall": 9.0}

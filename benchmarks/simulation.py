@@ -13,10 +13,11 @@ import numpy as np
 import scipy.sparse as sp
 
 from benchmarks.measuring import Row, Setup, figure
-from goco_mpi.core import mixing_matrix, objectives, topology
+from goco_mpi.core import mixing_matrix, topology
 from goco_mpi.core.local_objective import ModelObjective
-from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.stragglers import Injection, StragglerModel
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.simulate.matrix import stacked_method
 from goco_mpi.simulate.matrix_rounds import simulate
 

@@ -23,9 +23,9 @@ from numpy.typing import NDArray
 import goco_mpi
 from benchmarks.freezing import Freeze
 from benchmarks.measuring import Row, Setup
-from goco_mpi.core.remaining_error import solving
-from goco_mpi.core.sums import in_one_piece
 from goco_mpi.data.problem import PooledProblem, load_problem
+from goco_mpi.linear.remaining_error import solving
+from goco_mpi.pieces.sums import in_one_piece
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session

@@ -26,11 +26,11 @@ from benchmarks.measuring import Row, Setup
 from benchmarks.real_tables import rdatasets
 from benchmarks.stalls import stalling
 from goco_mpi import train
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.methods import method_class
-from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE
-from goco_mpi.core.vectors import Array
 from goco_mpi.errors import RunError
+from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
 from goco_mpi.record.result import Result, read_result, result_of
 from goco_mpi.record.run_directory import read_params
 from goco_mpi.simulate.simulated_rounds import simulate_experiment

@@ -21,8 +21,8 @@ import numpy as np
 from rich.progress import BarColumn, Progress, TextColumn
 
 from goco_mpi.config.reading import read_config
-from goco_mpi.core.standby.piece_holders import default_n_pieces
 from goco_mpi.errors import GocoError
+from goco_mpi.pieces.piece_holders import default_n_pieces
 from goco_mpi.record import status_files
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.simulated_rounds import Simulation

@@ -123,7 +123,7 @@ def counted_sums(tool: str) -> Iterator[list[None]]:
     if tool != "goco":
         yield []
         return
-    from goco_mpi.core.sums import Computation, Sum
+    from goco_mpi.pieces.sums import Computation, Sum
 
     def counted(computation: Computation[Any], value: Any) -> None:
         if isinstance(computation.request, Sum) and computation.name == "fit":

@@ -6,8 +6,8 @@ import argparse
 
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.survival_odds import loss_probability, tolerated_failures
-from goco_mpi.core.useful_nodes import GAIN_OF_LARGE_NODE, useful_nodes
 from goco_mpi.errors import check_range
+from goco_mpi.linear.useful_nodes import GAIN_OF_LARGE_NODE, useful_nodes
 from goco_mpi.mpi import launcher
 
 MIB = 2**20
@@ -21,10 +21,10 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.config.layout import lay_out
     from goco_mpi.config.notices import notices
     from goco_mpi.config.reading import default_method_of, read_config
-    from goco_mpi.core.ranks import Ranks
     from goco_mpi.data import missing_kernels
     from goco_mpi.data.readers import open_data
     from goco_mpi.data.run_samples import default_l2, divide
+    from goco_mpi.pieces.ranks import Ranks
 
     check_range("--ranks", options.ranks, 1, 2**31)
     launcher.limit_threads(launcher.inspect())

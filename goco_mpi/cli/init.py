@@ -86,7 +86,7 @@ def run(options: argparse.Namespace) -> int:
 
 def _method_keys(kind: str) -> dict[str, Any]:
     from goco_mpi.core.methods import method_class
-    from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE
+    from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
 
     method = method_class(kind)
     known = method.options.__struct_fields__ if method.exchange == "gossip" else ()
@@ -100,7 +100,7 @@ def _needs_momentum(found: FirstLook, method: dict[str, Any]) -> bool:
     """Return whether a classifier does not converge in a short simulation. Momentum slows down those that do."""
     from goco_mpi.config.reading import parse_config
     from goco_mpi.config.schema import replace
-    from goco_mpi.core.objectives import is_regression
+    from goco_mpi.linear.objectives import is_regression
     from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
     size = found.n_samples * found.n_features * max(len(found.labels), 2)
@@ -142,7 +142,7 @@ def _toml(value: Any) -> str:
 
 
 def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> Iterator[str]:
-    from goco_mpi.core.objectives import is_regression
+    from goco_mpi.linear.objectives import is_regression
 
     labels = "" if is_regression(found.model) else ", labels " + _some(list(found.labels), SHOWN_LABELS)
     part = f"In {100 * (1 - found.left_out):.2g} % of the data: " if found.left_out else ""

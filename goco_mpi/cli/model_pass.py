@@ -17,9 +17,9 @@ from goco_mpi.errors import InputError
 from goco_mpi.mpi import launcher
 
 if TYPE_CHECKING:
-    from goco_mpi.core.ranks import Ranks
     from goco_mpi.data.files.block_files import WrongCutError
     from goco_mpi.data.new_samples import NewRows
+    from goco_mpi.pieces.ranks import Ranks
 
 
 class Command(Protocol):
@@ -47,7 +47,7 @@ def run_command(create: Callable[[], Command]) -> int:
     launch = launcher.inspect()
     launcher.limit_threads(launch)
     if launch.n_ranks == 1 or launch.launcher == "none":  # one process needs no MPI
-        from goco_mpi.core.ranks import Ranks  # numpy must load after the limit on threads
+        from goco_mpi.pieces.ranks import Ranks  # numpy must load after the limit on threads
 
         create().run(Ranks())
         return 0

@@ -11,8 +11,8 @@ from goco_mpi.cli.model_pass import ModelPass, run_command
 from goco_mpi.errors import InputError
 
 if TYPE_CHECKING:
-    from goco_mpi.core.ranks import Ranks
     from goco_mpi.data.new_samples import NewRows
+    from goco_mpi.pieces.ranks import Ranks
 
 
 def run(options: argparse.Namespace) -> int:

@@ -11,8 +11,8 @@ from goco_mpi.cli.model_pass import ModelPass, run_command
 from goco_mpi.data.tasks import notify
 
 if TYPE_CHECKING:
-    from goco_mpi.core.ranks import Ranks
     from goco_mpi.estimators.model_scores import Scores
+    from goco_mpi.pieces.ranks import Ranks
 
 TITLES = {"log_loss": "log loss", "auc": "AUC", "r2": "R2", "d2": "D2"}
 

@@ -11,8 +11,8 @@ from goco_mpi.config.schema import PathConfig, PlacementConfig, RunConfig, Topol
 from goco_mpi.core import codes
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.goco import Goco, momentum_of
-from goco_mpi.core.standby.piece_holders import default_n_pieces
 from goco_mpi.errors import InputError, check_range
+from goco_mpi.pieces.piece_holders import default_n_pieces
 
 ONE_COPY = PlacementConfig(kind="uncoded", replication=1)
 

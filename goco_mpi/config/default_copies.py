@@ -6,7 +6,7 @@ import math
 
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class
-from goco_mpi.core.standby import piece_holders
+from goco_mpi.pieces import piece_holders
 
 
 def chooses_copies(config: RunConfig, n_ranks: int) -> bool:

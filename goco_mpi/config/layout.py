@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.compatibility import has_own_steps, with_ranks
 from goco_mpi.config.late_ranks import injection, with_deadlines
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core import codes, encoding, mixing, mixing_matrix, objectives, placement, step_size, topology
+from goco_mpi.core import codes, encoding, mixing, mixing_matrix, placement, step_size, topology
 from goco_mpi.core.attendance import LONG_GAP
 from goco_mpi.core.codes import Code
 from goco_mpi.core.completion_rates import SILENT_ROUNDS
@@ -24,23 +24,24 @@ from goco_mpi.core.methods import Method, WorkerContext, method_class
 from goco_mpi.core.methods.lbfgs import Lbfgs
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE, common_option
 from goco_mpi.core.mixing import Mixing
-from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.placement import Placement, of_pieces
-from goco_mpi.core.problem import Problem
-from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.stragglers import RATES_VERSION, StragglerModel
-from goco_mpi.core.sums import Computation
 from goco_mpi.core.survivors import Survivors, survivors
 from goco_mpi.core.topology import Topology
 from goco_mpi.errors import InputError
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.problem import Problem
+from goco_mpi.pieces.piece_holders import PieceHolders, default_copies
+from goco_mpi.pieces.sums import Computation
 
 if TYPE_CHECKING:
     import scipy.sparse as sp
 
     from goco_mpi.core.minibatches import Batch
     from goco_mpi.core.share_models.grid import Grid
-    from goco_mpi.core.solvers.fixed_preconditioner import FixedPreconditioner
+    from goco_mpi.linear.solvers.fixed_preconditioner import FixedPreconditioner
 
 Array = NDArray[np.float64]
 
@@ -262,8 +263,8 @@ def _takes_over(config: RunConfig, holders: Placement, stragglers: StragglerMode
 
 
 def _with_path(config: RunConfig, penalty: str) -> Method[Any]:
-    from goco_mpi.core.paths.folds import SpreadFolds
-    from goco_mpi.core.paths.plan import PathPlan
+    from goco_mpi.linear.paths.folds import SpreadFolds
+    from goco_mpi.linear.paths.plan import PathPlan
 
     path, tolerance = config.path, cast("float", config.method.tolerance)
     strengths = np.unique(path.values)[::-1].copy() if path.values else path.count
@@ -377,7 +378,7 @@ def synchronous_curvature(
     quadratic : bool
         Whether the Hessian is the same everywhere.
     agreed : callable (bool) -> bool
-        See `goco_mpi.core.objectives.extreme_curvatures`.
+        See `goco_mpi.linear.objectives.extreme_curvatures`.
 
     References
     ----------

@@ -14,7 +14,7 @@ import msgspec
 import numpy as np
 
 from goco_mpi.config.data_keys import DataConfig, SyntheticConfig
-from goco_mpi.core import objectives, placement, topology
+from goco_mpi.core import placement, topology
 from goco_mpi.core.methods.lbfgs import LbfgsOptions
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.stragglers import Injection
@@ -35,6 +35,7 @@ from goco_mpi.core.table import (
     replace,
     unit,
 )
+from goco_mpi.linear import objectives
 
 ROUNDS_OF_EXACT_GOCO = 1000
 
@@ -60,7 +61,7 @@ class ModelConfig(Table, frozen=True):
 
     @property
     def options(self) -> dict[str, Any]:
-        """The options of the loss, for `goco_mpi.core.objectives.build`."""
+        """The options of the loss, for `goco_mpi.linear.objectives.build`."""
         return {"power": self.power} if self.kind == "tweedie" else {}
 
 

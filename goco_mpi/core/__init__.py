@@ -1,1 +1,7 @@
-"""Pure mathematics: graphs, placements, gradient codes, objectives and methods. No MPI, no files and no clock."""
+"""The mathematics of gossip: graphs, placements, codes and methods."""
+
+import sys
+
+from goco_mpi.core.moved_modules import MovedModules
+
+sys.meta_path.append(MovedModules())

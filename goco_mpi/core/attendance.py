@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 
 MIN_GAP, GAP_PER_ROUND = 5, 0.1
 """A gap counts if it has more than so many rounds, and more than this part of the rounds so far."""

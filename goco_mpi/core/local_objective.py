@@ -12,11 +12,11 @@ from typing import Self
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.objectives import Objective, WeightedRows
-from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.problem import CustomProblem, Problem
 from goco_mpi.core.step_size import difference_step
 from goco_mpi.errors import InputError
+from goco_mpi.linear.objectives import Objective, WeightedRows
+from goco_mpi.linear.preparation import Preparation
+from goco_mpi.linear.problem import CustomProblem, Problem
 
 Array = NDArray[np.float64]
 

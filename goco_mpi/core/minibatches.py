@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
-from goco_mpi.core.random_streams import Purpose, stream
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.local_objective import Array, RowObjective
-from goco_mpi.core.objectives import Objective, WeightedRows
+from goco_mpi.linear.objectives import Objective, WeightedRows
 
 
 class PieceObjective(RowObjective):

@@ -9,9 +9,9 @@ from functools import cached_property
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.random_streams import Purpose, stream
-from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.errors import InputError, check_one_of, check_range
+from goco_mpi.pieces.piece_holders import PieceHolders
 
 
 @dataclass(frozen=True, eq=False)

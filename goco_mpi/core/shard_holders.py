@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from goco_mpi.core.placement import Placement
-from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.pieces.piece_holders import PieceHolders
 
 
 @dataclass(frozen=True)

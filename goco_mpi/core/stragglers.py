@@ -15,8 +15,8 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.random_streams import Purpose, edge_uniforms, stream, uniform, uniforms
 from goco_mpi.core import table
-from goco_mpi.core.random_streams import Purpose, edge_uniforms, stream, uniform, uniforms
 from goco_mpi.core.table import FINITE, NOT_NEGATIVE, Number, Probability, Seconds, Table, one_of, only_with
 from goco_mpi.errors import InputError, check_range
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.random_streams import Purpose, stream
+from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.errors import InputError, check_one_of, check_range
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core.objectives.kernel_check import load
+from goco_mpi.compute.kernel_check import load
 
 NAME = "goco_mpi.data._text"
 NUMBERS = ("0.3", "-0.7", "2.675", "0.009", "123456.789012345", "1.1e-5", "0.12345678901234567890")

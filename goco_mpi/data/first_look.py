@@ -10,13 +10,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig, replace
-from goco_mpi.core.objectives import LeastSquares, Logistic, Softmax, is_regression
-from goco_mpi.core.objectives.tweedie import Poisson, Tweedie
 from goco_mpi.data.parsed_source import ParsedSource
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.readers.formats import TABLES, find_files, open_table
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
+from goco_mpi.linear.objectives import LeastSquares, Logistic, Softmax, is_regression
+from goco_mpi.linear.objectives.tweedie import Poisson, Tweedie
 
 if TYPE_CHECKING:
     from goco_mpi.data.tables.encoding import Encoding

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks
 
 Array = NDArray[np.float64]
 

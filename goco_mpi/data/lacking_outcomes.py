@@ -1,4 +1,4 @@
-"""Name the values without events in a warning, and prepare the model for them; see `goco_mpi.core.without_events`."""
+"""Name the values without events in a warning, and prepare the model for them; see `goco_mpi.linear.without_events`."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.vectors import Array
-from goco_mpi.core.without_events import lacking
+from goco_mpi.compute.vectors import Array
+from goco_mpi.linear.preparation import Preparation
+from goco_mpi.linear.without_events import lacking
 
 if TYPE_CHECKING:
     from goco_mpi.data.tables.encoding import Encoding
@@ -28,7 +28,7 @@ def examined(prepared: Preparation, counts: Array, intercept: bool) -> Preparati
     ----------
     prepared : Preparation
     counts : ndarray
-        The `goco_mpi.core.without_events.value_counts` of all training rows, before any scaling.
+        The `goco_mpi.linear.without_events.value_counts` of all training rows, before any scaling.
     intercept : bool
         Whether the model has one. Otherwise a new value has no usual output.
     """

@@ -17,14 +17,14 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core.objectives import Objective, WeightedRows
 from goco_mpi.core.placement import Placement
-from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.ranks import Ranks, equal_part
 from goco_mpi.data import slow_readers, standardize
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import Rows, are_close, as_slice, parts_of_test
+from goco_mpi.linear.objectives import Objective, WeightedRows
+from goco_mpi.linear.preparation import Preparation
+from goco_mpi.pieces.ranks import Ranks, equal_part
 from goco_mpi.record.memory import check_rows
 
 Divide = Callable[[Source, Ranks], Samples]

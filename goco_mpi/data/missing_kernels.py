@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 
-from goco_mpi.core.objectives import kernel_check, kernels
+from goco_mpi.compute import kernel_check, kernels
 from goco_mpi.data import compiled_text, tasks
 
 

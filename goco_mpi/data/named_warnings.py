@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from goco_mpi.core.preparation import Preparation
+from goco_mpi.linear.preparation import Preparation
 
 _NUMBERED = re.compile(r"\b(features?) (\d+|\[[\d, ]+\])")
 _UNBOUNDED = re.compile(r"The coefficient of|An intercept grows")

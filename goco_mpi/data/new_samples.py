@@ -14,8 +14,6 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.files.block_files import Block, BlockFiles
 from goco_mpi.data.files.text_files import TextFiles
 from goco_mpi.data.input_file import as_input_error
@@ -32,6 +30,8 @@ from goco_mpi.data.tables.new_rows import with_decimal, with_keys
 from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.table_rows import convert
 from goco_mpi.errors import InputError
+from goco_mpi.linear.preparation import Preparation
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.run_directory import read_run
 
 

@@ -15,11 +15,11 @@ from typing import Any, Generic, Protocol, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.block_source import BlockSource
 from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError
 from goco_mpi.data.tasks import Progress, in_order
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks
 
 TASK_BYTES = 4 << 20
 """Smallest size of a task per thread, if fast ranks parse for slow ones."""

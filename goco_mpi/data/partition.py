@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.random_streams import Purpose, stream
+from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.errors import InputError
 
 Shards = list[NDArray[np.intp]]

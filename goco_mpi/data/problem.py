@@ -9,16 +9,16 @@ import numpy as np
 
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
-from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.piece_objective import PieceObjective
-from goco_mpi.core.problem import Problem
-from goco_mpi.core.ranks import Ranks
-from goco_mpi.core.sums import in_one_piece
 from goco_mpi.data.load import HeldRows, read
 from goco_mpi.data.readers import open_data
 from goco_mpi.data.run_samples import divide
 from goco_mpi.data.source import Source
 from goco_mpi.data.standardize import Scaling
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.problem import Problem
+from goco_mpi.pieces.ranks import Ranks
+from goco_mpi.pieces.sums import in_one_piece
 
 if TYPE_CHECKING:
     from goco_mpi.config.layout import Layout
@@ -95,13 +95,13 @@ class PooledProblem:
         return metrics.gradient_dissimilarity(mean_square, mean)
 
     def whole(self) -> Problem:
-        """Return the problem with all training samples in one piece, for `goco_mpi.core.sums.in_one_piece`."""
+        """Return the problem with all training samples in one piece, for `goco_mpi.pieces.sums.in_one_piece`."""
         rows = self.pooled_rows()
         return Problem(self.objective, lambda _: rows, 1, self.intercept)
 
     def optimum(self) -> float:
         """Return the lowest loss that the exact solver finds."""
-        from goco_mpi.core.remaining_error import solving
+        from goco_mpi.linear.remaining_error import solving
 
         return in_one_piece(solving(self.whole(), np.zeros(self.objective.n_params))).lowest
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import Rows, count
 from goco_mpi.data.tasks import in_order

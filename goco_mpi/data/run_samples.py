@@ -10,12 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core import objectives
 from goco_mpi.core.methods import method_class
-from goco_mpi.core.objectives import Objective, WeightedRows
-from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.ranks import Ranks
-from goco_mpi.core.without_events import is_unbounded, value_counts
 from goco_mpi.data import labels, standardize
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.lacking_outcomes import examined
@@ -23,6 +18,11 @@ from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import PARTITIONS_BY_TARGET, Rows, split, train_test_by_keys
 from goco_mpi.errors import InputError
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import Objective, WeightedRows
+from goco_mpi.linear.preparation import Preparation
+from goco_mpi.linear.without_events import is_unbounded, value_counts
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record import hardware, memory
 
 Array = NDArray[np.float64]
@@ -92,7 +92,7 @@ class RunSamples(Samples):
             return None
         if options.preconditioned or method_class(options.kind).has_standby_holders:
             return None
-        from goco_mpi.core.scores import best_intercept
+        from goco_mpi.linear.scores import best_intercept
 
         def total(own: Array) -> Array:
             return np.asarray(np.sum(group.gather(own), axis=0))
@@ -192,8 +192,8 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
 
 
 def _check_offsets(objective: Objective, source: Source) -> None:
-    from goco_mpi.core.objectives.offsets import offset_error
     from goco_mpi.data.tables.encoding import Encoding
+    from goco_mpi.linear.objectives.offsets import offset_error
 
     assert source.stored_encoding is not None  # only tables have offsets
     if error := offset_error(objective, Encoding.from_array(source.stored_encoding).exposure is not None, "data."):

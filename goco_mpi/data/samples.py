@@ -7,13 +7,13 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from goco_mpi.core.objectives import Objective, WeightedRows
-from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.ranks import Ranks
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.data.read_rows import read_features, read_targets
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import Rows, Split
+from goco_mpi.linear.objectives import Objective, WeightedRows
+from goco_mpi.linear.preparation import Preparation
+from goco_mpi.pieces.ranks import Ranks
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)

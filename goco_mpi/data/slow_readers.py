@@ -7,11 +7,11 @@ import time
 import numpy as np
 
 from goco_mpi.core.placement import Placement
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data.read_rows import read_features
 from goco_mpi.data.source import Source
 from goco_mpi.data.tasks import notify
+from goco_mpi.pieces.ranks import Ranks
 
 SLOW_FACTOR, MIN_DELAY_S = 3.0, 2.0
 """A rank is late if it reads this many times as long as the median rank, and would delay the start by this time."""

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, Self
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.split import Split
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks
 
 if TYPE_CHECKING:
     from goco_mpi.data.input_file import InputFile
@@ -52,7 +52,7 @@ class Source(ABC):
     first_feature : int
         Number of the first feature in an svmlight file: 0 or 1.
     stored_encoding : ndarray of uint8 or None
-        For a table, `goco_mpi.core.preparation.Preparation.encoding`.
+        For a table, `goco_mpi.linear.preparation.Preparation.encoding`.
     categories : tuple of tuple of str
         For a table, the words of each categorical column.
     unused_columns : tuple of str

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.core.random_streams import Purpose, stream
-from goco_mpi.core.ranks import Ranks, equal_part
 from goco_mpi.data.partition import partition
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks, equal_part
 
 if TYPE_CHECKING:
     from goco_mpi.data.source import Source
@@ -139,8 +139,8 @@ def train_test_by_keys(config: DataConfig, source: Source, seed: int, group: Ran
     """
     if not (by := config.held_out_by) or not config.test_fraction:
         return None
-    from goco_mpi.core.paths.key_ranges import cuts_at, places_of
-    from goco_mpi.core.sums import Computation, computed_alone
+    from goco_mpi.linear.paths.key_ranges import cuts_at, places_of
+    from goco_mpi.pieces.sums import Computation, computed_alone
 
     part = group.local_slice(source.n_samples)
     places = places_of(group.on_all_ranks(lambda: source.fold_keys(part.start, part.stop)), by, seed)

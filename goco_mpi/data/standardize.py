@@ -13,9 +13,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.split import Rows, count
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.pieces.ranks import Ranks
 
 Array = NDArray[np.float64]
 

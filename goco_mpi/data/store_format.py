@@ -8,7 +8,7 @@
 ``targets.npy``      float64, shape (n_samples,)
 ``scaling.npy``      `goco_mpi.data.standardize.Scaling`: shift and scale, shape (2, n_features)
 ``chunks.npy``       one entry of type `CHUNK` for each chunk
-``encoding.npy``     of a table: `goco_mpi.core.preparation.Preparation.encoding`
+``encoding.npy``     of a table: `goco_mpi.linear.preparation.Preparation.encoding`
 ``weights.npy``      with ``data.weights``: float64, shape (n_samples,)
 ``offsets.npy``      with ``data.offset`` or ``data.exposure``: `Source.offsets`, shape (n_samples,)
 ``fold_keys.npy``    with ``data.groups`` or ``data.time``: `Source.fold_keys`, shape (n_samples,)

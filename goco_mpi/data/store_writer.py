@@ -15,7 +15,6 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.config.store_manifest import MANIFEST, SCHEMA_VERSION, Manifest, write_manifest
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data import store_format
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.source import Source
@@ -23,6 +22,7 @@ from goco_mpi.data.split import PARTITIONS_BY_TARGET, split, train_test_by_keys
 from goco_mpi.data.standardize import from_moments
 from goco_mpi.data.tasks import in_order
 from goco_mpi.errors import RunError
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.atomic_files import atomic_directory, check_output
 
 Array = NDArray[np.float64]

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 
 T = TypeVar("T")
 

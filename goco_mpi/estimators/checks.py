@@ -11,8 +11,8 @@ from numpy.typing import ArrayLike, NDArray
 from sklearn.utils import assert_all_finite, check_array, column_or_1d
 from sklearn.utils.multiclass import check_classification_targets
 
-from goco_mpi.core import threads, vectors
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute import threads, vectors
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 
 

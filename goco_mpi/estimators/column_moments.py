@@ -8,15 +8,15 @@ from typing import Any
 import numpy as np
 import scipy.sparse as sp
 
-from goco_mpi.core import threads, vectors
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.objectives.features import view_of
-from goco_mpi.core.objectives.matrix import CACHED_BYTES, Matrix
-from goco_mpi.core.problem import MAX_SQUARE, column_sums
-from goco_mpi.core.sums import Sums, agreed
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute import threads, vectors
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_input import FitInput
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.objectives.features import view_of
+from goco_mpi.linear.objectives.matrix import CACHED_BYTES, Matrix
+from goco_mpi.linear.problem import MAX_SQUARE, column_sums
+from goco_mpi.pieces.sums import Sums, agreed
 
 MAX_PART_OF_MEAN = 0.8
 """Part of a column's mean square that its mean may explain. Otherwise a second sum is taken about that mean."""

@@ -7,9 +7,9 @@ import enum
 import os
 from typing import Any, Self
 
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.errors import ArgumentError
 from goco_mpi.mpi import launcher, rank_process
+from goco_mpi.pieces.ranks import Ranks
 
 
 class SavedComm(enum.Enum):

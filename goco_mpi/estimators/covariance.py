@@ -6,15 +6,15 @@ from functools import cache
 
 import numpy as np
 
-from goco_mpi.core import vectors
-from goco_mpi.core.eigenvectors import MAX_BLOCKS, LeadingEigenvectors, all_eigenvectors
-from goco_mpi.core.objectives.gram import gram, symmetric
-from goco_mpi.core.objectives.matrix import Matrix
-from goco_mpi.core.sums import Sum, Sums, agreed
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute import vectors
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.column_moments import Moments, column_moments, without_duplicates
 from goco_mpi.estimators.fit_input import FitInput
+from goco_mpi.linear.eigenvectors import MAX_BLOCKS, LeadingEigenvectors, all_eigenvectors
+from goco_mpi.linear.objectives.gram import gram, symmetric
+from goco_mpi.linear.objectives.matrix import Matrix
+from goco_mpi.pieces.sums import Sum, Sums, agreed
 
 MIN_WIDE, MAX_WHOLE = 1024, 32_768
 """Numbers of features up to which the whole covariance is always computed, and at all."""

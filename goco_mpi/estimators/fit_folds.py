@@ -10,11 +10,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.paths.folds import Folds, ListedFolds, SpreadFolds
-from goco_mpi.core.ranks import Ranks
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.row_offsets import column_names, without
+from goco_mpi.linear.paths.folds import Folds, ListedFolds, SpreadFolds
+from goco_mpi.pieces.ranks import Ranks
 
 N_FOLDS, MAX_FOLDS = 5, 10_000
 

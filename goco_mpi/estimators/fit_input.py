@@ -16,14 +16,9 @@ import scipy.sparse as sp
 from numpy.typing import NDArray
 from sklearn.utils.validation import check_is_fitted, validate_data
 
+from goco_mpi.compute import vectors
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.data_keys import TABLE_RULES
-from goco_mpi.core import vectors
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.ranks import Ranks, equal_part
-from goco_mpi.core.standby.terms import Term
-from goco_mpi.core.sums import Computation, Sum, Sums
-from goco_mpi.core.vectors import Array
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.load import HeldRows
 from goco_mpi.errors import ArgumentError
@@ -33,7 +28,12 @@ from goco_mpi.estimators.fit_folds import FoldColumn
 from goco_mpi.estimators.row_offsets import NO_OFFSETS, Roles, RowOffsets, as_keys, named_roles, without_unexposed
 from goco_mpi.estimators.same_rows import check_same
 from goco_mpi.estimators.training_rows import announce_missing_kernels, pieces_of_parts
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.preparation import Preparation
 from goco_mpi.mpi import launcher
+from goco_mpi.pieces.ranks import Ranks, equal_part
+from goco_mpi.pieces.sums import Computation, Sum, Sums
+from goco_mpi.pieces.terms import Term
 
 T = TypeVar("T")
 Targets = Literal["none", "classes", "number", "numbers"]

@@ -7,15 +7,15 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core.objectives import LinearLoss
-from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.sums import Computation
-from goco_mpi.core.vectors import Array
-from goco_mpi.core.without_events import is_unbounded, value_counts
+from goco_mpi.compute.vectors import Array
 from goco_mpi.data.lacking_outcomes import examined
 from goco_mpi.data.standardize import from_moments, sampled_deviations
 from goco_mpi.estimators.column_moments import column_moments, without_duplicates
 from goco_mpi.estimators.fit_input import FitInput
+from goco_mpi.linear.objectives import LinearLoss
+from goco_mpi.linear.preparation import Preparation
+from goco_mpi.linear.without_events import is_unbounded, value_counts
+from goco_mpi.pieces.sums import Computation
 
 
 def deviations(data: FitInput) -> Array:

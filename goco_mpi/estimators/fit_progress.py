@@ -7,14 +7,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Self, TypeVar
 
-from goco_mpi.core import threads
-from goco_mpi.core.paths.plan import PathPlan, PathScores
-from goco_mpi.core.paths.search import PathState
-from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.solvers.state import InterimResult, Watch
-from goco_mpi.core.sums import Computation, Sums
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute import threads
+from goco_mpi.compute.vectors import Array
 from goco_mpi.estimators.fit_input import FitInput
+from goco_mpi.linear.paths.plan import PathPlan, PathScores
+from goco_mpi.linear.paths.search import PathState
+from goco_mpi.linear.preparation import Preparation
+from goco_mpi.linear.solvers.state import InterimResult, Watch
+from goco_mpi.pieces.sums import Computation, Sums
 
 T = TypeVar("T")
 Iteration = tuple[int, int, float, float]

@@ -18,22 +18,23 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core import checksums, threads
-from goco_mpi.core.objectives import LinearLoss
-from goco_mpi.core.paths.plan import PathPlan
-from goco_mpi.core.paths.search import PathState
-from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.solvers.retired import Retired, start_of_fit
-from goco_mpi.core.solvers.start import Start
-from goco_mpi.core.solvers.state import InterimResult, Watch
-from goco_mpi.core.standby.terms import Term
-from goco_mpi.core.sums import Computation
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute import threads
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_input import FitInput, settings_of
 from goco_mpi.estimators.fit_progress import FitProgress, FitState, T
 from goco_mpi.estimators.same_rows import fingerprint, sketch
+from goco_mpi.linear import checksums
+from goco_mpi.linear.objectives import LinearLoss
+from goco_mpi.linear.paths.plan import PathPlan
+from goco_mpi.linear.paths.search import PathState
+from goco_mpi.linear.preparation import Preparation
+from goco_mpi.linear.solvers.retired import Retired, start_of_fit
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.linear.solvers.state import InterimResult, Watch
 from goco_mpi.mpi.output import Check, OutputDirectory
+from goco_mpi.pieces.sums import Computation
+from goco_mpi.pieces.terms import Term
 from goco_mpi.record import fit_directory
 from goco_mpi.record.fit_directory import FitRecord, RankWork
 from goco_mpi.record.flatten import flatten

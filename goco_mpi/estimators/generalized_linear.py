@@ -11,14 +11,14 @@ from typing import Any, Self
 import numpy as np
 from numpy.typing import ArrayLike
 
-from goco_mpi.core.objectives import LeastSquares, LinearLoss, Objective
-from goco_mpi.core.scores import best_constant
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators import checks
 from goco_mpi.estimators.fit_input import fit_input
 from goco_mpi.estimators.linear_regression import LinearRegression, LinearRegressor, total_weight
 from goco_mpi.estimators.row_offsets import RowOffsets, without_unexposed
+from goco_mpi.linear.objectives import LeastSquares, LinearLoss, Objective
+from goco_mpi.linear.scores import best_constant
 
 
 @dataclass(eq=False, repr=False, kw_only=True)

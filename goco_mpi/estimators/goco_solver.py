@@ -14,15 +14,15 @@ from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.piece_objective import PieceObjective
-from goco_mpi.core.problem import Problem, measure_columns
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.core.share_models.held_shares import check_size
-from goco_mpi.core.solvers.checks import INFINITE_LOSS
-from goco_mpi.core.solvers.start import Start
-from goco_mpi.core.solvers.state import Ending, Solution, SolverState
-from goco_mpi.core.sums import Computation
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.fit_progress import FitProgress
+from goco_mpi.linear.problem import Problem, measure_columns
+from goco_mpi.linear.solvers.checks import INFINITE_LOSS
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.linear.solvers.state import Ending, Solution, SolverState
+from goco_mpi.pieces.ranks import Ranks
+from goco_mpi.pieces.sums import Computation
 from goco_mpi.protocol.actions import Compute
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.exchange import VectorExchange

@@ -10,14 +10,14 @@ import sklearn
 from sklearn.linear_model import RidgeCV
 from sklearn.preprocessing import StandardScaler
 
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.paths.plan import PathScores, ScoredFit
-from goco_mpi.core.paths.range_check import CLEAR_GAIN
-from goco_mpi.core.paths.strengths import FREE_OF_L2
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.data.standardize import CONSTANT
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.scorers import RowScorer
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.paths.plan import PathScores, ScoredFit
+from goco_mpi.linear.paths.range_check import CLEAR_GAIN
+from goco_mpi.linear.paths.strengths import FREE_OF_L2
 
 MAX_WORK, MAX_NUMBERS = 3e10, 1 << 24
 """The products, and the numbers in one array, up to which one rank does this in some seconds."""

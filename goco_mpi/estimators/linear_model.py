@@ -19,11 +19,7 @@ from sklearn.exceptions import ConvergenceWarning
 from sklearn.utils.extmath import safe_sparse_dot
 from sklearn.utils.validation import check_is_fitted
 
-from goco_mpi.core.objectives import LinearLoss
-from goco_mpi.core.objectives.offsets import offset_error
-from goco_mpi.core.paths.plan import PathPlan
-from goco_mpi.core.preparation import Preparation
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.data.named_warnings import explained
 from goco_mpi.errors import ArgumentError, out_of_memory
 from goco_mpi.estimators.checks import check_positive
@@ -34,6 +30,10 @@ from goco_mpi.estimators.fit_progress import FitProgress
 from goco_mpi.estimators.linear_solver import TargetFit, solve
 from goco_mpi.estimators.row_offsets import NO_OFFSETS, RowOffsets, take_roles
 from goco_mpi.estimators.table_input import with_encoding
+from goco_mpi.linear.objectives import LinearLoss
+from goco_mpi.linear.objectives.offsets import offset_error
+from goco_mpi.linear.paths.plan import PathPlan
+from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record import memory
 
 TOLERANCE = 1e-9

@@ -13,15 +13,15 @@ from sklearn.base import MultiOutputMixin, RegressorMixin
 from sklearn.metrics import r2_score
 from sklearn.utils.metadata_routing import UNUSED
 
-from goco_mpi.core import vectors
-from goco_mpi.core.objectives import LeastSquares, LinearLoss
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute import vectors
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import checked_ratio, checked_strength, checked_targets, finite_numbers
 from goco_mpi.estimators.fit_input import FitInput, fit_input
 from goco_mpi.estimators.linear_model import TOLERANCE, LinearModel
 from goco_mpi.estimators.linear_solver import TargetFit
 from goco_mpi.estimators.row_offsets import RowOffsets
+from goco_mpi.linear.objectives import LeastSquares, LinearLoss
 
 
 class LinearRegressor(RegressorMixin, LinearModel):  # type: ignore[misc]

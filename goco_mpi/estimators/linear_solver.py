@@ -9,18 +9,18 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core.objectives import LinearLoss, WeightedRows
-from goco_mpi.core.paths.plan import PathScores
-from goco_mpi.core.paths.search import PathState, choose_penalty
-from goco_mpi.core.problem import Problem
-from goco_mpi.core.solvers.solver import minimize
-from goco_mpi.core.solvers.start import Start
-from goco_mpi.core.solvers.state import Solution
-from goco_mpi.core.sums import Computation, Sums, computed_alone
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.estimators.checks import as_floats
 from goco_mpi.estimators.fit_input import FitInput
 from goco_mpi.estimators.fit_progress import FitProgress, FitState
+from goco_mpi.linear.objectives import LinearLoss, WeightedRows
+from goco_mpi.linear.paths.plan import PathScores
+from goco_mpi.linear.paths.search import PathState, choose_penalty
+from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.solvers.solver import minimize
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.linear.solvers.state import Solution
+from goco_mpi.pieces.sums import Computation, Sums, computed_alone
 
 
 @dataclass(frozen=True, eq=False)

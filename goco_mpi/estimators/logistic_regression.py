@@ -16,15 +16,15 @@ from sklearn.utils import compute_class_weight
 from sklearn.utils.extmath import safe_sparse_dot
 from sklearn.utils.validation import check_is_fitted
 
-from goco_mpi.core import vectors
-from goco_mpi.core.objectives import LinearLoss, Logistic, Softmax
-from goco_mpi.core.objectives.passes import MAX_OUTPUTS, MIN_GROUP
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute import vectors
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import check_positive, checked_ratio
 from goco_mpi.estimators.fit_input import FitInput, fit_input, new_features
 from goco_mpi.estimators.linear_model import LinearModel
 from goco_mpi.estimators.row_offsets import RowOffsets
+from goco_mpi.linear.objectives import LinearLoss, Logistic, Softmax
+from goco_mpi.linear.objectives.passes import MAX_OUTPUTS, MIN_GROUP
 
 
 @dataclass(eq=False, repr=False)

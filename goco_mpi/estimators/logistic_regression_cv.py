@@ -12,14 +12,14 @@ import sklearn.linear_model
 from numpy.typing import ArrayLike
 from sklearn.utils.validation import check_is_fitted
 
-from goco_mpi.core.objectives import LinearLoss
-from goco_mpi.core.paths.plan import PathPlan, PathScores
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_input import FitInput
 from goco_mpi.estimators.logistic_regression import LogisticRegression
 from goco_mpi.estimators.penalty_choice import PenaltyChoice, checked_values, falling
 from goco_mpi.estimators.scorers import scorer_of
+from goco_mpi.linear.objectives import LinearLoss
+from goco_mpi.linear.paths.plan import PathPlan, PathScores
 
 CRITERIA = {"neg_log_loss": "loss", "accuracy": "accuracy", "roc_auc": "auc", None: "accuracy"}
 MAX_KEPT = 1 << 23

@@ -14,12 +14,12 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core.ranking import Points, Quantiles, Ranking
-from goco_mpi.core.scores import Spread, best_constant, joined, loss_of_constant, spread_of
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.data.new_samples import NewRows
 from goco_mpi.errors import InputError
 from goco_mpi.estimators.trained_model import TrainedModel
+from goco_mpi.linear.ranking import Points, Quantiles, Ranking
+from goco_mpi.linear.scores import Spread, best_constant, joined, loss_of_constant, spread_of
 
 AUC_TOLERANCE = 1e-4
 """Error of the AUC from which its bound is reported."""

@@ -18,12 +18,7 @@ from sklearn.base import is_classifier
 from sklearn.model_selection import GroupKFold
 from sklearn.utils.metadata_routing import MetadataRouter, MethodMapping, get_routing_for_object, process_routing
 
-from goco_mpi.core.objectives import LinearLoss
-from goco_mpi.core.paths import range_check
-from goco_mpi.core.paths.folds import Folds
-from goco_mpi.core.paths.plan import TOLERANCE as PATH_TOLERANCE
-from goco_mpi.core.paths.plan import PathPlan, PathScores
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_folds import FitArguments, FoldColumn, folds_of_scikit_learn, spread_folds
 from goco_mpi.estimators.fit_input import FitInput
@@ -32,6 +27,11 @@ from goco_mpi.estimators.linear_model import MAX_ITERATIONS, TOLERANCE, LinearMo
 from goco_mpi.estimators.linear_solver import TargetFit, solve
 from goco_mpi.estimators.scorers import RowScorer, scorer_of
 from goco_mpi.estimators.table_input import is_source
+from goco_mpi.linear.objectives import LinearLoss
+from goco_mpi.linear.paths import range_check
+from goco_mpi.linear.paths.folds import Folds
+from goco_mpi.linear.paths.plan import TOLERANCE as PATH_TOLERANCE
+from goco_mpi.linear.paths.plan import PathPlan, PathScores
 
 
 @dataclass(eq=False, repr=False, kw_only=True)

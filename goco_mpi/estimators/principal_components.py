@@ -14,15 +14,15 @@ from sklearn.exceptions import ConvergenceWarning
 from sklearn.utils import check_array
 from sklearn.utils.validation import check_is_fitted
 
-from goco_mpi.core.objectives.gram import row_norms
-from goco_mpi.core.objectives.matrix import Matrix
-from goco_mpi.core.sums import Computation, Sums, agreed
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import check_positive
 from goco_mpi.estimators.comm_parameter import WithComm
 from goco_mpi.estimators.covariance import Covariance, covariance_of
 from goco_mpi.estimators.fit_input import FitInput, fit_input, new_features
+from goco_mpi.linear.objectives.gram import row_norms
+from goco_mpi.linear.objectives.matrix import Matrix
+from goco_mpi.pieces.sums import Computation, Sums, agreed
 
 TOLERANCE = 1e-9
 EQUAL_ENTRIES = 1e-9

@@ -11,10 +11,7 @@ from typing import Any, Self, cast
 import numpy as np
 from numpy.typing import ArrayLike
 
-from goco_mpi.core.objectives import LeastSquares, LinearLoss
-from goco_mpi.core.paths.folds import ListedFolds
-from goco_mpi.core.paths.plan import PathPlan, PathScores
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators import leave_one_out
 from goco_mpi.estimators.checks import check_positive
@@ -27,6 +24,9 @@ from goco_mpi.estimators.linear_solver import TargetFit
 from goco_mpi.estimators.penalty_choice import PenaltyChoice, checked_values, falling
 from goco_mpi.estimators.row_offsets import RowOffsets
 from goco_mpi.estimators.scorers import RowScorer, scorer_of
+from goco_mpi.linear.objectives import LeastSquares, LinearLoss
+from goco_mpi.linear.paths.folds import ListedFolds
+from goco_mpi.linear.paths.plan import PathPlan, PathScores
 
 CRITERIA = {"r2": "r2", "neg_mean_squared_error": "loss", None: "r2"}
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError, InputError
 
 Roles = dict[str, str | None]

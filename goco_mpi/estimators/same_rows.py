@@ -10,14 +10,15 @@ from typing import Any, TypeVar, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core import checksums, threads
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.objectives.features import Features, nbytes
-from goco_mpi.core.ranks import Ranks, equal_part
-from goco_mpi.core.standby.terms import SparseTerm
-from goco_mpi.core.sums import Computation, Sum, Sums
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute import threads
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
+from goco_mpi.linear import checksums
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.objectives.features import Features, nbytes
+from goco_mpi.pieces.ranks import Ranks, equal_part
+from goco_mpi.pieces.sums import Computation, Sum, Sums
+from goco_mpi.pieces.terms import SparseTerm
 
 T = TypeVar("T")
 

@@ -13,10 +13,10 @@ import numpy as np
 import scipy.sparse as sp
 from sklearn.metrics import get_scorer
 
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_folds import FitArguments
+from goco_mpi.linear.objectives import WeightedRows
 
 
 def scorer_of(scoring: Any, classes: Any = None) -> Any:

@@ -11,13 +11,13 @@ import sklearn.preprocessing
 from numpy.typing import ArrayLike
 from sklearn.utils.validation import validate_data
 
-from goco_mpi.core.problem import EPSILON
-from goco_mpi.core.sums import Computation
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.column_moments import column_moments, without_duplicates
 from goco_mpi.estimators.comm_parameter import WithComm
 from goco_mpi.estimators.fit_input import fit_input, is_empty, new_features
 from goco_mpi.estimators.table_input import is_source
+from goco_mpi.linear.problem import EPSILON
+from goco_mpi.pieces.sums import Computation
 
 MAX_ROUNDINGS = 1e6
 """A column is constant if it deviates by one rounding error per row, but at most by this many."""

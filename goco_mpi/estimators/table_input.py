@@ -16,7 +16,6 @@ from goco_mpi.config.data_keys import TABLE_RULES
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.core.placement import of_pieces
-from goco_mpi.core.ranks import Ranks, equal_part
 from goco_mpi.data.load import HeldRows, load_rows
 from goco_mpi.data.readers import keys_of_source, open_source
 from goco_mpi.data.samples import Samples
@@ -25,6 +24,7 @@ from goco_mpi.data.split import Split
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.row_offsets import with_offset_features
+from goco_mpi.pieces.ranks import Ranks, equal_part
 
 if TYPE_CHECKING:
     from goco_mpi.data.tables.reading import Identifiers

@@ -13,15 +13,15 @@ from numpy.typing import NDArray
 from scipy import special
 
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core import objectives
-from goco_mpi.core.objectives.passes import MAX_OUTPUTS
-from goco_mpi.core.preparation import Preparation
 from goco_mpi.errors import InputError
 from goco_mpi.estimators.generalized_linear import regressor_for
 from goco_mpi.estimators.linear_regression import LinearRegressor
 from goco_mpi.estimators.logistic_regression import LogisticRegression
 from goco_mpi.estimators.row_offsets import named_roles, take_roles
 from goco_mpi.estimators.table_input import classes_of, describe_columns
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives.passes import MAX_OUTPUTS
+from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record import fit_directory
 from goco_mpi.record.run_directory import PREPARATION, read_result_params, read_run
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.ranks import Ranks, equal_part
 from goco_mpi.data import missing_kernels
+from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.mpi import launcher
+from goco_mpi.pieces.ranks import Ranks, equal_part
 
 LARGE_FIT_ENTRIES = 1_000_000
 """Number of stored features from which a fit announces missing kernels."""

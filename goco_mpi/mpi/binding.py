@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi import _CORES_AT_IMPORT
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 from goco_mpi.mpi.cores import cores_of, listed_cores, openmp_binds
 
 Cores = frozenset[int]

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core import spare_memory
+from goco_mpi.compute import spare_memory
 from goco_mpi.mpi.polling import pause, shutdown_timeout
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
 from goco_mpi.mpi.start import MPI

@@ -15,8 +15,7 @@ from pathlib import Path
 import numpy as np
 
 from goco_mpi import __version__
-from goco_mpi.core import threads
-from goco_mpi.core.objectives import kernels
+from goco_mpi.compute import kernels, threads
 from goco_mpi.data import missing_kernels
 from goco_mpi.errors import RunError
 from goco_mpi.mpi import launcher

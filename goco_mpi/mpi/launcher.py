@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 from goco_mpi.mpi import rank_process
 from goco_mpi.mpi.cores import node_cores as node_cores
 from goco_mpi.mpi.cores import openmp_binds as openmp_binds

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record import atomic_files, status_files
 from goco_mpi.record.claim import Claim, Ticket
 

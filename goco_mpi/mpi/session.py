@@ -10,13 +10,13 @@ from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
-from goco_mpi.core import threads
-from goco_mpi.core.ranks import Ranks
+from goco_mpi.compute import threads
 from goco_mpi.errors import GocoError, RunError, out_of_memory
 from goco_mpi.mpi import job_end, large_messages, launcher, process_failures, rank_process, shared_tasks
 from goco_mpi.mpi.aborting import abort_job
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.memory import node_bytes
 
 POLL_S = 50e-6

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from goco_mpi.core.standby.terms import Term
+from goco_mpi.pieces.terms import Term
 
 
 @dataclass(slots=True)

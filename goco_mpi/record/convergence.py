@@ -10,8 +10,8 @@ from goco_mpi.config.layout import Layout, gossip_tolerance
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import attendance
 from goco_mpi.core.methods import method_class
-from goco_mpi.core.remaining_error import Assessment, is_below
 from goco_mpi.core.survivors import ranks_text
+from goco_mpi.linear.remaining_error import Assessment, is_below
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.outcome import Outcome
 

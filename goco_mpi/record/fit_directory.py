@@ -22,8 +22,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.data_keys import BY_ALL_ROWS, BY_FIRST_ROWS, TABLE_RULES
-from goco_mpi.core.preparation import Preparation
 from goco_mpi.errors import ArgumentError, InputError
+from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.flatten import restore
 from goco_mpi.record.run_directory import PREPARATION
@@ -67,7 +67,7 @@ class FitRecord:
     ranks : list of RankWork
         Empty until the fit has ended.
     path : dict or None
-        The scores of the penalties so far, if the fit chooses one; see `goco_mpi.core.paths.plan`.
+        The scores of the penalties so far, if the fit chooses one; see `goco_mpi.linear.paths.plan`.
     table_rules : int or None
         As ``data.table_rules``. Version 0.2.0 and earlier ones have not stored them.
     """

@@ -1,6 +1,6 @@
 """Convert the state of a run to JSON and named arrays, and restore it.
 
-A state consists of objects of ``goco_mpi.core`` and ``goco_mpi.protocol``, containers, numbers and arrays. Anything
+A state consists of objects of the folders that have no input or output, containers, numbers and arrays. Anything
 else is refused, when writing and when reading. Restoring an object sets its attributes and runs none of its code, so
 that a forged checkpoint cannot run a program. An object or array that is referenced twice is restored as one object; a
 container is copied for each reference.
@@ -17,16 +17,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.moved_modules import present_name
+
 NOT_SAVED = ("WorkerContext", "Codec", "Computation", "HeldShares")
 """Classes of constant objects that follow from the experiment: `restore` takes one of each from a new state.
 
 They are given by name, so that ranks import the codecs only if their method uses them."""
-_PACKAGES = ("goco_mpi.core.", "goco_mpi.protocol.")
-_MOVED = {
-    f"goco_mpi.protocol.{name}": f"goco_mpi.protocol.gossip.{name}"
-    for name in ("channels", "failure_detector", "gossip_exchange", "master_exchange", "messages", "wait_policy")
-}
-"""The present names of modules that checkpoints of version 0.1.0 refer to."""
+_PACKAGES = ("goco_mpi.core.", "goco_mpi.linear.", "goco_mpi.pieces.", "goco_mpi.protocol.")
 _RETIRED = (
     "methods.lbfgs:LbfgsState",
     "methods.lbfgs:SolverState",
@@ -210,7 +207,7 @@ class _Decoder:
 def _class(name: str) -> type[Any]:
     """Return a class of the packages that may be saved, by its name ``module:qualname``."""
     module, _, qualname = _RENAMED.get(name, name).partition(":")
-    module = _MOVED.get(module, module)
+    module = present_name(module)
     found = getattr(importlib.import_module(module), qualname) if module.startswith(_PACKAGES) else None
     if not isinstance(found, type) or found.__module__ != module:
         raise ValueError(f"the state has an object of {name!r}, which may not be in a checkpoint")

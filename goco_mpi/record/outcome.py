@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.attendance import mean_of
-from goco_mpi.core.preparation import Preparation
+from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
 from goco_mpi.record.data_identity import DataIdentity
 
@@ -96,7 +96,7 @@ class Outcome:
     test_baseline : float, optional
         The test score of the best constant.
     path : dict, optional
-        The scores by which the penalty is chosen; see `goco_mpi.core.paths.plan`.
+        The scores by which the penalty is chosen; see `goco_mpi.linear.paths.plan`.
     left_out : sequence of int
         The ranks that are too far behind to count in the result (`goco_mpi.core.attendance`).
     is_biased : bool

@@ -30,8 +30,8 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core import metrics
-from goco_mpi.core.objectives import is_regression, score_name
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.linear.objectives import is_regression, score_name
 from goco_mpi.record import atomic_files, data_identity
 from goco_mpi.record.outcome import STACKED_BYTES, Outcome, TableRows
 from goco_mpi.record.software import software

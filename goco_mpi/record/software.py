@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi import __version__
+from goco_mpi.compute import kernels
 from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION
-from goco_mpi.core.objectives import kernels
 from goco_mpi.core.stragglers import RATES_VERSION
 
 LIBRARIES = ("mpi4py", "msgspec", "networkx", "numpy", "scikit-learn", "scipy", "threadpoolctl")

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.objectives import is_regression
+from goco_mpi.linear.objectives import is_regression
 from goco_mpi.record import fit_directory
 from goco_mpi.record.run_directory import read_run
 
@@ -28,7 +28,7 @@ SCORE_NAMES = {"accuracy": "accuracy", "auc": "AUC", "r2": "R2"}
 
 @dataclass(frozen=True, eq=False)
 class PenaltyPath:
-    """The table ``path`` of a record, for a ``kind`` of model. See `goco_mpi.core.paths.plan.PathPlan.summary`."""
+    """The table ``path`` of a record, for a ``kind`` of model. See `goco_mpi.linear.paths.plan.PathPlan.summary`."""
 
     record: Mapping[str, Any]
     kind: str

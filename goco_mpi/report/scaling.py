@@ -13,8 +13,8 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.config.reading import flat
-from goco_mpi.core.standby.piece_holders import default_copies
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.piece_holders import default_copies
 from goco_mpi.record.run_directory import ASKED_TO_STOP, RunRecord, read_run
 from goco_mpi.report.curves import cost_to, measure, resolution
 

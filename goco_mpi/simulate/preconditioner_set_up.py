@@ -8,17 +8,17 @@ from functools import partial
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods.preconditioned import Preconditioned
 from goco_mpi.core.shard_holders import shard_holders
-from goco_mpi.core.solvers.solver_run import SolverRun
-from goco_mpi.core.solvers.start import Start
-from goco_mpi.core.standby.terms import Term
 from goco_mpi.core.stragglers import StragglerModel
-from goco_mpi.core.sums import Sum, Sums, computed_alone
-from goco_mpi.core.vectors import Array
+from goco_mpi.linear.solvers.solver_run import SolverRun
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.pieces.sums import Sum, Sums, computed_alone
+from goco_mpi.pieces.terms import Term
 from goco_mpi.protocol.standby.sum_messages import bytes_of_round
 from goco_mpi.simulate.timed import Network, Pacing
 

@@ -21,12 +21,12 @@ from goco_mpi.config.reading import recorded_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION, resume
-from goco_mpi.core.problem import Problem
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.linear.problem import Problem
 from goco_mpi.record.checkpoint_files import DamagedError, read_rank
 from goco_mpi.record.events import Events
 from goco_mpi.record.run_directory import (

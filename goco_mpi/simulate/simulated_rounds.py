@@ -22,13 +22,13 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import encoding, metrics
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.mixing import Mixing
-from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.placement import Placement
-from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE, Ended, LossChecks, assess
-from goco_mpi.core.sums import in_one_piece
 from goco_mpi.data.named_warnings import explained
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, divergence
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Ended, LossChecks, assess
+from goco_mpi.pieces.sums import in_one_piece
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.protocol.observed_rounds import has_diverged

@@ -6,7 +6,7 @@ import os
 
 import torch
 
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 from goco_mpi.mpi import binding, launcher
 
 PARALLEL_SIZE = 1 << 17

@@ -43,7 +43,7 @@ tests:
         - goco_mpi
         - goco_mpi.cli.main
         # Optional to setup.py: a compiler that fails is seen here alone.
-        - goco_mpi.core.objectives._kernels
+        - goco_mpi.compute._kernels
       pip_check: true
   - script:
       - goco --version

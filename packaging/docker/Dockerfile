@@ -8,7 +8,7 @@ COPY goco_mpi /source/goco_mpi
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends gcc libc6-dev openssh-client openssh-server \
     && python -m pip install --no-cache-dir '/source[mpich,report]' \
-    && python -c 'import goco_mpi.core.objectives._kernels' \
+    && python -c 'import goco_mpi.compute._kernels' \
     && apt-get purge --yes --auto-remove gcc libc6-dev \
     && rm -rf /source /var/lib/apt/lists/*
 # The keys are links to files that sshd would refuse, and the hosts of a job are new each time.

@@ -18,8 +18,9 @@ from pathlib import Path
 import numpy as np
 import scipy.sparse as sp
 
-from goco_mpi.core import objectives
-from goco_mpi.core.objectives import WeightedRows, kernel_check, kernels
+from goco_mpi.compute import kernel_check, kernels
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
 
 ROOT = Path(__file__).absolute().parents[2]
 PACKAGES = {"gcc8": "gcc_impl_linux-64=8", "clang": "clang", "icx": "dpcpp_impl_linux-64"}
@@ -67,7 +68,7 @@ def build(program, flags, clone, with_tests):
         commands.append(["-c", PYTEST, "-q", *(ROOT / "tests" / name for name in TESTS)])
     for words in commands:
         subprocess.run([sys.executable, *words], cwd=clone, env=variables, stdout=sys.stderr, check=True)
-    spec = importlib.util.spec_from_file_location("_kernels", next(clone.rglob("objectives/_kernels*.so")))
+    spec = importlib.util.spec_from_file_location("_kernels", next(clone.rglob("compute/_kernels*.so")))
     module = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     return module

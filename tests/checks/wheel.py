@@ -33,7 +33,7 @@ IN_WHEEL = (
     "goco_mpi/report/templates/page.html",
     "/licenses/LICENSE",
 )
-IN_SOURCE = ("setup.py", "README.md", "LICENSE", "goco_mpi/core/objectives/_kernels.c")
+IN_SOURCE = ("setup.py", "README.md", "LICENSE", "goco_mpi/compute/_kernels.c")
 EXPERIMENT = """\
 rounds = 60
 [data]
@@ -114,7 +114,7 @@ def use(url: str, place: Path) -> None:
     env = bare(commands)
     pip_env = env | {"PATH": os.environ["PATH"]} if url.startswith("git+") else env  # git and a compiler
     run(*pip, f"goco-mpi @ {url}", cwd=place, env=pip_env)
-    kernels = "import goco_mpi.core.objectives._kernels as kernels; print(kernels.__file__)"
+    kernels = "import goco_mpi.compute._kernels as kernels; print(kernels.__file__)"
     run(commands / "python", "-c", kernels, cwd=place, env=env, expect="site-packages")
     (place / "one_process.py").write_text(ONE_PROCESS)
     run(commands / "python", "one_process.py", cwd=place, env=env, expect="score 0.99")

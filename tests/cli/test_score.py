@@ -14,10 +14,10 @@ from sklearn import datasets, metrics
 from goco_mpi import LogisticRegression, load_model
 from goco_mpi.cli.main import main
 from goco_mpi.config.reading import read_config
-from goco_mpi.core import ranking
 from goco_mpi.data.files import text_files
 from goco_mpi.data.problem import load_problem
 from goco_mpi.estimators import trained_model
+from goco_mpi.linear import ranking
 from goco_mpi.record.result import read_result
 
 

@@ -9,8 +9,8 @@ from sklearn.model_selection import KFold
 from goco_mpi import InputError, LogisticRegressionCV, load_model, parse_config
 from goco_mpi.cli.main import main
 from goco_mpi.config.schema import to_dict
-from goco_mpi.core.paths.folds import SpreadFolds
 from goco_mpi.estimators.fit_run import FitRun
+from goco_mpi.linear.paths.folds import SpreadFolds
 
 X, Y = load_iris(return_X_y=True)
 

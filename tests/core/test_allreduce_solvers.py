@@ -11,14 +11,14 @@ from hessians import hessian
 from goco_mpi.config.layout import lay_out, synchronous_curvature
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
-from goco_mpi.core import objectives
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import Gradient, WorkerContext, allreduce
 from goco_mpi.core.methods.allreduce import GradientDescent, Pairs, times
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.simulate.replay_events import replay_allreduce
 from goco_mpi.simulate.replay_run import Replay

@@ -5,12 +5,13 @@ import pytest
 import scipy.sparse as sp
 from scipy.special import log_softmax
 
-from goco_mpi.core import objectives, threads
-from goco_mpi.core.objectives import WeightedRows, kernels
-from goco_mpi.core.objectives.gram import gram, lower_matrix, packed_triangle, symmetric
-from goco_mpi.core.objectives.matrix import Matrix
-from goco_mpi.core.solvers.inverse_factor import inverse_factor, inverse_of
-from goco_mpi.core.solvers.preconditioner import Preconditioner
+from goco_mpi.compute import kernels, threads
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.objectives.gram import gram, lower_matrix, packed_triangle, symmetric
+from goco_mpi.linear.objectives.matrix import Matrix
+from goco_mpi.linear.solvers.inverse_factor import inverse_factor, inverse_of
+from goco_mpi.linear.solvers.preconditioner import Preconditioner
 
 
 def test_dense_softmax_of_any_shape_is_that_of_scipy():

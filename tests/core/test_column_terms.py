@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
-from goco_mpi.core.objectives import kernels
-from goco_mpi.core.slices import Slices
-from goco_mpi.core.standby.column_terms import ColumnSet, ColumnTerm, MaskedTerm
-from goco_mpi.core.standby.terms import cut, dense, plus
+from goco_mpi.compute import kernels
+from goco_mpi.pieces.column_terms import ColumnSet, ColumnTerm, MaskedTerm
+from goco_mpi.pieces.slices import Slices
+from goco_mpi.pieces.terms import cut, dense, plus
 
 
 def sum_of_pieces(rng, n_columns, width, n_rest, common=None):

@@ -3,9 +3,9 @@
 import numpy as np
 import pytest
 
+from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.core.compression import BITS, Compression, QuantizingCodec, SparseCodec
 from goco_mpi.core.compression.quantize import SLICES
-from goco_mpi.core.random_streams import Purpose, stream
 
 COMPRESSIONS = {
     "top_k": Compression("top_k", ratio=0.1),

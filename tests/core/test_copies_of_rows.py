@@ -5,12 +5,12 @@ import pytest
 from scipy.special import expit
 from sklearn.datasets import load_breast_cancer
 
-from goco_mpi.core.objectives import LinearLoss, WeightedRows
-from goco_mpi.core.problem import Problem
-from goco_mpi.core.solvers.solver import minimize
-from goco_mpi.core.solvers.start import Start
-from goco_mpi.core.standby.terms import added
-from goco_mpi.core.sums import Computation, computed_alone
+from goco_mpi.linear.objectives import LinearLoss, WeightedRows
+from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.solvers.solver import minimize
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.pieces.sums import Computation, computed_alone
+from goco_mpi.pieces.terms import added
 
 X, Y = load_breast_cancer(return_X_y=True)
 N_PIECES = 8

@@ -11,8 +11,9 @@ import scipy.sparse as sp
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from goco_mpi.core import objectives
-from goco_mpi.core.objectives import WeightedRows, kernels, loss_kernels
+from goco_mpi.compute import kernels
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows, loss_kernels
 
 if kernels.compiled is None:
     pytest.skip("the compiled kernels were not built: no compiler", allow_module_level=True)

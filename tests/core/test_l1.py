@@ -8,12 +8,12 @@ from sklearn import datasets, linear_model
 from solving import solution_of
 
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core import objectives
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.problem import Problem
-from goco_mpi.core.solvers import l1_solver
-from goco_mpi.core.solvers.state import Ending
 from goco_mpi.errors import InputError
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.solvers import l1_solver
+from goco_mpi.linear.solvers.state import Ending
 
 RESIDUALS = {
     "least_squares": lambda z, y: z - y,

@@ -16,9 +16,9 @@ from goco_mpi import minimize
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.methods import lbfgs
-from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 

@@ -2,11 +2,12 @@ import numpy as np
 import pytest
 import scipy.sparse as sp
 
-from goco_mpi.core import encoding, objectives, placement
+from goco_mpi.core import encoding, placement
 from goco_mpi.core.custom_objective import CustomObjective
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
-from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.errors import InputError
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
 
 KINDS = ("least_squares", "logistic", "softmax")
 SIZES = [5, 3, 8, 1, 6, 4, 7, 2, 5, 3, 4]

@@ -8,7 +8,7 @@ import scipy.sparse as sp
 from scipy import special
 
 from goco_mpi import LogisticRegression
-from goco_mpi.core.objectives import Softmax, WeightedRows, passes
+from goco_mpi.linear.objectives import Softmax, WeightedRows, passes
 
 
 @pytest.fixture

@@ -9,16 +9,17 @@ import pytest
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
-from goco_mpi.core import codes, encoding, objectives, placement
+from goco_mpi.core import codes, encoding, placement
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import Gradient, WorkerContext
 from goco_mpi.core.methods.allreduce import AllreduceLbfgs
 from goco_mpi.core.methods.gradient_coding import GradientCoding
 from goco_mpi.core.methods.sgc import Sgc
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.errors import InputError
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 
 NO_MIXING = Mixing(np.empty(0), 0)

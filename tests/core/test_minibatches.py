@@ -4,9 +4,9 @@ import numpy as np
 import pytest
 from test_local_objective import N_WORKERS, RATES, SIZES, Case, RidgeOnAShard, custom_objective
 
+from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.minibatches import Batch
-from goco_mpi.core.random_streams import Purpose, stream
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
 

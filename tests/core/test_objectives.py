@@ -12,10 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from sklearn.metrics import r2_score
 
-from goco_mpi.core import objectives
-from goco_mpi.core.objectives import WeightedRows, logistic
-from goco_mpi.core.objectives.passes import moments
 from goco_mpi.errors import InputError
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows, logistic
+from goco_mpi.linear.objectives.passes import moments
 
 NAMES = ("least_squares", "logistic", "softmax")
 """The losses without an exponential link. test_tweedie.py has the others."""

@@ -8,10 +8,11 @@ import scipy.sparse as sp
 from newton_oracle import newton, sample, slopes_and_curvatures, with_ones
 from solving import solution_of
 
-from goco_mpi.core import checksums, objectives
-from goco_mpi.core.objectives import WeightedRows, kernels, passes
-from goco_mpi.core.problem import Problem
-from goco_mpi.core.scores import best_intercept
+from goco_mpi.compute import kernels
+from goco_mpi.linear import checksums, objectives
+from goco_mpi.linear.objectives import WeightedRows, passes
+from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.scores import best_intercept
 
 KINDS = ["least_squares", "logistic", "poisson", "gamma", "tweedie"]
 

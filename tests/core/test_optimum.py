@@ -1,11 +1,11 @@
 import numpy as np
 import pytest
 
-from goco_mpi.core import objectives
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.problem import Problem
-from goco_mpi.core.remaining_error import solving
-from goco_mpi.core.sums import in_one_piece
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.remaining_error import solving
+from goco_mpi.pieces.sums import in_one_piece
 
 
 def minimize(objective, rows):

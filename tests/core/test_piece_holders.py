@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from goco_mpi.core.standby.piece_holders import PieceHolders
+from goco_mpi.pieces.piece_holders import PieceHolders
 
 SIZES = [(n_pieces, n_ranks) for n_ranks in range(1, 12) for n_pieces in (1, 3, n_ranks, 2 * n_ranks + 1, 7 * n_ranks)]
 

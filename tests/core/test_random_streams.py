@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from goco_mpi.core.random_streams import Purpose, edge_uniforms, stream, uniform, uniforms
+from goco_mpi.compute.random_streams import Purpose, edge_uniforms, stream, uniform, uniforms
 
 COUNTERS = st.integers(0, 2**62)
 

@@ -9,10 +9,10 @@ import pytest
 import scipy.sparse as sp
 from scipy.special import softmax
 
-from goco_mpi.core.objectives import Logistic, Softmax, WeightedRows
 from goco_mpi.core.share_models import expansion
 from goco_mpi.core.share_models.grid import Grid, share_holders
 from goco_mpi.core.share_models.model import Model, Point, added, message_size
+from goco_mpi.linear.objectives import Logistic, Softmax, WeightedRows
 
 
 def finished(steps):

@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from goco_mpi.core.custom_objective import CustomObjective
-from goco_mpi.core.objectives import curvature
 from goco_mpi.core.step_size import StepSchedule, from_curvature, noisy_curvature
+from goco_mpi.linear.objectives import curvature
 
 SIZES = st.floats(1e-6, 1e6)
 

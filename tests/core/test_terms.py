@@ -5,10 +5,10 @@ import tracemalloc
 import numpy as np
 import pytest
 
-from goco_mpi.core import spare_memory, threads
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.standby.terms import SparseTerm, added, as_term, cut, dense
+from goco_mpi.compute import spare_memory, threads
 from goco_mpi.errors import ArgumentError
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.terms import SparseTerm, added, as_term, cut, dense
 from goco_mpi.protocol.standby.standby_sum import StandbySum
 
 

@@ -13,10 +13,11 @@ from scipy.special import expit
 from solving import solution_of
 from threadpoolctl import threadpool_limits
 
-from goco_mpi.core import objectives, threads
-from goco_mpi.core.objectives import WeightedRows, kernels
-from goco_mpi.core.objectives.gram import gram, symmetric
-from goco_mpi.core.problem import Problem
+from goco_mpi.compute import kernels, threads
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.objectives.gram import gram, symmetric
+from goco_mpi.linear.problem import Problem
 
 
 @pytest.fixture(autouse=True)
@@ -123,7 +124,7 @@ def test_wide_products_are_those_of_scipy(compiled, monkeypatch):
 
 
 def test_sparse_terms_of_pieces_give_the_same_model(monkeypatch):
-    monkeypatch.setattr("goco_mpi.core.objectives.matrix.MIN_TILED_ENTRIES", 1)
+    monkeypatch.setattr("goco_mpi.linear.objectives.matrix.MIN_TILED_ENTRIES", 1)
     objective, rows = make("logistic", "wide", 400)
     np.testing.assert_allclose(solved(objective, rows, n_pieces=7), solved(objective, rows), atol=1e-7)
 
@@ -177,7 +178,7 @@ def test_every_worker_limits_a_blas_with_limits_per_thread(monkeypatch):
 
 LATE_IMPORT = """
 import numpy, threadpoolctl
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 
 def limits(_=None):
     return [one["num_threads"] for one in threadpoolctl.threadpool_info() if one["user_api"] == "blas"]

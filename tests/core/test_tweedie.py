@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 from sklearn.metrics import d2_tweedie_score, mean_tweedie_deviance
 
-from goco_mpi.core import objectives
+from goco_mpi.linear import objectives
 
 POWERS = [-1.0, 0.0, 1.0, 1.3, 2.0, 3.0]
 

@@ -4,9 +4,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from reader_groups import run_on_ranks
 
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data import labels
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks
 
 
 def find(targets, kind="softmax"):

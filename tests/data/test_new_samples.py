@@ -8,13 +8,13 @@ import pytest
 from reader_groups import run_on_ranks
 
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.core.preparation import Preparation
 from goco_mpi.data import readers
 from goco_mpi.data.files import text_files
 from goco_mpi.data.new_samples import NewSamples
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables.frames import offsets_of
 from goco_mpi.errors import InputError
+from goco_mpi.linear.preparation import Preparation
 
 POLICIES = "x,years,base,w,y\n1,2,0.5,3,1\n2,0,0,1,0\n3,1,-1,2,4\n"
 KEYS = {"source": "t.csv", "target": "y", "exposure": "years", "offset": "base", "weights": "w"}

@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from reader_groups import run_on_ranks
 
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data import standardize
+from goco_mpi.pieces.ranks import Ranks
 
 
 def random_features(seed=0, n=40, d=4, sparse=False, dtype=np.float64):

@@ -17,13 +17,13 @@ from goco_mpi.cli.main import main
 from goco_mpi.config import store_manifest
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.core.objectives.weighted_rows import nbytes
 from goco_mpi.data import store_format, store_writer
 from goco_mpi.data.files import text_files
 from goco_mpi.data.readers import open_source, shared_bytes
 from goco_mpi.data.split import split
 from goco_mpi.data.store_writer import make_store
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.linear.objectives.weighted_rows import nbytes
 
 pytestmark = pytest.mark.variants(3)
 

@@ -100,7 +100,7 @@ def test_the_test_rows_come_from_all_shards():
 def test_labels_follow_a_softmax_model_of_the_features():
     from scipy.optimize import minimize
 
-    from goco_mpi.core.objectives import Softmax, WeightedRows
+    from goco_mpi.linear.objectives import Softmax, WeightedRows
 
     with opened("synthetic_classification", n_classes=3, n_samples=20_000, noise=0.5, shards=1) as source:
         assert source.labels.tolist() == [0.0, 1.0, 2.0]

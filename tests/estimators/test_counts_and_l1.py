@@ -9,8 +9,8 @@ from sklearn import linear_model
 
 from goco_mpi import load_model
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core import objectives
 from goco_mpi.errors import InputError
+from goco_mpi.linear import objectives
 from goco_mpi.record.run_directory import write_run
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 

@@ -8,9 +8,9 @@ from sklearn.exceptions import ConvergenceWarning
 from sklearn.model_selection import GroupKFold, KFold, TimeSeriesSplit
 
 import goco_mpi as goco
-from goco_mpi.core.paths.folds import SpreadFolds
-from goco_mpi.core.paths.key_ranges import cuts_at, places_of
-from goco_mpi.core.sums import Computation, in_one_piece
+from goco_mpi.linear.paths.folds import SpreadFolds
+from goco_mpi.linear.paths.key_ranges import cuts_at, places_of
+from goco_mpi.pieces.sums import Computation, in_one_piece
 
 pytestmark = [pytest.mark.variants(3), pytest.mark.filterwarnings("ignore:The best")]
 RNG = np.random.default_rng(0)

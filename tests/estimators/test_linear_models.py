@@ -20,8 +20,8 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 
 from goco_mpi import LinearRegression, LogisticRegression, Ridge, TweedieRegressor
-from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.estimators.same_rows import fingerprint
+from goco_mpi.linear.objectives import WeightedRows
 
 
 @pytest.mark.parametrize("name", samples.CASES)

@@ -9,8 +9,8 @@ from sklearn.base import clone
 from sklearn.utils import all_estimators
 
 import goco_mpi
-from goco_mpi.core.solvers import hessian_sums
 from goco_mpi.estimators.generalized_linear import LossRegressor
+from goco_mpi.linear.solvers import hessian_sums
 
 RNG = np.random.default_rng(0)
 X, WEIGHTS = RNG.standard_normal((120, 5)) + 0.5, RNG.uniform(0.0, 3.0, 120)

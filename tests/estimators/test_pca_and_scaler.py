@@ -10,7 +10,7 @@ import scipy.sparse as sp
 from sklearn import decomposition, preprocessing
 
 from goco_mpi import PCA, StandardScaler
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 from goco_mpi.estimators import covariance
 from goco_mpi.mpi import launcher
 

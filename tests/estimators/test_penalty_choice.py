@@ -10,7 +10,7 @@ from sklearn.exceptions import ConvergenceWarning
 from sklearn.model_selection import GroupKFold, KFold, ShuffleSplit, cross_val_predict
 
 import goco_mpi as goco
-from goco_mpi.core.paths.condensed import Condensed
+from goco_mpi.linear.paths.condensed import Condensed
 
 pytestmark = [pytest.mark.variants(3), pytest.mark.filterwarnings("ignore::FutureWarning", "ignore:The best")]
 N_ROWS = 240

@@ -6,10 +6,10 @@ import scipy.sparse as sp
 import sklearn.linear_model
 
 from goco_mpi import Ridge
-from goco_mpi.core.objectives import WeightedRows
-from goco_mpi.core.ranks import Ranks
-from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.estimators.same_rows import check_same, fingerprint
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.ranks import Ranks
 
 RNG = np.random.default_rng(0)
 X, Y = RNG.standard_normal((3000, 4)) * [1e-3, 1.0, 1.0, 10.0], RNG.standard_normal(3000)

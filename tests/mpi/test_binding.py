@@ -22,7 +22,7 @@ USE = "from goco_mpi.mpi import launcher; launcher.use_cores()\n"
 OLD_GOMP = "from goco_mpi.mpi import binding; binding._OpenMp._reported_cores = lambda self: frozenset()\n"
 REPORT = """
 import json, os, threading
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 together = threading.Barrier(threads.count(), timeout=30)
 def cores(task):
     together.wait()

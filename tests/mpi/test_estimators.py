@@ -20,11 +20,11 @@ from sklearn.pipeline import make_pipeline
 import goco_mpi
 from goco_mpi import PCA, LogisticRegression, Ridge
 from goco_mpi.config.schema import DataConfig, replace
-from goco_mpi.core.sums import Computation
 from goco_mpi.data.store_writer import make_store
 from goco_mpi.estimators import fit_input
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.fit_ranks import FitRanks
+from goco_mpi.pieces.sums import Computation
 from goco_mpi.record import fit_directory
 
 TIMEOUT_S = 60.0

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from goco_mpi import Ridge, parse_config, train
-from goco_mpi.core.objectives import kernel_check, kernels
+from goco_mpi.compute import kernel_check, kernels
 from goco_mpi.data import missing_kernels
 
 

@@ -6,8 +6,8 @@ import sklearn.linear_model
 from sklearn.datasets import load_breast_cancer
 
 from goco_mpi import LinearRegression, LogisticRegression, standby_sum, train
-from goco_mpi.core import objectives
-from goco_mpi.core.solvers.step_history import StepHistory
+from goco_mpi.linear import objectives
+from goco_mpi.linear.solvers.step_history import StepHistory
 from goco_mpi.mpi.standby.fit_ranks import FitRanks
 from goco_mpi.record.run_directory import read_run
 
@@ -76,7 +76,7 @@ def test_all_ranks_end_the_search_for_curvatures_together(session, monkeypatch):
     data = {"source": "synthetic", "synthetic": {"n_samples": 200, "n_features": 8}}
     tables = {"rounds": 3, "data": data, "model": {"kind": "least_squares"}, "method": {"kind": "allreduce"}}
     if session.rank == 1:  # alone it would end after the first product, and the others would wait for it
-        monkeypatch.setattr("goco_mpi.core.objectives.extreme_curvatures", ending_at_once)
+        monkeypatch.setattr("goco_mpi.linear.objectives.extreme_curvatures", ending_at_once)
     result = train(tables)
     assert session.rank or len({row.tobytes() for row in result.stacked_params}) == 1
 

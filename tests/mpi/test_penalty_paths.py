@@ -10,8 +10,8 @@ from sklearn.model_selection import KFold
 
 import goco_mpi as goco
 from goco_mpi.cli.main import main
-from goco_mpi.core.paths.folds import SpreadFolds
 from goco_mpi.data import readers
+from goco_mpi.linear.paths.folds import SpreadFolds
 from goco_mpi.mpi.start import MPI
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay

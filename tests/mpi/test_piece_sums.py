@@ -9,14 +9,14 @@ import numpy as np
 import pytest
 
 from goco_mpi import standby_sum
-from goco_mpi.core.objectives.matrix import Matrix
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.standby.terms import SparseTerm
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.linear.objectives.matrix import Matrix
 from goco_mpi.mpi import broadcast_transport
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.fit_ranks import FitRanks
 from goco_mpi.mpi.standby.piece_sums import PieceSums
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.terms import SparseTerm
 
 LIMIT_S = 60.0
 

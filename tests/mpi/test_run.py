@@ -22,11 +22,11 @@ from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.goco import Goco
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.objectives import LeastSquares, WeightedRows
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.linear.objectives import LeastSquares, WeightedRows
 from goco_mpi.mpi.run import evaluate
 from goco_mpi.mpi.run.driver import drive
 from goco_mpi.mpi.run.setup import Control

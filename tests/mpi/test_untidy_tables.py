@@ -13,11 +13,11 @@ from untidy_tables import FILES, FRAMES, Table
 
 from goco_mpi import InputError, Ridge
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.core.preparation import Preparation
 from goco_mpi.data import readers
 from goco_mpi.data.files import text_files
 from goco_mpi.data.new_samples import NewSamples
 from goco_mpi.data.tables import csv_files, evidence, frames, parquet_files
+from goco_mpi.linear.preparation import Preparation
 
 FIRST, N_SEEDS = int(os.environ.get("GOCO_TABLE_FIRST_SEED", "0")), int(os.environ.get("GOCO_TABLE_SEEDS", "4"))
 N_ORDERS = 2

@@ -9,8 +9,8 @@ import sklearn.linear_model
 from sklearn.exceptions import ConvergenceWarning
 
 from goco_mpi import LogisticRegression, Ridge, train
-from goco_mpi.core import threads
-from goco_mpi.core.solvers.in_slices import SlicedState
+from goco_mpi.compute import threads
+from goco_mpi.linear.solvers.in_slices import SlicedState
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
@@ -26,9 +26,9 @@ Y = np.digitize(SCORES + RNG.logistic(size=800), np.quantile(SCORES, [0.4, 0.7])
 
 @pytest.fixture(autouse=True)
 def short_slices(monkeypatch):
-    monkeypatch.setattr("goco_mpi.core.slices.MIN_SLICED", 1000)
-    monkeypatch.setattr("goco_mpi.core.solvers.hessian_plan.MAX_LAST_RESORT", 0)
-    monkeypatch.setattr("goco_mpi.core.solvers.hessian_plan.MIN_HEAD", 130)
+    monkeypatch.setattr("goco_mpi.pieces.slices.MIN_SLICED", 1000)
+    monkeypatch.setattr("goco_mpi.linear.solvers.hessian_plan.MAX_LAST_RESORT", 0)
+    monkeypatch.setattr("goco_mpi.linear.solvers.hessian_plan.MIN_HEAD", 130)
 
 
 @pytest.mark.medium

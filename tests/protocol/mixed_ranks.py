@@ -17,12 +17,12 @@ from network import Schedule, Stop
 from small_problems import PROBLEMS
 from sum_runs import SumRun
 
+from goco_mpi.compute import fused
 from goco_mpi.core.methods.lbfgs import Lbfgs
-from goco_mpi.core.objectives import fused
-from goco_mpi.core.solvers import checks, line_search, preconditioner, step_history
-from goco_mpi.core.standby.column_terms import ColumnTerm
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.standby.terms import dense
+from goco_mpi.linear.solvers import checks, line_search, preconditioner, step_history
+from goco_mpi.pieces.column_terms import ColumnTerm
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.terms import dense
 from goco_mpi.protocol.standby import sum_messages
 
 

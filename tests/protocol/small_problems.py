@@ -10,18 +10,18 @@ from scipy.special import expit, softmax
 from goco_mpi import PCA
 from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.methods.preconditioned import precondition
-from goco_mpi.core.objectives import LinearLoss, WeightedRows
-from goco_mpi.core.paths.folds import SpreadFolds
-from goco_mpi.core.paths.plan import PathPlan
-from goco_mpi.core.paths.search import PathState, choose_penalty
 from goco_mpi.core.placement import uncoded
-from goco_mpi.core.problem import CustomProblem, Problem
-from goco_mpi.core.solvers import l1_solver  # noqa: F401  (a later import would keep a patched limit)
-from goco_mpi.core.solvers.solver import minimize
-from goco_mpi.core.solvers.start import Start
-from goco_mpi.core.solvers.state import Watch
-from goco_mpi.core.sums import Computation
 from goco_mpi.estimators.fit_input import FitInput
+from goco_mpi.linear.objectives import LinearLoss, WeightedRows
+from goco_mpi.linear.paths.folds import SpreadFolds
+from goco_mpi.linear.paths.plan import PathPlan
+from goco_mpi.linear.paths.search import PathState, choose_penalty
+from goco_mpi.linear.problem import CustomProblem, Problem
+from goco_mpi.linear.solvers import l1_solver  # noqa: F401  (a later import would keep a patched limit)
+from goco_mpi.linear.solvers.solver import minimize
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.linear.solvers.state import Watch
+from goco_mpi.pieces.sums import Computation
 
 RESIDUALS = {
     "least_squares": lambda z, y: z - y,
@@ -29,14 +29,14 @@ RESIDUALS = {
     "softmax": lambda z, y: softmax(z, axis=1) - (y == np.arange(3)),
     "poisson": lambda z, y: np.exp(z) - y,
 }
-SOLVERS = "goco_mpi.core.solvers."
+SOLVERS = "goco_mpi.linear.solvers."
 # With these limits a few columns and rows take the ways of many.
-WIDE = {"goco_mpi.core.problem.MAX_WHOLE": 8, f"{SOLVERS}hessian_plan.MAX_WHOLE": 8}
+WIDE = {"goco_mpi.linear.problem.MAX_WHOLE": 8, f"{SOLVERS}hessian_plan.MAX_WHOLE": 8}
 LARGE_SETS = {f"{SOLVERS}l1_solver.MAX_WHOLE": 6, **WIDE}
 SAMPLED = {f"{SOLVERS}lbfgs.MIN_ENTRIES_FOR_SAMPLE": 0, f"{SOLVERS}lbfgs.MIN_SAMPLE_ROWS": 12}
 SLICED = {
-    "goco_mpi.core.slices.MIN_SLICED": 0,
-    "goco_mpi.core.objectives.matrix.ALWAYS_TILED_COLUMNS": 0,
+    "goco_mpi.pieces.slices.MIN_SLICED": 0,
+    "goco_mpi.linear.objectives.matrix.ALWAYS_TILED_COLUMNS": 0,
     f"{SOLVERS}hessian_sums.MIN_SPREAD": 0,
     f"{SOLVERS}hessian_plan.MAX_LAST_RESORT": 0,
     f"{SOLVERS}hessian_plan.MAX_JOINT": 0,

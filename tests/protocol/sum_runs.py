@@ -10,14 +10,14 @@ import numpy as np
 from network import FOR_EVER, LONG_S, Broadcast, Network, Schedule, Stop
 
 from goco_mpi.core.methods import WorkerContext
-from goco_mpi.core.solvers.solver_run import SolverRun
-from goco_mpi.core.solvers.start import Start
-from goco_mpi.core.solvers.state import Ending
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.standby.terms import SparseTerm
 from goco_mpi.core.stragglers import Injection, StragglerModel
-from goco_mpi.core.sums import Computation, Reached, Share, Sum, Team, agreed
 from goco_mpi.errors import RunError
+from goco_mpi.linear.solvers.solver_run import SolverRun
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.linear.solvers.state import Ending
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.sums import Computation, Reached, Share, Sum, Team, agreed
+from goco_mpi.pieces.terms import SparseTerm
 from goco_mpi.protocol.actions import Call, ComputePiece
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.standby.agreement import LOST_QUORUM, voters

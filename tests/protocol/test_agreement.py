@@ -7,8 +7,8 @@ import pytest
 from network import FOR_EVER, Schedule, Stop
 from sum_runs import Choices
 
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.sums import Computation, Sum
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.sums import Computation, Sum
 from goco_mpi.protocol.actions import Call, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.quorum import Quorum

@@ -7,9 +7,9 @@ from network import FOR_EVER, LONG_S, Schedule, Stop
 from small_problems import PROBLEMS
 from sum_runs import SumRun
 
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.sums import Computation, Sum, agreed, checksum
 from goco_mpi.errors import RunError
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.sums import Computation, Sum, agreed, checksum
 
 
 @pytest.mark.parametrize(

@@ -9,13 +9,13 @@ from mixed_ranks import solve
 from network import FOR_EVER, LONG_S, Network, Stop
 from small_problems import PROBLEMS, SLICED, Linear
 
-from goco_mpi.core.slices import Slices
-from goco_mpi.core.solvers import hessian_sums
-from goco_mpi.core.solvers.lbfgs import LbfgsState
-from goco_mpi.core.solvers.solver import minimize
-from goco_mpi.core.solvers.start import Start
-from goco_mpi.core.solvers.state import Watch
-from goco_mpi.core.sums import Computation
+from goco_mpi.linear.solvers import hessian_sums
+from goco_mpi.linear.solvers.lbfgs import LbfgsState
+from goco_mpi.linear.solvers.solver import minimize
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.linear.solvers.state import Watch
+from goco_mpi.pieces.slices import Slices
+from goco_mpi.pieces.sums import Computation
 from goco_mpi.protocol.standby import agreement
 from goco_mpi.protocol.standby.shares import Shares
 from goco_mpi.protocol.standby.standby_sum import StandbySum

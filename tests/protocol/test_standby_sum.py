@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from network import LONG_S, Stop
 from sum_runs import random_totals, totals
 
-from goco_mpi.core.standby.piece_holders import PieceHolders, default_n_pieces
+from goco_mpi.pieces.piece_holders import PieceHolders, default_n_pieces
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.standby import sum_messages

@@ -10,9 +10,9 @@ import numpy as np
 import pytest
 
 from goco_mpi import __version__
+from goco_mpi.compute import kernels
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
-from goco_mpi.core.objectives import kernels
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record import run_directory, software
 from goco_mpi.record.outcome import Outcome, RankFailure

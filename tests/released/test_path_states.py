@@ -9,7 +9,7 @@ from sklearn.linear_model import LassoCV
 from write_path_states import ALPHAS, ARCHIVE, EXPERIMENT, ROUNDS, fit
 
 from goco_mpi import train
-from goco_mpi.core.paths.folds import SpreadFolds
+from goco_mpi.linear.paths.folds import SpreadFolds
 from goco_mpi.record import fit_directory
 
 

@@ -7,8 +7,8 @@ import scipy.sparse as sp
 
 from goco_mpi import Ridge
 from goco_mpi.cli.main import main
-from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.data import standardize
+from goco_mpi.linear.objectives import WeightedRows
 
 
 @pytest.mark.parametrize("layout", [np.asarray, sp.csr_array])

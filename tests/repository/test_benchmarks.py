@@ -23,10 +23,10 @@ from benchmarks.memory import Growth, beyond_data, growth
 from benchmarks.recovery import recovery, rounds_to_trust
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core import objectives
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import RunError
+from goco_mpi.linear import objectives
 from goco_mpi.protocol.gossip.failure_detector import ROUNDS_TO_TRUST
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.simulate.matrix import stacked_method

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from goco_mpi import Ridge
-from goco_mpi.core.objectives import kernel_check, kernels
+from goco_mpi.compute import kernel_check, kernels
 from goco_mpi.data import missing_kernels
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -7,9 +7,9 @@ from sklearn.linear_model import LogisticRegression, TweedieRegressor
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.methods import Gradient
 from goco_mpi.core.mixing import Received
-from goco_mpi.core.objectives import Tweedie
 from goco_mpi.core.share_models.held_shares import HeldShares
 from goco_mpi.core.share_models.model import Point
+from goco_mpi.linear.objectives import Tweedie
 from goco_mpi.simulate.simulated_rounds import Simulation, simulate_experiment
 
 POWERS = {"poisson": 1.0, "tweedie": 1.5, "gamma": 2.0}

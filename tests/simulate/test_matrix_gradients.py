@@ -5,10 +5,10 @@ import pytest
 import scipy.sparse as sp
 from hessians import hessian
 
-from goco_mpi.core import objectives
 from goco_mpi.core.custom_objective import CustomObjective
 from goco_mpi.core.local_objective import ModelObjective
-from goco_mpi.core.objectives import WeightedRows
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.simulate.matrix import matrix_gradients
 from goco_mpi.simulate.matrix.matrix_gradients import StackedGradients
 

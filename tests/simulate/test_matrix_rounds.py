@@ -4,14 +4,15 @@ import numpy as np
 import pytest
 import scipy.sparse as sp
 
-from goco_mpi.core import encoding, mixing_matrix, objectives, placement, topology
+from goco_mpi.core import encoding, mixing_matrix, placement, topology
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.methods.push_sum import PushSumOptions
-from goco_mpi.core.objectives import WeightedRows
 from goco_mpi.core.stragglers import Injection, StragglerModel
 from goco_mpi.errors import RunError
+from goco_mpi.linear import objectives
+from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.simulate.matrix import stacked_method
 from goco_mpi.simulate.matrix_rounds import simulate
 

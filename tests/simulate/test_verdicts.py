@@ -8,8 +8,8 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.metrics import log_loss, r2_score
 
 from goco_mpi.config.reading import parse_config
-from goco_mpi.core import remaining_error
-from goco_mpi.core.sums import Computation
+from goco_mpi.linear import remaining_error
+from goco_mpi.pieces.sums import Computation
 from goco_mpi.record.problems import find_problem
 from goco_mpi.record.result import result_of
 from goco_mpi.record.run_directory import write_run

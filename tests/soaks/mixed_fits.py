@@ -55,8 +55,8 @@ def fit_on_this_rank(n_fits, equal):
     from sklearn import decomposition, linear_model, preprocessing
 
     import goco_mpi
-    from goco_mpi.core.objectives import kernels
-    from goco_mpi.core.sums import Computation
+    from goco_mpi.compute import kernels
+    from goco_mpi.pieces.sums import Computation
 
     def slowly(computation, piece, term=Computation.term):
         time.sleep(piece_s)

@@ -45,10 +45,10 @@ def experiment(rng: np.random.Generator, n_ranks: int, is_wide: bool) -> dict[st
 def train(seed: int, n_runs: int, kills: bool) -> None:
     """Train several times, and compare the parameters of all ranks."""
     import goco_mpi
-    from goco_mpi.core import slices
-    from goco_mpi.core.solvers import hessian_plan
+    from goco_mpi.linear.solvers import hessian_plan
     from goco_mpi.mpi import broadcast_transport
     from goco_mpi.mpi.session import Session
+    from goco_mpi.pieces import slices
     from goco_mpi.protocol.standby import sum_messages
 
     rng = np.random.default_rng(seed)

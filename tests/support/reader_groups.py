@@ -6,8 +6,8 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks
 
 TIME_LIMIT_S = 60.0
 

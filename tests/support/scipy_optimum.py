@@ -7,8 +7,8 @@ from collections.abc import Callable
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.objectives import Objective, WeightedRows
-from goco_mpi.core.objectives.penalties import Penalty
+from goco_mpi.linear.objectives import Objective, WeightedRows
+from goco_mpi.linear.objectives.penalties import Penalty
 
 Array = NDArray[np.float64]
 

@@ -2,10 +2,10 @@
 
 from functools import partial
 
-from goco_mpi.core.solvers.solver import minimize
-from goco_mpi.core.solvers.start import Start
-from goco_mpi.core.standby.terms import added
-from goco_mpi.core.sums import Computation
+from goco_mpi.linear.solvers.solver import minimize
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.pieces.sums import Computation
+from goco_mpi.pieces.terms import added
 from goco_mpi.record.flatten import flatten, restore
 
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.random_streams import Purpose, stream
+from goco_mpi.compute.random_streams import Purpose, stream
 
 Array = NDArray[np.float64]
 

@@ -34,7 +34,7 @@ from typing import Annotated, Any, TypeVar
 
 import numpy as np
 
-from goco_mpi.core import vectors
+from goco_mpi.compute import vectors
 from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import DescentOptions
 from goco_mpi.core.mixing import Mixing, Received

@@ -16,11 +16,11 @@ from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective, problem_of_shards
 from goco_mpi.core.methods.options import GossipOptions, MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.problem import CustomProblem, Problem
-from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.stragglers import RATES_VERSION
-from goco_mpi.core.sums import Computation
 from goco_mpi.core.topology import Topology
+from goco_mpi.linear.problem import CustomProblem, Problem
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.sums import Computation
 
 if TYPE_CHECKING:
     from goco_mpi.core.share_models.grid import Grid
@@ -272,7 +272,7 @@ class Method(ABC, Generic[S]):
         return self.end_reason(state) is not None, -math.inf
 
     def path(self, state: S) -> dict[str, Any] | None:
-        """Return the scores of the penalties so far, if the method chooses one; see `goco_mpi.core.paths.plan`."""
+        """Return the scores of the penalties so far, if the method chooses one; see `goco_mpi.linear.paths.plan`."""
         return None
 
     def counts(self, state: S) -> dict[str, int]:

@@ -29,17 +29,17 @@ from typing import Annotated
 import msgspec
 import numpy as np
 
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.share_models.held_shares import HeldShares, Turn
 from goco_mpi.core.share_models.model import Model, Point, added, message_size
 from goco_mpi.core.share_models.progress import Progress
-from goco_mpi.core.solvers.checks import INFINITE_LOSS
-from goco_mpi.core.solvers.state import Ending
 from goco_mpi.core.table import POSITIVE, Number, Seconds
 from goco_mpi.core.topology import Topology
+from goco_mpi.linear.solvers.checks import INFINITE_LOSS
+from goco_mpi.linear.solvers.state import Ending
 
 N_LABELS = 2
 """Numbers before the model in a message: its hop, and its cell."""

@@ -1,4 +1,4 @@
-"""The default method: each round is one sum of a solver of `goco_mpi.core.solvers`, which waits for no slow rank."""
+"""The default method: each round is one sum of a solver of `goco_mpi.linear.solvers`, which waits for no slow rank."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from goco_mpi.core.table import POSITIVE, Number
 from goco_mpi.core.topology import Topology
 
 if TYPE_CHECKING:
-    from goco_mpi.core.paths.plan import PathPlan
-    from goco_mpi.core.problem import Problem
-    from goco_mpi.core.solvers.solver_run import SolverRun
-    from goco_mpi.core.solvers.state import InterimResult
+    from goco_mpi.linear.paths.plan import PathPlan
+    from goco_mpi.linear.problem import Problem
+    from goco_mpi.linear.solvers.solver_run import SolverRun
+    from goco_mpi.linear.solvers.state import InterimResult
 
 SOLVER_VERSION = 3
 """Recorded with each run. It rises when the solver takes other steps, as older runs then cannot be replayed."""
 STATE_VERSION = 4
-"""Recorded, too. It rises when checkpoints store other fields; see `goco_mpi.core.solvers.retired`."""
+"""Recorded, too. It rises when checkpoints store other fields; see `goco_mpi.linear.solvers.retired`."""
 
 
 class LbfgsOptions(MethodOptions, frozen=True):
@@ -41,7 +41,7 @@ class RoundState(State):
 
 def resume(run: SolverRun, stored: Any) -> int:
     """Start a run at the iteration in which any release made a checkpoint; return how many rounds it repeats."""
-    from goco_mpi.core.solvers.retired import start_of_run
+    from goco_mpi.linear.solvers.retired import start_of_run
 
     solver, n_repeated = (
         (stored.solver, stored.n_repeated) if isinstance(stored, RoundState) else (start_of_run(stored), 0)
@@ -79,15 +79,15 @@ class Lbfgs(Method[Any]):
         InputError
             If the objective has no loss of single shards.
         """
-        from goco_mpi.core.solvers.solver import minimize  # ranks of other methods do not need the solvers
-        from goco_mpi.core.solvers.solver_run import SolverRun
-        from goco_mpi.core.solvers.start import Start
-        from goco_mpi.core.solvers.state import Watch
+        from goco_mpi.linear.solvers.solver import minimize  # ranks of other methods do not need the solvers
+        from goco_mpi.linear.solvers.solver_run import SolverRun
+        from goco_mpi.linear.solvers.start import Start
+        from goco_mpi.linear.solvers.state import Watch
 
         problem, watch = context.terms, Watch(needs_params=True)
         if self._plan is None:
             return SolverRun(partial(minimize, problem, tolerance=self.tolerance, watch=watch), Start(params.copy()))
-        from goco_mpi.core.paths.path_run import PathRun
+        from goco_mpi.linear.paths.path_run import PathRun
 
         return PathRun(cast("Problem", problem), self._plan, params.copy(), self.tolerance, watch)
 

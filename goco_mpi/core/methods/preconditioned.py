@@ -1,7 +1,7 @@
 """``method.preconditioned = true``: any gossip method with P^-1 g in place of each gradient g.
 
 That is the same method in the variables P^(1/2) x. All ranks share one P
-(`goco_mpi.core.solvers.fixed_preconditioner`), which `precondition` computes before the first round.
+(`goco_mpi.linear.solvers.fixed_preconditioner`), which `precondition` computes before the first round.
 """
 
 from __future__ import annotations
@@ -12,21 +12,22 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.core import step_size, vectors
+from goco_mpi.compute import vectors
+from goco_mpi.core import step_size
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.base import Array, Gradient, State, WorkerContext, Wrapper
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.placement import Placement
-from goco_mpi.core.problem import Problem
-from goco_mpi.core.solvers.fixed_preconditioner import (
+from goco_mpi.core.step_size import StepSchedule
+from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.solvers.fixed_preconditioner import (
     FixedPreconditioner,
     curvature_of_all,
     curvature_of_each_shard,
     fixed_preconditioner,
 )
-from goco_mpi.core.step_size import StepSchedule
-from goco_mpi.core.sums import Sums
+from goco_mpi.pieces.sums import Sums
 
 CLASSIFICATION_RATE, CLASSIFICATION_DECAY = 1.9, 200.0
 """The first learning rate, and the limit of round times learning rate. The curvature falls far below that of P."""

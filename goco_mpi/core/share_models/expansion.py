@@ -16,14 +16,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from goco_mpi.core.objectives import Objective, WeightedRows
-from goco_mpi.core.objectives.features import nbytes
-from goco_mpi.core.objectives.passes import GradientPass
-from goco_mpi.core.problem import MAX_OFFSET, column_sums
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.share_models.hessian import Hessian, next_hessian
 from goco_mpi.core.share_models.model import Laggard, Model, Point, class_pairs
 from goco_mpi.core.share_models.steps import Steps, in_waves
-from goco_mpi.core.vectors import Array
+from goco_mpi.linear.objectives import Objective, WeightedRows
+from goco_mpi.linear.objectives.features import nbytes
+from goco_mpi.linear.objectives.passes import GradientPass
+from goco_mpi.linear.problem import MAX_OFFSET, column_sums
 
 KEEP = 0.25
 MAX_REACH = 30.0

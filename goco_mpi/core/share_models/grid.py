@@ -11,8 +11,8 @@ from functools import cached_property
 import numpy as np
 
 from goco_mpi.core.placement import Placement, of_pieces
-from goco_mpi.core.standby.piece_holders import PieceHolders
 from goco_mpi.core.topology import Topology, from_edges
+from goco_mpi.pieces.piece_holders import PieceHolders
 
 SIDE = 8
 """Ranks in a group, and groups in a group of groups."""

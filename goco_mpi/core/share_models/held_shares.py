@@ -7,12 +7,12 @@ from dataclasses import dataclass, replace
 
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods.base import Task, WorkerContext
-from goco_mpi.core.problem import Problem
 from goco_mpi.core.share_models.expansion import MAX_REACH, Expansion, Reach, expand, first_expansion
 from goco_mpi.core.share_models.hessian import sample_fraction
 from goco_mpi.core.share_models.minimum import Inverse, Minimum, inverse_of, minimum_of
 from goco_mpi.core.share_models.model import Laggard, Model, Point
 from goco_mpi.errors import InputError
+from goco_mpi.linear.problem import Problem
 
 MAX_PARAMS = 1000
 """A message then has 4 MB, and a factorisation takes some 20 ms on one core."""

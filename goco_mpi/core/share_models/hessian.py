@@ -11,12 +11,12 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from goco_mpi.core.objectives import Objective, WeightedRows
-from goco_mpi.core.objectives.gram import Index, gram, product_passes
-from goco_mpi.core.random_streams import Purpose, stream
+from goco_mpi.compute.random_streams import Purpose, stream
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.share_models.model import class_pairs, diagonal_of, diagonal_places
 from goco_mpi.core.share_models.steps import Steps, in_waves
-from goco_mpi.core.vectors import Array
+from goco_mpi.linear.objectives import Objective, WeightedRows
+from goco_mpi.linear.objectives.gram import Index, gram, product_passes
 
 ROWS_PER_COLUMN, MAX_FRACTION = 64, 1 / 3
 """Smallest sample of all shares together, and the largest part of the rows for which a sample pays."""

@@ -16,8 +16,8 @@ from dataclasses import dataclass, replace
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.objectives.gram import triangle
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
+from goco_mpi.linear.objectives.gram import triangle
 
 N_NUMBERS = 8
 """Numbers before the arrays in the message of a model."""

@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.share_models.held_shares import HeldShares
 from goco_mpi.core.share_models.minimum import Minimum
 from goco_mpi.core.share_models.model import Laggard, Model
-from goco_mpi.core.solvers import checks
-from goco_mpi.core.solvers.state import Ending
 from goco_mpi.core.survivors import ranks_text, shards_text
-from goco_mpi.core.vectors import Array
+from goco_mpi.linear.solvers import checks
+from goco_mpi.linear.solvers.state import Ending
 
 MAX_RENEWAL = 0.01
 """Largest change of a column's curvature at the end. Behind a row with a huge value it falls in every step."""

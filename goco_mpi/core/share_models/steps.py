@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import numpy as np
 
-from goco_mpi.core import threads
+from goco_mpi.compute import threads
 
 T = TypeVar("T")
 U = TypeVar("U")

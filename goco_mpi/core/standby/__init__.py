@@ -1,1 +1,1 @@
-"""The ranks that hold each piece of a sum, and the groups in which they add."""
+"""The released import paths of `goco_mpi.pieces`."""

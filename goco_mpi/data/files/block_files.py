@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from goco_mpi.core import threads
-from goco_mpi.core.ranks import Ranks, equal_part
+from goco_mpi.compute import threads
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.input_file import InputFile
+from goco_mpi.pieces.ranks import Ranks, equal_part
 
 SAMPLED_BLOCKS = 8
 UNSAMPLED_BYTES = 16 << 20

@@ -11,11 +11,11 @@ import numpy as np
 from goco_mpi.config.data_source import BUNDLED, GENERATED, NO_TARGET
 from goco_mpi.config.schema import DataConfig, RunConfig
 from goco_mpi.config.store_manifest import read_manifest
-from goco_mpi.core import objectives
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.readers.formats import PARSED, STORE, TABLES, find_files
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
+from goco_mpi.linear import objectives
+from goco_mpi.pieces.ranks import Ranks
 
 if TYPE_CHECKING:
     from goco_mpi.data.files.listing import DataFile

@@ -13,7 +13,6 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.config.store_manifest import Manifest, damaged, read_manifest
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data import store_format
 from goco_mpi.data.block_source import BlockSource
 from goco_mpi.data.input_file import InputFile
@@ -21,6 +20,7 @@ from goco_mpi.data.readers.checks import as_finite
 from goco_mpi.data.split import Split
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks
 
 
 @dataclass(frozen=True, eq=False)

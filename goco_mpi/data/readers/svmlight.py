@@ -11,7 +11,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.compiled_text import compiled
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile
@@ -19,6 +18,7 @@ from goco_mpi.data.files.text_files import TextFiles
 from goco_mpi.data.parsed_source import CellError, Parsed, ParsedSource, returnable
 from goco_mpi.data.readers.checks import MAX_FEATURES, check_shapes
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks
 
 
 @dataclass(eq=False)

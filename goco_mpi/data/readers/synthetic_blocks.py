@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.core.random_streams import Purpose, stream
 from goco_mpi.data.block_source import BlockSource
 from goco_mpi.data.split import Split
 from goco_mpi.errors import InputError

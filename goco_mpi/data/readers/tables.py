@@ -19,7 +19,6 @@ from numpy.typing import NDArray
 from goco_mpi.config.data_keys import BY_ALL_ROWS
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile, unpacked_bytes
 from goco_mpi.data.input_file import as_input_error
@@ -39,6 +38,7 @@ from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.table_rows import TableRows, convert
 from goco_mpi.data.tasks import in_order, notify
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.memory import check_columns
 
 EXAMINED_BYTES = 1 << 30

@@ -17,7 +17,6 @@ from numpy.typing import NDArray
 from goco_mpi.config.data_keys import BY_ALL_ROWS, TABLE_RULES, WITH_AMOUNTS
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
@@ -33,6 +32,7 @@ from goco_mpi.data.tables.summary import TableSummary
 from goco_mpi.data.tables.table_rows import TableRows, convert
 from goco_mpi.data.tasks import in_order, notify
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks
 
 BLOCK_ROWS = 1 << 16
 FIRST_ROWS = 2000

@@ -11,14 +11,15 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute import threads
 from goco_mpi.config.compatibility import has_own_steps
 from goco_mpi.config.layout import gossip_tolerance
 from goco_mpi.config.schema import to_dict
-from goco_mpi.core import attendance, threads
+from goco_mpi.core import attendance
 from goco_mpi.core.local_objective import RowObjective
-from goco_mpi.core.remaining_error import DEFAULT_TOLERANCE, Assessment, Ended
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
 from goco_mpi.errors import RunError, divergence
+from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment, Ended
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
 from goco_mpi.mpi.run import evaluate
 from goco_mpi.mpi.run.setup import Run
@@ -153,8 +154,8 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | 
 
 def _take_penalty(run: Run, strength: float) -> None:
     """Give the objective the penalty that a path has chosen. The data were prepared as if there were none."""
-    from goco_mpi.core.paths.path_run import PathRun
-    from goco_mpi.core.without_events import WEAK_PENALTY
+    from goco_mpi.linear.paths.path_run import PathRun
+    from goco_mpi.linear.without_events import WEAK_PENALTY
 
     local, rank = run.problem.local, run.rank
     assert isinstance(local, RowObjective) and isinstance(rank, SumRounds) and isinstance(rank.computation, PathRun)

@@ -8,10 +8,10 @@ from dataclasses import replace
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.methods.preconditioned import Preconditioned
-from goco_mpi.core.problem import Problem
 from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
+from goco_mpi.linear.problem import Problem
 from goco_mpi.mpi.polling import shutdown_timeout
 from goco_mpi.mpi.run.driver import Transport
 from goco_mpi.mpi.session import Session

@@ -10,19 +10,19 @@ from typing import Any
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.placement import Placement
-from goco_mpi.core.problem import Problem
-from goco_mpi.core.remaining_error import Assessment, Ended, LossChecks, assess
 from goco_mpi.core.shard_holders import shard_holders
-from goco_mpi.core.sums import Computation
-from goco_mpi.core.vectors import Array
+from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.remaining_error import Assessment, Ended, LossChecks, assess
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.process_failures import is_process_failure
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI
+from goco_mpi.pieces.sums import Computation
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 
@@ -112,7 +112,7 @@ def assessed(
     ended: Ended,
     tolerance: float | None,
 ) -> Assessment:
-    """Return `goco_mpi.core.remaining_error.assess` on the shards of the ``ranks`` that remain. Collective."""
+    """Return `goco_mpi.linear.remaining_error.assess` on the shards of the ``ranks`` that remain. Collective."""
     of_shards = context.terms
     assert isinstance(of_shards, Problem)  # the model is built in
     holders, remaining = shard_holders(Placement(layout.placement.held[list(ranks)])), copy.copy(session)

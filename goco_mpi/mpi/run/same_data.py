@@ -11,12 +11,12 @@ from goco_mpi.config.data_keys import DataConfig
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.store_manifest import MANIFEST
-from goco_mpi.core import checksums
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.data.load import HeldRows
 from goco_mpi.data.readers.formats import STORE, TABLES, find_files
 from goco_mpi.data.split import parts_of_test
 from goco_mpi.errors import InputError
+from goco_mpi.linear import checksums
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.loading import Loading
 from goco_mpi.mpi.session import Session

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute import kernel_check
 from goco_mpi.config.layout import (
     Layout,
     batch,
@@ -22,15 +23,14 @@ from goco_mpi.config.layout import (
     synchronous_curvature,
 )
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core import objectives
 from goco_mpi.core.custom_objective import CustomObjective
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
-from goco_mpi.core.objectives import kernel_check
-from goco_mpi.core.solvers.solver_run import SolverRun
 from goco_mpi.core.step_size import StepSchedule, noisy_curvature
 from goco_mpi.errors import InputError
+from goco_mpi.linear import objectives
+from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, check_storable

@@ -13,9 +13,9 @@ from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
-from goco_mpi.core.preparation import Preparation
 from goco_mpi.data.load import HeldRows
 from goco_mpi.errors import InputError
+from goco_mpi.linear.preparation import Preparation
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.run import evaluate
 from goco_mpi.mpi.run.checkpoint import resume

@@ -11,17 +11,17 @@ import math
 from collections.abc import Callable, Mapping
 from typing import TypeVar
 
-from goco_mpi.core import threads
-from goco_mpi.core.ranks import Ranks
-from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies, default_n_pieces
-from goco_mpi.core.standby.rank_groups import default_n_groups
-from goco_mpi.core.standby.terms import Term
-from goco_mpi.core.sums import Computation
+from goco_mpi.compute import threads
 from goco_mpi.mpi import job_end, launcher
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI, pkl5
 from goco_mpi.mpi.wait_notice import WaitNotice
+from goco_mpi.pieces.piece_holders import PieceHolders, default_copies, default_n_pieces
+from goco_mpi.pieces.rank_groups import default_n_groups
+from goco_mpi.pieces.ranks import Ranks
+from goco_mpi.pieces.sums import Computation
+from goco_mpi.pieces.terms import Term
 
 T = TypeVar("T")
 

@@ -11,13 +11,13 @@ import threading
 from array import array
 from typing import cast
 
-from goco_mpi.core.ranks import Ranks
 from goco_mpi.errors import RunError
 from goco_mpi.mpi import job_end
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.standby.fit_ranks import TIME_LIMIT_S, FitRanks, job_ranks
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
+from goco_mpi.pieces.ranks import Ranks
 
 _all_sums: list[GroupRanks] = []
 

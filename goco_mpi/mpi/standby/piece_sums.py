@@ -11,19 +11,19 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from goco_mpi.core import spare_memory, threads
-from goco_mpi.core.abandoning import while_needed
-from goco_mpi.core.standby.piece_holders import PieceHolders, default_copies
-from goco_mpi.core.standby.terms import Term, as_term, read_only
-from goco_mpi.core.sums import Computation
+from goco_mpi.compute import spare_memory, threads
+from goco_mpi.compute.abandoning import while_needed
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.survivors import ranks_text
-from goco_mpi.core.vectors import Array
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import shrink
 from goco_mpi.mpi.start import MPI, thread_advice
+from goco_mpi.pieces.piece_holders import PieceHolders, default_copies
+from goco_mpi.pieces.sums import Computation
+from goco_mpi.pieces.terms import Term, as_term, read_only
 from goco_mpi.protocol.actions import Call, ComputePiece
 from goco_mpi.protocol.standby.computations import Actions, Computations
 from goco_mpi.protocol.standby.patience import latency_s

@@ -34,8 +34,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.sums import checksum
 from goco_mpi.errors import RunError
+from goco_mpi.pieces.sums import checksum
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.quorum import Quorum

@@ -1,4 +1,4 @@
-"""Run the algorithms of `goco_mpi.core.sums` on ranks that may round differently: the rules of one rank.
+"""Run the algorithms of `goco_mpi.pieces.sums` on ranks that may round differently: the rules of one rank.
 
 **Equal ranks** each answer their proposals with their own values, which costs no message. A checksum of these values
 labels each sum and each share, and only terms with the same label are added. At the end the ranks agree on the result
@@ -18,12 +18,12 @@ from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from goco_mpi.core import threads
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.standby.terms import read_only
-from goco_mpi.core.sums import Computation, Proposal, Share, Sum, Team
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute import threads
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import RunError
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.sums import Computation, Proposal, Share, Sum, Team
+from goco_mpi.pieces.terms import read_only
 from goco_mpi.protocol.actions import Call, ComputePiece, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts

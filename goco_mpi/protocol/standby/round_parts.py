@@ -11,11 +11,11 @@ from collections.abc import Iterator, Sequence
 
 import numpy as np
 
-from goco_mpi.core import spare_memory
-from goco_mpi.core.standby.column_terms import ColumnTerm
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.standby.terms import Array, Term, add_to, added, copied, cut, dense, plus, read_only
+from goco_mpi.compute import spare_memory
 from goco_mpi.errors import RunError
+from goco_mpi.pieces.column_terms import ColumnTerm
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.terms import Array, Term, add_to, added, copied, cut, dense, plus, read_only
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.standby.sum_messages import ANY_PIECE, SLICED, Kind, message_with, n_parts_of, part_in
 

@@ -18,12 +18,12 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from goco_mpi.core.standby.column_terms import Mask, taken
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.standby.rank_groups import served_places
-from goco_mpi.core.standby.terms import read_only
-from goco_mpi.core.sums import Share
-from goco_mpi.core.vectors import Array
+from goco_mpi.compute.vectors import Array
+from goco_mpi.pieces.column_terms import Mask, taken
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.rank_groups import served_places
+from goco_mpi.pieces.sums import Share
+from goco_mpi.pieces.terms import read_only
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.standby.standby_sum import StandbySum

@@ -36,9 +36,9 @@ from functools import partial
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.standby.rank_groups import served_places
-from goco_mpi.core.standby.terms import Term, as_term, cut
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.rank_groups import served_places
+from goco_mpi.pieces.terms import Term, as_term, cut
 from goco_mpi.protocol.actions import Call, ComputePiece, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts

@@ -6,9 +6,9 @@ from enum import IntEnum
 
 import numpy as np
 
-from goco_mpi.core.standby.column_terms import ColumnTerm, MaskedTerm
-from goco_mpi.core.standby.piece_holders import PieceHolders
-from goco_mpi.core.standby.terms import SparseTerm, Term, cut, dense, read_only
+from goco_mpi.pieces.column_terms import ColumnTerm, MaskedTerm
+from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.terms import SparseTerm, Term, cut, dense, read_only
 from goco_mpi.protocol.array_messages import Message, n_bytes
 
 MAX_WHOLE_SIZE = 2000

@@ -13,12 +13,12 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.lbfgs import RoundState, resume
-from goco_mpi.core.solvers.solver_run import SolverRun
-from goco_mpi.core.standby.terms import read_only
 from goco_mpi.core.stragglers import StragglerModel
-from goco_mpi.core.vectors import Array
+from goco_mpi.linear.solvers.solver_run import SolverRun
+from goco_mpi.pieces.terms import read_only
 from goco_mpi.protocol.actions import Call, Wait
 from goco_mpi.protocol.counters import ExchangeCounts, GradientCounts
 from goco_mpi.protocol.exchange import Exchange

@@ -16,9 +16,9 @@ import numpy as np
 import scipy.sparse as sp
 from numpy.typing import NDArray
 
-from goco_mpi.core import objectives
+from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
-from goco_mpi.core.random_streams import Purpose, stream
+from goco_mpi.linear import objectives
 
 Array = NDArray[np.float64]
 
@@ -130,7 +130,7 @@ class StackedGradients:
     def curvatures(self, iterations: int = 50, at: Array | None = None) -> Array:
         """Return the largest eigenvalue of every worker's Hessian ``at`` a point or zero, shape (n_workers,).
 
-        By power iteration, with the same results as `goco_mpi.core.objectives.curvature` for each worker.
+        By power iteration, with the same results as `goco_mpi.linear.objectives.curvature` for each worker.
         """
         n_params = self._local_objectives[0].n_params
         values, at = np.zeros(len(self._local_objectives)), np.zeros(n_params) if at is None else at

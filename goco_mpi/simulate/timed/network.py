@@ -17,8 +17,8 @@ from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing
-from goco_mpi.core.solvers.solver_run import SolverRun
 from goco_mpi.core.stragglers import StragglerModel
+from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.protocol.array_messages import Message, n_bytes
 from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.protocol.deadline import Deadline, message_deadline

@@ -6,8 +6,8 @@ from collections import deque
 from functools import partial
 from typing import Any
 
-from goco_mpi.core.solvers.solver_run import SolverRun
-from goco_mpi.core.sums import Reached, Sums
+from goco_mpi.linear.solvers.solver_run import SolverRun
+from goco_mpi.pieces.sums import Reached, Sums
 
 
 def shared(run: SolverRun, n_ranks: int) -> list[SolverRun]:

@@ -11,8 +11,8 @@ from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Encoding, base
 from goco_mpi.core.minibatches import Batch, n_rows
 from goco_mpi.core.stragglers import StragglerModel
-from goco_mpi.core.sums import Sum
 from goco_mpi.errors import divergence
+from goco_mpi.pieces.sums import Sum
 from goco_mpi.protocol.actions import Call, Compute, ComputePiece, Wait
 from goco_mpi.protocol.gradient_work import FinishedGradient, GradientWork
 from goco_mpi.protocol.observed_rounds import Rounds

@@ -34,4 +34,4 @@ class PyGocoMpi(PythonPackage):
         depends_on("py-matplotlib@3.8:", when="+report")
 
     # The kernels are optional to setup.py: a compiler that fails is seen here alone.
-    import_modules = ["goco_mpi", "goco_mpi.cli.main", "goco_mpi.core.objectives._kernels"]
+    import_modules = ["goco_mpi", "goco_mpi.cli.main", "goco_mpi.compute._kernels"]

@@ -1,0 +1,1 @@
+"""Computing on one rank: threads, long vectors, random streams and the compiled kernels."""

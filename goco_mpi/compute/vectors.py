@@ -1,0 +1,80 @@
+"""Arithmetic on long vectors in all threads, with the same bits for any number of them."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from itertools import pairwise
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.compute import spare_memory, threads
+
+Array = NDArray[np.float64]
+
+PART_LENGTH = 1 << 16
+"""Numbers of each vector in a task. The temporary arrays of a task then stay in the cache."""
+
+
+@functools.lru_cache(maxsize=64)
+def parts(length: int) -> list[slice]:
+    """Return the parts of a vector for the tasks."""
+    return [slice(start, min(start + PART_LENGTH, length)) for start in range(0, max(length, 1), PART_LENGTH)]
+
+
+def total(function: Callable[..., Any], *vectors: NDArray[Any]) -> Any:
+    """Return the sum of a function over the parts of vectors.
+
+    Examples
+    --------
+    >>> float(total(np.dot, np.ones(100_000), np.ones(100_000)))
+    100000.0
+    """
+    if len(vectors[0]) <= PART_LENGTH:
+        return function(*vectors)
+    return threads.added(lambda part: function(*(vector[part] for vector in vectors)), parts(len(vectors[0])))
+
+
+def dot(one: Array, other: Array) -> float:
+    """Return the scalar product."""
+    return float(total(np.dot, one, other))
+
+
+def mapped(function: Callable[..., Any], *vectors: NDArray[Any], out: Array | None = None) -> Array:
+    """Return a function of each element of vectors, in ``out`` if given."""
+    result = empty(*vectors[0].shape) if out is None else out
+    each(lambda own, *parts: np.copyto(own, function(*parts)), result, *vectors)
+    return result
+
+
+def each(function: Callable[..., object], *vectors: NDArray[Any]) -> None:
+    """Call a function with the parts of vectors."""
+    if len(vectors[0]) <= PART_LENGTH:
+        function(*vectors)
+        return
+    threads.each(lambda part: function(*(vector[part] for vector in vectors)), parts(len(vectors[0])))
+
+
+def sum_of_rows(table: Array) -> Array:
+    """Return the sum of the rows of a table, from the first to the last."""
+    if len(table) > 1:
+        own_parts = threads.parts(table.shape[1] // 2, table.nbytes)  # numpy adds a single column in another order
+        ends = [2 * part.start for part in own_parts] + [table.shape[1]]
+        sums = threads.each(lambda part: table[:, slice(*part)].sum(axis=0), list(pairwise(ends)), calls_blas=False)
+        return np.concatenate(sums)
+    first: Array = table[0]
+    return first
+
+
+def empty(*shape: int) -> Array:
+    """Return an array with undefined values."""
+    return spare_memory.empty(shape, np.float64)
+
+
+def zeros(length: int) -> Array:
+    """Return a vector of zeros."""
+    result = empty(length)
+    each(lambda part: part.fill(0.0), result)
+    return result

@@ -1,0 +1,29 @@
+"""Least squares regression."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from goco_mpi.linear.objectives.base import Objective
+from goco_mpi.linear.objectives.weighted_rows import Array
+
+
+class LeastSquares(Objective):
+    """Least squares: loss = (row . x - target)^2 / 2."""
+
+    name = "least_squares"
+    is_regression = True
+    quadratic = True
+    deviance_power = 0.0
+    score_name = "R2"
+
+    def residuals(self, outputs: Array, targets: Array, losses: Array | None) -> None:
+        """See `Objective`."""
+        np.subtract(outputs, targets, out=outputs)
+        if losses is not None:
+            np.multiply(outputs, outputs, out=losses)
+            losses *= 0.5
+
+    def curvatures(self, outputs: Array, targets: Array) -> Array:
+        """See `Objective`."""
+        return np.ones_like(outputs)

@@ -1,0 +1,121 @@
+"""Rows of data with weights."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import numpy as np
+
+from goco_mpi.compute import threads
+from goco_mpi.linear.objectives.features import (
+    BLOCK_BYTES,
+    Array,
+    Features,
+    nbytes,
+    readable,
+    view_of,
+    with_readable_parts,
+)
+from goco_mpi.linear.objectives.matrix import Matrix
+
+__all__ = ["BLOCK_BYTES", "Array", "Features", "WeightedRows", "nbytes"]
+
+
+@dataclass(frozen=True, eq=False)
+class WeightedRows:
+    """Samples with their weights in an objective.
+
+    Attributes
+    ----------
+    features : ndarray or csr_array of shape (n_rows, n_features), float64 or float32
+    targets : ndarray of shape (n_rows,)
+        Real numbers (least squares), -1 and 1 (logistic), or classes 0, 1, ... (softmax).
+        The rows of an estimator may have none, or a column for each of several targets.
+    weights : ndarray of shape (n_rows,)
+        c_s, the weight of each row's loss.
+    l2_weight : float
+        c_reg, the weight of the regulariser.
+    intercept, shift
+        See `goco_mpi.linear.objectives.matrix.Matrix`.
+    offsets : ndarray of shape (n_rows,) or None
+        Added to the output of each row, for a model with one output. Either all rows of a problem have them, or none.
+    fold_keys : ndarray of shape (n_rows,) or None
+        The time of each row, or a hash of its group, if the folds of a path go by them.
+    """
+
+    features: Features
+    targets: Array
+    weights: Array
+    l2_weight: float = 0.0
+    intercept: bool = False
+    shift: Array | None = None
+    offsets: Array | None = None
+    fold_keys: Array | None = None
+    cache: dict[Any, Any] = field(default_factory=dict, init=False, repr=False)
+    """Results computed from these rows, such as views of parts. They are not pickled."""
+
+    def __post_init__(self) -> None:
+        features, targets, weights = with_readable_parts(self.features), readable(self.targets), readable(self.weights)
+        offsets = None if self.offsets is None else np.require(self.offsets, np.float64, ["C", "A"])
+        vars(self).update(features=features, targets=targets, weights=weights, offsets=offsets)
+
+    def __getstate__(self) -> dict[str, object]:
+        return {**self.__dict__, "cache": {}}
+
+    @property
+    def n_rows(self) -> int:
+        """Number of samples."""
+        return int(self.features.shape[0])
+
+    def part(self, index: slice, l2_weight: float = 0.0) -> WeightedRows:
+        """Return some of the rows as views. The same arguments return the same object."""
+        key = (index.start, index.stop, l2_weight)
+        part: WeightedRows | None = self.cache.get(key)
+        if part is None:
+            part = self.cache[key] = self._with(view_of(self.features, index), index, l2_weight)
+        return part
+
+    def chosen(self, index: Any) -> WeightedRows:
+        """Return a copy of the rows with these numbers."""
+        x = self.features
+        if not (isinstance(x, np.ndarray) and isinstance(index, np.ndarray) and index.dtype.kind == "i"):
+            return self._with(x[index], index, self.l2_weight)
+        copy = np.empty((len(index), x.shape[1]), x.dtype)
+        parts = threads.parts(len(copy), copy.nbytes)
+        threads.each(lambda part: np.copyto(copy[part], x[index[part]]), parts, calls_blas=False)
+        return self._with(copy, index, self.l2_weight)
+
+    def _with(self, features: Features, index: Any, l2_weight: float) -> WeightedRows:
+        targets, weights, offsets = self.targets[index], self.weights[index], self.offsets_of(index)
+        keys = None if self.fold_keys is None else self.fold_keys[index]
+        return WeightedRows(features, targets, weights, l2_weight, self.intercept, self.shift, offsets, keys)
+
+    def offsets_of(self, index: Any) -> Array | None:
+        """Return the offsets of some rows, if there are any."""
+        return None if self.offsets is None else self.offsets[index]
+
+    def add_offsets(self, outputs: Array, index: slice = slice(None)) -> Array:
+        """Add the offsets of some rows in place to their products with the parameters, shape (n, 1). Return these."""
+        if self.offsets is not None:
+            outputs += self.offsets[index, None]
+        return outputs
+
+    def changed(self, **changes: Any) -> WeightedRows:
+        """Return the same features with other targets, weights or offsets. Both objects share one `matrix`."""
+        rows = replace(self, **changes)
+        rows.cache["matrix"] = self.matrix
+        return rows
+
+    @property
+    def matrix(self) -> Matrix:
+        """The features as the model sees them."""
+        matrix: Matrix | None = self.cache.get("matrix")
+        if matrix is None:
+            matrix = self.cache["matrix"] = Matrix(self.features, self.intercept, self.shift)
+        return matrix
+
+    def blocks(self, block_bytes: int = BLOCK_BYTES) -> Iterator[slice]:
+        """Yield row slices of about ``block_bytes`` of features each."""
+        return self.matrix.blocks(slice(0, self.n_rows), block_bytes)

@@ -1,0 +1,50 @@
+"""The solver of an experiment with ``[path]``: its sums choose the penalty."""
+
+from __future__ import annotations
+
+import copy
+import math
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.linear.objectives import Penalty
+from goco_mpi.linear.paths import range_check
+from goco_mpi.linear.paths.plan import PathPlan
+from goco_mpi.linear.paths.search import PathState, choose_penalty
+from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.solvers.solver_run import SolverRun
+from goco_mpi.linear.solvers.state import Watch
+
+
+class PathRun(SolverRun):
+    """The parameters stay the first ones until the penalty is chosen.
+
+    The ``unit`` of the plan follows from the problem. The ``tolerance`` is that of the last fit, to all rows.
+    """
+
+    solver: PathState
+
+    def __init__(self, problem: Problem, plan: PathPlan, params: Array, tolerance: float, watch: Watch) -> None:
+        self._unpenalised = objective = copy.copy(problem.objective)
+        factors = objective.per_parameter(np.arange(objective.n_features) < objective.n_features - problem.intercept)
+        positive = factors < 0.0 if objective.penalty.positive is None else objective.penalty.positive
+        self._plan = plan = replace(plan, unit=Penalty(factors, factors, positive))
+        first = PathState.first(params)
+        super().__init__(lambda state: choose_penalty(problem, plan, state, tolerance, math.inf, watch), first)
+
+    def path(self) -> dict[str, Any] | None:
+        """See `SolverRun`."""
+        return self._plan.summary(self.solver.scores)
+
+    def warning(self) -> str | None:
+        """Return the doubts about the result, and about the choice of its penalty."""
+        scores = self.solver.scores
+        doubts = [] if scores is None or not scores.is_complete else range_check.doubts(scores, self._plan)
+        return " ".join(filter(None, [*doubts, super().warning()])) or None
+
+    def penalty(self, strength: float) -> Penalty:
+        """Return the penalty of the objective at a strength of the path."""
+        return self._plan.penalised(self._unpenalised, strength, self._plan.l1_ratios[0]).penalty

@@ -1,0 +1,82 @@
+"""The preparation of samples for training, which a prediction must repeat."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+
+@dataclass(frozen=True, eq=False)
+class Preparation:
+    """Labels, names and scaling of the samples.
+
+    Attributes
+    ----------
+    labels : ndarray of shape (n_classes,) or None
+        Numbers or words. The position of a label is its class. None for a regression.
+    shift, scale : ndarray of shape (n_features,) or None
+        Features were replaced by (feature - shift) / scale. None if they were not scaled.
+    feature_names : ndarray of str, shape (n_features,), or None
+        None if the features have no names.
+    first_feature : ndarray of int, shape ()
+        Number of the first feature in an svmlight file: 0 or 1.
+    encoding : ndarray of uint8 or None
+        For a table, the bytes of its `goco_mpi.data.tables.encoding.Encoding`. ``feature_names`` are then its columns.
+    offset_arrays : ndarray of str or None
+        ``'offset'``, ``'exposure'`` or both, if a fit got them as numbers. ``encoding`` names those that were columns.
+    warning : ndarray of str, shape (), or None
+        Names the values whose rows have no events, or lack a class, if the penalty is too weak for them.
+    category_counts, category_starts : ndarray or None
+        If such a value is a category: the arguments of `goco_mpi.linear.without_events.with_usual_values`.
+    first_intercept : ndarray of shape (), or None
+        With offsets, for methods that only take gradient steps. Their step size follows from the curvature there.
+    deviations : ndarray of shape (n_features,) or None
+        Estimates of the standard deviations of features that were not scaled. Only a report uses them.
+    """
+
+    labels: NDArray[Any] | None = None
+    shift: NDArray[np.float64] | None = None
+    scale: NDArray[np.float64] | None = None
+    feature_names: NDArray[np.str_] | None = None
+    first_feature: NDArray[np.int64] | None = None
+    encoding: NDArray[np.uint8] | None = None
+    offset_arrays: NDArray[np.str_] | None = None
+    warning: NDArray[np.str_] | None = None
+    category_counts: NDArray[np.float64] | None = None
+    category_starts: NDArray[np.int64] | None = None
+    first_intercept: NDArray[np.float64] | None = None
+    deviations: NDArray[np.float64] | None = None
+
+    def first_params(self, n_params: int) -> NDArray[np.float64]:
+        """Return the parameters at which a run begins."""
+        params = np.zeros(n_params)
+        params[-1] = 0.0 if self.first_intercept is None else self.first_intercept
+        return params
+
+    def final_table(self, table: NDArray[np.float64], intercept: bool) -> NDArray[np.float64]:
+        """Return the model for a solver's parameters, which have a column per output and perhaps an ``intercept``.
+
+        It is in the units of the data, gives new categories a usual output, and always ends with an intercept.
+        """
+        table = table.copy() if intercept else np.pad(table, ((0, 1), (0, 0)))
+        if self.scale is not None and self.shift is not None:
+            table[:-1] /= self.scale[:, None]
+            table[-1] -= self.shift @ table[:-1]
+        if self.category_counts is None or self.category_starts is None:
+            return table
+        from goco_mpi.linear.without_events import with_usual_values
+
+        return with_usual_values(table, self.category_counts, self.category_starts.tolist(), self.labels is None)
+
+    def final_params(self, params: NDArray[np.float64]) -> NDArray[np.float64]:
+        """Return the parameters of `final_table` for scaled rows, such as the test rows."""
+        if self.category_counts is None:
+            return params
+        table = self.final_table(params.reshape(len(self.category_counts) + 1, -1), intercept=True)
+        if self.scale is not None and self.shift is not None:
+            table[-1] += self.shift @ table[:-1]
+            table[:-1] *= self.scale[:, None]
+        return table.reshape(-1)

@@ -1,0 +1,203 @@
+"""Estimate how far gossip is from the optimum: roughly during its rounds, and with the exact solver after them."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import numpy as np
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.errors import InputError
+from goco_mpi.linear.problem import EPSILON, Problem, best_intercept, measure_columns
+from goco_mpi.pieces.sums import Computation, Sum, Sums
+
+if TYPE_CHECKING:
+    from goco_mpi.linear.solvers.state import InterimResult, SolverState
+
+DEFAULT_TOLERANCE = 0.03
+"""The tolerance by which a run without one is judged, and which ``goco init`` writes: an error of about 0.1 %."""
+FIRST_CHECK, CHECK_GROWTH = 6, 1.22
+"""The round of the first check of the loss, and the factor between the rounds of two checks."""
+WINDOW, MARGIN = 1.45, 3.0
+"""The loss must stay the same from round t / WINDOW to t, within a part of the tolerance. If the error falls as 1 / t,
+twice that change is left."""
+N_PASSES, MAX_PASSES, MAX_EXACT_PASSES = 10, 200, 10_000
+"""Largest number of gradients: for the estimate after the rounds, for its proof, and for ``record.optimum``."""
+EXACT_TOLERANCE = 1e-8
+ROUNDING = 1e-10
+"""Relative difference of two losses at the same parameters, whose rows were added up in another order."""
+MARGIN_OF_PROOF = 0.01
+"""Error of the estimate of F*, relative to the allowed error of a run."""
+
+Run = Callable[[Computation[Any]], Any]
+"""Returns the result of a computation, the same one on all ranks."""
+
+
+def allowed_error(tolerance: float, loss: float, first_loss: float | None, constant: float = math.inf) -> float:
+    """Return the largest F - F* within a tolerance.
+
+    ``first_loss`` is F at the start, or None after a warm start. For a regression ``constant`` is F at the best one.
+
+    Examples
+    --------
+    >>> round(allowed_error(0.1, 2.0, 10.0), 6), round(allowed_error(0.1, 2.0, 2.5), 6)
+    (0.02, 0.005)
+    """
+    scale = abs(loss) if first_loss is None else min(abs(loss), max(min(first_loss, constant) - loss, 0.0))
+    return tolerance**2 * scale + 16 * EPSILON * abs(loss) + EPSILON * math.sqrt(EPSILON) * abs(first_loss or 0.0)
+
+
+@dataclass
+class LossChecks:
+    """The loss at the mean of all workers in some rounds, which shows when more rounds would gain little.
+
+    Attributes
+    ----------
+    tolerance : float
+    checks : list of (float, float)
+        Round and loss.
+
+    Examples
+    --------
+    >>> checks = LossChecks(0.1)
+    >>> next(t for t in range(999) if checks.is_due(t) and checks.has_settled(t, 1.0 + 0.5**t, first_loss=2.0))
+    16
+    """
+
+    tolerance: float
+    checks: list[tuple[float, float]] = field(default_factory=list)
+
+    def is_due(self, round_: int) -> bool:
+        """Return whether the loss of this round is to be computed."""
+        return round_ >= (CHECK_GROWTH * self.checks[-1][0] if self.checks else FIRST_CHECK)
+
+    def has_settled(self, round_: float, loss: float, first_loss: float | None) -> bool:
+        """Add the loss of a round, and return whether the run can end."""
+        self.checks.append((round_, loss))
+        first = max((earlier for earlier, _ in self.checks if WINDOW * earlier <= round_), default=None)
+        losses = [value for earlier, value in self.checks if first is not None and earlier >= first]
+        return bool(losses) and MARGIN * (max(losses) - min(losses)) <= allowed_error(self.tolerance, loss, first_loss)
+
+
+class Found(NamedTuple):
+    """The end of the exact solver: its parameters, its estimate of F*, and the error that it expects in that."""
+
+    params: Array
+    lowest: float
+    error: float
+
+
+@dataclass(frozen=True)
+class Assessment:
+    """The facts that the exact solver finds about the result of a run.
+
+    Attributes
+    ----------
+    constant : float
+        For a regression with an intercept, F at the best constant; otherwise infinite.
+    optimum : float or None
+        F*, if it was asked for and found.
+    error : float or None
+        F - F* at the result, if it was asked for and is known.
+    allowed : float or None
+        The largest error within the tolerance; None if no error was asked for.
+    """
+
+    constant: float = math.inf
+    optimum: float | None = None
+    error: float | None = None
+    allowed: float | None = None
+
+
+@dataclass(frozen=True, eq=False)
+class Ended:
+    """The result of a run: its parameters and their loss, the first loss, and whether that is of a warm start."""
+
+    params: Array
+    loss: float
+    first_loss: float
+    is_warm: bool
+
+
+def assess(problem: Problem, run: Run, ended: Ended, tolerance: float | None, needs_optimum: bool) -> Assessment:
+    """Compute F* if the run ``needs_optimum``, and with a ``tolerance`` the error of its result.
+
+    A few steps from the result usually remove most of its error. They only prove that the error is large: a solver that
+    makes no progress would find none. So a small error is believed when the solver has converged.
+    """
+    constant = run(constant_loss(problem))
+    reference, optimum = min(ended.first_loss, constant), None
+    if needs_optimum:
+        found = run(solving(problem, np.zeros_like(ended.params)))
+        optimum = found.lowest if found.error <= ROUNDING * abs(reference) else None
+    if tolerance is None:
+        return Assessment(constant, optimum)
+    loss = ended.loss
+    allowed = allowed_error(tolerance, loss, None if ended.is_warm else ended.first_loss, constant)
+    if optimum is not None and not is_below(loss, optimum, reference):
+        return Assessment(constant, optimum, max(loss - optimum, 0.0), allowed)
+    found = run(solving(problem, ended.params, EXACT_TOLERANCE, N_PASSES))
+    if loss - min(found.lowest, reference) <= allowed and found.error > MARGIN_OF_PROOF * allowed:
+        enough = max(math.sqrt(MARGIN_OF_PROOF * allowed / (loss or 1.0)), EXACT_TOLERANCE)
+        found = run(solving(problem, found.params, enough, MAX_PASSES))
+    error = max(loss - min(found.lowest, reference), 0.0)
+    is_known = error > allowed or found.error <= MARGIN_OF_PROOF * allowed
+    return Assessment(constant, optimum, error if is_known and math.isfinite(error) else None, allowed)
+
+
+def is_below(loss: float, optimum: float, reference: float) -> bool:
+    """Return whether a loss is further below the optimum that was found than rounding explains."""
+    return optimum - loss > 10 * ROUNDING * max(abs(reference), abs(optimum))
+
+
+def constant_loss(problem: Problem) -> Computation[float]:
+    """Return F at the best constant of a regression with an intercept; infinite for other models."""
+
+    def loss() -> Sums[float]:
+        if not (problem.objective.is_regression and problem.intercept):
+            return math.inf
+        params = np.zeros(problem.objective.n_params)
+        try:
+            params[-1] = best_intercept(problem.objective, (yield from measure_columns(problem)))
+        except InputError:  # float64 cannot compute with these columns
+            return math.inf
+        return (yield from _loss(problem, params))
+
+    return Computation("best constant", loss)
+
+
+def solving(
+    problem: Problem, params: Array, tolerance: float = EXACT_TOLERANCE, max_passes: int = MAX_EXACT_PASSES
+) -> Computation[Found]:
+    """Return the steps of the exact solver from some parameters."""
+    from goco_mpi.linear.solvers.solver import minimize
+    from goco_mpi.linear.solvers.start import Start
+    from goco_mpi.linear.solvers.state import Watch
+
+    def solve(first: SolverState) -> Sums[Found]:
+        states: list[InterimResult] = [first]
+
+        def observe(state: InterimResult) -> InterimResult:
+            states[0] = state
+            return state
+
+        try:
+            solution = yield from minimize(problem, first, tolerance, max_passes, Watch(observe, needs_whole=True))
+        except InputError:  # as for a loss that overflows
+            return Found(params, math.inf, math.inf)
+        loss, ending = states[0].loss(), solution.ending
+        if loss is None and ending is not None:  # no feature is other than 0
+            loss = yield from _loss(problem, solution.params)
+        if loss is None or not math.isfinite(loss + solution.gap):
+            return Found(params, math.inf, math.inf)
+        error = math.inf if ending is None else 0.0 if ending.converged else min(solution.gap, abs(loss))
+        return Found(solution.params, float(loss) - (0.0 if ending else min(solution.gap, abs(loss))), error)
+
+    return Computation("remaining error", solve, Start(params.copy()))
+
+
+def _loss(problem: Problem, params: Array) -> Sums[float]:
+    return float((yield Sum("loss", lambda piece: np.array([problem.objective.loss(params, problem.read(piece))])))[0])

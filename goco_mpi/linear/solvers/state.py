@@ -1,0 +1,137 @@
+"""The state that every solver declares, and its result."""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.linear.problem import Columns, Problem
+from goco_mpi.pieces.sums import Sums
+
+if TYPE_CHECKING:
+    from goco_mpi.linear.solvers.preconditioner import Preconditioner
+
+
+@dataclass(frozen=True)
+class Ending:
+    """The end of a solver: whether it has reached its tolerance, and a doubt about the result with its cause."""
+
+    converged: bool
+    warning: str | None = None
+
+
+@dataclass(frozen=True, eq=False)
+class Solution:
+    """The result of a solver. Its parameters and its Hessian can start the next one.
+
+    Attributes
+    ----------
+    params : ndarray of shape (n_params,)
+    n_passes : int
+        Number of gradients on all rows.
+    gap : float
+        Estimate of the remaining error; NaN if there is none.
+    ending : Ending or None
+        None if the solver was stopped before its end.
+    columns : Columns or None
+    hessian : Preconditioner or None
+        The preconditioner, if it is the Hessian everywhere.
+    """
+
+    params: Array
+    n_passes: int
+    gap: float
+    ending: Ending | None
+    columns: Columns | None = None
+    hessian: Preconditioner | None = None
+
+
+@dataclass(frozen=True, eq=False)
+class Watch:
+    """The interest of a caller in the states of a solver. One that is in slices becomes whole only on demand.
+
+    Attributes
+    ----------
+    observe : callable (InterimResult) -> object
+        Gets the state after each iteration. It returns the state of the computation, which may have more.
+    is_due : callable () -> bool, or None
+        Returns whether a checkpoint is due. The answer of one rank counts.
+    needs_params : bool
+        Whether each state must have the parameters of its iteration.
+    needs_whole : bool
+        Whether the solver must do without slices.
+    """
+
+    observe: Callable[[InterimResult], object] = lambda state: state.for_restart()
+    is_due: Callable[[], bool] | None = None
+    needs_params: bool = False
+    needs_whole: bool = False
+
+
+@dataclass(eq=False, kw_only=True)
+class InterimResult(ABC):
+    """The state of a fit between two iterations, as its caller sees it. A checkpoint stores its fields.
+
+    Attributes
+    ----------
+    n_passes : int
+        Number of gradients on all rows.
+    ending : Ending or None
+    """
+
+    n_passes: int = 0
+    ending: Ending | None = None
+
+    @abstractmethod
+    def params(self) -> Array:
+        """Return the best parameters so far."""
+
+    def loss(self) -> float | None:
+        """Return F at `params`; None before it has been computed on all rows."""
+        return None
+
+    @property
+    def can_be_saved(self) -> bool:
+        """Whether `for_restart` returns the state of this iteration."""
+        return True
+
+    def for_restart(self) -> InterimResult:
+        """Return a state from which any rank can go on: this one, or an earlier one if this is in slices."""
+        return self
+
+
+@dataclass(eq=False, kw_only=True)
+class SolverState(InterimResult):
+    """All that a solver knows between two iterations. It holds no rows."""
+
+    @abstractmethod
+    def iterate(self, problem: Any, tolerance: float) -> Sums[SolverState]:
+        """Return the state after one more iteration. This state stays as it is, as the iteration may be repeated.
+
+        Raises
+        ------
+        ArgumentError
+            If no model can be fitted to the data.
+        """
+
+    def for_restart(self) -> SolverState:
+        """See `InterimResult`."""
+        return self
+
+    def made_whole(self) -> Sums[SolverState]:
+        """Return this state with the slices of all ranks."""
+        yield from ()
+        return self
+
+    def with_penalty(self, problem: Problem, params: Array) -> Sums[SolverState | None]:
+        """Return the first state for the same rows with another penalty; None if this one is of no use for it."""
+        yield from ()
+        return None
+
+    def solution(self) -> Solution:
+        """Return the result so far."""
+        return Solution(self.params(), self.n_passes, math.nan, self.ending)

@@ -1,0 +1,1 @@
+"""Sums over pieces of data: their terms and holders, and the ranks that run algorithms on them."""

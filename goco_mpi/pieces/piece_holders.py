@@ -1,0 +1,202 @@
+"""The ranks that hold the pieces of a sum: each piece has an owner, and standby holders with a copy."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.pieces.rank_groups import RankGroups, default_n_groups
+from goco_mpi.pieces.terms import Term, added, as_term
+
+PIECES_PER_RANK = 4, 7
+"""Smallest and largest number of pieces of a rank by default. More make a slow rank cheaper, and every round longer."""
+STOPPED_TOGETHER = 0.01
+"""Fraction of the ranks that may be stopped at the same time without a loss of data, most likely."""
+
+
+def default_n_pieces(n_ranks: int, copies: int = 2) -> int:
+    """Return the number of pieces on a number of ranks: enough to spread those of one rank over the others.
+
+    Examples
+    --------
+    >>> [default_n_pieces(n_ranks) for n_ranks in (1, 2, 8, 32)]
+    [1, 8, 56, 224]
+    >>> default_n_pieces(8, copies=1)
+    8
+    """
+    if n_ranks == 1 or copies == 1:
+        return n_ranks
+    return n_ranks * int(np.clip(n_ranks - 1, *PIECES_PER_RANK))
+
+
+def default_copies(n_ranks: int) -> int:
+    """Return the number of holders of each piece: three if two ranks may be stopped at the same time, else two.
+
+    Of 1,024 ranks, ten that are stopped hold both copies of some piece in half of all cases, and all of three copies in
+    less than one case of a hundred.
+
+    Examples
+    --------
+    >>> [default_copies(n_ranks) for n_ranks in (1, 100, 101, 1024)]
+    [1, 2, 3, 3]
+    """
+    return min(n_ranks, 2 if n_ranks * STOPPED_TOGETHER <= 1.0 else 3)
+
+
+@dataclass(frozen=True)
+class PieceHolders:
+    """The holders of ``n_pieces`` pieces on ``n_ranks`` ranks.
+
+    Each rank owns successive pieces. Their standby holders are the other ranks of its group in turn, so that the pieces
+    of a slow rank are spread over as many ranks as possible. Each rank is the standby holder of as many pieces, give or
+    take one. With ``copies = 1`` there are no standby holders, and the others wait for a slow rank.
+
+    Attributes
+    ----------
+    n_pieces, n_ranks : int
+    copies : int
+        Number of holders of each piece, if its group has so many ranks.
+    n_groups : int
+        0: as many as `default_n_groups` returns.
+    ranks_per_node : int
+        Successive ranks that share a node.
+        A standby holder is on another node than the owner, if half of the others are.
+
+    Examples
+    --------
+    >>> holders = PieceHolders(n_pieces=6, n_ranks=3)
+    >>> [holders.owner(piece) for piece in range(6)], [holders.holders(piece) for piece in range(3)]
+    ([0, 0, 1, 1, 2, 2], [[0, 1], [0, 2], [1, 2]])
+    >>> holders.held(1)
+    [0, 2, 3, 5]
+    """
+
+    n_pieces: int
+    n_ranks: int
+    copies: int = 2
+    n_groups: int = 0
+    ranks_per_node: int = 1
+
+    @cached_property
+    def groups(self) -> RankGroups:
+        """The groups of ranks. Each adds up the pieces that its ranks own, and has their copies."""
+        return RankGroups(self.n_ranks, self.n_groups or default_n_groups(self.n_ranks))
+
+    def own(self, rank: int) -> range:
+        """Return the pieces that a rank owns."""
+        return range(self._first(rank), self._first(rank + 1))
+
+    def owner(self, piece: int) -> int:
+        """Return the rank that computes a piece unless it is late."""
+        return ((piece + 1) * self.n_ranks - 1) // self.n_pieces
+
+    @cached_property
+    def owners(self) -> dict[int, list[int]]:
+        """The ranks of each group that own pieces. Groups without pieces are left out."""
+        members = {group: self.groups.members(group) for group in range(self.groups.n_groups)}
+        owners = {group: [rank for rank in ranks if self.own(rank)] for group, ranks in members.items()}
+        return {group: ranks for group, ranks in owners.items() if ranks}
+
+    def pieces(self, group: int) -> list[int]:
+        """Return the pieces that the ranks of a group own."""
+        return [piece for rank in self.groups.members(group) for piece in self.own(rank)]
+
+    def first_piece(self, group: int) -> int:
+        """Return the first of the pieces of a group."""
+        return self._first(self.owners[group][0])
+
+    def holders(self, piece: int) -> list[int]:
+        """Return the ranks that have the data of a piece: its owner, and those that compute it if the owner is late."""
+        return self._holders[piece]
+
+    def held(self, rank: int) -> list[int]:
+        """Return the pieces of which a rank has the data."""
+        return self._held[rank]
+
+    @cached_property
+    def n_teams(self) -> int:
+        """Number of teams in each group. Each team adds up one part of a long vector.
+
+        A rank sends about one vector more than a team has ranks, and a sum waits if a whole team does. The teams are
+        therefore the smallest with which ``copies`` stopped ranks only delay a sum if they hold the same piece.
+
+        Examples
+        --------
+        >>> [PieceHolders(default_n_pieces(n_ranks), n_ranks).n_teams for n_ranks in (2, 4, 8, 16, 32)]
+        [1, 2, 4, 7, 10]
+        """
+        groups = self.groups
+
+        def is_enough(team: range) -> bool:
+            pieces = (piece for rank in team for piece in self.own(rank))
+            return len(team) > self.copies or any(set(self.holders(piece)) <= set(team) for piece in pieces)
+
+        for n_teams in range(self.n_ranks // groups.n_groups // self.copies, 1, -1):
+            teams = (groups.team(group, part, n_teams) for group in range(groups.n_groups) for part in range(n_teams))
+            if all(map(is_enough, teams)):
+                return n_teams
+        return 1
+
+    def lost(self, failed: set[int]) -> list[int]:
+        """Return the pieces of which all holders have failed, or else those of groups in which a whole team has.
+
+        Examples
+        --------
+        >>> PieceHolders(n_pieces=6, n_ranks=3).lost({1, 2})
+        [2, 5]
+        """
+        if lost := [piece for piece in range(self.n_pieces) if failed.issuperset(self.holders(piece))]:
+            return lost
+        n_teams = self.n_teams
+        teams = {
+            group: [self.groups.team(group, part, n_teams) for part in range(n_teams)]
+            for group in range(self.groups.n_groups)
+        }
+        ended = {group for group, members in teams.items() if any(failed.issuperset(team) for team in members)}
+        return [piece for piece in range(self.n_pieces) if self.groups.group_of(self.owner(piece)) in ended]
+
+    def total(self, value: Callable[[int], Term]) -> NDArray[Any]:
+        """Return the sum of a function over all pieces, with the same bits as the sum of ranks that exchange them."""
+
+        def sum_of(ranks: list[int]) -> NDArray[Any]:
+            of_ranks = (added(as_term(value(piece)) for piece in self.own(rank)) for rank in ranks)
+            return added(of_ranks, start=next(of_ranks))
+
+        of_groups = map(sum_of, self.owners.values())
+        return added(of_groups, start=next(of_groups))
+
+    def _first(self, rank: int) -> int:
+        return rank * self.n_pieces // self.n_ranks
+
+    @cached_property
+    def _holders(self) -> list[list[int]]:
+        found = []
+        for owner in range(self.n_ranks):
+            others = self._standby_ranks(owner)
+            n_standby = min(self.copies - 1, len(others))
+            between = len(others) // max(n_standby, 1)
+            for place in range(len(self.own(owner))):
+                standby = [others[(place + turn * between) % len(others)] for turn in range(n_standby)]
+                found.append([owner, *standby])
+        return found
+
+    def _standby_ranks(self, owner: int) -> list[int]:
+        """Return the ranks that may hold copies of an owner's pieces, in turn."""
+        group = self.groups.members(self.groups.group_of(owner))
+        place = group.index(owner)
+        others = [*group[place + 1 :], *group[:place]]
+        elsewhere = [rank for rank in others if rank // self.ranks_per_node != owner // self.ranks_per_node]
+        return elsewhere if 2 * len(elsewhere) >= len(others) else others  # a few ranks would have too many copies
+
+    @cached_property
+    def _held(self) -> list[list[int]]:
+        held: list[list[int]] = [[] for _ in range(self.n_ranks)]
+        for piece, holders in enumerate(self._holders):
+            for rank in holders:
+                held[rank].append(piece)
+        return held
