@@ -35,3 +35,18 @@ def test_observers_get_all_hooks_of_each_sum_in_order():
     hooks = {name: lambda self, rank, name=name: calls.append(name) for name in ["start", *of_round, "finish"]}
     type("Noting", (ChoicesInRounds,), hooks)(Schedule(1), "equal", "short", copies=1).run().check()
     assert calls == ["start", *3 * of_round, "finish"]
+
+
+def test_a_rank_skips_to_the_round_of_an_adopted_state():
+    class Diverging(ChoicesInRounds):
+        """The ranks first round differently after two sums, which rank 2 misses."""
+
+        N_ITERATIONS = 4
+
+        def after_round(self, rank):
+            super().after_round(rank)
+            self.kind = "mixed" if self.seen[0] and self.seen[1] else self.kind
+
+    # After their last round the others send no stop message, so that rank 2 goes on.
+    run = Diverging(Schedule(3, (Stop(2, LONG_S, at_s=0.0),)), "equal", "short", n_rounds=3).run().check()
+    assert (run.seen[2], run.ranks[2].rounds.counts.jumped) == ([3], 2)
