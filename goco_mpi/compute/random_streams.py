@@ -79,7 +79,7 @@ def many_uniforms(new_stream: Callable[[], np.random.Generator], n: int) -> NDAr
     >>> np.array_equal(found, stream(1, Purpose.SAMPLE).random(200_001))
     True
     """
-    out = vectors.empty(n)
+    out = np.empty(n)
 
     def draw(part: slice) -> None:
         rng = new_stream()

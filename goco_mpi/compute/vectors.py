@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.compute import spare_memory, threads
+from goco_mpi.compute import threads
 
 Array = NDArray[np.float64]
 
@@ -44,7 +44,7 @@ def dot(one: Array, other: Array) -> float:
 
 def mapped(function: Callable[..., Any], *vectors: NDArray[Any], out: Array | None = None) -> Array:
     """Return a function of each element of vectors, in ``out`` if given."""
-    result = empty(*vectors[0].shape) if out is None else out
+    result = np.empty(*vectors[0].shape) if out is None else out
     each(lambda own, *parts: np.copyto(own, function(*parts)), result, *vectors)
     return result
 
@@ -68,13 +68,8 @@ def sum_of_rows(table: Array) -> Array:
     return first
 
 
-def empty(*shape: int) -> Array:
-    """Return an array with undefined values."""
-    return spare_memory.empty(shape, np.float64)
-
-
 def zeros(length: int) -> Array:
     """Return a vector of zeros."""
-    result = empty(length)
+    result = np.empty(length)
     each(lambda part: part.fill(0.0), result)
     return result

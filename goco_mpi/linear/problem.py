@@ -398,7 +398,7 @@ def _moment_sum(problem: Problem, columns: Columns) -> Sum:
         numbers = [weight, targets, n_rows, rows.features.size, n_rows * (rows.features.dtype == np.float32)]
         if rows.offsets is not None:
             numbers = [*offset_sums(problem.objective, rows.weights, rows.offsets), *numbers]
-        sums, vector = column_sums(rows).T, vectors.empty(2 * rows.matrix.n_columns + len(numbers))
+        sums, vector = column_sums(rows).T, np.empty(2 * rows.matrix.n_columns + len(numbers))
         vectors.each(np.copyto, vector[: sums.size].reshape(sums.shape), sums)
         vector[sums.size :] = numbers
         return found.term(vector, 2)

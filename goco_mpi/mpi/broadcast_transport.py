@@ -14,7 +14,6 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.compute import spare_memory
 from goco_mpi.mpi.polling import pause, shutdown_timeout
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
 from goco_mpi.mpi.start import MPI
@@ -214,7 +213,7 @@ class BroadcastTransport:
         if one.message is None:
             if not one.requests[0].Test():
                 return None
-            one.message = decode(one.numbers, spare_memory.empty)
+            one.message = decode(one.numbers)
             if (value := one.message.value) is None or value.nbytes <= MAX_SHORT_BYTES:
                 return one.message
             one.requests.extend(self._comm.Irecv(block, one.sender, BLOCK_TAG) for block in _blocks(value))

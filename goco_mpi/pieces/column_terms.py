@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.compute import kernels, spare_memory, threads, vectors
+from goco_mpi.compute import kernels, threads, vectors
 from goco_mpi.compute.vectors import Array
 
 Places = NDArray[np.int32]
@@ -35,7 +35,7 @@ def taken(table: Array, columns: Places | Mask, width: int) -> Array:
     [[0.0, 1.0, 4.0, 5.0], [0.0, 1.0, 4.0, 5.0]]
     """
     n = _n_marked(columns) if columns.dtype == np.uint8 else len(columns)
-    own = vectors.empty(n * width)
+    own = np.empty(n * width)
     _move(table, own, columns, width, adds=False)
     return own
 
@@ -273,4 +273,4 @@ class MaskedTerm:
 
 def concatenated(parts: Sequence[Array]) -> Array:
     """Return vectors one after the other."""
-    return np.concatenate(parts, out=spare_memory.empty((sum(map(len, parts)),), np.float64))
+    return np.concatenate(parts, dtype=np.float64)

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.compute import spare_memory, threads
+from goco_mpi.compute import threads
 from goco_mpi.errors import ArgumentError
 from goco_mpi.pieces.column_terms import ColumnTerm, MaskedTerm
 
@@ -100,7 +100,7 @@ def add_to(total: Array | None, term: Term, spare: Array | None = None) -> Array
     if total is not None and (total.shape != term.shape or total.dtype != term.dtype):
         return np.asarray(total + dense(term))
     free = [array for array in (total, spare) if array is not None and array.flags.writeable]
-    out = free[0] if free else spare_memory.empty(term.shape, term.dtype)
+    out = free[0] if free else np.empty(term.shape, term.dtype)
     start = term.dtype.type(0) if total is None else total
     if not isinstance(term, np.ndarray):
         if out is not start:
@@ -142,7 +142,7 @@ def copied(term: Term) -> Term:
     """Return a term whose arrays no other code changes."""
     if isinstance(term, SparseTerm):
         return SparseTerm(term.indices.copy(), term.values.copy(), term.size)
-    return spare_memory.copy(term) if isinstance(term, np.ndarray) else term
+    return term.copy() if isinstance(term, np.ndarray) else term
 
 
 def read_only(value: Array) -> Array:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -78,8 +77,8 @@ def encode(message: Message) -> Array:
     return np.concatenate([fields, numbers.view(np.float64)])
 
 
-def decode(numbers: Array, empty: Callable[[tuple[int, ...], str], NDArray[Any]] = np.empty) -> Message:
-    """Return the message that a vector of numbers stands for. After only a `header`, its value is from ``empty``."""
+def decode(numbers: Array) -> Message:
+    """Return the message that a vector of numbers stands for. After only a `header`, its value is undefined."""
     kind, round_, number, answers, n_parts, size, n_dimensions = map(int, numbers[:N_FIXED_FIELDS].tolist())
     label, kind = divmod(kind, MAX_KINDS)
     if n_dimensions == NO_VALUE:
@@ -88,5 +87,5 @@ def decode(numbers: Array, empty: Callable[[tuple[int, ...], str], NDArray[Any]]
     lengths = tuple(map(int, numbers[N_FIXED_FIELDS:end].tolist()))
     shape, whole = (lengths[:1], lengths[1:]) if n_parts > 1 else (lengths, ())
     data = numbers[end:].view(dtype)
-    value = data[: math.prod(shape)].reshape(shape) if len(data) else empty(shape, dtype)
+    value = data[: math.prod(shape)].reshape(shape) if len(data) else np.empty(shape, dtype)
     return Message(kind, round_, number, value, bool(answers), n_parts, whole, label)

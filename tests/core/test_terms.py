@@ -5,7 +5,7 @@ import tracemalloc
 import numpy as np
 import pytest
 
-from goco_mpi.compute import spare_memory, threads
+from goco_mpi.compute import threads
 from goco_mpi.errors import ArgumentError
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.terms import SparseTerm, added, as_term, cut, dense
@@ -32,14 +32,6 @@ def test_threads_give_the_same_bits(monkeypatch):
     monkeypatch.setattr(threads, "_n_threads", 3)
     rows = np.random.default_rng(0).standard_normal((3, 600_001))
     assert added(rows).tobytes() == sum(rows).tobytes()
-
-
-def test_memory_is_used_again_when_no_view_is_left():
-    view = spare_memory.empty((123_457,), float).reshape(1, -1)[0, :5].view(np.uint8)
-    address, other = view.ctypes.data, spare_memory.empty((123_457,), float)
-    assert other.ctypes.data != address
-    del view
-    assert spare_memory.empty((123_457,), float).ctypes.data == address
 
 
 def test_a_rank_adds_its_pieces_into_one_vector():

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.compute import kernels, spare_memory, threads, vectors
+from goco_mpi.compute import kernels, threads, vectors
 from goco_mpi.compute.abandoning import optional
 from goco_mpi.linear.objectives.features import Array
 from goco_mpi.linear.objectives.matrix import CACHED_BYTES, Matrix, raised
@@ -68,7 +68,7 @@ def gram(
     cost, dtype = row_cost(np.inf, size), np.float32 if single else np.float64
 
     def zeros(task: slice) -> Array:
-        own = vectors.empty(n_entries) if out is None or task.start else out
+        own = np.empty(n_entries) if out is None or task.start else out
         own.fill(0.0)
         return own
 
@@ -120,9 +120,7 @@ def _add_products(block: NDArray[Any], total: Array) -> None:
     height = PANEL if 4 * len(block) < size else max(size, 1)
     for first in range(0, size, height):
         end = min(first + height, size)
-        product = np.matmul(
-            block[:, first:end].T, block[:, :end], out=spare_memory.empty((end - first, end), block.dtype)
-        )
+        product = np.matmul(block[:, first:end].T, block[:, :end])
         _add_triangle(product, total, first)
 
 
@@ -157,7 +155,7 @@ def symmetric(entries: Array, size: int) -> Array:
 
 def lower_matrix(entries: Array, size: int) -> Array:
     """Return the matrix with these entries in its `triangle`, and zeros above it."""
-    matrix = vectors.empty(size, size)
+    matrix = np.empty((size, size))
     if kernels.compiled is None:
         matrix[triangle(size)], matrix[~triangle(size)] = entries, 0.0
     else:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from goco_mpi.compute import kernels, threads, vectors
+from goco_mpi.compute import kernels, threads
 from goco_mpi.compute.abandoning import optional
 from goco_mpi.linear.objectives import loss_kernels
 from goco_mpi.linear.objectives.features import Array, Buffers, nbytes
@@ -169,7 +169,7 @@ class GradientPass:
 
     def _of_all_classes(self, tiles: Tiles, table: Array, out: Array, in_steps: bool) -> Iterator[Wave]:
         matrix, n_outputs = self._rows.matrix, self._objective.n_outputs
-        outputs = vectors.empty(matrix.n_rows, n_outputs)
+        outputs = np.empty((matrix.n_rows, n_outputs))
         sums: dict[int, tuple[float, Array]] = {}
         intercepts = table[-1] if matrix.intercept else np.zeros(n_outputs)
 

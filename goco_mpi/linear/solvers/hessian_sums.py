@@ -153,7 +153,7 @@ class _Hessian:
         n_outputs, head = self.problem.objective.n_outputs, self.columns.used[self.plan.head]
         choose, n_entries = self._sampler(found, piece), len(head) * (len(head) + 1) // 2
         n_moments, n_blocks = 2 * matrix.n_columns * n_outputs * self.needs_moments, self.n_sent
-        vector = vectors.empty(n_moments + n_blocks * n_entries)
+        vector = np.empty(n_moments + n_blocks * n_entries)
         blocks = vector[n_moments:].reshape(n_blocks, n_entries)
 
         def block(number: int, weights: Array) -> None:

@@ -40,7 +40,7 @@ def _invert(matrix: Array, out: Array) -> None:
         return
     first, second, n_rest = out[:half, :half], out[half:, half:], len(matrix) - half
     _invert(matrix[:half, :half], first)
-    beside, spare = vectors.empty(half, n_rest), vectors.zeros(n_rest * n_rest)
+    beside, spare = np.empty((half, n_rest)), vectors.zeros(n_rest * n_rest)
     _in_panels(half, lambda a, b: np.matmul(first[a:b, :b], matrix[half:, :b].T, out=beside[a:b]))
     rest = spare.reshape(n_rest, n_rest)
 

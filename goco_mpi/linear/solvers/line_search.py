@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 
 import numpy as np
 
-from goco_mpi.compute import vectors
 from goco_mpi.compute.fused import Product, combine
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.solvers.preconditioner import Preconditioner
@@ -78,7 +77,7 @@ class LineSearch:
     def evaluate(self, gradient_at: GradientAt, l2: Array | None, slices: Slices = WHOLE) -> Sums[float]:
         """Return F at the first point, and keep it with its gradient. ``l2`` is the penalty that the sums lack."""
         self.point = yield from slices.agreed_vector(self.point)
-        self.gradient = vectors.empty(len(self.point))
+        self.gradient = np.empty(len(self.point))
         value, _ = yield from _evaluated(gradient_at, self.point, l2, self.gradient, slices)
         self.value = value = yield from agreed(value)
         return value
@@ -96,7 +95,7 @@ class LineSearch:
         ``quadratic`` loss they give the minimum along the step, with which L-BFGS is the conjugate gradient method.
         """
         assert self.step is not None and self.value is not None
-        step, (trial, gradient, change) = self.step, (vectors.empty(len(self.step)) for _ in range(3))
+        step, (trial, gradient, change) = self.step, (np.empty(len(self.step)) for _ in range(3))
         combine((trial, [(1.0, self.point), (1.0, step)]))
         to_change = change, [(1.0, gradient), (-1.0, self.gradient)]
         products = [(1.0, step, gradient)] if quadratic else self.history.products_with(gradient, step)
@@ -109,7 +108,7 @@ class LineSearch:
         if length > 1.0 / MAX_GROWTH and self.growth < MAX_GROWTH:
             value -= 0.5 * (1.0 - length) * slope
             first_slope, slope = length * first_slope, 0.0
-            minimum, shorter = vectors.empty(len(step)), vectors.empty(len(step))
+            minimum, shorter = np.empty(len(step)), np.empty(len(step))
             combine(
                 (gradient, [(length, gradient), (1.0 - length, self.gradient)]),
                 (minimum, [(length, trial), (1.0 - length, self.point)]),

@@ -93,7 +93,7 @@ class Preconditioner:
         self, terms: Sequence[Product], others: Sequence[Array], measured: Array | None, slices: Slices
     ) -> tuple[Array, Array, Array]:
         """Return the result without the move of the intercepts, and this slice's part of that and of the products."""
-        n_outputs, out = self.diagonal.shape[1], vectors.empty(self.diagonal.size)
+        n_outputs, out = self.diagonal.shape[1], np.empty(self.diagonal.size)
         if self.inverses is None:
             combine((out, terms))
             solved, norm = self._of_head(out, out if measured is None else measured)

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from goco_mpi.compute import spare_memory, threads
+from goco_mpi.compute import threads
 from goco_mpi.compute.abandoning import while_needed
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.survivors import ranks_text
@@ -299,4 +299,4 @@ class PieceSums(SumDriver):
             return as_term(self._function(self._pieces[piece], *arguments))
 
         total: Array = self.drive(self.rules.sums.total(), lambda action: self.compute(action, term))
-        return spare_memory.copy(total) if copy else read_only(total)
+        return np.array(total, order="C") if copy else read_only(total)

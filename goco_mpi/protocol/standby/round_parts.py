@@ -11,7 +11,6 @@ from collections.abc import Iterator, Sequence
 
 import numpy as np
 
-from goco_mpi.compute import spare_memory
 from goco_mpi.errors import RunError
 from goco_mpi.pieces.column_terms import ColumnTerm
 from goco_mpi.pieces.piece_holders import PieceHolders
@@ -231,7 +230,7 @@ class RoundParts:
             parts = [self._totals[part] for part in range(self.n_parts)]
             self._total = parts[0]
             if self.n_parts > 1:
-                self._total = spare_memory.empty(self.shape, parts[0].dtype)
+                self._total = np.empty(self.shape, parts[0].dtype)
                 np.concatenate(parts, out=self._total.reshape(-1))
         return self._total
 
