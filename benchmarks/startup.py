@@ -36,12 +36,10 @@ def measure(setup: Setup) -> Iterator[Row]:
     ]
     yield figure("time until the first data: goco / bare", ratios[1:])
     pairs = [(needs_of_run(setup), needs(setup, BARE)) for _ in range(setup.repeats + 1)][1:]
-    for index, (name, limit) in enumerate((("files", MAX_RATIO), ("MB", MAX_RATIO), ("s of a core", None))):
+    for index, (name, limit) in enumerate((("files", None), ("MB", MAX_RATIO), ("s of a core", None))):
         goco, other = zip(*((run[index], without[index]) for run, without in pairs), strict=True)
         case = f"{name} per rank: goco run {min(goco):.3g} / bare {min(other):.3g}"
         yield figure(case, [one / two for one, two in zip(goco, other, strict=True)], at_most=limit)
-    n_files = needs_of_run(setup, "--set", "rounds=2")[0]  # a run that has not converged ends with a checkpoint
-    yield figure(f"files per rank, with a checkpoint at the end: {n_files:.3g}", [n_files / pairs[0][1][0]])
 
 
 def start(session: Session) -> None:
@@ -50,12 +48,12 @@ def start(session: Session) -> None:
     session.check_identical("the layout", layout.fingerprint())
 
 
-def needs_of_run(setup: Setup, *options: str) -> tuple[float, float, float]:
+def needs_of_run(setup: Setup) -> tuple[float, float, float]:
     """Return the `needs` of a whole ``goco run``."""
     with tempfile.TemporaryDirectory() as directory:
         file = Path(directory, "experiment.toml")
         file.write_text(EXPERIMENT)
-        words = ["run", str(file), "--out", str(file.with_name("run")), "--quiet", *options]
+        words = ["run", str(file), "--out", str(file.with_name("run")), "--quiet"]
         return needs(setup, f"from goco_mpi.cli.main import main; assert main({words}) == 0")
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Protocol
@@ -115,8 +116,6 @@ def shell_word(path: object) -> str:
     >>> print(shell_word("runs/a"), shell_word("my runs/a"), shell_word("-a"))
     runs/a 'my runs/a' ./-a
     """
-    import shlex  # ranks do not need it
-
     text = str(path)
     return shlex.quote(f"./{text}" if text.startswith("-") else text)
 

@@ -9,6 +9,7 @@ from goco_mpi.core.survival_odds import loss_probability, tolerated_failures
 from goco_mpi.errors import check_range
 from goco_mpi.linear.useful_nodes import GAIN_OF_LARGE_NODE, useful_nodes
 from goco_mpi.mpi import launcher
+from goco_mpi.pieces.ranks import Ranks
 
 MIB = 2**20
 FAILURE_RATE = 0.01
@@ -24,7 +25,6 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.data import missing_kernels
     from goco_mpi.data.readers import open_data
     from goco_mpi.data.run_samples import default_l2, divide
-    from goco_mpi.pieces.ranks import Ranks
 
     check_range("--ranks", options.ranks, 1, 2**31)
     launcher.limit_threads(launcher.inspect())

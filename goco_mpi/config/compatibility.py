@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.schema import PathConfig, PlacementConfig, RunConfig, TopologyConfig, replace
 from goco_mpi.core import codes
 from goco_mpi.core.methods import method_class
@@ -72,8 +73,6 @@ def with_ranks(config: RunConfig, n_ranks: int, ranks_per_node: int = 1, max_cop
     method = method_class(config.method.kind)
     standby = method.has_standby_holders
     if copies is None:
-        from goco_mpi.config.default_copies import default_copies  # only the rank that reads the experiment needs it
-
         copies, _ = default_copies(n_ranks, max_copies)
     elif standby:
         check_range("placement.replication", copies, 1, n_ranks)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 
 BUNDLED = ("digits", "breast_cancer", "diabetes")
@@ -17,8 +18,6 @@ def matches(pattern: str) -> list[str]:
     """Return the paths that a pattern such as ``logs/**/*.csv`` matches; none if it has no wildcard."""
     if "\0" in pattern or not any(mark in pattern for mark in "*?["):
         return []
-    import glob
-
     return glob.glob(pattern, recursive=True)  # noqa: PTH207 - Path takes no absolute pattern
 
 

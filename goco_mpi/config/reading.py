@@ -6,6 +6,7 @@ The keys are in `goco_mpi.config.schema` and `goco_mpi.core.methods`, and what g
 
 from __future__ import annotations
 
+import difflib
 import functools
 import math
 import operator
@@ -321,8 +322,6 @@ def _refuse_unknown(
 
 
 def _unknown_key(key: str, prefix: str, known: list[str]) -> InputError:
-    import difflib  # only for this error: every rank imports this module
-
     if prefix == "method.":
         kinds = [kind for kind in method_kinds() if key in method_class(kind).options.__struct_fields__]
         if kinds:

@@ -76,20 +76,13 @@ def find(targets: Array, n_samples: int, kind: str, group: Ranks, are_words: boo
         If there are too many different values for classes.
     """
     whole = np.array_equal(targets, np.round(targets))
-    parts: list[Any] = group.gather(_distinct(targets) if whole else None)
+    parts: list[Any] = group.gather(np.unique(targets) if whole else None)
     if any(part is None for part in parts):
         return None
-    values = _distinct(np.concatenate(parts))
+    values = np.unique(np.concatenate(parts))
     if len(values) > min(max(10, n_samples // 10), MAX_CLASSES) and not are_words:
         raise InputError(
             f"model.kind = '{kind}' needs classes as targets. Got {len(values)} different values in "
             f"{n_samples} samples. Use 'least_squares'."
         )
     return Labels(values, signed=kind == "logistic")
-
-
-def _distinct(values: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Return the different values in order, as `numpy.unique`, which imports numpy.ma on each rank."""
-    ordered = np.sort(values)
-    is_first = np.append(True, ordered[1:] != ordered[:-1])[: ordered.size]
-    return np.asarray(ordered[is_first])

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import numpy as np
+from msgspec import structs
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
@@ -107,8 +108,6 @@ def _without_shared_hashes(counts: Array, is_lacking: NDArray[np.bool_], encodin
 
 def _with_usual_gaps(encoding: Encoding, is_lacking: NDArray[np.bool_]) -> Encoding:
     """Return the encoding in which a new gap in a column of 0 and 1 gets the value that lacks no outcome."""
-    from msgspec import structs
-
     usual = {
         column.name: float(own[0])
         for column, own in zip(encoding.numeric, is_lacking, strict=False)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, cast
 import numpy as np
 
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.core import metrics
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.core.piece_objective import PieceObjective
 from goco_mpi.data.load import HeldRows, read
@@ -17,6 +18,7 @@ from goco_mpi.data.source import Source
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.remaining_error import solving
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.pieces.sums import in_one_piece
 
@@ -83,8 +85,6 @@ class PooledProblem:
 
     def gradient_dissimilarity(self) -> float | None:
         """Return how much the shards' gradients at 0 differ (`goco_mpi.core.metrics.gradient_dissimilarity`)."""
-        from goco_mpi.core import metrics
-
         n_shards, start = len(self.shards), np.zeros(self.objective.n_params)
         mean, mean_square = np.zeros(self.objective.n_params), 0.0
         for index in self.shards:
@@ -101,8 +101,6 @@ class PooledProblem:
 
     def optimum(self) -> float:
         """Return the lowest loss that the exact solver finds."""
-        from goco_mpi.linear.remaining_error import solving
-
         return in_one_piece(solving(self.whole(), np.zeros(self.objective.n_params))).lowest
 
 

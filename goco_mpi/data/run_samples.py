@@ -20,7 +20,9 @@ from goco_mpi.data.split import PARTITIONS_BY_TARGET, Rows, split, train_test_by
 from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
 from goco_mpi.linear.objectives import Objective, WeightedRows
+from goco_mpi.linear.objectives.offsets import offset_error
 from goco_mpi.linear.preparation import Preparation
+from goco_mpi.linear.scores import best_intercept
 from goco_mpi.linear.without_events import is_unbounded, value_counts
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record import hardware, memory
@@ -92,7 +94,6 @@ class RunSamples(Samples):
             return None
         if options.preconditioned or method_class(options.kind).has_standby_holders:
             return None
-        from goco_mpi.linear.scores import best_intercept
 
         def total(own: Array) -> Array:
             return np.asarray(np.sum(group.gather(own), axis=0))
@@ -193,7 +194,6 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
 
 def _check_offsets(objective: Objective, source: Source) -> None:
     from goco_mpi.data.tables.encoding import Encoding
-    from goco_mpi.linear.objectives.offsets import offset_error
 
     assert source.stored_encoding is not None  # only tables have offsets
     if error := offset_error(objective, Encoding.from_array(source.stored_encoding).exposure is not None, "data."):

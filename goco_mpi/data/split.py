@@ -12,7 +12,9 @@ from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.partition import partition
 from goco_mpi.errors import InputError
+from goco_mpi.linear.paths.key_ranges import cuts_at, places_of
 from goco_mpi.pieces.ranks import Ranks, equal_part
+from goco_mpi.pieces.sums import Computation, computed_alone
 
 if TYPE_CHECKING:
     from goco_mpi.data.source import Source
@@ -139,9 +141,6 @@ def train_test_by_keys(config: DataConfig, source: Source, seed: int, group: Ran
     """
     if not (by := config.held_out_by) or not config.test_fraction:
         return None
-    from goco_mpi.linear.paths.key_ranges import cuts_at, places_of
-    from goco_mpi.pieces.sums import Computation, computed_alone
-
     part = group.local_slice(source.n_samples)
     places = places_of(group.on_all_ranks(lambda: source.fold_keys(part.start, part.stop)), by, seed)
     ascending = np.sort(places)

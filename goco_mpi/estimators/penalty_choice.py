@@ -32,6 +32,7 @@ from goco_mpi.linear.paths import range_check
 from goco_mpi.linear.paths.folds import Folds
 from goco_mpi.linear.paths.plan import TOLERANCE as PATH_TOLERANCE
 from goco_mpi.linear.paths.plan import PathPlan, PathScores
+from goco_mpi.record.fit_directory import path_rules
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -169,8 +170,6 @@ class PenaltyChoice(LinearModel, ABC):
         return table
 
     def _stored_rules(self) -> int:
-        from goco_mpi.record.fit_directory import path_rules
-
         return path_rules(Path(str(self.out))) or PathPlan.rules
 
     def _held_out_by(self, data: FitInput) -> str | None:

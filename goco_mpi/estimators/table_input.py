@@ -16,6 +16,7 @@ from goco_mpi.config.data_keys import TABLE_RULES
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.core.placement import of_pieces
+from goco_mpi.data.first_look import skipping_unlabelled
 from goco_mpi.data.load import HeldRows, load_rows
 from goco_mpi.data.readers import keys_of_source, open_source
 from goco_mpi.data.samples import Samples
@@ -25,6 +26,7 @@ from goco_mpi.data.tasks import notify
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.row_offsets import with_offset_features
 from goco_mpi.pieces.ranks import Ranks, equal_part
+from goco_mpi.record import fit_directory
 
 if TYPE_CHECKING:
     from goco_mpi.data.tables.reading import Identifiers
@@ -41,8 +43,6 @@ def table_rules(model: Any, ranks: Ranks, features: Any) -> int:
     """Return ``data.table_rules`` for a fit. One that continues in ``out`` keeps its rules. Collective."""
     found: int = TABLE_RULES
     if getattr(model, "out", None) is not None:
-        from goco_mpi.record import fit_directory
-
         found = ranks.from_root(lambda: fit_directory.table_rules(Path(model.out)))
     return features.get("table_rules", found) if type(features) is dict else found
 
@@ -93,8 +93,6 @@ def load_source(
 
 
 def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapping[str, Any]) -> DataConfig:
-    from goco_mpi.data.first_look import skipping_unlabelled
-
     if isinstance(source, Mapping):
         if other := [key for key in KEYS_OF_RUNS if key in source]:
             raise ArgumentError(f"The key {other[0]} is only for goco run. Leave it out.")

@@ -8,6 +8,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.linear.without_events import with_usual_values
+
 
 @dataclass(frozen=True, eq=False)
 class Preparation:
@@ -67,8 +69,6 @@ class Preparation:
             table[-1] -= self.shift @ table[:-1]
         if self.category_counts is None or self.category_starts is None:
             return table
-        from goco_mpi.linear.without_events import with_usual_values
-
         return with_usual_values(table, self.category_counts, self.category_starts.tolist(), self.labels is None)
 
     def final_params(self, params: NDArray[np.float64]) -> NDArray[np.float64]:

@@ -22,6 +22,7 @@ from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.linear.objectives import LeastSquares, Objective, WeightedRows
+from goco_mpi.linear.objectives.gram import row_norms
 from goco_mpi.linear.objectives.passes import GradientPass, moments
 from goco_mpi.linear.scores import offset_sums, typical_offset
 from goco_mpi.pieces.column_terms import ColumnSet, ColumnTerm, taken
@@ -186,8 +187,6 @@ class Piece:
     @cached_property
     def norms(self) -> Array:
         """The squared norm of each row, with columns of equal size. A row with a rare column has a large one."""
-        from goco_mpi.linear.objectives.gram import row_norms
-
         factors = np.zeros(self.columns.n_all)
         factors[self.columns.used] = 1.0 / self.columns.squares
         with np.errstate(over="ignore"):

@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import sys
 import time
+import traceback
 from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, TypeVar, cast
@@ -131,8 +132,6 @@ class Session(Ranks):
         ):
             self.abort(f"{self.prefix} {message}")
         else:
-            import traceback
-
             text = "".join(traceback.format_exception(kind, error, trace))
             self.abort(f"{self.prefix} unexpected error; please report it, unless it comes from your own code:\n{text}")
 

@@ -7,6 +7,7 @@ the order of their imports does not matter.
 from __future__ import annotations
 
 import os
+import shutil
 import sys
 import time
 import warnings
@@ -126,8 +127,6 @@ def check_job_size(size: int, expected_ranks: int | None) -> None:
 
 def _launcher_error(cause: str) -> InputError:
     """Return the error for a launcher that does not fit the MPI library; only one process prints it."""
-    import shutil  # only for this error: every rank imports this module
-
     own = shutil.which("mpiexec", path=str(Path(sys.executable).parent))
     error = InputError(
         f"{cause} Use the mpiexec of that library{f' ({own})' if own else ''}, or under Slurm srun --mpi=pmi2 (MPICH) "

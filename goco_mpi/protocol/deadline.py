@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Collection
 from itertools import islice
+from statistics import median
 
 from goco_mpi.core.methods.options import MESSAGE_DEADLINE
 
@@ -77,7 +77,7 @@ class Deadline:
         if self.learns:
             self._observed.append(seconds)
             recent_s = max(islice(reversed(self._observed), N_RECENT))
-            self.seconds = self.after(min(_median(self._observed), RECENT_MARGIN * recent_s))
+            self.seconds = self.after(min(median(self._observed), RECENT_MARGIN * recent_s))
 
 
 def message_deadline(setting: float | None, is_patient: bool) -> Deadline:
@@ -85,9 +85,3 @@ def message_deadline(setting: float | None, is_patient: bool) -> Deadline:
     if is_patient:
         return Deadline(setting, PATIENT_FACTOR, PATIENT_FIRST_S, PATIENT_LEAST_S)
     return Deadline(setting, MESSAGE_DEADLINE, FIRST_GOSSIP_S)
-
-
-def _median(values: Collection[float]) -> float:
-    """Return the median, as `statistics.median`, whose import would take each rank several files."""
-    ordered = sorted(values)
-    return 0.5 * (ordered[(len(ordered) - 1) // 2] + ordered[len(ordered) // 2])

@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import shutil
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -141,8 +142,6 @@ def atomic_directory(out: Path) -> Iterator[Path]:
         If the directory cannot be written. An earlier directory then stays unchanged. If only the last step failed, the
         new directory is kept, and the error names it.
     """
-    import shutil  # every rank imports this module, but only one writes directories
-
     out = resolve(out)
     in_place = _is_fixed(out) or any((out / name).exists() for name in COMPANIONS)
     temporary = _temporary(out / _FILLING if in_place else out)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import platform
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -42,8 +43,6 @@ def _library_versions() -> dict[str, str]:
 @functools.cache
 def _git_revision() -> str | None:
     """Return the revision of the clone that contains this package; None for an installed package."""
-    import subprocess
-
     clone = Path(__file__).resolve().parents[2]
     if not (clone / ".git").exists():
         return None

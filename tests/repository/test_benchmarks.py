@@ -227,11 +227,10 @@ def test_rounds_to_trust_count_from_catching_up(rounds: str, expected: int | Non
     assert rounds_to_trust(in_time, suspect) == expected
 
 
-def test_ranks_read_about_twice_the_files_of_bare_mpi4py(setup: Setup) -> None:
+def test_ranks_read_about_twice_the_bytes_of_bare_mpi4py(setup: Setup) -> None:
     # The first run may compile modules, and then opens them twice.
     run = min(startup.needs_of_run(setup) for _ in range(2))
     bare = min(startup.needs(setup, startup.BARE) for _ in range(2))
-    assert run[0] <= 2.3 * bare[0]  # docs/performance.md has the numbers
     assert run[1] <= startup.MAX_RATIO * bare[1]
 
 

@@ -12,6 +12,7 @@ from goco_mpi.core.share_models.model import Model, Point
 from goco_mpi.linear.objectives import Objective
 from goco_mpi.linear.problem import EPSILON, MIN_SQUARE
 from goco_mpi.linear.solvers.hessian_sums import MAX_INFLATION, checked_factor, joined_classes
+from goco_mpi.linear.solvers.weak_directions import WeakDirections
 
 WEAK = 1e-13
 """Eigenvalue of H, relative to the largest one, that may be a rounding error. No step goes in its direction."""
@@ -91,8 +92,6 @@ def inverse_of(objective: Objective, total: Model, has_intercept: bool, earlier:
     l2 = objective.strengths[np.repeat(used, n_outputs)]
     factor, is_exact = checked_factor(hessian.copy(), l2, MAX_INFLATION)
     if not is_exact:
-        from goco_mpi.linear.solvers.weak_directions import WeakDirections
-
         factor = WeakDirections(hessian, ERROR_OF_DIRECTIONS, WEAK).factor(
             l2, n_outputs * bool(has_intercept and used[-1])
         )

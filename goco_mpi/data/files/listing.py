@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
+from urllib.parse import unquote
 
 from goco_mpi.config.data_source import matches
 from goco_mpi.data.input_file import as_input_error
@@ -73,8 +74,6 @@ def _below(directory: str) -> list[str]:
 
 
 def _constants(path: Path) -> tuple[tuple[str, str], ...]:
-    from urllib.parse import unquote
-
     pairs = (name.split("=", 1) for name in path.parent.parts if "=" in name)
     return tuple((unquote(key), unquote(value.replace("__HIVE_DEFAULT_PARTITION__", ""))) for key, value in pairs)
 

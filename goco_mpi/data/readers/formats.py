@@ -11,10 +11,12 @@ from typing import TYPE_CHECKING
 from goco_mpi.config.data_keys import TABLE_KEYS, DataConfig
 from goco_mpi.config.data_source import NO_PATHS, NO_TARGET, split_source
 from goco_mpi.config.store_manifest import MANIFEST, is_store
+from goco_mpi.data.files.listing import DataFile, list_files, suffix_of
+from goco_mpi.data.files.text_files import TextFiles
 from goco_mpi.errors import InputError
+from goco_mpi.record.atomic_files import COMPANIONS
 
 if TYPE_CHECKING:
-    from goco_mpi.data.files.listing import DataFile
     from goco_mpi.data.tables.encoding import Encoding
     from goco_mpi.data.tables.table_files import TableFiles
 
@@ -69,9 +71,6 @@ def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
 
 
 def _listed(source: str) -> tuple[str, list[DataFile]]:
-    from goco_mpi.data.files.listing import list_files, suffix_of
-    from goco_mpi.data.files.text_files import TextFiles
-
     path, name = split_source(source)
     files = list_files(path)
     if os.path.isdir(path):  # noqa: PTH112 - Path raises an error if the name is too long
@@ -93,9 +92,6 @@ def _listed(source: str) -> tuple[str, list[DataFile]]:
 
 def _data_files(source: str, files: list[DataFile]) -> list[DataFile]:
     """Return the files of a directory that hold its rows: those of one format, or else numbered parts."""
-    from goco_mpi.data.files.listing import suffix_of
-    from goco_mpi.record.atomic_files import COMPANIONS
-
     # Runs may write their records into the directory of their data.
     runs = {Path(file.path).parent for file in files if Path(file.path).name == "run.json"} - {Path(source)}
     files = [
@@ -117,8 +113,6 @@ def _data_files(source: str, files: list[DataFile]) -> list[DataFile]:
 
 def _format_of_content(file: DataFile) -> str:
     """Return the format of a file with an unknown suffix, by its first lines."""
-    from goco_mpi.data.files.text_files import TextFiles
-
     start = TextFiles([file]).beginning(0, 1 << 16)
     for magic, kind in MAGIC.items():
         if start.startswith(magic):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import zipfile
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -87,8 +88,6 @@ def read_npz(config: DataConfig, labelled: bool = True) -> ArraySource:
 
     If only features are wanted, it needs no targets.
     """
-    import zipfile  # each rank imports this module for .npy files
-
     with InputFile(config.source) as file, as_input_error(f"{file.subject} is not an .npz archive, or damaged"):
         if not zipfile.is_zipfile(file):
             raise ValueError("it holds no arrays with names")

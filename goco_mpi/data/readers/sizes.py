@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from goco_mpi.config.schema import DataConfig
+from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.files.text_files import TextFiles
 from goco_mpi.data.readers.formats import open_table
@@ -25,8 +26,6 @@ def estimated_bytes(kind: str, config: DataConfig, files: Sequence[DataFile]) ->
     table = open_table(kind, config, files)
     kinds = [column.kind for column in first_reading(table).plan.features]
     if kind == "parquet":
-        from goco_mpi.data.files.block_files import Block
-
         footer = table.fetch(Block(files.index(by_size[0]), 0))()
         n_rows = footer.num_rows * sum(file.size for file in files) / by_size[0].size
     else:

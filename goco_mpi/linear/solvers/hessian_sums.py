@@ -19,6 +19,7 @@ from goco_mpi.linear.problem import Columns, Piece, Problem
 from goco_mpi.linear.solvers.hessian_plan import HessianPlan
 from goco_mpi.linear.solvers.inverse_factor import inverse_factor
 from goco_mpi.linear.solvers.preconditioner import TINY, Preconditioner
+from goco_mpi.linear.solvers.weak_directions import measure_weak_directions
 from goco_mpi.pieces.column_terms import concatenated
 from goco_mpi.pieces.sums import Share, Sum, Sums, Team, agreed
 from goco_mpi.pieces.terms import Term
@@ -74,8 +75,6 @@ def preconditioner(
         else:
             break
     if failed:
-        from goco_mpi.linear.solvers.weak_directions import measure_weak_directions
-
         products, head = {k: symmetric(blocks[k], len(plan.head)) for k in failed}, columns.used[plan.head]
         measured = yield from measure_weak_directions(products, columns, head, hessian.curvatures, hessian.work)
         for k, directions in measured.items():

@@ -9,7 +9,7 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.problem import CustomProblem, Problem, measure_columns
-from goco_mpi.linear.solvers import lbfgs
+from goco_mpi.linear.solvers import l1_solver, lbfgs, plain_lbfgs
 from goco_mpi.linear.solvers.state import Ending, Solution, SolverState
 from goco_mpi.pieces.sums import Sums
 
@@ -44,8 +44,6 @@ class Start(SolverState):
         """See `SolverState`."""
         state: SolverState
         if isinstance(problem, CustomProblem):
-            from goco_mpi.linear.solvers import plain_lbfgs
-
             return plain_lbfgs.first_state(self.first_params, self.first_norm)
         columns = yield from measure_columns(problem)
         params = self.first_params if self.first_params.any() else None
@@ -54,8 +52,6 @@ class Start(SolverState):
         if problem.objective.penalty.is_smooth:
             state = yield from lbfgs.first_state(problem, columns, params, self.needs_hessian, self.known_hessian)
         else:
-            from goco_mpi.linear.solvers import l1_solver
-
             state = yield from l1_solver.first_state(problem, columns, params)
         return replace(state, n_passes=self.n_passes)
 

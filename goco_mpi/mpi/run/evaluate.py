@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core import attendance
+from goco_mpi.core import attendance, metrics
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
@@ -47,7 +47,7 @@ def history(
     rounds = sorted(set().union(*(own for own, _ in of_ranks)))
     # A rank that resumed in a later round than others has no older snapshot: its first one counts.
     newest = np.maximum(np.searchsorted(snapshots.rounds, rounds, side="right") - 1, 0)
-    times = np.sort([times_s[np.searchsorted(own, rounds, side="left")] for own, times_s in of_ranks], axis=0)
+    median_times = np.median([times_s[np.searchsorted(own, rounds, side="left")] for own, times_s in of_ranks], axis=0)
     counted = np.array([np.isin(rounds, own) | (not equal) for own, _ in of_ranks])
     errors = np.array([[own.get(round_, np.inf) for round_ in rounds] for *_, own in gathered])
     counted &= ~(errors > np.where(counted, errors, np.inf).min(axis=0))
@@ -56,7 +56,6 @@ def history(
         for row, column in enumerate(np.stack(of_rows, axis=1).tolist()):
             counted[:, row] = attendance.counted([attendance.Attendance(*one) for one in column])
     counts, n_counted = counted[comm.Get_rank()], counted.sum(axis=0)
-    median_times = 0.5 * (times[(size - 1) // 2] + times[size // 2])  # numpy.median imports numpy.ma
     # Many rows per collective operation: each operation may cost a time slice where ranks share cores.
     n_rows = max(1, CHUNK_BYTES // snapshots.params[0].nbytes)
     totals = np.zeros((len(rounds), 6))
@@ -94,8 +93,6 @@ def gradient_dissimilarity(session: Session, local: ModelObjective, n_shards: in
 
     Each shard's gradient is computed by the rank that owns the shard.
     """
-    from goco_mpi.core import metrics
-
     totals = np.zeros(local.n_params + 1)
     for gradient in local.owned_gradients(np.zeros(local.n_params)):
         totals[:-1] += gradient

@@ -17,7 +17,7 @@ from goco_mpi.data.load import HeldRows
 from goco_mpi.errors import InputError
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.mpi.progress_thread import ProgressThread
-from goco_mpi.mpi.run import evaluate
+from goco_mpi.mpi.run import evaluate, same_data
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.driver import Transport, drive
@@ -102,8 +102,6 @@ def _load(
     session.check_identical("the layout", layout.fingerprint())
     local, loading = load(session, layout, stack, point is not None and point.keeps_first_scaling)
     if point is not None and config.data.source not in NO_PATHS:  # the experiment alone determines built-in data
-        from goco_mpi.mpi.run import same_data
-
         point = same_data.checked(session, point, layout, local, loading)
     return layout, local, loading, point
 

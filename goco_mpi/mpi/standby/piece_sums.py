@@ -9,7 +9,9 @@ import math
 import sys
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
+
+import numpy as np
 
 from goco_mpi.compute import threads
 from goco_mpi.compute.abandoning import while_needed
@@ -21,6 +23,7 @@ from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import shrink
 from goco_mpi.mpi.start import MPI, thread_advice
+from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
 from goco_mpi.pieces.piece_holders import PieceHolders, default_copies
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.pieces.terms import Term, as_term, read_only
@@ -30,8 +33,6 @@ from goco_mpi.protocol.standby.patience import latency_s
 
 T = TypeVar("T")
 
-if TYPE_CHECKING:
-    from goco_mpi.mpi.wait_notice import WaitNotice
 
 ANSWER_EVERY_S = 2e-3
 """Time between two looks for messages while a rank computes."""
@@ -211,8 +212,6 @@ class SumDriver:
     def _loss(self, piece: int) -> RunError:
         """Return the error for a piece that no remaining rank can add."""
         if left := sorted(self.rules.sums.left):
-            from goco_mpi.mpi.wait_notice import ADVICE
-
             return RunError(f"A sum needs ranks that have ended: {ranks_text(left)}. {ADVICE}")
         failed = ranks_text(sorted(self.rules.sums.failed))
         return RunError(f"All ranks that hold piece {piece} have failed: {failed}. Run again.")
