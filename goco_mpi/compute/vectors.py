@@ -44,7 +44,7 @@ def dot(one: Array, other: Array) -> float:
 
 def mapped(function: Callable[..., Any], *vectors: NDArray[Any], out: Array | None = None) -> Array:
     """Return a function of each element of vectors, in ``out`` if given."""
-    result = np.empty(*vectors[0].shape) if out is None else out
+    result = np.empty(vectors[0].shape) if out is None else out
     each(lambda own, *parts: np.copyto(own, function(*parts)), result, *vectors)
     return result
 
