@@ -53,6 +53,11 @@ class Exchange(ABC):
     newest_checkpoint_id: int = 0
     final_checkpoint_id: int = 0
 
+    @property
+    def is_mixed(self) -> bool:
+        """Whether the ranks have found that they round differently."""
+        return False
+
     def received_steps(self) -> list[int]:
         """Return the senders' steps of the vectors that were mixed, -1 where there is none."""
         return []

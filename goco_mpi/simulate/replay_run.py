@@ -49,7 +49,7 @@ ROUNDING_MARGIN = 100.0
 """Factor on the measured effect of rounding, as it differs between two orders of summation."""
 MAX_TOLERANCE = 1e-3
 """Upper limit of the tolerance: a larger one would accept wrong parameters."""
-SIMILAR_SOLVER, SIMILAR_STATE = 2, 3
+SIMILAR_SOLVER, SIMILAR_STATES = 2, (3, 4)
 """Earlier versions of the solver and its state. It took the steps that this one plans for a single rank."""
 
 
@@ -147,7 +147,7 @@ def _recorded_scaling(run: RunRecord) -> Scaling | None:
 def _has_this_solver(run: RunRecord) -> bool:
     """Return whether this solver takes the steps of a run: from the start, or from the state that the run resumed."""
     environment, is_resumed = run.run["environment"], run.run["result"].get("resumed_from") is not None
-    has_state = not is_resumed or environment.get("solver_state") in (STATE_VERSION, SIMILAR_STATE)
+    has_state = not is_resumed or environment.get("solver_state") in (STATE_VERSION, *SIMILAR_STATES)
     return environment.get("solver") in (SOLVER_VERSION, SIMILAR_SOLVER) and has_state
 
 

@@ -22,7 +22,7 @@ from write_table_files import EXPERIMENTS, keep_first_checkpoint_of_each_kind, w
 
 import goco_mpi
 from goco_mpi.core.methods.lbfgs import STATE_VERSION
-from goco_mpi.core.sums import Computation
+from goco_mpi.pieces.sums import Computation
 from goco_mpi.record import checkpoint_files
 
 

@@ -136,7 +136,9 @@ def write_fit(name):
 
     # Few columns count as a large working set, so that the files stay small.
     few = (
-        mock.patch("goco_mpi.core.solvers.l1_solver.MAX_WHOLE", 10) if name == "orthants" else contextlib.nullcontext()
+        mock.patch("goco_mpi.linear.solvers.l1_solver.MAX_WHOLE", 10)
+        if name == "orthants"
+        else contextlib.nullcontext()
     )
     with mock.patch.object(fit_run.FitRun, "observe", copy_directory), few:
         return fitted(*FITS[name], out=f"fits/{name}").coef_.tolist()

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 SOLVER_VERSION = 3
 """Recorded with each run. It rises when the solver takes other steps, as older runs then cannot be replayed."""
-STATE_VERSION = 4
+STATE_VERSION = 5
 """Recorded, too. It rises when checkpoints store other fields; see `goco_mpi.linear.solvers.retired`."""
 
 

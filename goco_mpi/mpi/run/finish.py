@@ -68,7 +68,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | 
             rank.stop_reason,
             rank.diverged,
             rank.warning(),
-            isinstance(rank, SumRounds) and rank.rules.is_mixed,
+            rank.exchange.is_mixed,
             rank.merit(),
             rank.attendance,
         )

@@ -188,6 +188,7 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
     if isinstance(state, SolverRun):
         driver = SumDriver(session, layout.piece_holders, config.stop.sum_wait_s)
         rank = SumRounds(state, driver.rules, layout.stragglers, context, config.rounds, observers, time.perf_counter)
+        rank.worker.method = layout.method
         run = Run(problem, rank, driver, schedule, recorders, resumed_from)
     else:
         rounds, transport, check = _vector_rounds(

@@ -25,7 +25,6 @@ from goco_mpi.protocol.exchange import Exchange
 from goco_mpi.protocol.observed_rounds import Rounds, has_diverged
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.standby.computations import Actions, Computations
-from goco_mpi.protocol.standby.standby_sum import StandbySum
 
 
 class SumRounds(Rounds):
@@ -53,10 +52,11 @@ class SumRounds(Rounds):
         observers: Sequence[Observer],
         clock: Callable[[], float],
     ) -> None:
-        others = _OtherRanks(rules.sums, computation)
+        others = _OtherRanks(rules, computation)
         super().__init__(context, computation, others, GradientCounts(), n_rounds, observers, clock)
         self.computation, self.rules, self._stragglers = computation, rules, stragglers
-        # Observers that were written for earlier releases find these two here.
+        # Observers that were written for earlier releases find these here.
+        self.encoding, self.step_scale = None, 1.0
         self.worker = SimpleNamespace(context=context, gradients=SimpleNamespace(counts=self.gradient_counts))
 
     def run(self) -> Actions[None]:
@@ -161,8 +161,8 @@ class SumRounds(Rounds):
 class _OtherRanks(Exchange):
     """The view of observers on the other ranks. The suspects are those whose pieces standby holders compute."""
 
-    def __init__(self, sums: StandbySum, computation: SolverRun) -> None:
-        self._sums, self._computation = sums, computation
+    def __init__(self, rules: Computations, computation: SolverRun) -> None:
+        self._rules, self._sums, self._computation = rules, rules.sums, computation
         self._removed: set[int] = set()
 
     def total_loss(self) -> float:
@@ -172,6 +172,10 @@ class _OtherRanks(Exchange):
     def stop(self) -> None:
         self.stopped = True
         self._sums.end_all()
+
+    @property
+    def is_mixed(self) -> bool:
+        return self._rules.is_mixed
 
     @property
     def n_failed(self) -> int:
