@@ -20,7 +20,7 @@ from goco_mpi.data.split import PARTITIONS_BY_TARGET, Rows, split, train_test_by
 from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
 from goco_mpi.linear.objectives import Objective, WeightedRows
-from goco_mpi.linear.objectives.offsets import offset_error
+from goco_mpi.linear.objectives.base import offset_error
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.scores import best_intercept
 from goco_mpi.linear.without_events import is_unbounded, value_counts

@@ -19,6 +19,7 @@ from sklearn.utils.validation import check_is_fitted, validate_data
 from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.data_keys import TABLE_RULES
+from goco_mpi.data import missing_kernels
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.load import HeldRows
 from goco_mpi.errors import ArgumentError
@@ -27,7 +28,6 @@ from goco_mpi.estimators.comm_parameter import ranks_of
 from goco_mpi.estimators.fit_folds import FoldColumn
 from goco_mpi.estimators.row_offsets import NO_OFFSETS, Roles, RowOffsets, as_keys, named_roles, without_unexposed
 from goco_mpi.estimators.same_rows import check_same
-from goco_mpi.estimators.training_rows import announce_missing_kernels, pieces_of_parts
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.mpi import launcher
@@ -40,6 +40,8 @@ Targets = Literal["none", "classes", "number", "numbers"]
 
 FREE_PARAMETERS = ("verbose", "n_jobs", "random_state", "copy", "copy_X", "precompute", "selection", "comm", "cv")
 """Parameters that may differ between ranks. They change no sum, or only that of the first rank counts."""
+LARGE_FIT_ENTRIES = 1_000_000
+"""Number of stored features from which a fit announces missing kernels."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -383,3 +385,17 @@ def _is_standardized(features: Any) -> bool:
     with np.errstate(all="ignore"):
         ranks = vectors.total(lambda part: np.array([part, part**2], np.float64).sum(axis=1), features[:, 0])
     return bool(np.abs(ranks / len(features) - [0.0, 1.0]).max() < 1e-6)
+
+
+def announce_missing_kernels(ranks: Ranks, n_entries: int) -> None:
+    """Print one line for a large fit without compiled kernels: on the first rank of the job, which waits for none."""
+    if n_entries >= LARGE_FIT_ENTRIES and (text := missing_kernels.description()):
+        launch = launcher.inspect()
+        if (ranks.rank if launch.n_ranks is None else launch.rank) == 0:
+            missing_kernels.announce(text)
+
+
+def pieces_of_parts(ranks: Ranks, rows: WeightedRows) -> dict[int, WeightedRows]:
+    """Return the pieces that this rank holds, of rows of which each rank has a part. Collective."""
+    own = ranks.holders.own(ranks.rank)
+    return ranks.send_copies({piece: rows.part(equal_part(rows.n_rows, k, len(own))) for k, piece in enumerate(own)})

@@ -31,7 +31,7 @@ from goco_mpi.estimators.linear_solver import TargetFit, solve
 from goco_mpi.estimators.row_offsets import NO_OFFSETS, RowOffsets, take_roles
 from goco_mpi.estimators.table_input import with_encoding
 from goco_mpi.linear.objectives import LinearLoss
-from goco_mpi.linear.objectives.offsets import offset_error
+from goco_mpi.linear.objectives.base import offset_error
 from goco_mpi.linear.paths.plan import PathPlan
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record import memory

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import torch
 
+from goco_mpi.compute import threads
 from goco_mpi.errors import InputError
-from goco_mpi.mpi import job_end
+from goco_mpi.mpi import binding, job_end, launcher
 from goco_mpi.torch.equal_state import copy_from_root, say
 from goco_mpi.torch.loop_hooks import untraced
 from goco_mpi.torch.parallel_steps import ParallelSteps
-from goco_mpi.torch.rank_threads import set_threads
 from goco_mpi.torch.sampler import Sampler, SamplerProgress, compare_samplers
 from goco_mpi.torch.training_state import TrainingState
 
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
     from mpi4py import MPI
 
 _unfinished: list[DataParallel] = []
+PARALLEL_SIZE = 1 << 17
+"""Length of a tensor for which PyTorch starts all its threads."""
 
 
 class DataParallel:
@@ -231,3 +234,18 @@ def _check(module: torch.nn.Module, optimizer: torch.optim.Optimizer, followers:
                 "The arguments after the optimizer must have state_dict and load_state_dict, as schedules and "
                 f"goco_mpi.torch.Sampler do. Got {type(follower).__name__}: leave it out."
             )
+
+
+def set_threads() -> None:
+    """Limit PyTorch to the threads of this rank, and free them if OpenMP binds them to too few or to shared cores.
+
+    If scikit-learn was imported first and has bound the process, PyTorch has taken that one place for the machine.
+    """
+    launcher.use_cores()
+    n_threads, n_present = threads.count(), torch.get_num_threads()
+    bound = binding.openmp_cores(torch._C.__file__) if launcher.openmp_binds() else frozenset()
+    is_confined = n_present <= len(bound) < n_threads
+    torch.set_num_threads(n_threads if is_confined else min(n_present, n_threads))
+    if bound and (bound != os.sched_getaffinity(0) or 2 * n_threads <= len(bound)):
+        torch.empty(PARALLEL_SIZE, device="cpu").fill_(1.0)
+        binding.free_openmp_threads()

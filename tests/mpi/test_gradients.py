@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.stragglers import Injection, StragglerModel
-from goco_mpi.mpi.run import timed_gradients
-from goco_mpi.mpi.run.timed_gradients import TimedGradientWork
+from goco_mpi.mpi.run import driver
+from goco_mpi.mpi.run.driver import TimedGradientWork
 from goco_mpi.protocol.gradient_work import FinishedGradient
 
 POLICIES = ("drop", "partial", "reuse", "wait")
@@ -29,7 +29,7 @@ class Clock:
         return self.now
 
     def sleep(self, seconds: float) -> None:
-        assert 0.0 < seconds <= timed_gradients.SLEEP_S
+        assert 0.0 < seconds <= driver.SLEEP_S
         self.now += seconds
 
 
@@ -188,7 +188,7 @@ def test_a_partial_gradient_is_the_sum_of_the_finished_shards(
 ) -> None:
     local = ScriptedObjective(n_shards, n_blocks)
     lasting = StragglerModel(Injection(work_s=work_s), 1)
-    with mock.patch.object(timed_gradients, "time", Clock()):
+    with mock.patch.object(driver, "time", Clock()):
         work = work_on(local, "partial", lasting)
         work.start(point(2), round_, 2)  # leaves numbers in the buffers
         n_all = compute(work)
@@ -312,14 +312,14 @@ def test_a_late_gradient_does_not_change_the_stored_one() -> None:
 @pytest.mark.parametrize("late", POLICIES)
 def test_artificial_work_sleeps_in_short_blocks(late: str, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = Clock()
-    monkeypatch.setattr(timed_gradients, "time", clock)
+    monkeypatch.setattr(driver, "time", clock)
     local = ScriptedObjective(4)
     stragglers = StragglerModel(Injection(kind="slow", ranks=(0,), factor=10.0, work_s=2e-3), 1)
     work = work_on(local, late, stragglers)
     work.start(point(0), 0, 0)
     n_blocks = compute(work)
     assert clock.now == pytest.approx(20e-3)
-    assert n_blocks >= 20e-3 / timed_gradients.SLEEP_S
+    assert n_blocks >= 20e-3 / driver.SLEEP_S
     assert work.finish() is not None
     # The sleep is spread over the shards, so that half of them take half of the time.
     start = clock.now

@@ -22,7 +22,7 @@ from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.simulate.replay_events import replay_gossip
 from goco_mpi.simulate.simulated_rounds import Simulation
 from goco_mpi.simulate.timed import Network, Pacing
-from goco_mpi.simulate.timed.gradient_task import Task
+from goco_mpi.simulate.timed.timed_rank import Task
 
 INF = math.inf
 MESSAGE_BYTES = 8 * (HEADER_SIZE + 2)

@@ -35,9 +35,8 @@ from goco_mpi.mpi import launcher
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, check_storable
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.run.driver import Transport
+from goco_mpi.mpi.run.driver import TimedGradientWork, Transport
 from goco_mpi.mpi.run.loading import Loading
-from goco_mpi.mpi.run.timed_gradients import TimedGradientWork
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI, thread_advice

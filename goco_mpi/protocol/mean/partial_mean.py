@@ -21,9 +21,10 @@ it does not count again: with each version of the state goes a list of the steps
 from __future__ import annotations
 
 import math
+import pickle
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -34,7 +35,6 @@ from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.mean.state_transfer import State, part_of, take_over
 from goco_mpi.protocol.mean.step_agreement import StepAgreement
 from goco_mpi.protocol.mean.step_orders import STEPS, Kind, Order, Waiting
-from goco_mpi.protocol.mean.step_outcome import StepOutcome
 from goco_mpi.protocol.mean.step_sum import Gradient, MeanRoom, StepSum
 from goco_mpi.protocol.mean.step_times import StepTimes
 
@@ -43,6 +43,39 @@ Actions = Generator[Wait, None, bool]
 Review = Callable[[Mapping[int, bytes]], Collection[int] | None]
 """Gets the notes of the members that are not behind. Returns None to accept the step, or else the members whose state
 is right: the step is then repeated, and the others receive that state. The result must be the same on all members."""
+
+
+class StepOutcome(NamedTuple):
+    """All that the members of a step learn in it, beside the mean.
+
+    Attributes
+    ----------
+    counted, behind : tuple of int
+        The members whose gradients count, and those that received the state.
+    leader : int
+    notes : dict of int to bytes
+    last_counted : tuple of int
+        For each rank, the version in which its gradient was last counted.
+    """
+
+    counted: tuple[int, ...]
+    behind: tuple[int, ...]
+    leader: int
+    notes: dict[int, bytes]
+    last_counted: tuple[int, ...]
+
+    @classmethod
+    def of(cls, order: Order, step_sum: StepSum) -> StepOutcome:
+        """Return the outcome of a complete sum. If that sum passes on an earlier step, return the outcome of that."""
+        if order.holder is not None:
+            return cls(*pickle.loads(step_sum.notes[order.holder]))
+        counted = tuple(step_sum.counted)
+        last_counted = tuple(order.version if rank in counted else old for rank, old in enumerate(order.counted))
+        return cls(counted, order.behind, min(order.regulars or order.members), step_sum.notes, last_counted)
+
+    def encoded(self) -> bytes:
+        """Return it as the note of the rank that passes the step on."""
+        return pickle.dumps(tuple(self))
 
 
 class PartialMean:

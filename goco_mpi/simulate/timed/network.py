@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -19,6 +20,7 @@ from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.linear.solvers.solver_run import SolverRun
+from goco_mpi.pieces.sums import Reached, Sums
 from goco_mpi.protocol.array_messages import Message, n_bytes
 from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.protocol.deadline import Deadline, message_deadline
@@ -34,7 +36,6 @@ from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.events import Events
 from goco_mpi.record.recorders import EventRecorder
 from goco_mpi.simulate.timed.event_queue import Kind, Queue, rare_garbage_collection
-from goco_mpi.simulate.timed.shared_solver import shared
 from goco_mpi.simulate.timed.timed_exchange import TimedAllreduceExchange, TimedGossipExchange, TimedSumTransport
 from goco_mpi.simulate.timed.timed_rank import SimulatedGradientWork, TimedRank
 
@@ -341,3 +342,22 @@ class Network:
             events=events if events and not stopped else None,
             attendances=[rank.rounds.attendance for rank in self._ranks],
         )
+
+
+def shared(run: SolverRun, n_ranks: int) -> list[SolverRun]:
+    """Return a run for each rank with the sums and states of this one. The first rank with a total answers the sum."""
+    steps_of_ranks = [deque[Any]() for _ in range(n_ranks)]
+
+    def follow(steps: deque[Any], solver: object) -> Sums[object]:
+        request = run.request
+        while request is not None:
+            total = yield request
+            if not steps:
+                run.end_round(total)
+                for of_rank in steps_of_ranks:
+                    of_rank.append((run.solver, run.request))
+            solver, request = steps.popleft()
+            yield Reached(solver)
+        return run.result()
+
+    return [SolverRun(partial(follow, steps), run.solver) for steps in steps_of_ranks]
