@@ -40,7 +40,7 @@ def copy_inputs():
 def write_fits():
     with mock.patch.object(write_table_files, "kind_of", kind_of), mock.patch("socket.gethostname", lambda: "node0"):
         for name in FITS:
-            write_table_files.write_fit(name)
+            write_table_files.write_fit(name, "goco_mpi.linear.solvers")
 
 
 def pack_states():

@@ -122,7 +122,7 @@ def write_runs():
     on_root(shutil.rmtree, "resumed.checkpoints", True)
 
 
-def write_fit(name):
+def write_fit(name, solvers="goco_mpi.core.solvers"):
     observe, seen = fit_run.FitRun.observe, set()
 
     def copy_directory(run, target, solver):
@@ -135,11 +135,7 @@ def write_fit(name):
             seen.add((target, kind_of(solver)))
 
     # Few columns count as a large working set, so that the files stay small.
-    few = (
-        mock.patch("goco_mpi.linear.solvers.l1_solver.MAX_WHOLE", 10)
-        if name == "orthants"
-        else contextlib.nullcontext()
-    )
+    few = mock.patch(f"{solvers}.l1_solver.MAX_WHOLE", 10) if name == "orthants" else contextlib.nullcontext()
     with mock.patch.object(fit_run.FitRun, "observe", copy_directory), few:
         return fitted(*FITS[name], out=f"fits/{name}").coef_.tolist()
 
