@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import zlib
 from pathlib import Path
 from typing import Any
@@ -91,6 +90,8 @@ def write_manifest(directory: Path, manifest: Manifest) -> None:
     content = msgspec.to_builtins(manifest)
     if not manifest.has_offsets:
         del content["has_offsets"]
+    import json  # each rank imports this module, but only one reads or writes a manifest
+
     (directory / MANIFEST).write_text(json.dumps({**content, "checksum": _checksum(content)}, indent=1) + "\n")
 
 
@@ -139,4 +140,6 @@ def damaged(directory: str, reason: str) -> InputError:
 
 
 def _checksum(content: dict[str, Any]) -> int:
+    import json
+
     return zlib.crc32(json.dumps(content, sort_keys=True).encode())

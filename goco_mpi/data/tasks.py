@@ -6,7 +6,6 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TypeVar
 
 from goco_mpi.compute import threads
@@ -29,6 +28,8 @@ def in_order(tasks: Iterable[Callable[[], T]]) -> Iterator[T]:
     if threads.count() == 1:
         yield from (task() for task in tasks)
         return
+    from concurrent.futures import Future, ThreadPoolExecutor
+
     with ThreadPoolExecutor(threads.count()) as pool:
         started: deque[Future[T]] = deque()
         for task in tasks:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import platform
-import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -43,6 +42,8 @@ def _library_versions() -> dict[str, str]:
 @functools.cache
 def _git_revision() -> str | None:
     """Return the revision of the clone that contains this package; None for an installed package."""
+    import subprocess
+
     clone = Path(__file__).resolve().parents[2]
     if not (clone / ".git").exists():
         return None

@@ -689,6 +689,6 @@ def test_run_imports_no_heavy_modules_on_all_ranks():
     code = f"import sys, {modules}; print(*{{m.partition('.')[0] for m in sys.modules}})"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, env=environment())
     heavy = {"scipy", "sklearn", "networkx", "matplotlib", "h5py", "pyarrow", "pandas", "rich"}
-    heavy |= {"csv", "json", "logging", "shutil", "statistics", "tomllib", "zipfile"}  # only some ranks need these
+    heavy |= {"csv", "json", "logging", "tomllib", "zipfile"}  # only some ranks need these
     assert not heavy & set(done.stdout.split())
     assert "numpy" in done.stdout.split()

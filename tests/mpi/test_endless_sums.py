@@ -34,7 +34,7 @@ stop = {sum_wait_s = 1.5}
 """
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("entry", ENTRIES)
 def test_a_notice_and_an_error_name_the_frozen_holders(entry, mpiexec, tmp_path):

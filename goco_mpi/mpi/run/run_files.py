@@ -13,7 +13,6 @@ from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.output import Check, OutputDirectory
-from goco_mpi.mpi.run import same_data
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.status_writer import StatusWriter
@@ -21,9 +20,7 @@ from goco_mpi.mpi.run.training import check_data
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.shrink import retry_without_failed_ranks
 from goco_mpi.mpi.stop.stop_requests import check_no_stop_file, stop_file
-from goco_mpi.record import run_directory
 from goco_mpi.record.outcome import Outcome
-from goco_mpi.record.run_directory import write_run
 
 
 class RunDirectory(OutputDirectory):
@@ -61,6 +58,9 @@ class RunDirectory(OutputDirectory):
         return replace(point, claim=self.claim)
 
     def _find_resume_point(self, config: RunConfig, verbose: bool) -> ResumePoint:
+        from goco_mpi.mpi.run import same_data  # the other ranks may need neither
+        from goco_mpi.record import run_directory
+
         run_directory.check_output(self.path, self.force or self.resume)
         point = resume.finished_point(self.path, config, self._session.size) if self.resume else None
         if point is None:
@@ -122,6 +122,8 @@ class RunDirectory(OutputDirectory):
 
     def _write_run(self, config: RunConfig, environment: dict[str, Any], outcome: Outcome) -> dict[str, Any]:
         """Write the record; under another name if something else has taken its place during the run."""
+        from goco_mpi.record.run_directory import write_run
+
         result: dict[str, Any] = {}
 
         def write(path: Path, check: Check) -> None:

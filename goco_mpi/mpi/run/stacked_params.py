@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import tempfile
 from pathlib import Path
 
 import numpy as np
@@ -13,7 +12,6 @@ from numpy.typing import NDArray
 from goco_mpi.mpi.large_messages import one_by_one
 from goco_mpi.mpi.session import Session
 from goco_mpi.record.outcome import STACKED_BYTES
-from goco_mpi.record.run_directory import read_params
 
 Array = NDArray[np.float64]
 
@@ -43,6 +41,8 @@ def writable(stacked: Array, out: Path | None) -> Array:
     if stacked.flags.writeable:
         return stacked
     if out is not None:
+        from goco_mpi.record.run_directory import read_params
+
         return read_params(out)
     copy = _on_disk((stacked.shape[0], stacked.shape[1]), None)
     copy[:] = stacked
@@ -51,6 +51,8 @@ def writable(stacked: Array, out: Path | None) -> Array:
 
 def _on_disk(shape: tuple[int, int], directory: Path | None) -> Array:
     """Return an array in a file; in memory if there is no room for the file."""
+    import tempfile
+
     with contextlib.suppress(OSError), tempfile.TemporaryFile(dir=directory) as file:
         if hasattr(os, "posix_fallocate"):  # on a full disk, writing to the array would end the process
             os.posix_fallocate(file.fileno(), 0, 8 * shape[0] * shape[1])

@@ -15,7 +15,6 @@ from goco_mpi.errors import InputError
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.checkpoint_files import CheckpointFiles
-from goco_mpi.record.flatten import flatten
 
 
 def check_storable(state: State) -> None:
@@ -26,6 +25,8 @@ def check_storable(state: State) -> None:
     InputError
         If it cannot, as with a method of the user's that has its own class for the state.
     """
+    from goco_mpi.record.flatten import flatten  # only runs with checkpoints need it
+
     try:
         flatten(state)
     except TypeError as error:
@@ -163,6 +164,8 @@ class CheckpointWriter(Observer):
 
     def _begin(self, rank: Rounds, after_sending: bool) -> Callable[[], None] | None:
         """Take the next checkpoint id and copy the state; return the function that writes it, or None to skip it."""
+        from goco_mpi.record.flatten import flatten
+
         exchange, round_ = rank.exchange, rank.round
         first_id, new_id = exchange.checkpoint_id + 1, max(exchange.checkpoint_id + 1, exchange.newest_checkpoint_id)
         # No message with an id in this range was mixed, so this state is valid for all of them.

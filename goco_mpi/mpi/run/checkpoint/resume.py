@@ -22,7 +22,6 @@ from goco_mpi.record import checkpoint_files
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY, CheckpointFiles, CompleteCheckpoint, DamagedError
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity, identity_in
-from goco_mpi.record.run_directory import read_result_params, read_run
 
 Array = NDArray[np.float64]
 
@@ -80,6 +79,8 @@ class ResumePoint:
 
 def _recorded_tables(out: Path, name: str) -> list[dict[str, Any]]:
     """Return a table of the experiment from each checkpoint, newest first, or else from the result of the run."""
+    from goco_mpi.record.run_directory import read_run
+
     documents = [found.document for found in checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out))]
     if not any(documents) and (out / "run.json").exists():
         documents = [read_run(out).run]
@@ -109,6 +110,8 @@ def finished_point(out: Path, config: RunConfig, n_ranks: int) -> ResumePoint | 
     """
     if not (out / "run.json").exists():
         return None
+    from goco_mpi.record.run_directory import read_run
+
     run = read_run(out).run
     try:
         _check_recorded_run(out, run, config, n_ranks)
@@ -189,6 +192,8 @@ def find_resume_point(out: Path, config: RunConfig, n_ranks: int, resume: bool, 
         except DamagedError as error:
             _print(f"{error}; looking for an older checkpoint")
     if not checkpoints and (out / "run.json").exists():
+        from goco_mpi.record.run_directory import read_run
+
         _check_recorded_run(out, read_run(out).run, config, n_ranks)
         raise InputError(
             f"The run directory {str(out)!r} has a result, but {str(directory)!r} has no complete checkpoint to resume "
@@ -278,6 +283,8 @@ def warm_start(session: Session, source: Path, n_params: int) -> Array:
     """
 
     def mean() -> Array:
+        from goco_mpi.record.run_directory import read_result_params
+
         params: Array | None
         if (source / "params.npy").exists():
             params = read_result_params(source)
