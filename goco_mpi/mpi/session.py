@@ -202,10 +202,12 @@ class Session(Ranks):
         if not others:
             return super().on_behalf_of(others, action, part)
         is_other, first = self.rank in others, min(set(range(self.size)) - others)
-        comm = cast("MPI.Intracomm", self.comm.Split(is_other, self.rank))
-        group = Session(comm)
-        comm.Free()
-        with contextlib.closing(group):
+        with contextlib.ExitStack() as stack:
+            group = Ranks()
+            if self.size - len(others) > 1:
+                comm = cast("MPI.Intracomm", self.comm.Split(is_other, self.rank))
+                group = stack.enter_context(contextlib.closing(Session(comm)))
+                comm.Free()
             result = cast("T", self.on_all_ranks(lambda: None if is_other else action(group)))
         if is_other:
             return cast("T", large_messages.receive(self.comm, first))
