@@ -225,7 +225,7 @@ class Simulation:
         )
 
     def _run_sums(self, observe: Observe, count: Count) -> Array:
-        """Simulate rounds that are exact sums. All workers have the same state, and none is slow."""
+        """Run the solver in this process, with one exact sum per round and without delays."""
         run, holders = self.method.start(self.start, self.contexts[0]), self.layout.piece_holders
         for t in range(self.config.rounds + 1):
             stacked_params, self.end_reason = np.tile(run.params, (holders.n_ranks, 1)), run.end_reason()

@@ -15,6 +15,7 @@ from goco_mpi.data.load import HeldRows
 from goco_mpi.data.samples import Samples
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import large_messages, shared_tasks
+from goco_mpi.mpi.standby.fit_ranks import FitRanks
 from goco_mpi.record import memory
 
 pytestmark = pytest.mark.mpi(min_size=2)
@@ -89,19 +90,20 @@ def test_rows_beyond_the_memory_are_refused_before_they_are_read(table, monkeypa
 
 
 def test_no_rank_leaves_a_fit_while_another_reads(session, table, monkeypatch):
-    experiment, read_until = table(), HeldRows.read_until
-    path = Path(experiment["data"]["source"])
+    experiment, read_until, barrier, calls = table(), HeldRows.read_until, FitRanks.barrier, []
 
-    def read(rows, has_ended):  # the rank is in the middle of a block when the others end
+    def read(rows, has_ended):  # the late rank reads when the others have ended
         while rows.unread and not has_ended():
             time.sleep(0.001)
-        time.sleep(0.2 * bool(rows.unread))
         read_until(rows, lambda: False)
+        calls.append("read")
 
     slow_reader(monkeypatch, 1)
     monkeypatch.setattr(HeldRows, "read_until", read)
+    monkeypatch.setattr(FitRanks, "barrier", lambda ranks: (barrier(ranks), calls.append("barrier")))
     found = ENTRIES["fit"](experiment, None)
-    path.unlink(missing_ok=True)
+    Path(experiment["data"]["source"]).unlink(missing_ok=True)
+    assert calls[-2:] == ["read", "barrier"]
     assert len(set(session.gather(found.tobytes()))) == 1
 
 
