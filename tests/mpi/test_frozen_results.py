@@ -8,7 +8,7 @@ from mpi4py import MPI
 
 from goco_mpi import load_model, train
 from goco_mpi.core.attendance import Attendance
-from goco_mpi.mpi.run.remaining_error import ToleranceCheck
+from goco_mpi.mpi.run.tolerance_check import ToleranceCheck
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
@@ -78,7 +78,7 @@ def test_a_warm_start_from_a_checkpoint_leaves_it_out(tmp_path):
 
 def test_the_check_of_the_tolerance_leaves_it_out(session):
     is_frozen, points = session.rank == 1, []
-    params, check = np.full(2, 0.0 if is_frozen else 5.0), ToleranceCheck(session, 0.1, np.zeros(2))
+    params, check = np.full(2, 0.0 if is_frozen else 5.0), ToleranceCheck(session, None, 0.1, np.zeros(2))
     rank = SimpleNamespace(
         round=100,
         result=params,

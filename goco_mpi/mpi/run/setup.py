@@ -59,7 +59,7 @@ MAX_ROUNDS_BEHIND = 10
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.run.rank_failures import RankFailureHandler
-    from goco_mpi.mpi.run.remaining_error import ToleranceCheck
+    from goco_mpi.mpi.run.tolerance_check import ToleranceCheck
 
 
 @dataclass(frozen=True, eq=False)
@@ -240,9 +240,9 @@ def _vector_rounds(
     )
     check = None
     if (tolerance := gossip_tolerance(config)) is not None:
-        from goco_mpi.mpi.run.remaining_error import ToleranceCheck
+        from goco_mpi.mpi.run.tolerance_check import ToleranceCheck
 
-        observers.append(check := ToleranceCheck(session, tolerance, problem.start))
+        observers.append(check := ToleranceCheck(session, layout, tolerance, problem.start))
     if layout.grid is not None:
         from goco_mpi.protocol.gossip.silence import SilenceWatch
 
