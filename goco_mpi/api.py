@@ -111,8 +111,7 @@ def train(
     from goco_mpi.mpi.stop.signals import StopSignals
 
     with StopSignals(ignore_afterwards=ends_process) as signals, Session(comm, expected_ranks=ranks) as session:
-        from goco_mpi.config.compatibility import with_ranks
-        from goco_mpi.mpi.run.checkpoint.resume import with_recorded_rules
+        from goco_mpi.mpi.run.checkpoint.job_experiment import experiment_of_job
         from goco_mpi.mpi.run.run_files import RunDirectory
         from goco_mpi.mpi.run.setup import Control
         from goco_mpi.mpi.run.training import train_experiment
@@ -124,9 +123,7 @@ def train(
         def prepare() -> RunConfig:
             given = _resolve(config, overrides, verbose)
             resumed = Path(out) if out is not None and resume else None
-            given = given if resumed is None else with_recorded_rules(given, resumed)
-            given = _with_copies(given, session.size, ranks_per_node, memory, resumed, verbose)
-            resolved = with_ranks(given, session.size, ranks_per_node)
+            resolved = experiment_of_job(given, session.size, ranks_per_node, memory, resumed, verbose)
             _check_out_given(resolved, out, resume)
             return resolved
 
@@ -285,30 +282,6 @@ def _resolve(
     if not isinstance(config, Mapping):
         raise InputError(f"config must be the path of an experiment file, its tables, or a RunConfig. Got {config!r}.")
     return parse_config(dict(config))
-
-
-def _with_copies(
-    config: RunConfig, n_ranks: int, ranks_per_node: int, memory: int, resumed: Path | None, verbose: bool
-) -> RunConfig:
-    """Return an experiment with its default number of copies. Print why each shard is not on two ranks, if so.
-
-    A resumed run keeps its number of copies, even if this job has other nodes or another amount of memory.
-    """
-    from goco_mpi.config.default_copies import chooses_copies, default_copies
-    from goco_mpi.config.schema import replace
-    from goco_mpi.mpi.run.checkpoint.resume import recorded_copies
-    from goco_mpi.mpi.run.loading import copies_in_memory
-
-    if not chooses_copies(config, n_ranks):
-        return config
-    if resumed is not None and (recorded := recorded_copies(resumed)):
-        copies = min(recorded, n_ranks)
-    else:
-        copies, reason = default_copies(config, n_ranks, copies_in_memory(config, memory), ranks_per_node)
-        if copies != 2 and verbose:
-            ranks = "one rank" if copies == 1 else f"{copies} ranks"
-            print(f"goco: each shard is on {ranks}, as {reason}.", file=sys.stderr, flush=True)
-    return replace(config, placement=replace(config.placement, replication=copies))
 
 
 def _check_out_given(config: RunConfig, out: str | Path | None, resume: bool) -> None:

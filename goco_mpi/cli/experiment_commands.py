@@ -25,7 +25,7 @@ def first_lines(options: argparse.Namespace, n_ranks: int) -> list[str]:
     lines = [] if chosen is None else [f"method.kind = '{chosen[0]}', as {chosen[1]}."]
     config, is_real = read_config(options.experiment, options.set, quiet=True), options.command == "run"
     if is_real and options.resume and config.model.search:
-        from goco_mpi.mpi.run.checkpoint.resume import with_recorded_rules
+        from goco_mpi.mpi.run.checkpoint.job_experiment import with_recorded_rules
 
         config = with_recorded_rules(config, run_directory_of(options))
     lines += notices(config, n_ranks, is_real)

@@ -14,7 +14,6 @@ from numpy.typing import NDArray
 from goco_mpi.compute import threads
 from goco_mpi.config.compatibility import has_own_steps
 from goco_mpi.config.layout import gossip_tolerance
-from goco_mpi.config.schema import CheckpointConfig, to_dict
 from goco_mpi.core import attendance
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
@@ -22,7 +21,6 @@ from goco_mpi.errors import RunError, divergence
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment, Ended
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
 from goco_mpi.mpi.run import evaluate
-from goco_mpi.mpi.run.checkpoint.sum_checkpoints import SumCheckpoints
 from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.run.stacked_params import stack
 from goco_mpi.mpi.session import Session
@@ -30,7 +28,7 @@ from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.memory import peak_mib
-from goco_mpi.record.outcome import Outcome, RankFailure, needs_more_rounds, stores_one_row
+from goco_mpi.record.outcome import Outcome, RankFailure, stores_one_row
 
 Array = NDArray[np.float64]
 
@@ -91,12 +89,8 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | 
     if equal and last_round != result_round:  # the last row of the history has these parameters
         losses[last_round] = losses.get(result_round, np.nan)
     if recorders.checkpoints is not None:
-        unfinished = stopped_by in STOPPED_EARLY or needs_more_rounds(stopped_by, to_dict(config))
-        if isinstance(recorders.checkpoints, SumCheckpoints) and len(ends) == session.size:
-            is_spare = config.edition > 1 and stopped_by in SOLVER_ENDS  # no job can resume such a run
-            if unfinished or (config.checkpoint != CheckpointConfig() and not is_spare):
-                recorders.checkpoints.write_last(rank, max(end.checkpoint_id for end in ends) + 1, newest)
-        recorders.checkpoints.complete(unfinished, config.stop.shutdown_s)
+        ids = {end.rank: end.checkpoint_id for end in ends}
+        recorders.checkpoints.write_final(rank, config, stopped_by, ids, keeper=ends[newest].rank)
     recorders.snapshots.replace_last(last_round, rank)
     failed = sorted(set(range(session.size)) - {end.rank for end in ends})
     survivors = layout.without(failed) if failed else None

@@ -9,7 +9,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.output import Check, OutputDirectory
@@ -67,8 +66,8 @@ class RunDirectory(OutputDirectory):
             check_no_stop_file(self.path)
             point = resume.find_resume_point(self.path, config, self._session.size, self.resume, self.force)
             if self.resume and verbose:
-                self._print_beginning(config, point)
-            first_rounds = point.checkpoints[0].rounds if point.checkpoints else [0] * self._session.size
+                resume.print_beginning(self.path, config, point)
+            first_rounds = point.first_rounds(self._session.size)
             self.describe_job(
                 rounds=config.rounds, first_rounds=first_rounds, method=config.method.kind, source=config.data.source
             )
@@ -77,17 +76,6 @@ class RunDirectory(OutputDirectory):
         except InputError:  # loading raises it again, unless the data of a finished run have been deleted
             recorded = run_directory.read_run(self.path).run["config"]["data"] if point.is_finished else {}
             return replace(point, data=None) if recorded.get("source") == config.data.source else point
-
-    def _print_beginning(self, config: RunConfig, point: ResumePoint) -> None:
-        if point.checkpoints:
-            newest = point.checkpoints[0]
-            _print(f"the run continues from round {min(newest.rounds)}, with the checkpoint {newest.path}.")
-            if point.data is None and config.data.source not in NO_PATHS:
-                _print("that checkpoint is of an older goco. It cannot show whether the data are still the same.")
-        else:
-            keeps = config.checkpoint.every is not None or config.checkpoint.every_s is not None
-            advice = "" if keeps else " With --set checkpoint.every=100 it saves one every 100 rounds."
-            _print(f"{str(self.path)!r} has no checkpoint: the run starts from the beginning.{advice}")
 
     @contextlib.contextmanager
     def running(self) -> Iterator[StatusWriter]:

@@ -32,10 +32,10 @@ from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.mpi import launcher
-from goco_mpi.mpi.run.checkpoint import resume
-from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, check_storable
+from goco_mpi.mpi.run.checkpoint.beginning import begin
+from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.run.checkpoint.sum_checkpoints import SumCheckpoints
+from goco_mpi.mpi.run.checkpoint.sum_checkpoints import join_intervals
 from goco_mpi.mpi.run.driver import TimedGradientWork, Transport
 from goco_mpi.mpi.run.loading import Loading
 from goco_mpi.mpi.session import Session
@@ -49,13 +49,10 @@ from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
-from goco_mpi.record.checkpoint_files import CheckpointFiles, CompleteCheckpoint
+from goco_mpi.record.checkpoint_files import CompleteCheckpoint
 from goco_mpi.record.recorders import EventRecorder, Snapshots, TimelineRecorder
 
 Array = NDArray[np.float64]
-
-MAX_ROUNDS_BEHIND = 10
-"""Age of the parameters in a checkpoint by time. Ranks do not agree on a time, so that they join slices by rounds."""
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.run.rank_failures import RankFailureHandler
@@ -172,20 +169,12 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
     schedule = _step_schedule(session, problem, {} if resume_point is None else resume_point.metadata)
     context = layout.context(session.rank, local, sum(problem.loading.sizes or ()))
     state = session.on_all_ranks(lambda: layout.method.start(problem.start, context))
-    files: CheckpointFiles | None = None
-    resumed_from: CompleteCheckpoint | None = None
-    stored: dict[str, Any] = {}
-    if resume_point is not None:
-        files = _checkpoint_files(session, config, resume_point, schedule, state)
-        if resume_point.checkpoints:
-            resumed_from, stored = resume.read(session, resume_point, state)
-            files.protect(resumed_from)
-            if isinstance(state, SolverRun):
-                stored |= resume.newest_state(session, stored)
+    beginning = begin(session, resume_point, layout, context, state, schedule)
+    resumed_from = beginning.resumed_from
     # Connect after everything that may fail: a transport has posted receives, which only its end completes.
     with_loss = config.stop.target_loss is not None or any(observer.needs_loss for observer in control.observers)
     with_loss = session.comm.allreduce(with_loss, MPI.LOR)
-    recorders = _recorders(session, problem, files, isinstance(state, SolverRun))
+    recorders = _recorders(session, problem, beginning.writer, isinstance(state, SolverRun))
     observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
     if isinstance(state, SolverRun):
         driver = SumDriver(session, layout.piece_holders, config.stop.sum_wait_s)
@@ -200,10 +189,7 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
             session, problem, context, state, schedule, observers, with_loss, is_new=resumed_from is None
         )
         run = Run(problem, rounds, transport, rounds.worker.step_size, recorders, resumed_from, tolerance_check=check)
-    if resume_point is not None:
-        run.rank.exchange.checkpoint_id = run.rank.exchange.newest_checkpoint_id = resume_point.newest_id
-    if resumed_from is not None:
-        run.rank.load_state_dict(stored)
+    beginning.load(run.rank)
     return dataclasses.replace(run, clock_offset_s=session.clock_offset()) if recorders.timeline else run
 
 
@@ -213,8 +199,7 @@ def _join_intervals(session: Session, config: RunConfig, observers: Sequence[Obs
     is_needed = config.stop.target_loss is not None or any(one.needs_params for one in observers)
     if session.comm.allreduce(is_needed, MPI.LOR):
         return [1]
-    by_time = None if config.checkpoint.every_s is None else MAX_ROUNDS_BEHIND
-    return [every for every in (config.record.every, config.checkpoint.every, by_time) if every is not None]
+    return [every for every in (config.record.every, *join_intervals(config.checkpoint)) if every is not None]
 
 
 def _vector_rounds(
@@ -321,23 +306,7 @@ def _curvature(session: Session, problem: RankInput) -> float:
     return float(session.comm.allreduce(own, MPI.MAX))
 
 
-def _checkpoint_files(
-    session: Session, config: RunConfig, resume_point: ResumePoint, schedule: StepSchedule, state: State
-) -> CheckpointFiles:
-    """Return the run's checkpoint files, after a check that they can be written. Collective."""
-    files = resume_point.files(config, session.size, {"size": float(schedule.size)})
-
-    def check() -> None:
-        if session.root:  # the state has the same class on all ranks
-            check_storable(state)
-        files.check_writable(session.rank)
-
-    if config.checkpoint.every is not None or config.checkpoint.every_s is not None:
-        session.on_all_ranks(check)
-    return files
-
-
-def _recorders(session: Session, problem: RankInput, files: CheckpointFiles | None, takes_sums: bool) -> Recorders:
+def _recorders(session: Session, problem: RankInput, writer: CheckpointWriter | None, takes_sums: bool) -> Recorders:
     layout, config = problem.layout, problem.layout.config
     single = config.method.late_gradients == "partial" or layout.method.has_standby_holders
     failures: RankFailureHandler | None = None
@@ -345,12 +314,11 @@ def _recorders(session: Session, problem: RankInput, files: CheckpointFiles | No
         from goco_mpi.mpi.run.rank_failures import RankFailureHandler
 
         failures = RankFailureHandler(layout, problem.local, problem.loading.sizes)
-    writer = SumCheckpoints if takes_sums else CheckpointWriter
     return Recorders(
         snapshots=Snapshots(config.record.every, keeps_params=not takes_sums or config.edition == 1),
         events=EventRecorder(len(layout.graph.neighbors(session.rank)), problem.local.n_shards if single else 0),
         timeline=TimelineRecorder() if config.record.timeline else None,
-        checkpoints=None if files is None else writer(config.checkpoint, files, session.prefix),
+        checkpoints=writer,
         failures=failures,
     )
 

@@ -10,12 +10,13 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from goco_mpi.config.schema import CheckpointConfig
+from goco_mpi.config.schema import CheckpointConfig, RunConfig, to_dict
 from goco_mpi.core.methods import State
 from goco_mpi.errors import InputError
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.record.checkpoint_files import CheckpointFiles
+from goco_mpi.record.checkpoint_files import STOPPED_EARLY, CheckpointFiles
+from goco_mpi.record.outcome import needs_more_rounds
 
 
 def check_storable(state: State) -> None:
@@ -35,6 +36,11 @@ def check_storable(state: State) -> None:
             "[checkpoint] needs a method whose state consists of goco_mpi's classes, numbers, arrays and lists. Got a "
             f"state of which {error}. Store the data as attributes of a State, or leave [checkpoint] out."
         ) from None
+
+
+def is_unfinished(config: RunConfig, stopped_by: str) -> bool:
+    """Return whether a run that has ended for this reason is expected to be resumed."""
+    return stopped_by in STOPPED_EARLY or needs_more_rounds(stopped_by, to_dict(config))
 
 
 class CheckpointWriter(Observer):
@@ -103,6 +109,17 @@ class CheckpointWriter(Observer):
         if self._periodic or exchange.stopped or rank.has_one_result:
             exchange.final_checkpoint_id = max(exchange.checkpoint_id + 1, exchange.newest_checkpoint_id)
             self._make(rank)
+
+    def save_now(self, rank: Rounds) -> None:
+        """Write the present state of a rank that waits for a silent one, and return when it is written. No MPI."""
+        self.complete(True, 60.0)
+
+    def write_final(self, rank: Rounds, config: RunConfig, stopped_by: str, ids: dict[int, int], keeper: int) -> None:
+        """Write the final checkpoint if the run needs one, and wait for it. No MPI; the call may be repeated.
+
+        ``ids`` has the ``checkpoint_id`` of each remaining rank, and ``keeper`` is the rank with the newest round.
+        """
+        self.complete(is_unfinished(config, stopped_by), config.stop.shutdown_s)
 
     def complete(self, wanted: bool, time_limit_s: float) -> None:
         """Write the part that `finish` prepared if it is ``wanted``, and wait until all parts are written."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,9 +10,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.data_keys import TABLE_RULES, recorded_rules
-from goco_mpi.config.penalty_search import as_recorded
-from goco_mpi.config.schema import PathConfig, RunConfig, replace
+from goco_mpi.config.data_source import NO_PATHS
+from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import State
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
 from goco_mpi.errors import InputError, shell_word
@@ -63,6 +61,10 @@ class ResumePoint:
         """The metadata of the newest checkpoint, such as the first step size; empty if there is none."""
         return dict(self.checkpoints[0].document["metadata"]) if self.checkpoints else {}
 
+    def first_rounds(self, n_ranks: int) -> list[int]:
+        """Return the round in which each rank begins."""
+        return self.checkpoints[0].rounds if self.checkpoints else [0] * n_ranks
+
     def files(self, config: RunConfig, n_ranks: int, metadata: dict[str, Any]) -> CheckpointFiles:
         """Return the files for the run's new checkpoints; `checkpoints` are not deleted."""
         files = CheckpointFiles(
@@ -76,33 +78,6 @@ class ResumePoint:
         )
         files.protect(*self.checkpoints)
         return files
-
-
-def _recorded_tables(out: Path, name: str) -> list[dict[str, Any]]:
-    """Return a table of the experiment from each checkpoint, newest first, or else from the result of the run."""
-    from goco_mpi.record.run_directory import read_run
-
-    documents = [found.document for found in checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out))]
-    if not any(documents) and (out / "run.json").exists():
-        documents = [read_run(out).run]
-    return [table for document in documents if (table := document.get("config", {}).get(name))]
-
-
-def recorded_copies(out: Path) -> int | None:
-    """Return on how many ranks the earlier run in this directory had each shard; None if there is no such run."""
-    return next(filter(None, (table.get("replication") for table in _recorded_tables(out, "placement"))), None)
-
-
-def with_recorded_rules(config: RunConfig, out: Path) -> RunConfig:
-    """Return an experiment with the rules for tables and paths of the run in ``out``, unless it names others."""
-    with contextlib.suppress(InputError, OSError):  # `find_resume_point` reports that
-        if config.path.penalty and config.path.rules == PathConfig().rules and (paths := _recorded_tables(out, "path")):
-            config = replace(config, path=replace(config.path, rules=paths[0].get("rules", 1)))
-        if models := _recorded_tables(out, "model"):
-            config = as_recorded(config, models[0].get("search", False))
-        if config.data.table_rules == TABLE_RULES and (recorded := _recorded_tables(out, "data")):
-            return replace(config, data=replace(config.data, table_rules=recorded_rules(recorded[0])))
-    return config
 
 
 def finished_point(out: Path, config: RunConfig, n_ranks: int) -> ResumePoint | None:
@@ -208,6 +183,19 @@ def find_resume_point(out: Path, config: RunConfig, n_ranks: int, resume: bool, 
     data = identity_in(checkpoints[0].document) if checkpoints else None
     is_older = bool(checkpoints) and checkpoint_files.BY_DEVIATION not in checkpoints[0].document
     return ResumePoint(directory, tuple(checkpoints), newest_id, data, keeps_first_scaling=is_older)
+
+
+def print_beginning(out: Path, config: RunConfig, point: ResumePoint) -> None:
+    """Print in which round a run with ``--resume`` begins."""
+    if point.checkpoints:
+        newest = point.checkpoints[0]
+        _print(f"the run continues from round {min(newest.rounds)}, with the checkpoint {newest.path}")
+        if point.data is None and config.data.source not in NO_PATHS:
+            _print("that checkpoint is of an older goco. It cannot show whether the data are still the same")
+    else:
+        keeps = config.checkpoint.every is not None or config.checkpoint.every_s is not None
+        advice = "" if keeps else ". With --set checkpoint.every=100 it saves one every 100 rounds"
+        _print(f"{str(out)!r} has no checkpoint: the run starts from the beginning{advice}")
 
 
 def read(session: Session, resume_point: ResumePoint, like: State) -> tuple[CompleteCheckpoint, dict[str, Any]]:

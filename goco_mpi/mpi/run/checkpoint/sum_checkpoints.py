@@ -5,11 +5,19 @@ from __future__ import annotations
 import time
 from typing import Any, cast
 
-from goco_mpi.config.schema import CheckpointConfig
-from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
+from goco_mpi.config.schema import CheckpointConfig, RunConfig
+from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, is_unfinished
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import CheckpointFiles
+
+MAX_ROUNDS_BEHIND = 10
+"""Age of the parameters in a checkpoint by time. Ranks do not agree on a time, so that they join slices by rounds."""
+
+
+def join_intervals(config: CheckpointConfig) -> tuple[int | None, ...]:
+    """Return the numbers of rounds after which the checkpoints need the joined parameters of a solver in slices."""
+    return config.every, None if config.every_s is None else MAX_ROUNDS_BEHIND
 
 
 class SumCheckpoints(CheckpointWriter):
@@ -31,6 +39,14 @@ class SumCheckpoints(CheckpointWriter):
     def finish(self, rank: Rounds) -> None:
         """Keep this rank's state for `write_last`."""
         self._last = rank.state_dict()
+
+    def write_final(self, rank: Rounds, config: RunConfig, stopped_by: str, ids: dict[int, int], keeper: int) -> None:
+        """See `CheckpointWriter`."""
+        is_spare = config.edition > 1 and stopped_by in ("tolerance", "no_progress")  # no job can resume such a run
+        is_wanted = is_unfinished(config, stopped_by) or (config.checkpoint != CheckpointConfig() and not is_spare)
+        if is_wanted and len(ids) == rank.context.n_workers:
+            self.write_last(rank, max(ids.values()) + 1, keeper)
+        super().write_final(rank, config, stopped_by, ids, keeper)
 
     def write_last(self, rank: Rounds, checkpoint_id: int, keeper: int) -> None:
         """Prepare the final checkpoint for `complete`. All ranks pass its number, and the rank with the result."""

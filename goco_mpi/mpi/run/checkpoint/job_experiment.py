@@ -1,0 +1,71 @@
+"""Fill in the keys of an experiment that follow from the job, or from the run that the job resumes."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from pathlib import Path
+from typing import Any
+
+from goco_mpi.config.compatibility import with_ranks
+from goco_mpi.config.data_keys import TABLE_RULES, recorded_rules
+from goco_mpi.config.default_copies import chooses_copies, default_copies
+from goco_mpi.config.penalty_search import as_recorded
+from goco_mpi.config.schema import PathConfig, RunConfig, replace
+from goco_mpi.errors import InputError
+from goco_mpi.mpi.run.loading import copies_in_memory
+from goco_mpi.record import checkpoint_files
+
+
+def experiment_of_job(
+    config: RunConfig, n_ranks: int, ranks_per_node: int, memory: int, resumed: Path | None, verbose: bool
+) -> RunConfig:
+    """Return the experiment of a job with so many bytes of memory, which may resume a run directory. On one rank."""
+    config = config if resumed is None else with_recorded_rules(config, resumed)
+    return with_ranks(_with_copies(config, n_ranks, ranks_per_node, memory, resumed, verbose), n_ranks, ranks_per_node)
+
+
+def _with_copies(
+    config: RunConfig, n_ranks: int, ranks_per_node: int, memory: int, resumed: Path | None, verbose: bool
+) -> RunConfig:
+    """Return an experiment with its default number of copies. Print why each shard is not on two ranks, if so.
+
+    A resumed run keeps its number of copies, even if this job has other nodes or another amount of memory.
+    """
+    if not chooses_copies(config, n_ranks):
+        return config
+    if resumed is not None and (recorded := recorded_copies(resumed)):
+        copies = min(recorded, n_ranks)
+    else:
+        copies, reason = default_copies(config, n_ranks, copies_in_memory(config, memory), ranks_per_node)
+        if copies != 2 and verbose:
+            ranks = "one rank" if copies == 1 else f"{copies} ranks"
+            print(f"goco: each shard is on {ranks}, as {reason}.", file=sys.stderr, flush=True)
+    return replace(config, placement=replace(config.placement, replication=copies))
+
+
+def _recorded_tables(out: Path, name: str) -> list[dict[str, Any]]:
+    """Return a table of the experiment from each checkpoint, newest first, or else from the result of the run."""
+    from goco_mpi.record.run_directory import read_run
+
+    documents = [found.document for found in checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out))]
+    if not any(documents) and (out / "run.json").exists():
+        documents = [read_run(out).run]
+    return [table for document in documents if (table := document.get("config", {}).get(name))]
+
+
+def recorded_copies(out: Path) -> int | None:
+    """Return on how many ranks the earlier run in this directory had each shard; None if there is no such run."""
+    return next(filter(None, (table.get("replication") for table in _recorded_tables(out, "placement"))), None)
+
+
+def with_recorded_rules(config: RunConfig, out: Path) -> RunConfig:
+    """Return an experiment with the rules for tables and paths of the run in ``out``, unless it names others."""
+    with contextlib.suppress(InputError, OSError):  # `find_resume_point` reports that
+        if config.path.penalty and config.path.rules == PathConfig().rules and (paths := _recorded_tables(out, "path")):
+            config = replace(config, path=replace(config.path, rules=paths[0].get("rules", 1)))
+        if models := _recorded_tables(out, "model"):
+            config = as_recorded(config, models[0].get("search", False))
+        if config.data.table_rules == TABLE_RULES and (recorded := _recorded_tables(out, "data")):
+            return replace(config, data=replace(config.data, table_rules=recorded_rules(recorded[0])))
+    return config
