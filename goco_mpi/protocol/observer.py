@@ -69,7 +69,7 @@ class Observer:
         """
 
     def poll(self, rank: Rounds) -> None:
-        """Is called between rounds and between the blocks of a gradient, to check a clock or a request."""
+        """Is called between rounds, between the blocks of a gradient and in long sums, to check for a stop."""
 
     def finish(self, rank: Rounds) -> None:
         """Is called after the last round."""

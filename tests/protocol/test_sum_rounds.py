@@ -50,3 +50,21 @@ def test_a_rank_skips_to_the_round_of_an_adopted_state():
     # After their last round the others send no stop message, so that rank 2 goes on.
     run = Diverging(Schedule(3, (Stop(2, LONG_S, at_s=0.0),)), "equal", "short", n_rounds=3).run().check()
     assert (run.seen[2], run.ranks[2].rounds.counts.jumped) == ([3], 2)
+
+
+@pytest.mark.parametrize("length", ["short", "sliced"])
+def test_a_stop_ends_a_sum_that_cannot_complete(length):
+    class Limited(ChoicesInRounds):
+        def after_round(self, rank):
+            if rank.context.worker == 0:
+                for other in (1, 2, 3):
+                    self.network.stop(Stop(other, LONG_S))
+
+        def poll(self, rank):
+            if rank.clock() > 2.0:
+                rank.stop("time_limit_s")
+
+    first = Limited(Schedule(4), "equal", length).run().ranks[0]
+    state = first.rounds.state_dict()
+    assert first.ended_s[0] < LONG_S
+    assert (first.rounds.stop_reason, state["round"], state["params"].tolist()) == ("time_limit_s", 1, [1.0])

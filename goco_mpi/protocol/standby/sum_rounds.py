@@ -26,6 +26,9 @@ from goco_mpi.protocol.observed_rounds import Rounds, has_diverged
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.standby.computations import Actions, Computations
 
+POLL_S = 0.25
+"""Time between two calls of `Observer.poll` while a rank waits in a sum."""
+
 
 class SumRounds(Rounds):
     """Takes the sums of a computation by the same rules as `Computations.run`, and calls observers between them.
@@ -118,12 +121,20 @@ class SumRounds(Rounds):
         return None, request.work
 
     def _unless_stopped(self, actions: Actions[Any]) -> Actions[Any]:
-        """Return the result of actions; None as soon as another rank has ended the run, or a piece is lost."""
-        while not self.rules.sums.ended:
+        """Return the result of actions; None as soon as any rank has stopped the run, or a piece is lost."""
+        poll_s = self.clock() + POLL_S
+        while not (self.rules.sums.ended or self.exchange.stopped):
             try:
-                yield next(actions)
+                action = next(actions)
             except StopIteration as end:
                 return end.value
+            if not (isinstance(action, Wait) and self._hooks["poll"]):
+                yield action
+                continue
+            yield action if action.until <= poll_s else Wait(poll_s)
+            if self.clock() >= poll_s:
+                self._notify("poll")
+                poll_s = self.clock() + POLL_S
         self.exchange.stopped = True
         return None
 
