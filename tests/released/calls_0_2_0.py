@@ -59,6 +59,11 @@ class Fit(NamedTuple):
         if self.source is not None:
             return model.fit(self.source, self.target)
         rows, table = rows_of(self.form), frame()
+        if model.distributed:
+            from mpi4py.MPI import COMM_WORLD
+
+            own = np.array_split(np.arange(len(table)), COMM_WORLD.size)[COMM_WORLD.rank]
+            rows, table = rows[own], table.iloc[own]
         named = getattr(rows, "columns", ())
         arguments = {key: name if name in named else table[name].to_numpy() for key, name in self.arguments.items()}
         return model.fit(rows, None if self.target is None else table[self.target], **arguments)

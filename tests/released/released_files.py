@@ -12,7 +12,7 @@ from goco_mpi.cli.main import main
 
 class Release:
     def __init__(self, name, other_runs, later_states=()):
-        self.contents = {}
+        self.name, self.contents = name, {}
         for part in (name, *later_states):
             with tarfile.open(Path(__file__).with_name(f"files-{part}.tar.xz")) as archive:
                 self.contents |= {entry.name: archive.extractfile(entry).read() for entry in archive}
@@ -36,6 +36,8 @@ class Release:
 FIRST = Release("0.1.0", ["stopped", "resumed", "warm"])
 WITH_TABLES = Release("3e35bb6", ["resumed"], later_states=["state-3", "state-4", "state-5", "state-6"])
 WITH_PATHS = Release("0.2.0", ["stopped", "resumed", "warm"])
+UNFINISHED = [f"{run}-unfinished" for run in ("default", "first_edition", "search", "exact", "goco")]
+WITH_EDITIONS = Release("0.3.0", ["stopped", "resumed", "warm", *UNFINISHED])
 
 
 def check_predictions(release, run, capsys):

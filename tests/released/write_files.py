@@ -222,7 +222,8 @@ def pack(archive):
 def run_alone(file: str, function: str) -> None:
     """Call a function of a program in a process that is no rank."""
     program = f"from {Path(file).stem} import {function}; {function}()"
-    subprocess.run([sys.executable, "-c", program], env={"PYTHONPATH": str(HERE), "OMP_NUM_THREADS": "1"}, check=True)
+    path = f"{HERE}:{Path(goco_mpi.__file__).parents[1]}"
+    subprocess.run([sys.executable, "-c", program], env={"PYTHONPATH": path, "OMP_NUM_THREADS": "1"}, check=True)
 
 
 @contextlib.contextmanager

@@ -11,10 +11,13 @@ from goco_mpi import InputError
 from goco_mpi.cli.main import main
 
 FILES = Path(__file__).with_name("released")
-OF_0_2_0 = FILES / "0.2.0"
+LATER = [FILES / "0.2.0", FILES / "0.3.0"]
+of_later_releases = pytest.mark.parametrize("files", LATER, ids=lambda files: files.name)
 
 
-@pytest.mark.parametrize(("files", "seconds"), [(FILES, 0.652), (OF_0_2_0, 0.482)], ids=["0.1.0", "0.2.0"])
+@pytest.mark.parametrize(
+    ("files", "seconds"), [(FILES, 0.652), (LATER[0], 0.482), (LATER[1], 0.235)], ids=["0.1.0", "0.2.0", "0.3.0"]
+)
 def test_a_released_loop_directory_is_reported(capsys, files, seconds):
     assert main(["report", str(files / "record")]) == 0
     assert f"20 steps in {seconds} s, with 3.0 of 3 gradients each. No rank was slow." in capsys.readouterr().out
@@ -23,7 +26,7 @@ def test_a_released_loop_directory_is_reported(capsys, files, seconds):
 @pytest.mark.usefixtures("no_rank_is_late")
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize(("within_epoch", "epochs", "n_left"), [(False, [2], 240), (True, [1, 2], 384)])
-@pytest.mark.parametrize("files", [FILES, OF_0_2_0], ids=["0.1.0", "0.2.0"])
+@pytest.mark.parametrize("files", [FILES, *LATER], ids=["0.1.0", "0.2.0", "0.3.0"])
 def test_a_released_checkpoint_is_continued(session, files, within_epoch, epochs, n_left):
     torch = pytest.importorskip("torch")
     from goco_mpi.torch import DataParallel, Sampler
@@ -53,24 +56,26 @@ def test_a_released_checkpoint_is_continued(session, files, within_epoch, epochs
     assert optimizer.param_groups[0]["lr"] == 0.0125 * 0.5 ** len(epochs)
     if session.size == 3:  # as the run that wrote the files
         assert sorted(session.comm.allreduce(drawn[2])) == list(range(240))
-        if within_epoch and files == OF_0_2_0:
+        if within_epoch and files in LATER:
             assert drawn[1] == json.loads((files / "rest.json").read_text())[session.rank]
 
 
-def test_a_released_state_refuses_other_samples() -> None:
+@of_later_releases
+def test_a_released_state_refuses_other_samples(files: Path) -> None:
     torch = pytest.importorskip("torch")
     from goco_mpi.torch import Sampler
 
     others = torch.utils.data.TensorDataset(torch.ones(240, 6), torch.zeros(240, dtype=torch.int64))
     with pytest.raises(InputError, match="other values"):
-        Sampler(others).load_state_dict(torch.load(OF_0_2_0 / "sampler_within_epoch.pt"))
+        Sampler(others).load_state_dict(torch.load(files / "sampler_within_epoch.pt"))
 
 
 @pytest.mark.usefixtures("no_rank_is_late")
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.mpi(min_size=3)
 @pytest.mark.ranks(3)
-def test_a_released_checkpoint_of_lightning_continues_its_epoch(session: Any) -> None:
+@of_later_releases
+def test_a_released_checkpoint_of_lightning_continues_its_epoch(files: Path, session: Any) -> None:
     lightning, torch = pytest.importorskip("lightning"), pytest.importorskip("torch")
     from goco_mpi.torch import Sampler
     from goco_mpi.torch.lightning_strategy import LightningStrategy
@@ -90,21 +95,22 @@ def test_a_released_checkpoint_of_lightning_continues_its_epoch(session: Any) ->
     module, quiet = Module(), {"logger": False, "enable_checkpointing": False, "enable_progress_bar": False}
     trainer = lightning.Trainer(strategy=LightningStrategy(), max_epochs=2, enable_model_summary=False, **quiet)
     loader = torch.utils.data.DataLoader(range(48), 4, sampler=Sampler(range(48)))
-    trainer.fit(module, loader, ckpt_path=OF_0_2_0 / "lightning.ckpt")
-    expected = json.loads((OF_0_2_0 / "lightning.json").read_text())
+    trainer.fit(module, loader, ckpt_path=files / "lightning.ckpt")
+    expected = json.loads((files / "lightning.json").read_text())
     assert module.rows == expected["rows"][session.rank]
     assert module.layer.weight.item() == pytest.approx(expected["weight"], rel=1e-5)
 
 
-def test_released_classes_keep_their_import_paths_and_signatures(monkeypatch: pytest.MonkeyPatch) -> None:
+@of_later_releases
+def test_released_classes_keep_their_import_paths_and_signatures(files: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("lightning")
     monkeypatch.syspath_prepend(FILES.parents[1] / "released")
     from public_interface import broken_names
 
-    assert broken_names(json.loads((OF_0_2_0 / "interface.json").read_text())) == {}
+    assert broken_names(json.loads((files / "interface.json").read_text())) == {}
 
 
-@pytest.mark.parametrize("release", ["a9996ff", "3e35bb6", "0.2.0"])
+@pytest.mark.parametrize("release", ["a9996ff", "3e35bb6", "0.2.0", "0.3.0"])
 def test_a_released_pickle_of_a_sampler_continues(release):
     """Each file is ``pickle.dumps`` of a ``Sampler(range(10))`` that has loaded ``{"seen": [24]}``."""
     pytest.importorskip("torch")

@@ -1,0 +1,236 @@
+"""The files of 0.2.0 and 0.3.0 open and continue, and their calls and experiment files give the same results."""
+
+import contextlib
+import json
+import pickle
+import re
+import shutil
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+from calls_0_2_0 import DIRECTORIES, EXPERIMENT_FILES, rows_of
+from calls_0_3_0 import FITS, MANY_ROWS, OF_THREE_RANKS
+from goco_command import goco
+from released_files import (
+    UNFINISHED,
+    WITH_EDITIONS,
+    WITH_PATHS,
+    Release,
+    assert_same,
+    assert_same_model,
+    check_predictions,
+)
+from sklearn.base import clone
+
+from goco_mpi import load_model, train
+
+pytestmark = pytest.mark.filterwarnings("ignore:The best", "ignore::sklearn.exceptions.InconsistentVersionWarning")
+
+RELEASES = {release.name: release for release in (WITH_PATHS, WITH_EDITIONS)}
+of_all_releases = pytest.mark.parametrize("release", RELEASES, indirect=True)
+
+
+def for_each(argument: str, values: Callable[[Release], Iterable[str]]) -> pytest.MarkDecorator:
+    """Run a test with each release, and each of its values of an argument."""
+    cases = [
+        pytest.param(name, value, marks=[pytest.mark.long] * (value == "lasso_cv" and argument == "call"))
+        for name, release in RELEASES.items()
+        for value in values(release)
+    ]
+    return pytest.mark.parametrize(("release", argument), cases, indirect=["release"])
+
+
+def repeatable(release: Release) -> list[str]:
+    """Return the runs that depend neither on the clock, nor on a range and folds that have been corrected since."""
+    others = ("slow_rank", "path_l2", "path_l1") if release is WITH_PATHS else ("slow_rank",)
+    return [run for run in release.expected["runs"] if run not in others]
+
+
+@pytest.fixture(scope="module")
+def unpacked(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+    return {name: release.unpack(tmp_path_factory.mktemp("released")) for name, release in RELEASES.items()}
+
+
+@pytest.fixture(autouse=True)
+def release(request: pytest.FixtureRequest, unpacked: dict[str, Path]) -> Iterator[Release]:
+    """The release among whose files a test runs; by default 0.3.0."""
+    name = getattr(request, "param", WITH_EDITIONS.name)
+    with contextlib.chdir(unpacked[name]):
+        yield RELEASES[name]
+
+
+@pytest.fixture
+def rank() -> Iterator[int]:
+    """This rank, among the files of rank 0."""
+    from mpi4py import MPI
+
+    world = MPI.COMM_WORLD
+    with contextlib.chdir(world.bcast(Path.cwd())):
+        yield world.rank
+        world.Barrier()
+
+
+def accuracy_of(name: str) -> float:
+    """Return the accuracy of a fit. Those on folds end early, so that another step changes their losses a little."""
+    return 1e-4 if name.endswith(("cv", "float32", "goco", "of_file")) else 1e-6
+
+
+@pytest.mark.variants(5)
+@for_each("run", lambda release: release.expected["runs"])
+def test_a_stored_run_predicts_and_scores_the_same(
+    release: Release, run: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    check_predictions(release, run, capsys)
+    expected = release.expected["runs"][run]
+    scores = json.loads(goco("score", run, expected["data"], "--json"))["model"]
+    assert {name: scores[name] for name in expected["scores"]} == pytest.approx(expected["scores"], rel=1e-9)
+
+
+@pytest.mark.variants(5)
+@for_each("run", lambda release: release.runs)
+def test_a_stored_run_is_reported_and_replays(release: Release, run: str) -> None:
+    assert re.split("[_-]", run)[0] in goco("report", run)
+    assert "within" in goco("replay", run)
+
+
+@of_all_releases
+def test_stored_simulations_are_reported() -> None:
+    assert "rounds" in goco("report", "simulated", "--targets", "0.5")
+    assert "timed" in goco("report", "timed")
+
+
+@of_all_releases
+def test_a_stored_sweep_is_not_run_again() -> None:
+    before = {path: path.read_bytes() for path in Path("sweep").rglob("run.json")}
+    goco("sweep", "sweep.toml", "--out", "sweep", "--jobs", "1")
+    assert len(before) == 2
+    assert {path: path.read_bytes() for path in Path("sweep").rglob("run.json")} == before
+    assert set(pd.read_csv("sweep/results.csv")["status"]) == {"done"}
+
+
+@of_all_releases
+def test_a_stored_status_can_be_watched() -> None:
+    for file in Path("running.status").iterdir():
+        file.touch()
+    assert "of 12" in goco("watch", "running", "--once")
+
+
+@for_each("name", lambda release: release.expected["estimators"])
+def test_a_pickled_estimator_gives_the_same_outputs(release: Release, name: str) -> None:
+    model = pickle.loads(Path(f"{name}.pickle").read_bytes())
+    assert repr(clone(model)) == repr(model)
+    assert_same(FITS[name].described(model), release.expected["estimators"][name], 1e-5 if "float32" in name else 1e-10)
+
+
+@for_each("name", lambda release: release.expected["of tables"])
+def test_a_pickled_pipeline_or_loaded_model_predicts_the_same(release: Release, name: str) -> None:
+    model = pickle.loads(Path(f"{name}.pickle").read_bytes())
+    np.testing.assert_allclose(
+        model.predict_proba(rows_of("table")[:8]), release.expected["of tables"][name], rtol=1e-10
+    )
+
+
+@pytest.mark.variants(10)
+@for_each("call", lambda release: release.expected["estimators"])
+def test_a_fit_gives_the_same_model(release: Release, call: str) -> None:
+    assert_same(FITS[call].described(FITS[call].fitted()), release.expected["estimators"][call], accuracy_of(call))
+
+
+@pytest.mark.variants(4)
+@for_each("directory", lambda release: release.fit_directories)
+def test_a_stored_fit_continues_to_its_model(
+    release: Release, directory: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    name, out = directory.partition("@")[0], shutil.copytree(f"fits/{directory}", tmp_path / "fit")
+    fit, expected = DIRECTORIES[name], release.expected["fits"][name]
+    assert fit.kind in goco("report", str(out))
+    if name == directory:
+        assert load_model(out).coef_.ravel().tolist() == np.ravel(expected["coef_"]).tolist()
+    assert_same(fit.described(fit.fitted(out=out, verbose=1)), expected, accuracy_of(name))
+    assert "resumed after" in capsys.readouterr().out
+
+
+@pytest.mark.variants(5)
+@for_each("run", lambda release: [run for run in repeatable(release) if not run.startswith(("path", "search"))])
+def test_a_simulation_gives_the_model_of_the_stored_run(release: Release, run: str) -> None:
+    goco("simulate", f"{run}.toml", "--ranks", "3", "--out", f"{run}-simulated", "--quiet")
+    assert_same_model(release, f"{run}-simulated", run)
+
+
+@pytest.mark.variants(4)
+@for_each("name", lambda release: release.expected["experiment files"])
+def test_files_of_init_and_examples_give_the_same_parameters(release: Release, name: str) -> None:
+    is_optimum = name.startswith("init") and name not in ("init_goco", "init_allreduce")
+    assert_same(EXPERIMENT_FILES[name](), release.expected["experiment files"][name], 1e-4 if is_optimum else 1e-7)
+
+
+@pytest.mark.parametrize("name", MANY_ROWS)
+def test_edition_2_keeps_its_test_rows_and_shards(release: Release, name: str) -> None:
+    assert_same(MANY_ROWS[name](), release.expected["many rows"][name], 1e-9)
+
+
+def check_continued(name: str) -> None:
+    """Check that the finished and the stopped fit of 3 ranks give their model, and keep their iterations."""
+    fit = OF_THREE_RANKS[name]
+    for out in (f"fits3/{name}", f"fits3/{name}@stopped"):
+        assert_same(fit.described(fit.fitted(out=out)), WITH_EDITIONS.expected["fits3"][name], accuracy_of(name))
+        before = json.loads(WITH_EDITIONS.contents[f"{out}/fit.json"])["history"]
+        assert json.loads(Path(out, "fit.json").read_text())["history"][: len(before)] == before
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.ranks(3)  # 3 ranks wrote the checkpoints
+class TestOnThreeRanks:
+    @pytest.mark.variants(1)
+    @for_each("run", repeatable)
+    def test_an_experiment_file_gives_the_same_model(self, release: Release, run: str, rank: int) -> None:
+        assert train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=f"{run}-again").success
+        if rank == 0:
+            assert_same_model(release, f"{run}-again", run)
+
+    @pytest.mark.medium
+    @pytest.mark.variants(3)
+    @for_each("checkpoint", lambda release: release.checkpoints)
+    def test_a_checkpoint_resumes_to_the_same_model(self, release: Release, checkpoint: str, rank: int) -> None:
+        self.check_resumed(release, checkpoint, checkpoint.partition("@")[0], rank)
+
+    @pytest.mark.medium
+    @of_all_releases
+    def test_a_stopped_path_continues_with_its_folds(self, release: Release, rank: int) -> None:
+        self.check_resumed(release, "stopped", "path_l2", rank)
+
+    @pytest.mark.variants("all")
+    @pytest.mark.parametrize("out", UNFINISHED)
+    def test_an_unfinished_run_gets_more_rounds(self, release: Release, out: str, rank: int) -> None:
+        self.check_resumed(release, out, out.removesuffix("-unfinished"), rank)
+
+    @pytest.mark.variants(3)
+    @pytest.mark.parametrize("name", OF_THREE_RANKS)
+    def test_a_fit_of_three_ranks_continues(self, name: str, rank: int) -> None:
+        check_continued(name)
+
+    @staticmethod
+    def check_resumed(release: Release, out: str, run: str, rank: int) -> None:
+        result = train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=out, resume=True)
+        assert result.success
+        if rank == 0:
+            assert json.loads(Path(out, "run.json").read_text())["result"]["resumed_from"]["rounds"][0] > 0
+            assert_same_model(release, out, run)
+            assert "within" in goco("replay", out)
+            if path := json.loads(release.contents[f"{run}/run.json"])["result"].get("path"):
+                np.testing.assert_allclose(result.path["values"], path["values"], rtol=1e-9)
+                np.testing.assert_allclose(result.path["losses"], path["losses"], rtol=1e-3)
+
+    @of_all_releases
+    def test_a_finished_run_is_not_run_again(self, release: Release, rank: int) -> None:
+        result = train("default.toml", out="default", resume=True)
+        np.testing.assert_allclose(result.x, np.load("default/params.npy")[0], rtol=1e-12)
+        assert Path("default/run.json").read_bytes() == release.contents["default/run.json"]
+
+    @of_all_releases
+    def test_a_warm_start_begins_at_the_stored_loss(self, rank: int) -> None:
+        result = train("counts.toml", overrides=["checkpoint.every=1000"], out="counts-warm", warm_start="counts")
+        assert result.history[0]["loss"] == pytest.approx(pd.read_csv("counts/history.csv")["loss"].iloc[-1], rel=1e-9)
