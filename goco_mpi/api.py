@@ -8,13 +8,13 @@ from __future__ import annotations
 import contextlib
 import sys
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from goco_mpi.errors import InputError, RunError
+from goco_mpi.errors import InputError
 from goco_mpi.record.result import Result, read_result, result_of
 
 if TYPE_CHECKING:
@@ -26,7 +26,10 @@ if TYPE_CHECKING:
     from goco_mpi.config.schema import RunConfig
     from goco_mpi.core.custom_objective import ShardObjective
     from goco_mpi.core.local_objective import LocalObjective
+    from goco_mpi.mpi.run.run_files import RunDirectory
     from goco_mpi.mpi.session import Session
+    from goco_mpi.mpi.stop.signals import StopSignals
+    from goco_mpi.mpi.stop.stop_requests import StopRequests
     from goco_mpi.protocol.observer import Observer
     from goco_mpi.record.outcome import Outcome
 
@@ -107,15 +110,12 @@ def train(
     >>> result.success, result.nit
     (True, 50)
     """
-    from goco_mpi.mpi.session import Session  # first: it sets BLAS threads before numpy loads
-    from goco_mpi.mpi.stop.signals import StopSignals
-
-    with StopSignals(ignore_afterwards=ends_process) as signals, Session(comm, expected_ranks=ranks) as session:
+    with _run_session(comm, ranks, ends_process) as (session, signals):
         from goco_mpi.mpi.run.checkpoint.job_experiment import experiment_of_job
         from goco_mpi.mpi.run.run_files import RunDirectory
         from goco_mpi.mpi.run.setup import Control
         from goco_mpi.mpi.run.training import train_experiment
-        from goco_mpi.mpi.stop.stop_requests import StopRequests, stop_file
+        from goco_mpi.mpi.stop.stop_requests import stop_file
         from goco_mpi.protocol.observer import CallAfterRound
 
         ranks_per_node, memory = session.ranks_per_node(), session.size * session.rank_memory()
@@ -129,21 +129,22 @@ def train(
 
         # One rank reads the experiment, as other nodes may not have access to the file.
         resolved = session.from_root(prepare)
-        requests = partial(StopRequests, session.rank, session.size, signals, margin_s=resolved.stop.margin_s)
+        requests = _obey_limits(session, resolved, signals, None if out is None else stop_file(Path(out)))
         warm = None if warm_start is None else Path(warm_start)
         observers = [*observers, *([] if callback is None else [CallAfterRound(callback)])]
         if out is None:
-            outcome = train_experiment(session, resolved, Control(observers, requests()), warm)
-            return _result(session, resolved, outcome)
+            shared = _SharedResult(session, resolved)
+            train_experiment(session, resolved, Control(observers, requests, publish=shared.publish), warm)
+            return shared.result
         with contextlib.closing(RunDirectory(session, Path(out), force, resume)) as directory:
             resume_point = directory.prepare(resolved, verbose)
             if resume_point.is_finished:
-                return session.from_root(lambda: read_result(directory.path))
+                return session.from_root(lambda: replace(read_result(directory.path), absent={}))
+            shared, save_first = _SharedResult(session, resolved, directory), partial(directory.save_first, resolved)
             with directory.running() as writer:
-                control = Control([*observers, writer], requests(stop_file(directory.path)), resume_point)
-                outcome = train_experiment(session, resolved, control, warm)
-                record = directory.write(resolved, outcome)
-            return _result(session, resolved, outcome, record, directory.path)
+                control = Control([*observers, writer], requests, resume_point, save_first, shared.publish)
+                train_experiment(session, resolved, control, warm)
+            return shared.result
 
 
 def minimize(
@@ -213,31 +214,59 @@ def minimize(
     >>> minimize(Distance(), np.zeros(2), shards=shards).x.round(6).tolist()
     [1.0, 2.0]
     """
-    from goco_mpi.mpi.session import Session  # first: it sets BLAS threads before numpy loads
-    from goco_mpi.mpi.stop.signals import StopSignals
-
-    with StopSignals() as signals, Session(comm) as session:
+    with _run_session(comm) as (session, signals):
         from goco_mpi.config.compatibility import with_ranks
         from goco_mpi.config.layout import lay_out
         from goco_mpi.config.notices import records_without_effect
         from goco_mpi.mpi.run.setup import Control, RankInput
         from goco_mpi.mpi.run.training import minimize_problem
-        from goco_mpi.mpi.stop.stop_requests import StopRequests
         from goco_mpi.protocol.observer import CallAfterRound
 
         config, start = session.on_all_ranks(
             lambda: _check_arguments(objective, x0, shards, placement, topology, tables)
         )
+        requests = _obey_limits(session, config, signals, None)
         for notice in records_without_effect(config.record) if session.root else ():
             print(f"goco: {notice}", file=sys.stderr, flush=True)
         ranks_per_node = session.ranks_per_node()
         layout = session.on_all_ranks(lambda: lay_out(with_ranks(config, session.size, ranks_per_node), session.size))
         session.check_identical("minimize's arguments, or x0,", layout.fingerprint() ^ zlib.crc32(start.tobytes()))
         local = session.on_all_ranks(lambda: _custom_objective(objective, start, shards, layout, session.rank))
-        requests = StopRequests(session.rank, session.size, signals, margin_s=config.stop.margin_s)
-        control = Control([] if callback is None else [CallAfterRound(callback)], requests)
-        outcome = minimize_problem(session, RankInput(layout, local, start), control)
-        return _result(session, config, outcome)
+        observers, shared = [] if callback is None else [CallAfterRound(callback)], _SharedResult(session, config)
+        minimize_problem(session, RankInput(layout, local, start), Control(observers, requests, publish=shared.publish))
+        return shared.result
+
+
+@contextlib.contextmanager
+def _run_session(
+    comm: MPI.Intracomm | None, ranks: int | None = None, ends_process: bool = False
+) -> Iterator[tuple[Session, StopSignals]]:
+    """Yield the session of a run, in which a thread answers for a busy rank, and the signals that stop it."""
+    from goco_mpi.mpi.presence import answers  # first: it sets BLAS threads before numpy loads
+    from goco_mpi.mpi.session import Session
+    from goco_mpi.mpi.stop.signals import StopSignals
+
+    with StopSignals(ignore_afterwards=ends_process) as signals, Session(comm, expected_ranks=ranks) as session:
+        if answers.are_possible:
+            session.members.patience = replace(session.members.patience, is_stopped=lambda: signals.received)
+        answers.set_turn(True)
+        try:
+            yield session, signals
+        finally:
+            answers.set_turn(session.members.presence.meets_at_exit)
+
+
+def _obey_limits(session: Session, config: RunConfig, signals: StopSignals, stop_file: Path | None) -> StopRequests:
+    """Let the waits before the rounds, and at the exit of the command, follow ``[stop]``; return the requests."""
+    from goco_mpi.mpi import ending, job_end
+    from goco_mpi.mpi.run import limits
+    from goco_mpi.mpi.stop.stop_requests import StopRequests
+
+    requests = StopRequests(session.rank, session.size, signals, stop_file, config.stop.margin_s)
+    session.members.patience = limits.in_loading(config.stop, requests)
+    if job_end.is_command():
+        session.members.presence.meets_at_exit, ending.Job.patience = True, limits.in_evaluation(config.stop)
+    return requests
 
 
 def _check_arguments(
@@ -331,26 +360,29 @@ def _custom_objective(
     return CustomObjective(objective, len(start), own_shards, weights, owned)
 
 
-def _result(
-    session: Session,
-    config: RunConfig,
-    outcome: Outcome | None,
-    record: dict[str, Any] | None = None,
-    out: Path | None = None,
-) -> Result:
-    """Return the result on every rank; only one rank has the ``outcome``. Collective."""
-    from goco_mpi.mpi.run.stacked_params import writable
-    from goco_mpi.mpi.shrink import retry_without_failed_ranks
+class _SharedResult:
+    """Gives every rank the ``result`` of a run, after writing its ``directory`` if it has one."""
 
-    def result() -> Result:
-        from goco_mpi.record.problems import find_problem  # the other ranks do not need it
+    result: Result
 
-        if outcome is None:
-            raise RunError("The rank that had the result failed before it could send it to the others. Run again.")
-        problem = None if record is None or out is None else find_problem(config, record, out)
-        return replace(result_of(config, outcome), problem=problem)
+    def __init__(self, session: Session, config: RunConfig, directory: RunDirectory | None = None) -> None:
+        self._session, self._config, self._directory = session, config, directory
 
-    shared = retry_without_failed_ranks(session, lambda: session.from_root(result), config.stop.shutdown_s)
-    if outcome is None:
-        return shared
-    return replace(shared, stacked_params=writable(outcome.stacked_params, out), record=record)
+    def publish(self, outcome: Outcome | None) -> None:
+        """Take the outcome, which only the root has. Collective."""
+        from goco_mpi.mpi.run.stacked_params import writable
+
+        config, out = self._config, None if self._directory is None else self._directory.path
+        recorded = None if self._directory is None else self._directory.write(config, outcome)
+        of_root: dict[str, Any] = {}
+
+        def result() -> Result:
+            from goco_mpi.record.problems import find_problem  # the other ranks do not need it
+
+            assert outcome is not None
+            final, record = (outcome, None) if recorded is None else recorded()
+            of_root.update(stacked_params=writable(final.stacked_params, out), record=record)
+            problem = None if record is None or out is None else find_problem(config, record, out)
+            return replace(result_of(config, final), problem=problem)
+
+        self.result = replace(self._session.from_root(result), **of_root)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Protocol
 
@@ -30,6 +30,14 @@ class ArgumentError(InputError, ValueError):
 
 class RunError(GocoError):
     """A run that could not be finished, or whose result is not usable."""
+
+
+class SilenceError(RunError):
+    """A wait for ranks that did not answer. It has their ``hosts``, by rank in the job."""
+
+    def __init__(self, text: str, hosts: Mapping[int, str] | None = None) -> None:
+        super().__init__(text)
+        self.hosts = dict(hosts or {})
 
 
 class OutOfMemoryError(RunError, MemoryError):
@@ -158,3 +166,15 @@ def check_one_of(name: str, value: str, known: Iterable[str]) -> None:
     names = list(known)
     if value not in names:
         raise InputError(f"{name} must be one of {', '.join(names)}. Got {value!r}.")
+
+
+def hosts_text(hosts: Mapping[int, str]) -> str:
+    """Return some ranks with their hosts as text.
+
+    Examples
+    --------
+    >>> hosts_text({2: "n07"}), hosts_text({2: "n07", 3: "n07", 9: "n11"})
+    ('rank 2 on n07', 'rank 2 on n07, rank 3 on n07 and rank 9 on n11')
+    """
+    *others, last = (f"rank {rank} on {host}" for rank, host in hosts.items())
+    return f"{', '.join(others)} and {last}" if others else last

@@ -46,7 +46,8 @@ def standby_sum(
         Any objects. A rank only accesses the pieces that it holds, so that the sequence can load them when needed. Use
         several times as many pieces as ranks: the pieces of a slow rank are then spread over the others.
     time_limit_s : float
-        The call fails if pieces are missing, and none has arrived for this time.
+        The call fails if pieces are missing, and none has arrived for this time. At the end, ranks that are later than
+        that are left out.
     comm : MPI.Intracomm, optional
         Default: all ranks of the job.
 
@@ -81,7 +82,8 @@ def standby_sum(
         session.check_identical("the number of pieces", len(pieces))
         sums = PieceSums(session, function, pieces, time_limit_s)
         try:
-            yield sums
+            with session.members.in_rounds():
+                yield sums
         except SystemExit as end:
             _leave(session, end, sums.end)
             raise

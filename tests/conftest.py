@@ -93,7 +93,7 @@ def pytest_configure(config: pytest.Config) -> None:
     from goco_mpi.mpi.session import Session
 
     # A test that fails inside a session ends the job through this plugin, which says what failed.
-    Session.abort = lambda self, message: None
+    Session.abort = lambda self, *arguments: None
     if _world().rank > 0:
         reporter = config.pluginmanager.get_plugin("terminalreporter")
         config.pluginmanager.unregister(reporter)

@@ -81,7 +81,7 @@ def exchange_seconds(session: Session, graph: str, n_params: int, repeats: int) 
         exchange.end_wait()
 
     def raw(round_: int) -> None:
-        requests = [comm.Irecv(buffer, source) for buffer, source in zip(received, neighbors, strict=True)]
+        requests = [comm.Irecv(buffer, source, 0) for buffer, source in zip(received, neighbors, strict=True)]
         requests += [comm.Isend(sent, dest) for dest in neighbors]
         requests[0].Waitall(requests)
 
@@ -95,5 +95,5 @@ def exchange_seconds(session: Session, graph: str, n_params: int, repeats: int) 
     samples = [(seconds(goco, repeat * n_rounds), seconds(raw, 0)) for repeat in range(repeats + 1)]
     end = (repeats + 1) * n_rounds
     exchange.send_buffer()
-    transport.close(end, end, diverged=False, time_limit_s=60.0)
+    transport.close(end, end, diverged=False, members=session.members)
     return samples[1:]

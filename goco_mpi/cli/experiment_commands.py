@@ -38,8 +38,8 @@ def print_result(out: Path) -> None:
     """Print the result in a run directory in one line, and how to go on."""
     from goco_mpi.record.checkpoint_files import STOPPED_EARLY, directory_of, newest_number
     from goco_mpi.record.outcome import needs_more_rounds
-    from goco_mpi.record.problems import left_out_text
-    from goco_mpi.record.run_directory import read_run, score_number, score_text
+    from goco_mpi.record.problems import absence_text, left_out_text
+    from goco_mpi.record.run_directory import absent_ranks, read_run, score_number, score_text
 
     run = read_run(out)
     config, result, round_ = run.run["config"], run.run["result"], int(run.history["round"][-1])
@@ -66,6 +66,8 @@ def print_result(out: Path) -> None:
     print(f"{_ending(config, result, round_).format(rounds=f'{round_} rounds{seconds}')}: {', '.join(facts)}")
     if "left_out" in result:
         print(left_out_text(result["left_out"]))
+    if absence := absence_text(absent_ranks(result), result.get("unscored_test_rows")):
+        print(absence)
     if advice := _advice(config, result):
         print(advice)
     if "overfitting" in result:

@@ -117,8 +117,8 @@ class FitInput:
         try:
             return self.ranks.run(computation, term)
         finally:
-            if computation.is_agreed and not self.ranks.fault_tolerant:  # which would wait for failed ranks
-                self.ranks.barrier()  # after a fit, a program may delete the file that a late rank reads
+            if computation.is_agreed:
+                self.ranks.together(lambda: None)  # after a fit, a program may delete the file that a late rank reads
 
     def changed(self, change: Callable[[WeightedRows], WeightedRows]) -> FitInput:
         """Return changed rows. A piece is changed when this rank first computes it."""

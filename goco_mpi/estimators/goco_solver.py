@@ -16,7 +16,7 @@ from goco_mpi.config.schema import EDITION
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.piece_objective import PieceObjective
 from goco_mpi.core.share_models.held_shares import check_size
-from goco_mpi.errors import ArgumentError, InputError
+from goco_mpi.errors import ArgumentError, InputError, SilenceError, hosts_text
 from goco_mpi.estimators.fit_progress import FitProgress
 from goco_mpi.linear.problem import Problem, measure_columns
 from goco_mpi.linear.solvers.checks import INFINITE_LOSS
@@ -73,7 +73,11 @@ def minimize_by_gossip(
         raise ArgumentError(str(error)) from None
     ranks.run(Computation("columns", partial(measure_columns, problem)))  # which refuses values that are not finite
     layout, context = _place(ranks, problem, tolerance)
-    observers: list[Observer] = [_Report(progress.watch(target).observe, start.n_passes)]
+    assert layout.grid is not None  # the method has one
+    observers: list[Observer] = [
+        _Report(progress.watch(target).observe, start.n_passes),
+        SilenceWatch(layout.grid, SILENCE_S, "Use solver = 'lbfgs'", partial(_give_up, cast("Session", ranks))),
+    ]
     rounds = partial(_rounds, layout, context, start, max_rounds - start.n_passes, observers)
     ranks.barrier()
     try:
@@ -88,6 +92,11 @@ def minimize_by_gossip(
     counts = rank.all_counts()
     progress.count_work(counts["compute_s"], counts["wait_s"], counts["gradients"])
     return _best(ranks, rank, start.n_passes, progress, target)
+
+
+def _give_up(session: Session, rank: Rounds, silent: list[int], message: str) -> None:
+    hosts = session.members.presence.hosts_of(silent)
+    raise SilenceError(f"{message} Silent: {hosts_text(hosts)}.", hosts)
 
 
 def _place(ranks: Ranks, problem: Problem, tolerance: float) -> tuple[Layout, WorkerContext]:
@@ -111,10 +120,8 @@ def _rounds(
     observers: list[Observer],
     exchange: VectorExchange,
 ) -> RankRounds:
-    assert layout.grid is not None  # the method has one
     gradients = GradientWork(context.worker, context.local, layout.stragglers, "drop")
     worker = Worker(layout.method, context, layout.mixing(context.worker), gradients, float, Deadline(np.inf, 1.0))
-    observers = [*observers, SilenceWatch(layout.grid, SILENCE_S, "Use solver = 'lbfgs'")]
     state = layout.method.start(start.first_params, context)
     return RankRounds(worker, state, exchange, n_rounds, observers, time.perf_counter)
 
@@ -134,12 +141,12 @@ def _on_ranks(
 ) -> RankRounds:
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
     from goco_mpi.mpi.run.driver import drive
-    from goco_mpi.mpi.standby.fit_ranks import TIME_LIMIT_S
 
     exchange, transport = connect_gossip(session, layout, context, with_loss=False)
     rank = rounds(exchange)
-    drive(rank, transport)
-    transport.close(rank.round, rank.counts.rounds, rank.diverged, TIME_LIMIT_S)
+    with session.members.in_rounds():
+        drive(rank, transport)
+    transport.close(rank.round, rank.counts.rounds, rank.diverged, session.members)
     return rank
 
 
@@ -148,7 +155,7 @@ def _best(ranks: Ranks, rank: RankRounds, n_earlier: int, progress: FitProgress,
     has_ended, negated_error = rank.merit()
     ending = Ending(rank.stop_reason == "tolerance", rank.warning()) if has_ended else None
     own = Solution(rank.params, n_earlier + rank.round, -negated_error, ending)
-    ends = ranks.gather((rank.diverged, rank.merit(), own, rank.method_loss()))
+    ends = ranks.together(lambda: ranks.gather((rank.diverged, rank.merit(), own, rank.method_loss())))
     if any(diverged for diverged, *_ in ends):
         raise ArgumentError(INFINITE_LOSS)
     _, _, best, loss = max(ends, key=lambda end: end[1])

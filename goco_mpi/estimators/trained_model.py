@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import warnings
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -128,6 +129,8 @@ def read_model(directory: Path) -> TrainedModel:
                 f"The run {str(directory)!r} has no model yet: it stopped before it chose its penalty. Continue it "
                 "with --resume."
             )
+        if run["result"].get("provisional"):
+            warnings.warn(f"{str(directory)!r}: {run['result']['warning']}", stacklevel=3)
         config, params = parse_config(run["config"]), read_result_params(directory)
         kind, options, intercept = config.model.kind, config.model.options, config.data.intercept
     preparation = read_preparation(directory)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import time
 from array import array
 from collections import deque
@@ -14,7 +13,9 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.mpi.polling import pause, shutdown_timeout
+from goco_mpi.mpi.members import Members
+from goco_mpi.mpi.polling import pause
+from goco_mpi.mpi.presence import EMPTY_TESTS, abandoned, attend
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.array_messages import Message, decode, encode, header, n_bytes
@@ -22,18 +23,13 @@ from goco_mpi.protocol.counters import ExchangeCounts
 
 Array = NDArray[np.float64]
 
-EMPTY_TESTS = 4
-"""A rank stops looking for messages after so many tests in a row without one.
-
-MPICH takes in only one or two packets per test, and some of them only confirm a message.
-"""
 MAX_SHORT_BYTES = 1 << 16
 """Longer values follow their header in messages of their own. They need no copy if they are read-only."""
 MAX_BLOCK_BYTES = 1 << 30
 """Length of these messages at most. MPI 3 counts with 32 bits."""
 HEADER_TAG, BLOCK_TAG = 0, 1
-CLOSING_POLL_S = 1e-4, 1e-2
-"""First and longest sleep between two tests at the end, when nothing is left to compute."""
+CLOSING_POLL_S = 2e-3
+"""Time for which a rank at its end keeps testing after a message, as a late rank soon asks again."""
 
 
 class BroadcastRules(Protocol):
@@ -91,12 +87,10 @@ class BroadcastTransport:
     Parameters
     ----------
     comm : MPI.Intracomm
-        A duplicate that nothing else uses. The transport frees it.
+        A duplicate that nothing else uses, which the transport frees; or that of the members, for one action.
     protocol : BroadcastRules
     poll_s : float
         Sleep between two tests of the requests, in seconds.
-    limit : str
-        Name of the option with the time limit of `close`, for its error.
     looked : callable (bool) -> None
         Called after each look for messages, with whether one or a part of one has arrived.
     """
@@ -106,12 +100,11 @@ class BroadcastTransport:
         comm: MPI.Intracomm,
         protocol: BroadcastRules,
         poll_s: float,
-        limit: str = "stop.shutdown_s",
         looked: Callable[[bool], None] = lambda found: None,
     ) -> None:
-        self._limit, self._looked = limit, looked
+        self._looked = looked
+        self._missing: set[int] = set()
         self._comm = comm
-        self._comm.Set_name("goco_mpi.standby_sum")
         self._protocol = protocol
         self.poll_s = poll_s
         self._sends: dict[int, list[MPI.Request]] = {}
@@ -127,34 +120,38 @@ class BroadcastTransport:
             pause(n_tests, self.poll_s)
         return arrived
 
-    def close(self, time_limit_s: float = math.inf) -> None:
-        """Answer the other ranks until all have ended. Collective.
+    def close(self, members: Members) -> None:
+        """Answer the other ranks until all have ended, or are left out. Collective; see `Members.meet`."""
 
-        Raises
-        ------
-        RunError
-            If another rank does not end within the time limit.
-        """
-        end = time.perf_counter() + time_limit_s
-        self._transfer_until(lambda: not (self.receivers() or self._protocol.n_unanswered), end, time_limit_s)
-        self._transfer_until(self.barrier(), end, time_limit_s)
+        def is_idle() -> bool:
+            if not members.is_together:  # whose action has its own numbers of the ranks
+                self.drop(members.missing.ranks)
+            until = 0.0
+            while self.progress(until):
+                attend()
+                until = time.perf_counter() + CLOSING_POLL_S
+            return not self.receivers()
+
+        members.meet(lambda: is_idle() and not self._protocol.n_unanswered)
         # Now no rank needs anything more, but some messages may be on their way. A rank leaves when all have arrived.
         self._is_over = True
-        self._transfer_until(lambda: not self.receivers(), end, time_limit_s)
-        self._transfer_until(self.barrier(), end, time_limit_s)
-        self._transfer_until(lambda: not self._arriving, end, time_limit_s)
-        self._free()
+        members.meet(is_idle)
+        members.waiting(leaves_out=True).until(lambda: is_idle() and (not self._arriving or members.missing.ranks))
+        if members.missing.ranks:
+            abandoned.append(self._arriving)
+        elif self._comm != members.comm:
+            self._comm.Free()
 
-    def _transfer_until(self, condition: Callable[[], bool], end: float, time_limit_s: float) -> None:
-        """Transfer messages until a condition holds."""
-        pause_s, longest_s = CLOSING_POLL_S
-        while not condition():
-            if time.perf_counter() >= end:
-                late = self.receivers()
-                who = f"Ranks {late} did not take their last messages" if late else "Not all ranks ended"
-                raise shutdown_timeout(who, time_limit_s, self._limit)
-            pause_s = CLOSING_POLL_S[0] if self._transfer() else min(1.05 * pause_s, longest_s)
-            time.sleep(pause_s)
+    def drop(self, ranks: Iterable[int]) -> bool:
+        """Continue without ranks that have failed or were left out; return whether any of them is new."""
+        if not (new := sorted(set(ranks) - self._missing)):
+            return False
+        self._missing.update(new)
+        self._protocol.ranks_failed(new)
+        abandoned.append([self._sends.pop(rank, None) for rank in new])
+        abandoned.append([one for one in self._arriving if one.sender in new])
+        self._arriving = [one for one in self._arriving if one.sender not in new]
+        return True
 
     def receivers(self) -> list[int]:
         """Return the ranks that have not taken all messages yet."""
@@ -228,9 +225,6 @@ class BroadcastTransport:
         """Enter a barrier; return a function that returns whether all ranks have."""
         return self._comm.Ibarrier().Test
 
-    def _free(self) -> None:
-        self._comm.Free()
-
 
 class FaultTolerantBroadcast(BroadcastTransport):
     """Continues when ranks fail (ULFM).
@@ -243,20 +237,16 @@ class FaultTolerantBroadcast(BroadcastTransport):
         self._failed_ranks = FailedRanks(self._comm)
 
     def _transfer(self) -> bool:
-        failed = self._failed_ranks.update()
-        if failed:
-            self._protocol.ranks_failed(failed)
-            self._sends = {rank: send for rank, send in self._sends.items() if rank not in failed}
-            self._arriving = [one for one in self._arriving if one.sender not in failed]
+        has_failures = self.drop(self._failed_ranks.update())
         try:
-            return super()._transfer() or bool(failed)
+            return super()._transfer() or has_failures
         except MPI.Exception as error:
             if not is_process_failure(error):
                 raise
             return True
 
     def _sources(self) -> Sequence[int]:
-        others = set(range(self._comm.Get_size())) - {self._comm.Get_rank()} - self._failed_ranks.ranks
+        others = set(range(self._comm.Get_size())) - {self._comm.Get_rank()} - self._missing
         return sorted(others)  # a test for any source fails when one has failed
 
     def _completed(self, one: _Arriving) -> Message | None:
@@ -281,6 +271,3 @@ class FaultTolerantBroadcast(BroadcastTransport):
                 return True  # the ranks have agreed that one has failed
 
         return is_over
-
-    def _free(self) -> None:
-        """Do nothing: that would wait for failed ranks."""

@@ -6,7 +6,7 @@
 - ``sys.exit`` with an error aborts it, unless all ranks end within `EXIT_GRACE_S`.
 - Any other end aborts it as soon as another rank begins a call that needs all ranks (`needs_all_ranks`).
 
-This module imports MPI only when it needs it.
+The last step of every rank is `goco_mpi.mpi.ending`. This module imports MPI only when it needs it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from goco_mpi.errors import GocoError
+from goco_mpi.errors import GocoError, SilenceError
 from goco_mpi.mpi import rank_process
 
 if TYPE_CHECKING:
@@ -33,8 +33,9 @@ class _Process:
     """The state of this process, of which there is one."""
 
     watched_id: int | None = None
+    registered_id: int | None = None
     exit_code: object = None
-    is_ending = False
+    is_command = is_ending = False
     roll_call: RollCall | None = None
 
 
@@ -64,6 +65,8 @@ def watch() -> None:
                 print(f"{kind.__name__}: {error}", file=sys.stderr, flush=True)
             _Process.exit_code = 1
             return
+        if _is_watched() and isinstance(error, SilenceError):
+            abort(str(error))
         if _is_watched() and _is_from_package(trace) and (roll_call := _roll_call()):
             roll_call.abort_if_ranks_failed(error)
         show(kind, error, trace)
@@ -78,16 +81,33 @@ def watch() -> None:
         raise (_NotedExit if is_noted else SystemExit)(status)
 
     sys.excepthook, sys.exit = on_exception, leave
-    atexit.register(_end)
+    _register_exit()
 
 
-def needs_all_ranks() -> bool:
-    """Note the start of a call that every rank of the job makes. MPI must be running.
+def register() -> None:
+    """Let this process end its sessions before MPI is finalized. MPI must be running."""
+    _roll_call()
+    _register_exit()
 
-    Return whether this has waited for all ranks, which at most the first call does.
+
+def note_command(code: int) -> None:
+    """Note that this process only serves ``goco run``, and its exit code as things stand."""
+    _Process.is_command, _Process.exit_code = True, code
+
+
+def is_command() -> bool:
+    """Return whether `note_command` was called."""
+    return _Process.is_command
+
+
+def needs_all_ranks(waits: bool = False) -> bool:
+    """Note the start of a call that every rank of the job makes; return whether that is watched. MPI must be running.
+
+    The first call that is watched always ``waits`` for all ranks.
     """
     if _is_watched() and not _Process.is_ending and (roll_call := _roll_call()):
-        return roll_call.begin_call()
+        roll_call.begin_call(waits)
+        return True
     return False
 
 
@@ -135,8 +155,28 @@ def _roll_call() -> RollCall | None:
     if _Process.roll_call is None:
         from goco_mpi.mpi.roll_call import RollCall
 
-        _Process.roll_call = RollCall(before_finalize=_end)
+        _Process.roll_call = RollCall(before_finalize=lambda: _exit(is_finalizing=True))
     return _Process.roll_call
+
+
+def _register_exit() -> None:
+    if _Process.registered_id is None:
+        _Process.registered_id = os.getpid()
+        atexit.register(_exit)
+
+
+def _exit(is_finalizing: bool = False) -> None:
+    """Take the last step, after the `atexit` functions that the program has registered since its import of goco_mpi."""
+    _end()
+    if _Process.registered_id != os.getpid():
+        return
+    _Process.registered_id = 0
+    if "goco_mpi.mpi.ending" in sys.modules and rank_process.running_mpi():
+        from goco_mpi.mpi.ending import finalize_or_abort
+
+        code, roll_call = _Process.exit_code, _Process.roll_call
+        number = code % 256 if isinstance(code, int) else int(bool(code))
+        finalize_or_abort(number, is_command(), is_finalizing, roll_call.await_other_groups if roll_call else bool)
 
 
 def _end() -> None:

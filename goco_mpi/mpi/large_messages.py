@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from goco_mpi.mpi.start import MPI
@@ -61,7 +61,9 @@ def all_values(comm: MPI.Intracomm, value: Any) -> list[Any]:
     return [sent[0] if sent else broadcast(comm, value, rank) for rank, sent in enumerate(small)]
 
 
-def exchange(comm: MPI.Intracomm, values: Mapping[int, Any]) -> dict[int, Any]:
+def exchange(
+    comm: MPI.Intracomm, values: Mapping[int, Any], wait: Callable[[list[MPI.Request]], object] = MPI.Request.Waitall
+) -> dict[int, Any]:
     """Send values to some ranks; return those for this rank by their sender. Its own one is not copied. Collective."""
     rank, ranks = comm.Get_rank(), range(comm.Get_size())
     sent = {dest: _pack(value) for dest, value in values.items() if dest != rank}
@@ -69,7 +71,7 @@ def exchange(comm: MPI.Intracomm, values: Mapping[int, Any]) -> dict[int, Any]:
     received = {source: _empty(own) for source, own in enumerate(sizes) if own}
     requests = [comm.Irecv(part, source, TAG) for source, buffers in received.items() for part in _parts(buffers)]
     requests += [comm.Isend(part, dest, TAG) for dest, buffers in sent.items() for part in _parts(buffers)]
-    MPI.Request.Waitall(requests)
+    wait(requests)
     found = {source: _unpack(buffers) for source, buffers in received.items()}
     return dict(sorted((found | ({rank: values[rank]} if rank in values else {})).items()))
 

@@ -10,7 +10,6 @@ import math
 import os
 import time
 
-from goco_mpi.errors import RunError
 from goco_mpi.mpi.aborting import exit_if_aborted
 from goco_mpi.mpi.start import MPI
 
@@ -81,11 +80,3 @@ def waitsome_until(requests: list[MPI.Request], deadline: float, poll_s: float) 
             return indices
         n_tests += 1
         pause(n_tests, poll_s)
-
-
-def shutdown_timeout(missing: str, limit_s: float, option: str = "stop.shutdown_s") -> RunError:
-    """Return the error for ranks that did not end within the limit of an option; ``missing`` is a phrase with them."""
-    return RunError(
-        f"{missing} within {option} = {limit_s:g} s after this rank. A rank is frozen, or much slower than the others. "
-        f"Raise {option} if that is expected."
-    )

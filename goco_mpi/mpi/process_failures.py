@@ -5,27 +5,23 @@ With any other MPI the failure of a rank ends the job, and nothing here is used.
 
 from __future__ import annotations
 
-import atexit
 import contextlib
 import time
-from array import array
+from collections.abc import Iterator
 
 from goco_mpi.mpi import launcher
-from goco_mpi.mpi.aborting import exit_delay_s, exit_if_aborted, flush_output
-from goco_mpi.mpi.polling import wait
-from goco_mpi.mpi.start import MPI, REQUESTED_LEVEL
+from goco_mpi.mpi.aborting import exit_delay_s, exit_if_aborted
+from goco_mpi.mpi.start import MPI
 
 ABORT_DELAY_S = 1.5
 """Time that the first remaining rank has to print its message and end the job, before others do the same."""
-END_LIMIT_S = 15.0
-"""Longest wait of a rank at its end for the other remaining ranks, after a failure."""
 IN_RUN = (
     "while the run needed all ranks: during its setup, or because method.kind does not support failed ranks. Start it "
     "again. method.kind = 'push_pull' or 'goco' continues when ranks fail."
 )
 IN_PROGRAM = (
-    "while this program needed all ranks, such as to set up a fit, or to end one with solver = 'goco'. Start it "
-    "again. A fit with out= then continues from its checkpoint."
+    "while this program needed all ranks, such as to set up a fit. Start it again. A fit with out= then continues "
+    "from its checkpoint."
 )
 
 
@@ -40,23 +36,6 @@ def is_fault_tolerant() -> bool:
     2013; the interface is in MPI 5 (User-Level Failure Mitigation).
     """
     return launcher.requests_fault_tolerance() and MPI.Get_library_version().startswith("Open MPI")
-
-
-def finalize_unless_ranks_failed() -> None:
-    """Finalize MPI at the end of the process, unless a rank has failed.
-
-    Open MPI 5.0 may wait for failed ranks forever in its finalize (its issue 11404). If a process ends without it,
-    mpiexec counts it as failed, too, and returns the exit code of the others. The remaining ranks still wait for each
-    other: the first exit code other than 0 ends all of them, also the one that has yet to print the error.
-    """
-    if MPI.Is_finalized():
-        return
-    if not FailedRanks(MPI.COMM_WORLD).update():
-        MPI.Finalize()
-        return
-    flush_output()
-    with contextlib.suppress(MPI.Exception):  # the agreement reports the failed ranks when the others have joined it
-        wait(MPI.COMM_WORLD.Iagree(array("i", [1])), time.perf_counter() + END_LIMIT_S)
 
 
 def finalize_without_barrier() -> None:
@@ -74,6 +53,16 @@ def finalize_without_barrier() -> None:
 def is_process_failure(error: MPI.Exception) -> bool:
     """Return whether an error reports that a rank has failed, or that another rank has noticed a failure."""
     return error.Get_error_class() in (MPI.ERR_PROC_FAILED, MPI.ERR_PROC_FAILED_PENDING, MPI.ERR_REVOKED)
+
+
+@contextlib.contextmanager
+def ignored() -> Iterator[None]:
+    """Leave a block without an error if MPI reports the failure of a rank in it."""
+    try:
+        yield
+    except MPI.Exception as error:
+        if not is_process_failure(error):
+            raise
 
 
 def stagger_abort_messages(comm: MPI.Intracomm) -> bool:
@@ -135,7 +124,3 @@ class FailedRanks:
             finalize_without_barrier()
         failed.Free()
         return new
-
-
-if REQUESTED_LEVEL is not None and launcher.requests_fault_tolerance():  # mpi4py does not finalize MPI then
-    atexit.register(finalize_unless_ranks_failed)

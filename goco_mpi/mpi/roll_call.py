@@ -4,32 +4,30 @@ from __future__ import annotations
 
 import contextlib
 import os
-import sys
-import threading
 import time
 from array import array
 from collections.abc import Callable
+from typing import NoReturn
 
-from goco_mpi.mpi import launcher, process_failures
-from goco_mpi.mpi.aborting import FLUSH_S, abort_job, flush_output
+from goco_mpi.errors import InputError, SilenceError
+from goco_mpi.mpi import ending, launcher, process_failures
 from goco_mpi.mpi.polling import wait
+from goco_mpi.mpi.presence import Presence, absent, lock, presences
 from goco_mpi.mpi.start import LAUNCH, MPI
 from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
+from goco_mpi.mpi.waiting import ERROR_DELAY_S, Patience, Waiting, user_patience
 
 ANSWER_LIMIT_S = 30.0
 """Longest wait of a rank that cannot publish its end. A rank that has not imported goco_mpi never answers."""
 LOOKUP_S, MAX_LOOKUPS_PER_S = 1.0, 200
 """Time between two questions to the launcher while the first call waits, and the most questions of all ranks."""
-POLL_S = 5e-3
-MAX_UNREAD = 8
-"""Counts on their way to a rank. A frozen rank would otherwise take all buffers of MPI."""
 
 
 class RollCall:
     """Counts the calls that need all ranks.
 
-    The first call is one reduction. After that each rank sends the number of its calls to the next rank of a ring,
-    without waiting. A rank that has ended reads these numbers until all have.
+    The first call is one reduction. After that a rank that ends reports the number of its calls to all others, and a
+    rank with more calls aborts the job.
 
     A rank that ends without such a call must not involve the others, which may run another program. It publishes its
     end with MPI's name service, where the next rank looks while it waits. It answers the reduction instead if it
@@ -43,67 +41,83 @@ class RollCall:
 
     def __init__(self, before_finalize: Callable[[], None]) -> None:
         self._rank, self._size = MPI.COMM_WORLD.Get_rank(), MPI.COMM_WORLD.Get_size()
-        self._comm: MPI.Intracomm | None = None
+        self._presence: Presence | None = None
         self._ended_rank = array("i", [-1])
-        self._n_calls = self._n_calls_of_other = 0
-        self._other_has_ended = False
-        self._sends: list[MPI.Request] = []
-        self._ranks_may_fail = process_failures.is_fault_tolerant()  # the protocols then continue without a rank
+        self._n_calls = 0
+        with contextlib.suppress(InputError):  # the first session raises it
+            ending.Job.patience = user_patience()
         MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=lambda *_: before_finalize()), True)
 
-    def abort(self, message: str, code: int = 1) -> None:
+    def abort(self, message: str, code: int = 1) -> NoReturn:
         """Print a message about this rank, and end the job."""
-        flush_output()
-        may_abort = not self._ranks_may_fail or process_failures.stagger_abort_messages(MPI.COMM_WORLD)
-        with contextlib.suppress(OSError, ValueError):
-            print(f"[rank {self._rank}/{self._size} on {MPI.Get_processor_name()}] {message}", file=sys.stderr)
-        abort_job(MPI.COMM_WORLD, code, only_exits=not may_abort)
+        ending.abort(f"[rank {self._rank}/{self._size} on {MPI.Get_processor_name()}] {message}", code)
 
     def abort_if_ranks_failed(self, error: BaseException) -> None:
         """End the job with a message if an error of MPI comes from the failure of other ranks."""
         if message := process_failures.failure_message(MPI.COMM_WORLD, error, process_failures.IN_PROGRAM):
             self.abort(message)
 
-    def begin_call(self) -> bool:
-        """Count a call. Return whether it has waited for all ranks, as the first one does."""
-        if self._ranks_may_fail:
-            return False
+    def begin_call(self, waits: bool) -> None:
+        """Count a call. The first one always ``waits`` for all ranks."""
         self._n_calls += 1
-        if self._comm is None:
+        if self._presence is None:
             self._meet()
-            return True
-        self._read_counts()
-        self._sends = [send for send in self._sends if not send.Test()]
-        if len(self._sends) < MAX_UNREAD:
-            self._send_count(has_ended=False)
-        return False
+        elif waits:
+            try:
+                waiting = Waiting(self._presence, ending.Job.patience)
+                WaitNotice().wait_for_all(self._presence.comm.Ibarrier(), waiting.until)
+            except SilenceError as error:
+                self.abort(str(error))
 
     def end(self, code: object, grace_s: float, last_actions: Callable[[], None]) -> None:
         """End this rank with the argument of ``sys.exit``; abort the job if other ranks would wait for it."""
-        if self._ranks_may_fail or (self._comm is None and not code and _publish_end(self._rank)):
-            last_actions()
-            return
-        all_ended = self._answer(self._rank) if self._comm is None else self._comm.Ibarrier()
-        if code and not wait(all_ended, time.perf_counter() + grace_s):
+        answer = None
+        if self._presence is not None:
+            with lock:
+                self._presence.rules.notes |= {"n_calls": self._n_calls}
+                self._presence.rules.announce()
+                self._presence.look()
+        elif code or not _publish_end(self._rank):
+            answer = self._answer(self._rank)
+        if code and not self._have_all_ended(answer, grace_s):
             self.abort(f"called sys.exit({code!r}), which ends the job.", code if isinstance(code, int) else 1)
-        if self._comm is None:
-            last_actions()
-            wait(all_ended, time.perf_counter() + ANSWER_LIMIT_S)
-            return
-        self._send_count(has_ended=True)
-        reader = threading.Thread(target=self._read_until_end, daemon=True)
-        if MPI.Query_thread() == MPI.THREAD_MULTIPLE:
-            with contextlib.suppress(RuntimeError):  # early releases of Python 3.12 start no thread at the exit
-                reader.start()
         try:
             last_actions()
         except Exception as error:
             self.abort(f"{type(error).__name__}: {error}")
-        if reader.is_alive():
-            reader.join()
-        self._read_until_end()
-        for request in (*self._sends, all_ended):
-            wait(request)
+        if answer is not None and not absent:
+            self._have_all_ended(answer, ANSWER_LIMIT_S)
+
+    def await_other_groups(self) -> None:
+        """Wait for the end of the ranks that share no group with this one, if the launcher keeps names."""
+        known = absent.union(*(one.job_ranks for one in presences if one.meets_at_exit))
+        for rank in set(range(self._size)) - known if _has_published_end(self._rank) else ():
+            while not _has_published_end(rank):
+                time.sleep(max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S))
+
+    def _have_all_ended(self, answer: MPI.Request | None, limit_s: float) -> bool:
+        if answer is not None:
+            with process_failures.ignored():
+                return wait(answer, time.perf_counter() + limit_s)
+            return False
+        assert self._presence is not None
+        rules, waiting = self._presence.rules, Waiting(self._presence, Patience(leaves_out=True))
+        waiting.until(lambda: self._ended().keys() >= rules.reports.keys() or waiting.waited_s >= limit_s)
+        return waiting.waited_s < limit_s
+
+    def _ended(self) -> dict[int, int]:
+        """Return the number of calls of each other rank that has ended."""
+        assert self._presence is not None
+        reports = self._presence.rules.reports
+        return {rank: one.notes["n_calls"] for rank, one in reports.items() if "n_calls" in one.notes}
+
+    def _check_ended(self) -> None:
+        if ended := [rank for rank, n_calls in self._ended().items() if n_calls < self._n_calls]:
+            self._abort_for(ended[0], is_first=self._rank == min(set(range(self._size)).difference(ended)))
+
+    def _abort_for(self, ended: int, is_first: bool) -> None:
+        time.sleep(0.0 if is_first else ERROR_DELAY_S)  # one message is enough
+        self.abort(f"needs rank {ended}, which has ended. {ADVICE}")
 
     def _answer(self, ended_rank: int) -> MPI.Request:
         self._ended_rank[0] = ended_rank
@@ -113,28 +127,12 @@ class RollCall:
         answer, notice, began_s = self._answer(-1), WaitNotice(), time.perf_counter()
         while not wait(answer, time.perf_counter() + max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S)):
             if _has_published_end(previous := (self._rank - 1) % self._size):
-                self.abort(f"needs rank {previous}, which has ended. {ADVICE}")
+                self._abort_for(previous, is_first=True)
             notice.waited(time.perf_counter() - began_s)
         if (ended := self._ended_rank[0]) >= 0:
-            time.sleep(0.0 if self._rank == (ended + 1) % self._size else 4 * FLUSH_S)  # one message is enough
-            self.abort(f"needs rank {ended}, which has ended. {ADVICE}")
-        self._comm = MPI.COMM_WORLD.Dup()
-
-    def _send_count(self, has_ended: bool) -> None:
-        assert self._comm is not None
-        self._sends.append(self._comm.issend((self._n_calls, has_ended), (self._rank + 1) % self._size))
-
-    def _read_counts(self) -> None:
-        assert self._comm is not None
-        while (message := self._comm.improbe((self._rank - 1) % self._size)) is not None:
-            self._n_calls_of_other, self._other_has_ended = message.recv()
-
-    def _read_until_end(self) -> None:
-        while not self._other_has_ended:
-            time.sleep(POLL_S)
-            self._read_counts()
-            if self._n_calls_of_other > self._n_calls:
-                self.abort(f"has ended, but rank {(self._rank - 1) % self._size} needs it. {ADVICE}")
+            self._abort_for(ended, is_first=self._rank == (ended + 1) % self._size)
+        self._presence = Presence(MPI.COMM_WORLD.Dup())
+        self._presence.meets_at_exit, self._presence.after_look = True, self._check_ended
 
 
 def _name_of_end(rank: int) -> str | None:

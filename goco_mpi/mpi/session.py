@@ -7,16 +7,19 @@ import sys
 import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from goco_mpi.compute import threads
-from goco_mpi.errors import GocoError, RunError, out_of_memory
-from goco_mpi.mpi import job_end, large_messages, launcher, process_failures, rank_process, shared_tasks
-from goco_mpi.mpi.aborting import abort_job, alarms
-from goco_mpi.mpi.polling import wait
+from goco_mpi.errors import GocoError, RunError, SilenceError, out_of_memory
+from goco_mpi.mpi import ending, job_end, large_messages, launcher, process_failures, rank_process, shared_tasks
+from goco_mpi.mpi.members import Members
+from goco_mpi.mpi.polled_comm import PolledComm
+from goco_mpi.mpi.presence import answers
 from goco_mpi.mpi.rank_places import RankPlaces
 from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
+from goco_mpi.mpi.waiting import user_patience
 from goco_mpi.pieces import rank_groups
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.memory import node_bytes
@@ -45,12 +48,13 @@ class Session(Ranks):
         Number of ranks that the user asked for.
     check_size : bool
         Whether to check the number of ranks against ``expected_ranks`` and the launcher.
-    limits_blas : bool
-        False if the caller has further collective calls to make, and then calls `launcher.limit_loaded_blas`.
+    is_hurried : bool
+        Whether all ranks have just met, and the caller has further collective calls to make before it calls
+        `launcher.limit_loaded_blas`.
 
     Attributes
     ----------
-    comm : MPI.Intracomm
+    members : Members
     rank, size : int
         They stay the same when ``comm`` shrinks.
     host : str
@@ -69,33 +73,45 @@ class Session(Ranks):
         comm: MPI.Intracomm | None = None,
         expected_ranks: int | None = None,
         check_size: bool = True,
-        limits_blas: bool = True,
+        is_hurried: bool = False,
     ) -> None:
         parent: MPI.Intracomm = MPI.COMM_WORLD if comm is None else comm
         rank_process.check_ranks_can_meet(parent, is_default=comm is None)
         if comm is None and check_size:
             check_job_size(parent.Get_size(), expected_ranks)
-        if parent == MPI.COMM_WORLD:
-            job_end.needs_all_ranks()
+        job_end.register()
+        if parent == MPI.COMM_WORLD and not is_hurried:
+            job_end.needs_all_ranks(waits=True)
         places = RankPlaces(parent)  # at the same time as the next call
-        self.comm = parent.Dup()
+        private = parent.Dup()
+        private.Set_name("goco_mpi")
         self.fault_tolerant = process_failures.is_fault_tolerant()
-        self._alarm = parent.Dup() if self.fault_tolerant else None
-        if self._alarm:
-            alarms.append(self._alarm)
-        self.comm.Set_name("goco_mpi")
-        self.rank = self.comm.Get_rank()
-        self.size = self.comm.Get_size()
-        self.hosts, self.ranks_on_node = places.result(self.comm)
+        self.rank, self.size = private.Get_rank(), private.Get_size()
+        self.hosts, self.ranks_on_node = places.result(private)
+        self.members = Members(private, self.hosts, self.poll_s)
+        try:
+            self.members.patience = self.members.closing = user_patience()
+        except GocoError as error:
+            raise self.agreed(error) from None
         self.host = self.hosts[self.rank]
         if self.size == world_size():
             launcher.count_ranks(LAUNCH, self.ranks_on_node)
-        if limits_blas:
+        if not is_hurried:
             launcher.limit_loaded_blas()
 
     @property
+    def comm(self) -> PolledComm:
+        """The private communicator, without the ranks that were missing at the last meeting."""
+        return self.members.comm
+
+    @property
+    def absent(self) -> dict[int, str]:
+        """See `Ranks`."""
+        return {rank: self.hosts[rank] for rank in sorted(self.members.missing.absent)}
+
+    @property
     def root(self) -> bool:
-        """Whether this rank prints and writes files for all: rank 0, or the first rank that has not failed."""
+        """Whether this rank prints and writes files for all: rank 0, or the first rank that remains."""
         return self.comm.Get_rank() == 0
 
     @property
@@ -130,7 +146,7 @@ class Session(Ranks):
         if error is None or isinstance(error, SystemExit) or agreed:
             self.close()
         elif isinstance(error, GocoError):
-            self.abort(f"{self.prefix} {error}")
+            self.abort(f"{self.prefix} {error}", error)
         elif isinstance(error, MemoryError) and self.size == 1:
             self.close()
         elif isinstance(error, MemoryError):
@@ -138,32 +154,27 @@ class Session(Ranks):
             self.abort(f"{self.prefix} {out_of_memory(error)}")
         elif isinstance(error, KeyboardInterrupt):
             self.abort(f"{self.prefix} interrupted")
-        elif message := process_failures.failure_message(self.comm, error, process_failures.IN_RUN):
+        elif message := process_failures.failure_message(self.members.presence.comm, error, process_failures.IN_RUN):
             self.abort(f"{self.prefix} {message}")
         else:
             text = "".join(traceback.format_exception(kind, error, trace))
             self.abort(f"{self.prefix} unexpected error; please report it, unless it comes from your own code:\n{text}")
 
     def close(self) -> None:
-        """Free the private communicator, unless that is done already. Collective."""
+        """Give up the private communicator, unless that is done already. Collective, but it waits for no rank."""
         if self.comm != MPI.COMM_NULL:
-            self.comm.Free()
-        if self._alarm in alarms:
-            alarms.remove(self._alarm)  # not freed, as another thread may be testing it
+            self.members.close()
 
-    def abort(self, message: str) -> None:
+    def abort(self, message: str, cause: BaseException | None = None) -> None:
         """Print ``message`` and end the whole job, unless this is a session of one rank."""
-        comm = MPI.COMM_WORLD if self.comm == MPI.COMM_NULL else self.comm  # the session may have been closed
-        may_abort = not self.fault_tolerant or process_failures.stagger_abort_messages(comm)
-        print(message, file=sys.stderr, flush=True)
         if self.size > 1:
-            # MPICH asks the launcher to end the job only for the world. For other groups it relies on their ranks.
-            abort_job(comm if self.fault_tolerant else MPI.COMM_WORLD, only_exits=not may_abort)
+            ending.abort(message, silent=cause.hosts if isinstance(cause, SilenceError) else None)
+        print(message, file=sys.stderr, flush=True)
 
     def end_job(self, error: BaseException) -> None:
         """See `Ranks`."""
-        message = process_failures.failure_message(self.comm, error, process_failures.IN_PROGRAM)
-        self.abort(f"{self.prefix} {message or f'{type(error).__name__}: {error}'}")
+        message = process_failures.failure_message(self.members.presence.comm, error, process_failures.IN_PROGRAM)
+        self.abort(f"{self.prefix} {message or f'{type(error).__name__}: {error}'}", error)
 
     def agreed(self, error: GocoError) -> GocoError:
         """See `Ranks`."""
@@ -192,7 +203,21 @@ class Session(Ranks):
 
     def barrier(self) -> None:
         """See `Ranks`."""
-        wait(self.comm.Ibarrier())
+        self.members.barrier()
+
+    def together(self, action: Callable[[], T], save: Callable[[], None] | None = None) -> T:
+        """See `Ranks`."""
+        members, before, unsaved = self.members, self.members.closing, [save] if save else []
+
+        def save_on_first(silent: list[int]) -> None:
+            if unsaved and members.is_first_waiting:
+                unsaved.pop()()
+
+        members.closing = replace(before, save=save_on_first) if save else before
+        try:
+            return members.together(action)
+        finally:
+            members.closing = before
 
     def gather(self, part: T) -> list[T]:
         """See `Ranks`."""
@@ -211,7 +236,8 @@ class Session(Ranks):
     def exchange(self, parts: Mapping[int, T]) -> dict[int, T]:
         """See `Ranks`."""
         self.barrier()
-        return large_messages.exchange(self.comm, parts)
+        with answers.turn(False):
+            return large_messages.exchange(self.comm, parts, self.comm.complete)
 
     def on_behalf_of(self, others: frozenset[int], action: Callable[[Ranks], T], part: Callable[[int, T], T]) -> T:
         """See `Ranks`."""
@@ -221,9 +247,11 @@ class Session(Ranks):
         with contextlib.ExitStack() as stack:
             group = Ranks()
             if self.size - len(others) > 1:
-                comm = cast("MPI.Intracomm", self.comm.Split(is_other, self.rank))
-                group = stack.enter_context(contextlib.closing(Session(comm)))
-                comm.Free()
+                with answers.turn(False), self.comm.blocking():
+                    comm = cast("MPI.Intracomm", self.comm.plain.Split(is_other, self.rank))
+                    group = stack.enter_context(contextlib.closing(Session(comm)))
+                    comm.Free()
+                group.members.patience = self.members.patience
             result = cast("T", self.on_all_ranks(lambda: None if is_other else action(group)))
         if is_other:
             return cast("T", large_messages.receive(self.comm, first))
@@ -277,10 +305,11 @@ class Session(Ranks):
         parts: list[int] = self.comm.allgather(node_bytes() // self.ranks_on_node)
         return min(parts)
 
-    def environment(self) -> dict[str, Any]:
-        """Return a description of the job for the record: MPI, hosts, ranks, threads and cores. Collective."""
+    def environment(self, is_alone: bool = False) -> dict[str, Any]:
+        """Return MPI, hosts, ranks, threads and cores for the record. Collective, unless this rank ``is_alone``."""
         own = self.host, self.ranks_on_node, launcher.usable_cores(), threads.count()
-        hosts, ranks_on_node, cores, n_threads = map(list, zip(*self.comm.allgather(own), strict=True))
+        of_ranks = [own] if is_alone else self.comm.allgather(own)
+        hosts, ranks_on_node, cores, n_threads = map(list, zip(*of_ranks, strict=True))
         return {
             "mpi_library": library(),
             "mpi_standard": ".".join(str(part) for part in MPI.Get_version()),

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
 from goco_mpi.errors import GocoError
+from goco_mpi.mpi.presence import answers
 from goco_mpi.mpi.start import MPI
 
 if TYPE_CHECKING:
@@ -48,14 +49,15 @@ def share_tasks(session: Session, holders: Sequence[Sequence[int]], do: Callable
     results: dict[int, T] = {}
     errors: dict[int, tuple[type[GocoError], str]] = {}
     for _, task in sorted(held, key=lambda pair: (pair[0], -pair[1] if pair[0] else pair[1])):
-        while comm.iprobe(tag=TAG) or comm.iprobe(tag=TAG):  # the first call may only take messages from the network
+        while _has_announcement(comm):
             announced.add(begun := comm.recv(tag=TAG, status=status))
             n_begun[status.source] += status.source == holders[begun][0]
             n_received += 1
         owner = holders[task][0]
         if task in announced or n_begun[owner] >= MAX_BEGUN * n_owned[owner] or (errors and task > min(errors)):
             continue
-        requests += [comm.isend(task, other, TAG) for other in set(holders[task]) - {rank}]
+        with answers.turn(False):
+            requests += [comm.isend(task, other, TAG) for other in set(holders[task]) - {rank}]
         try:
             results[task] = do(task)
         except GocoError as error:
@@ -70,9 +72,14 @@ def share_tasks(session: Session, holders: Sequence[Sequence[int]], do: Callable
                 results.pop(task, None)
     for _ in range(n_announced - n_received):
         comm.recv(tag=TAG)
-    MPI.Request.waitall(requests)
+    comm.complete(requests)
     session.barrier()  # so that no announcement of the next call counts for this one
     if errors:
         kind, text = errors[min(errors)]
         raise session.agreed(kind(text))
     return dict(sorted(results.items()))
+
+
+def _has_announcement(comm: MPI.Intracomm) -> bool:
+    with answers.turn(False):
+        return comm.iprobe(tag=TAG) or comm.iprobe(tag=TAG)  # the first call may only take messages from the network

@@ -5,8 +5,9 @@ from __future__ import annotations
 import math
 import sys
 import time
+from collections.abc import Callable
 
-from goco_mpi.mpi.polling import wait
+from goco_mpi.mpi import polling
 from goco_mpi.mpi.start import MPI
 
 SILENT_WAIT_S = 10.0
@@ -40,9 +41,19 @@ class WaitNotice:
             text = f"goco: this call waits for the other ranks. It goes on if they are only late. {ADVICE}\n"
             print(text, end="", file=sys.stderr, flush=True)
 
-    def wait_for_all(self, request: MPI.Request, time_limit_s: float = math.inf) -> bool:
-        """Wait for a collective operation without using the core; return whether it has ended within the limit."""
-        if not wait(request, time.perf_counter() + self._limit_s):
-            self.waited(self._limit_s)
+    def wait_for_all(self, request: MPI.Request, wait: Callable[[Callable[[], bool]], None]) -> None:
+        """Complete a collective operation, with a function that waits for a condition."""
+        began_s = time.perf_counter()
+
+        def is_over() -> bool:
+            self.waited(time.perf_counter() - began_s)
+            return request.Test()
+
+        wait(is_over)
         self._is_silent = True
-        return wait(request, time.perf_counter() + time_limit_s)
+
+    def wait_for_start(self, request: MPI.Request, time_limit_s: float = math.inf) -> bool:
+        """Complete a collective operation of ranks that have no session yet; return whether it has ended in time."""
+        if not polling.wait(request, time.perf_counter() + self._limit_s):
+            self.waited(self._limit_s)
+        return polling.wait(request, time.perf_counter() + time_limit_s)

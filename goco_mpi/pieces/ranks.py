@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar, cast
 
 from goco_mpi.compute import threads
-from goco_mpi.errors import ArgumentError, GocoError
+from goco_mpi.errors import ArgumentError, GocoError, SilenceError
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Computation, computed_alone
 from goco_mpi.pieces.terms import Term
@@ -111,7 +111,7 @@ class Ranks:
         try:
             result = action()
         except Exception as error:
-            if not (any_error or isinstance(error, GocoError)):
+            if isinstance(error, SilenceError) or not (any_error or isinstance(error, GocoError)):
                 raise
             own, failure = error, (ArgumentError if any_error else type(error), str(error))
         parts = self.gather((result, failure))
@@ -139,6 +139,18 @@ class Ranks:
         ``action`` gets the ranks that run it, and ``part(rank, result)`` returns the result for a rank.
         """
         return part(self.rank, self.on_all_ranks(lambda: action(self)))
+
+    def together(self, action: Callable[[], T], save: Callable[[], None] | None = None) -> T:
+        """Run a collective action at an end, and again without the ranks that freeze or fail in it. Collective.
+
+        If a rank is silent, the lowest one that has arrived calls ``save`` before it waits on.
+        """
+        return action()
+
+    @property
+    def absent(self) -> dict[int, str]:
+        """The hosts of the ranks that `together` has left out for their silence."""
+        return {}
 
     def agreed(self, error: GocoError) -> GocoError:
         """Return an error that every rank raises, marked so that only the root prints it."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import compress
 
@@ -22,12 +22,21 @@ NO_ESTIMATE = (
 )
 
 
-def with_attendance(layout: Layout, outcome: Outcome, attendances: Sequence[attendance.Attendance]) -> Outcome:
-    """Return the outcome without the ranks that are far behind, and with a warning if their shards were missed."""
+def with_attendance(
+    layout: Layout,
+    outcome: Outcome,
+    attendances: Sequence[attendance.Attendance],
+    heard: Mapping[int, int] | None = None,
+) -> Outcome:
+    """Return the outcome without the ranks that are far behind, and with a warning if their shards were missed.
+
+    ``heard`` has the last known round of each rank that never came back.
+    """
     ranks = [int(row["rank"]) for row in outcome.ranks]
     outcome = replace(outcome, left_out=list(compress(ranks, ~attendance.counted(attendances))))
-    absent = list(compress(ranks, attendance.absent(attendances)))
-    silent = [*absent, *(failure.rank for failure in outcome.failures)]
+    frozen = {rank: attendance.Attendance(round_) for rank, round_ in (heard or {}).items()}
+    absent = sorted(compress([*ranks, *frozen], attendance.absent([*attendances, *frozen.values()])))
+    silent = {*absent, *(failure.rank for failure in outcome.failures)}
     if not absent or outcome.stopped_by in STOPPED_EARLY or layout.makes_up_for(silent, outcome.history[-1]["round"]):
         return outcome
     warning = (

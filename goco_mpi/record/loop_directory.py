@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -55,12 +55,14 @@ class LoopRecord:
     steps : int
     wall_s : float
     ranks : list of RankSummary
+    environment : dict
     """
 
     name: str
     steps: int
     wall_s: float
     ranks: list[RankSummary]
+    environment: dict[str, Any] = field(default_factory=dict)
 
 
 def check_output(out: Path, force: bool) -> None:
@@ -81,8 +83,11 @@ def write(
     ranks: list[RankSummary],
     environment: dict[str, Any],
     check: Callable[[], None],
+    is_repeated: bool = False,
 ) -> None:
     """Write the record. An earlier one is replaced when the new one is complete, unless ``check`` raises an error.
+
+    A call that ``is_repeated`` may find the record of this loop, and keeps all other files.
 
     Raises
     ------
@@ -100,7 +105,7 @@ def write(
     }
     text = json.dumps(document, indent=2) + "\n"
     try:
-        if out.is_dir() and not is_loop(out):  # the program may have put its own files there
+        if out.is_dir() and (is_repeated or not is_loop(out)):  # the program may have put its own files there
             with atomic_files.atomic_file(out / FILE) as file:
                 file.write(text.encode())
                 check()
@@ -131,6 +136,7 @@ def read(path: Path) -> LoopRecord:
         if document["schema_version"] != SCHEMA_VERSION:
             raise ValueError(f"schema version {document['schema_version']}, not {SCHEMA_VERSION}")
         ranks = [RankSummary(**rank) for rank in document["ranks"]]
-        return LoopRecord(path.resolve().name, int(document["steps"]), float(document["wall_s"]), ranks)
+        steps, wall_s = int(document["steps"]), float(document["wall_s"])
+        return LoopRecord(path.resolve().name, steps, wall_s, ranks, document.get("environment", {}))
     except (OSError, ValueError, TypeError, KeyError) as error:
         raise InputError(f"{str(path / FILE)!r} is damaged: {error}.") from None

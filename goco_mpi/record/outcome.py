@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
@@ -108,6 +108,12 @@ class Outcome:
         For a regression whose remaining error is known: F at the best constant.
     overfitting : dict, optional
         The test losses, if they show heavy overfitting; see `goco_mpi.linear.overfitting`.
+    absent : dict of int to str
+        The hosts of the ranks that did not answer at the end. If the evaluation lacks them, they are ``failures``, too.
+    unscored : dict, optional
+        The ``ranks`` whose test rows the scores lack, the number of these ``rows``, and ``of`` how many.
+    is_provisional : bool
+        Whether one rank has saved this before the evaluation.
     """
 
     history: TableRows
@@ -137,12 +143,18 @@ class Outcome:
     is_biased: bool = False
     loss_constant: float = math.inf
     overfitting: dict[str, float] | None = None
+    absent: dict[int, str] = field(default_factory=dict)
+    unscored: dict[str, Any] | None = None
+    is_provisional: bool = False
 
     @property
     def params(self) -> NDArray[np.float64]:
         """The result: the mean of the parameters of the ranks that are not left out."""
         if len(self.stacked_params) == 1:
             return np.array(self.stacked_params[0])
+        if self.absent and self.failures and not np.ptp(self.stacked_params, axis=0).any():
+            shape = len(self.ranks) + len(self.failures), self.stacked_params.shape[1]
+            return np.asarray(np.broadcast_to(self.stacked_params[0], shape).mean(axis=0))  # rounded as with all ranks
         return mean_of(self.stacked_params, np.array([row["rank"] not in self.left_out for row in self.ranks]))
 
     @property

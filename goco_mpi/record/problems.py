@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -10,9 +10,9 @@ from goco_mpi.config.compatibility import has_own_steps
 from goco_mpi.config.layout import gossip_tolerance
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, ranks_text
-from goco_mpi.errors import divergence_advice
+from goco_mpi.errors import divergence_advice, hosts_text
 from goco_mpi.linear.remaining_error import ROUNDING
-from goco_mpi.record.run_directory import ASKED_TO_STOP
+from goco_mpi.record.run_directory import ASKED_TO_STOP, absent_ranks
 
 MAX_RISE = 2.0
 """Factor by which the loss of a preconditioned regression may exceed that of the best constant, at which it begins."""
@@ -27,15 +27,17 @@ def find_problem(config: RunConfig, result: dict[str, Any], out: Path) -> str | 
     record = f"The record is in {out}."
     failures = result.get("failed_ranks")
     failed = ranks_text([failure["rank"] for failure in failures]).capitalize() if failures else ""
+    absent = absent_ranks(result)
+    failed += f" did not answer ({', '.join(sorted(set(absent.values())))})" if absent else " failed"
     if result["stopped_by"] == LOST_SHARD:
         return (
-            f"{failed} failed, and with them the last copies of {result['lost']} were lost. Resume from the last "
+            f"{failed}, and with them the last copies of {result['lost']} were lost. Resume from the last "
             "checkpoint with --resume, or run again with a higher placement.replication, or without these data: "
             f"stop.on_lost_shard = 'continue'. {record}"
         )
     if result["stopped_by"] == DISCONNECTED:
         return (
-            f"{failed} failed, and the remaining ranks are no connected graph: they would end in different parameters. "
+            f"{failed}, and the remaining ranks are no connected graph: they would end in different parameters. "
             "Resume from the last checkpoint with --resume, or run again with a topology.kind of more edges, such as "
             f"'exponential'. {record}"
         )
@@ -64,3 +66,20 @@ def has_diverged(config: RunConfig, loss: float, first_loss: float, reference_lo
 def left_out_text(ranks: Sequence[int]) -> str:
     """Return a sentence that names the ranks that a result leaves out."""
     return f"The result leaves out {ranks_text(ranks)}, which fell far behind."
+
+
+def absence_text(absent: Mapping[int, str], unscored: Mapping[str, Any] | None) -> str:
+    """Return sentences that name the absent ranks, and the test rows that the scores lack; empty if there are none.
+
+    Examples
+    --------
+    >>> absence_text({2: "n07"}, None)
+    'The run ended without rank 2 on n07.'
+    """
+    sentences = [f"The run ended without {hosts_text(absent)}."] if absent else []
+    if unscored is not None:
+        sentences.append(
+            f"The test score lacks the {unscored['rows']} test rows of {ranks_text(unscored['ranks'])}; its baseline "
+            f"is that of all {unscored['of']}."
+        )
+    return " ".join(sentences)

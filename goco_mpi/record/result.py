@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -78,6 +78,8 @@ class Result:
         With ``[path]``: its scores as in ``run.json``. The penalty is ``path["chosen"]``.
     left_out : tuple of int
         The ranks of gossip that were too far behind to count in ``x``.
+    absent : dict of int to str
+        The hosts of the ranks that did not answer at the end. No further call of MPI may need these ranks.
     """
 
     x: NDArray[np.float64]
@@ -98,11 +100,12 @@ class Result:
     test_baseline: float | None = None
     path: dict[str, Any] | None = None
     left_out: tuple[int, ...] = ()
+    absent: dict[int, str] = field(default_factory=dict)
 
 
 def result_of(config: RunConfig, outcome: Outcome) -> Result:
     """Return the part of a result that is the same on every rank."""
-    from goco_mpi.record.problems import has_diverged, is_proven, left_out_text
+    from goco_mpi.record.problems import absence_text, has_diverged, is_proven, left_out_text
     from goco_mpi.record.run_directory import ASKED_TO_STOP
 
     status, message = STATUS[outcome.stopped_by]
@@ -121,6 +124,8 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         message += f" Lost data: {outcome.lost}."
     if outcome.left_out and outcome.stopped_by not in ASKED_TO_STOP:
         message += f" {left_out_text(outcome.left_out)}"
+    if absence := absence_text(outcome.absent, outcome.unscored):
+        message += f" {absence}"
     loss, score = outcome.history[-1]["loss"], outcome.history[-1].get("test_score")
     is_diverged = not is_converged and has_diverged(config, loss, outcome.first_loss, outcome.reference_loss)
     if is_diverged:
@@ -144,6 +149,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         test_baseline=None if score is None else outcome.test_baseline,
         path=outcome.path,
         left_out=tuple(outcome.left_out),
+        absent=outcome.absent,
     )
 
 

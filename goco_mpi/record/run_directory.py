@@ -185,6 +185,12 @@ def write_run(
         result["mixed_ranks"] = True
     if outcome.failures:
         result |= {"failed_ranks": [failure.as_dict() for failure in outcome.failures], "lost": outcome.lost}
+    if outcome.absent:
+        result["absent_ranks"] = [{"rank": rank, "host": host} for rank, host in outcome.absent.items()]
+    if outcome.unscored is not None:
+        result["unscored_test_rows"] = outcome.unscored
+    if outcome.is_provisional:
+        result["provisional"] = True
     document = {
         "schema_version": SCHEMA_VERSION,
         "config": to_dict(config),
@@ -327,7 +333,15 @@ def read_outcome(run: RunRecord) -> Outcome:
         left_out=left_out,
         is_biased=result.get("biased", False),
         loss_constant=result.get("loss_reference", math.inf),
+        absent=absent_ranks(result),
+        unscored=result.get("unscored_test_rows"),
+        is_provisional=result.get("provisional", False),
     )
+
+
+def absent_ranks(table: Mapping[str, Any]) -> dict[int, str]:
+    """Return the hosts of the ranks that a table of a record names as absent."""
+    return {one["rank"]: one["host"] for one in table.get("absent_ranks", ())}
 
 
 def read_params(path: Path) -> NDArray[np.float64]:

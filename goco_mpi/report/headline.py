@@ -6,6 +6,8 @@ import math
 from collections.abc import Sequence
 
 from goco_mpi.errors import shell_word
+from goco_mpi.record.problems import absence_text
+from goco_mpi.record.run_directory import absent_ranks
 from goco_mpi.report.curves import cost_to, percent
 from goco_mpi.report.findings.convergence import progress
 from goco_mpi.report.findings.overfitting import overfitting, sentence
@@ -45,6 +47,8 @@ def headline(runs: Sequence[RunReport], gap: float) -> str:
 def _outcome(run: RunReport) -> str:
     """Return how a run ended, and what to do next."""
     found = progress(run.facts())[0]
+    if absent := absent_ranks(run.result):
+        return f"{absence_text(absent, run.result.get('unscored_test_rows'))} Look at the logs of these nodes."
     if failed := run.result.get("failed_ranks", []):
         return f"Rank {failed[0]['rank']} failed, and the others finished the run. Look at the log of its node."
     if overfits := overfitting(run.record.run):

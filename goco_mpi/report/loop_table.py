@@ -5,6 +5,8 @@ from __future__ import annotations
 from statistics import median
 
 from goco_mpi.record.loop_directory import LoopRecord
+from goco_mpi.record.problems import absence_text
+from goco_mpi.record.run_directory import absent_ranks
 from goco_mpi.report.console import table_console
 
 MIN_COST = 0.02
@@ -55,6 +57,8 @@ def _cost(loop: LoopRecord, rank: int) -> tuple[int, float]:
 
 def _slow(loop: LoopRecord, costs: list[tuple[int, float]]) -> str:
     """Return which ranks were slow, or late at times, and how long the others waited for them."""
+    if absent := absent_ranks(loop.environment):
+        return absence_text(absent, None)
     slow = [
         f"rank {rank.rank}"
         for rank, (_, cost_s) in zip(loop.ranks, costs, strict=True)

@@ -135,7 +135,7 @@ class DataParallel:
 
         The leader is the lowest rank that was on time in the last step, as a slow rank 0 misses most steps and ends of
         epochs. A step has no leader if that rank stops in the middle of it. After `finish`, the leader is the lowest
-        rank of the job.
+        rank that remains.
         """
         if self._is_over:
             return self._is_root
@@ -193,7 +193,7 @@ class DataParallel:
         for hook in self._hooks:
             hook.remove()
         self._steps.finish()
-        self._is_root = self._session.root  # rank 0 may have failed
+        self._is_root = self._session.root  # rank 0 may have failed, or be frozen
         self._session.close()
 
 

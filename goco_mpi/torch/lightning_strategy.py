@@ -98,6 +98,11 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
         return {"num_replicas": self.world_size, "rank": self.global_rank}
 
     @property
+    def is_global_zero(self) -> bool:
+        """Whether this rank writes the checkpoints: rank 0, unless the job has left it out."""
+        return self._ranks.is_first
+
+    @property
     def _trainer(self) -> Any:
         return self.lightning_module.trainer
 

@@ -6,6 +6,7 @@ import csv
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -590,15 +591,14 @@ sys.exit(main())
 """
 
 
-def test_frozen_rank_is_named_and_ends_the_job(experiment: Path, mpiexec: list[str]) -> None:
+def test_frozen_rank_is_named_and_left_out(experiment: Path, mpiexec: list[str]) -> None:
     settings = ["--set", "method.message_deadline_s=0.01", "--set", "stop.shutdown_s=0.5"]
     ended = run(
         *mpiexec, "-n", "2", sys.executable, "-c", WITH_FROZEN_RANK, "run", experiment, *settings, cwd=experiment.parent
     )
-    assert ended.returncode != 0
-    assert "Ranks [1] did not end" in ended.stderr
-    assert "stop.shutdown_s = 0.5" in ended.stderr
-    assert not (experiment.parent / "runs").exists()
+    assert ended.returncode == 0, ended.stderr
+    assert f"The run ended without rank 1 on {socket.gethostname()}." in ended.stdout
+    assert list(experiment.parent.glob("runs/*/params.npy"))
 
 
 @pytest.mark.medium

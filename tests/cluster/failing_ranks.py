@@ -26,7 +26,7 @@ FROZEN_S = 5
 
 MOMENTS = {
     "setup": ("goco_mpi.mpi.run.setup", "_curvature"),
-    "shrink": ("goco_mpi.mpi.run.training", "shrink"),
+    "evaluation": ("goco_mpi.mpi.run.training", "evaluate_run"),
     "gather": ("goco_mpi.mpi.run.evaluate", "history"),
     "write": ("goco_mpi.record.run_directory", "write_run"),
 }
@@ -128,7 +128,7 @@ def schedule(moment: str, round_: int | None = None) -> None:
         _in_round(round_ or 0, _fail if moment == "round" else _freeze)
     elif moment == "stop":
         _in_round(round_ or 0, lambda: signal.raise_signal(signal.SIGTERM))
-        schedule("shrink")
+        schedule("evaluation")
     elif moment == "late end":
         _before("goco_mpi.cli.progress.Progress", "__exit__", lambda *arguments: _freeze())
     elif moment == "full disk":

@@ -215,7 +215,7 @@ def test_the_run_stops_when_shards_are_lost(goco: Goco) -> None:
     ("failures", "replication", "said"),
     [
         ({0: ["round", 30], 1: ["late end"]}, 1, "goco: Rank 0 failed, and with them the last copies"),
-        ({0: ["full disk"], 2: ["shrink"]}, 2, "The disk is full."),
+        ({0: ["full disk"], 2: ["evaluation"]}, 2, "The disk is full."),
     ],
     ids=["lost shards", "an error of all ranks"],
 )
@@ -225,8 +225,14 @@ def test_the_error_is_printed_if_the_rank_that_prints_is_late(goco: Goco, failur
     assert ended.err.count(said) == 1, ended.err
 
 
+def test_another_rank_saves_the_result_if_the_first_fails(goco: Goco) -> None:
+    ended = goco(4, {0: ["write"]}, "method.late_gradients=wait")
+    assert_optimal(ended)
+    assert ended.failed == [0]
+
+
 def test_failures_at_every_stage_of_the_shutdown_are_tolerated(goco: Goco) -> None:
-    failures = {0: ["gather"], 1: ["last message"], 2: ["shrink"]}
+    failures = {0: ["gather"], 1: ["last message"], 2: ["evaluation"]}
     ended = goco(6, failures, "rounds=600")
     assert_optimal(ended)
     assert ended.failed == sorted(failures)
@@ -254,7 +260,6 @@ def test_a_run_can_be_resumed_if_the_rank_that_stopped_it_fails(goco: Goco, meth
 @pytest.mark.parametrize(
     ("failures", "settings", "message"),
     [
-        ({0: ["write"]}, [], "The rank that saves the results failed before it could save them."),
         ({2: ["setup"]}, [], "Rank 2 failed while the run needed all ranks"),
         (
             {2: ["round", 30]},

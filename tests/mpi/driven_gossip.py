@@ -10,6 +10,7 @@ import numpy as np
 from mpi4py import MPI
 
 from goco_mpi.mpi.gossip.gossip_transport import GossipTransport
+from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
 
@@ -28,7 +29,7 @@ class Gossip:
 
     Parameters
     ----------
-    comm : MPI.Intracomm
+    session : Session
     neighbors : sequence of int
     deadline_s : float
         Longest wait in a round.
@@ -39,15 +40,16 @@ class Gossip:
 
     def __init__(
         self,
-        comm: MPI.Intracomm,
+        session: Session,
         neighbors: Sequence[int],
         deadline_s: float,
         n_params: int = 3,
         arrives: Callable[[int, int], bool] | None = None,
     ) -> None:
-        self.transport = GossipTransport(comm, neighbors, n_params, 0, POLL_S, arrives)
+        self._members = session.members
+        self.transport = GossipTransport(session.comm, neighbors, n_params, 0, POLL_S, arrives)
         options = GossipOptions(Deadline(deadline_s, 1.0))
-        self.exchange = GossipExchange(comm.rank, self.transport.neighbors, n_params, options, time.perf_counter)
+        self.exchange = GossipExchange(session.rank, self.transport.neighbors, n_params, options, time.perf_counter)
         self.transport.attach(self.exchange)
 
     def send(self, round_: int, params: np.ndarray) -> None:
@@ -73,4 +75,4 @@ class Gossip:
     def finish(self, round_: int, params: np.ndarray, diverged: bool = False) -> None:
         """Send the last message, and wait for all ranks."""
         self.exchange.send_buffer()[:] = params
-        self.transport.close(round_, round_, diverged, LIMIT_S)
+        self.transport.close(round_, round_, diverged, self._members)

@@ -17,7 +17,6 @@ from mpi4py import MPI
 
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
-from goco_mpi.errors import RunError
 from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
 from goco_mpi.mpi.run.driver import drive
 from goco_mpi.mpi.run.loading import load
@@ -57,7 +56,7 @@ def test_without_a_deadline_ranks_mix_exactly_the_rounds_vectors(
 ) -> None:
     n_rounds = 25
     near = neighbors(session.comm)
-    gossip = Gossip(session.comm, near, INF, n_params)
+    gossip = Gossip(session, near, INF, n_params)
     exchange = gossip.exchange
     for t in range(n_rounds):
         work(session.rank, t)
@@ -84,7 +83,7 @@ def test_without_a_deadline_ranks_mix_exactly_the_rounds_vectors(
 def test_after_a_lost_message_the_older_vector_is_mixed(session: Session) -> None:
     near = ring(session.comm)
     # Only the messages of rounds 1 and 3 arrive.
-    gossip = Gossip(session.comm, near, INF, arrives=lambda source, round_: round_ in (1, 3))
+    gossip = Gossip(session, near, INF, arrives=lambda source, round_: round_ in (1, 3))
     for t, newest in enumerate([None, 1, 1, 3, 3, 3]):
         gossip.send(t, vector(session.rank, t, 3))
         gossip.wait(t)
@@ -106,7 +105,7 @@ def test_after_a_lost_message_the_older_vector_is_mixed(session: Session) -> Non
 def test_with_a_deadline_of_zero_the_last_message_still_arrives(session: Session) -> None:
     n_rounds = 40
     near = ring(session.comm)
-    gossip = Gossip(session.comm, near, 0.0)
+    gossip = Gossip(session, near, 0.0)
     exchange = gossip.exchange
     for t in range(n_rounds):
         work(session.rank, t)
@@ -134,7 +133,7 @@ def test_with_a_deadline_of_zero_the_last_message_still_arrives(session: Session
 def test_ranks_do_not_wait_for_finished_neighbours(session: Session, deadline_s: float) -> None:
     # Rank 0, the neighbour of all ranks, ends at once. The others continue for very different times.
     n_rounds = 0 if session.rank == 0 else 10 * session.rank
-    gossip = Gossip(session.comm, star(session.comm), deadline_s)
+    gossip = Gossip(session, star(session.comm), deadline_s)
     for t in range(n_rounds):
         gossip.send(t, np.ones(3))
         gossip.wait(t)
@@ -150,7 +149,7 @@ def test_ranks_do_not_wait_for_finished_neighbours(session: Session, deadline_s:
 
 @pytest.mark.mpi(min_size=2)
 def test_divergence_spreads_to_neighbours_of_neighbours(session: Session) -> None:
-    gossip = Gossip(session.comm, line(session.comm), 0.01)
+    gossip = Gossip(session, line(session.comm), 0.01)
     end = time.monotonic() + 2.0
     t = 0
     while session.rank > 0 and not gossip.exchange.diverged and time.monotonic() < end:
@@ -166,7 +165,7 @@ def test_divergence_spreads_to_neighbours_of_neighbours(session: Session) -> Non
 @pytest.mark.mpi(min_size=2)
 def test_thirty_exchanges_in_a_row_leave_no_message_behind(session: Session) -> None:
     for cycle in range(30):
-        gossip = Gossip(session.comm, ring(session.comm), INF if cycle % 2 else 0.0)
+        gossip = Gossip(session, ring(session.comm), INF if cycle % 2 else 0.0)
         for t in range(3):
             gossip.send(t, np.full(3, float(cycle)))
             gossip.wait(t)
@@ -182,7 +181,7 @@ def test_thirty_exchanges_in_a_row_leave_no_message_behind(session: Session) -> 
 @pytest.mark.parametrize("deadline_s", [0.0, INF])
 def test_an_exchange_reuses_its_send_buffers(session: Session, deadline_s: float) -> None:
     near = ring(session.comm)
-    gossip = Gossip(session.comm, near, deadline_s)
+    gossip = Gossip(session, near, deadline_s)
     addresses = set()
     for round_ in range(200):
         gossip.send(round_, np.ones(3))
@@ -199,7 +198,7 @@ def test_an_exchange_reuses_its_send_buffers(session: Session, deadline_s: float
 @pytest.mark.mpi(min_size=2)
 def test_a_silent_neighbour_costs_one_wait_until_it_keeps_up(session: Session) -> None:
     # On a star the counts of every other rank are those for rank 0.
-    gossip = Gossip(session.comm, star(session.comm), 0.03)
+    gossip = Gossip(session, star(session.comm), 0.03)
     exchange, transport = gossip.exchange, gossip.transport
     silent = session.rank == 0
     waited_in_vain = []
@@ -237,7 +236,7 @@ def test_a_silent_neighbour_costs_one_wait_until_it_keeps_up(session: Session) -
 
 @pytest.mark.mpi(min_size=1)
 def test_a_rank_without_neighbours_does_not_wait(session: Session) -> None:
-    gossip = Gossip(MPI.COMM_SELF, [], INF)
+    gossip = Gossip(Session(MPI.COMM_SELF), [], INF)
     for t in range(3):
         gossip.send(t, np.ones(3))
         gossip.wait(t)
@@ -268,7 +267,7 @@ def test_allreduce_returns_the_mean_of_fast_and_slow_ranks(session: Session) -> 
         assert mean.age == 0
         expected = np.mean([vector(j, t, 4) for j in range(session.size)], axis=0)
         np.testing.assert_allclose(mean.value, expected, rtol=1e-13)
-    transport.close(20, 20, False, LIMIT_S)
+    transport.close(20, 20, False, session.members)
     counts = exchange.counts()
     assert (counts.messages_sent, counts.messages_received) == (20, 20)
     assert counts.bytes_sent == 20 * (4 + N_STATUS_NUMBERS) * 8
@@ -279,7 +278,7 @@ def test_allreduce_returns_the_mean_of_fast_and_slow_ranks(session: Session) -> 
 def test_messages_to_a_frozen_rank_do_not_block_the_others(session: Session) -> None:
     # MPI has a limited buffer for the short messages of a rank to all receivers.
     near = [rank for rank in range(session.size) if rank != session.rank]
-    gossip = Gossip(session.comm, near, 1e-3, n_params=100)
+    gossip = Gossip(session, near, 1e-3, n_params=100)
     directory = Path(session.comm.bcast(tempfile.mkdtemp() if session.rank == 0 else None))
     guard = time.monotonic() + LIMIT_S
     round_ = 0
@@ -301,26 +300,6 @@ def test_messages_to_a_frozen_rank_do_not_block_the_others(session: Session) -> 
     gossip.finish(round_, np.zeros(100))
     if session.rank == 0:
         shutil.rmtree(directory)
-
-
-@pytest.mark.mpi(min_size=2)
-def test_the_error_names_a_neighbour_frozen_at_the_end(session: Session) -> None:
-    gossip = Gossip(session.comm, {0: [1], 1: [0]}.get(session.rank, []), 0.0)
-    exchange, transport = gossip.exchange, gossip.transport
-    if session.rank == 0:
-        exchange.send_last(0, 0, diverged=False)  # from now on the neighbour receives nothing
-    elif session.rank == 1:
-        (neighbor,) = transport.neighbors
-        neighbor.detector.suspect = True  # a send to a suspect only completes when it is received
-        gossip.send(0, np.ones(3))  # into the receive that the neighbour has posted
-        with pytest.raises(RunError, match=r"Ranks \[0\] did not end"):
-            transport.close(0, 0, diverged=False, time_limit_s=0.3)
-    session.barrier()
-    guard = time.monotonic() + LIMIT_S
-    while exchange.unfinished_neighbors:
-        assert time.monotonic() < guard
-        transport.take_in_all()
-    transport._free(time.perf_counter() + LIMIT_S, LIMIT_S)
 
 
 @pytest.mark.mpi(min_size=2)
@@ -346,7 +325,7 @@ def test_neighbours_do_not_wait_for_a_slow_rank(session: Session) -> None:
     assert sorted(sources) == sorted(destinations) == star(session.comm)
     session.barrier()
     drive(run.rank, run.transport)
-    run.transport.close(run.rank.round, run.rank.counts.rounds, run.rank.diverged, LIMIT_S)
+    run.transport.close(run.rank.round, run.rank.counts.rounds, run.rank.diverged, session.members)
     # Rounds only advance with finished gradients, and rank 0 finishes none.
     gradients = session.comm.allgather(run.rank.worker.gradients.counts.gradients)
     assert gradients[0] == 0

@@ -156,7 +156,7 @@ def test_a_large_message_arrives_during_one_long_call(session: Session) -> None:
     # The even ranks are in one long call, which does not take in messages, and ends when their neighbours' vectors
     # have arrived. Without the thread they would not arrive, and the time limit would end the call.
     near = ring(session.comm)
-    gossip = Gossip(session.comm, near, GUARD_S, LARGE)
+    gossip = Gossip(session, near, GUARD_S, LARGE)
     exchange = gossip.exchange
     own = np.full(LARGE, 1.0 + session.rank)
 

@@ -6,9 +6,9 @@ rounds, with any MPI.
 
 from __future__ import annotations
 
+import contextlib
 import math
 import time
-from collections.abc import Callable
 from typing import Any
 
 import numpy as np
@@ -21,9 +21,10 @@ from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.data.problem import load_problem
-from goco_mpi.mpi import shrink
+from goco_mpi.mpi import presence
 from goco_mpi.mpi.gossip import gossip_connection
 from goco_mpi.mpi.gossip.gossip_transport import FaultTolerantTransport
+from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.run import setup, training
 from goco_mpi.mpi.run.rank_failures import RankFailureHandler
 from goco_mpi.mpi.session import Session
@@ -72,25 +73,25 @@ def train_with_failures(raw: dict, failures: FailureScript, monkeypatch: pytest.
             super().__init__(*arguments, **options)
             self._failed_ranks = observer
 
-    def shrink_by_script(session: Session, time_limit_s: float) -> None:
-        session.comm = session.comm.Create_group(session.comm.Get_group().Incl(living))
+        def close(self, *arguments: Any) -> None:
+            with presence.lock:
+                session.members.presence.rules.lose(failed=failures.fails_in)
+            super().close(*arguments)
 
-    def run_once(session: Session, action: Callable[[], Any], time_limit_s: float) -> Any:
-        return action()
+    def shrink_by_script(missing: object) -> None:
+        session.members._use(session.comm.Create_group(session.comm.Get_group().Incl(living)))
 
     monkeypatch.setattr(gossip_connection, "FaultTolerantTransport", ScriptedTransport)
-    monkeypatch.setattr(training, "shrink", shrink_by_script)
-    monkeypatch.setattr(training, "retry_without_failed_ranks", run_once)
     session = Session()
-    session.fault_tolerant, all_ranks, outcome = True, session.comm, None
+    session.fault_tolerant, session.members._shrink, outcome = True, shrink_by_script, None
     try:
         outcome = training.train_experiment(session, parse_config(raw), setup.Control([observer]))
-        session.comm.Free()
     except LeftError:
         assert session.rank in failures.fails_in
-    session.comm = all_ranks
-    session.barrier()
-    session.close()
+    session.members.presence.close()
+    wait(MPI.COMM_WORLD.Ibarrier())
+    with presence.lock, contextlib.suppress(ValueError):
+        presence.presences.remove(session.members.presence)
     return outcome
 
 
@@ -202,7 +203,7 @@ def test_without_fault_tolerance_an_action_runs_once() -> None:
     with Session() as session:
         assert not session.fault_tolerant
         seen: list[int] = []
-        assert shrink.retry_without_failed_ranks(session, lambda: seen.append(1) or "done", 1.0) == "done"
+        assert session.together(lambda: seen.append(1) or "done") == "done"
         assert seen == [1]
 
 

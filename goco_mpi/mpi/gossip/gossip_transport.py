@@ -9,7 +9,9 @@ from typing import cast
 
 import numpy as np
 
-from goco_mpi.mpi.polling import shutdown_timeout, wait, waitsome_until
+from goco_mpi.mpi.members import Members
+from goco_mpi.mpi.polling import waitsome_until
+from goco_mpi.mpi.presence import abandoned
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
@@ -20,6 +22,8 @@ from goco_mpi.protocol.gossip.messages import HEADER_SIZE, SendBuffer
 TAG = 1
 MAX_MESSAGES_AT_ONCE = 10_000
 """Limit of the messages that are taken in at a time: more than MPI buffers from a neighbour that was frozen."""
+CLOSING_POLL_S = 5e-3
+"""Time for which a rank tests its last transfers without a pause."""
 FAILURE_CHECK_S = 0.05
 """Seconds between two checks for failed ranks while waiting."""
 
@@ -140,8 +144,10 @@ class GossipTransport:
     def _completed(self, until: float) -> list[int]:
         return waitsome_until(self._requests, until, self._poll_s)
 
-    def close(self, round_: int, step: int, diverged: bool, time_limit_s: float) -> None:
-        """Exchange last messages with all neighbours, and wait for all ranks. Collective.
+    def close(
+        self, round_: int, step: int, diverged: bool, members: Members, is_ready: Callable[[], bool] = lambda: True
+    ) -> None:
+        """Exchange last messages with all neighbours, and meet all ranks. Collective; see `Members.meet`.
 
         Parameters
         ----------
@@ -149,32 +155,39 @@ class GossipTransport:
             Of the last message.
         diverged : bool
             Whether this rank's parameters grew without bound.
-        time_limit_s : float
-
-        Raises
-        ------
-        RunError
-            If a neighbour has not sent its last message after ``time_limit_s``, or some rank is missing.
+        members : Members
+        is_ready : callable () -> bool
+            A further condition for the meeting.
         """
-        exchange = self._exchange
+        exchange, has_sent = self._exchange, False
         assert exchange is not None
-        end = time.perf_counter() + time_limit_s
-        while exchange.must_flush and time.perf_counter() < end:
-            self.progress(end)
-        exchange.send_last(round_, step, diverged)
-        while unfinished := exchange.unfinished_neighbors:
-            if time.perf_counter() >= end:
-                raise shutdown_timeout(f"Ranks {unfinished} did not end", time_limit_s)
-            self.progress(end)
-        self._free(end, time_limit_s)
 
-    def _free(self, end: float, time_limit_s: float) -> None:
-        """Wait for all ranks, and free the requests and the communicator."""
-        if not wait(self._graph.Ibarrier(), end):
-            raise shutdown_timeout("Not all ranks ended", time_limit_s)
+        def has_ended() -> bool:
+            nonlocal has_sent
+            self._drop(sorted(members.missing.absent))
+            if not (has_sent or exchange.must_flush):
+                exchange.send_last(round_, step, diverged)
+                has_sent = True
+            if exchange.unfinished_neighbors and self.progress(time.perf_counter() + CLOSING_POLL_S):
+                self.take_in_all()
+            return is_ready() and has_sent and not exchange.unfinished_neighbors
+
+        members.meet(has_ended)
+        if members.missing.ranks:
+            abandoned.append(self._persistent)
+            return
         for request in self._persistent:
             request.Free()
         self._graph.Free()
+
+    def _drop(self, ranks: list[int]) -> bool:
+        """Close the channels to ranks that have failed or were left out; return whether there are any."""
+        if ranks and self._exchange is not None:
+            self._exchange.ranks_failed(ranks)
+            for index, neighbor in enumerate(self.neighbors):
+                if neighbor.rank in ranks:
+                    self._requests[index] = self._requests[self._degree + index] = MPI.REQUEST_NULL
+        return bool(ranks)
 
 
 class FaultTolerantTransport(GossipTransport):
@@ -216,13 +229,4 @@ class FaultTolerantTransport(GossipTransport):
 
     def _check_failures(self) -> bool:
         """Close the channels to ranks that have failed; return whether any has since the last check."""
-        failed = self._failed_ranks.update()
-        if failed and self._exchange is not None:
-            self._exchange.ranks_failed(failed)
-            for index, neighbor in enumerate(self.neighbors):
-                if neighbor.rank in failed:
-                    self._requests[index] = self._requests[self._degree + index] = MPI.REQUEST_NULL
-        return bool(failed)
-
-    def _free(self, end: float, time_limit_s: float) -> None:
-        """Do nothing: failed ranks never reach a barrier. `goco_mpi.mpi.shrink` waits for the remaining ranks."""
+        return self._drop(self._failed_ranks.update())

@@ -66,6 +66,10 @@ class LoopFiles:
     def finish(self) -> None:
         """Write the record. Collective."""
         self._directory.status.finish(**self._numbers())
+        self._session.together(self._write)
+        self._directory.close()
+
+    def _write(self) -> None:
         summary = loop_directory.RankSummary(
             rank=self._session.rank,
             host=self._session.host,
@@ -76,15 +80,16 @@ class LoopFiles:
             waited_s=self._protocol.waited_s,
         )
         ranks, environment = self._session.comm.allgather(summary), self._session.environment()
+        if absent := self._session.absent:
+            environment["absent_ranks"] = [{"rank": rank, "host": host} for rank, host in absent.items()]
         steps, wall_s = self._protocol.step, time.perf_counter() - self._begin_s
 
         def write(path: Path, check: Check) -> None:
-            loop_directory.write(path, steps, wall_s, ranks, environment, check)
+            loop_directory.write(path, steps, wall_s, ranks, environment, check, len(ranks) < self._session.size)
 
         message = self._session.from_root(lambda: self._directory.save(write, "The record of this loop"))
         if message and self._session.root:
             print(f"goco: {message}", file=sys.stderr, flush=True)
-        self._directory.close()
 
     def _numbers(self) -> dict[str, Any]:
         protocol = self._protocol

@@ -14,8 +14,8 @@ from numpy.typing import NDArray
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
 from goco_mpi.mpi.mean.loop_files import LoopFiles
+from goco_mpi.mpi.presence import LOOK_S, attend
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.shrink import retry_without_failed_ranks
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.mean.partial_mean import PartialMean, Review
 from goco_mpi.protocol.mean.state_transfer import State
@@ -31,8 +31,6 @@ ALONE_NOTICE = (
     "step that only the failed ranks had ended.\n"
 )
 
-END_LIMIT_S = 60.0
-"""Time in which the remaining ranks must meet at the end if one has failed."""
 TRANSFER_PERIOD_S = 1e-3
 """Shortest time between two transfers during a gradient, which would otherwise take long with many small layers."""
 
@@ -74,6 +72,7 @@ class PartialMeans:
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
         self._transport = connect(session.comm.Dup(), self.protocol, session.poll_s)
         self.siblings: list[PartialMeans] = []
+        self._waiting = session.members.waiting(leaves_out=True)
         self._next_transfer_s = 0.0
         self._is_over = self._is_closed = self._has_said_alone = False
         self._files = None if out is None else LoopFiles(session, self.protocol, Path(out), force)
@@ -168,13 +167,13 @@ class PartialMeans:
         """Wait a little until the other members have taken this rank's last messages."""
         end_s = time.perf_counter() + SEND_LIMIT_S + self.protocol.exchange_s
         while self._has_unsent() and (time.perf_counter() < end_s or self.protocol.has_awaited_messages):
-            self._transport.progress(time.perf_counter() + SEND_POLL_S)
+            self._wait(time.perf_counter() + SEND_POLL_S)
 
     def _has_unsent(self) -> bool:
         return bool(set(self._transport.receivers()).intersection(self.members))
 
     def finish(self, lets_others_end: bool = False) -> None:
-        """Wait for all ranks, which then have the same state. Another call has no effect."""
+        """Wait for all remaining ranks, which then have the same state. Another call has no effect."""
         if self._is_closed:
             return
         self._is_closed = True
@@ -182,10 +181,9 @@ class PartialMeans:
             sibling.siblings.remove(self)
         self.siblings = []
         self._drive(self.protocol.finish(lets_others_end))
-        self._transport.close()
-        retry_without_failed_ranks(self._session, lambda: None, END_LIMIT_S)  # only removes failed ranks
+        self._transport.close(self._session.members)
         if self._files is not None:
-            retry_without_failed_ranks(self._session, self._files.finish, END_LIMIT_S)
+            self._files.finish()
 
     def final_mean(self, values: NDArray[np.float64]) -> NDArray[np.float64]:
         """Return the mean over all ranks, after `finish`. Collective."""
@@ -197,11 +195,19 @@ class PartialMeans:
         return self.together(mean)
 
     def together(self, action: Callable[[], T]) -> T:
-        """Run a collective action, and again if ranks fail in it."""
-        return retry_without_failed_ranks(self._session, action, END_LIMIT_S)
+        """Run a collective action, and again if ranks freeze or fail in it."""
+        return self._session.together(action)
+
+    def _wait(self, until: float) -> None:
+        """Wait for a message until a time. The loop goes on without ranks that hold it up for the user's limit."""
+        if not self._transport.drop(self._session.members.missing.absent):
+            self._transport.progress(until)
+            self._waiting.check()
 
     def _drive(self, actions: Generator[Wait, None, bool]) -> bool:
         """Do what the protocol asks for."""
+        self._waiting.restart()
+        attend()
         while True:
             try:
                 action = next(actions)
@@ -211,7 +217,7 @@ class PartialMeans:
                     self._has_said_alone = True
                     sys.stderr.write(ALONE_NOTICE.format(step=self.step))
                 return bool(end.value)
-            self._transport.progress(min(action.until, time.perf_counter() + 1e-2) if self.siblings else action.until)
+            self._wait(min(action.until, time.perf_counter() + (1e-2 if self.siblings else LOOK_S)))
             for sibling in self.siblings:
                 sibling._transport.progress()
                 if self.protocol.is_blocked_by(sibling.protocol):

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import time
+from collections.abc import Callable
 from typing import Any
 
 from goco_mpi.mpi import job_end
-from goco_mpi.mpi.process_failures import FailedRanks
+from goco_mpi.mpi.presence import abandoned, absent
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI, pkl5
 
-POLL_S = 1e-3
+TAG = 0
 
 
 class RankValues:
-    """An allgather that leaves out ranks that have ended, so that one rank may test or save alone. Collective.
+    """An allgather that leaves out ranks that have ended or are missing: one rank may test or save alone. Collective.
 
     Attributes
     ----------
@@ -30,16 +30,21 @@ class RankValues:
         self.local_rank = hosts[: self.rank].count(session.host)
         self.node_rank = list(dict.fromkeys(hosts)).index(session.host)
         self._comm = pkl5.Intracomm(session.comm)
-        self._failed = FailedRanks(session.comm) if session.fault_tolerant else None
+        self._members = session.members
         self._others = set(range(self.size)) - {self.rank}
         self._running = set(self._others)
         job_end.at_end(self._end)
+
+    @property
+    def is_first(self) -> bool:
+        """Whether all lower ranks were left out, so that this one writes the files."""
+        return absent.issuperset(self._members.presence.job_ranks[: self.rank])
 
     def gather(self, value: Any) -> list[Any]:
         """Return the values in the order of the ranks."""
         sends = self._send([value], self._running)
         found = {self.rank: [value]} | {rank: self._receive(rank) for rank in sorted(self._running)}
-        pkl5.Request.waitall(sends)
+        self._complete(sends)
         return [one for rank in sorted(found) for one in found[rank]]
 
     def _end(self) -> None:
@@ -47,18 +52,26 @@ class RankValues:
         while self._running:
             for rank in sorted(self._running):
                 self._receive(rank)
-        pkl5.Request.waitall(sends)
+        self._complete(sends)
 
-    def _send(self, message: list[Any], ranks: set[int]) -> list[pkl5.Request]:
-        failed = self._failed.update() if self._failed else []
-        self._others.difference_update(failed)
-        self._running.difference_update(failed)
-        return [self._comm.isend(message, rank) for rank in ranks]
+    def _send(self, message: list[Any], ranks: set[int]) -> dict[int, pkl5.Request]:
+        self._members.presence.look()
+        return {rank: self._comm.isend(message, rank, TAG) for rank in ranks - self._members.missing.ranks}
+
+    def _complete(self, sends: dict[int, pkl5.Request]) -> None:
+        for rank, send in sends.items():
+            if not self._wait_for(rank, lambda send=send: send.test()[0]):  # type: ignore[misc]
+                abandoned.append(send)
+
+    def _wait_for(self, rank: int, condition: Callable[[], bool]) -> bool:
+        """Wait for a condition that needs a rank; return False if that rank is missing."""
+        members = self._members
+        members.waiting(leaves_out=True).until(lambda: rank in members.missing.ranks or condition())
+        return rank not in members.missing.ranks
 
     def _receive(self, rank: int) -> list[Any]:
-        while not self._comm.iprobe(rank):
-            time.sleep(POLL_S)
-        message: list[Any] = self._comm.recv(source=rank)
+        has_sent = self._wait_for(rank, lambda: self._comm.iprobe(rank, TAG))
+        message: list[Any] = self._comm.recv(source=rank, tag=TAG) if has_sent else []
         if not message:
             self._running.remove(rank)
         return message

@@ -7,6 +7,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.mpi.members import Members
 from goco_mpi.mpi.polling import waitsome_until
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.allreduce_exchange import AllreduceExchange
@@ -50,5 +51,5 @@ class AllreduceTransport:
     def take_in_all(self) -> None:
         """Do nothing: no reduction is in progress while a gradient is computed."""
 
-    def close(self, round_: int, step: int, diverged: bool, time_limit_s: float) -> None:
+    def close(self, round_: int, step: int, diverged: bool, members: Members) -> None:
         """Do nothing: all ranks end in the same round."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Protocol
@@ -11,6 +12,9 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.methods import Encoding
 from goco_mpi.core.methods.base import Task
+from goco_mpi.mpi.members import Members
+from goco_mpi.mpi.presence import LOOK_S, attend
+from goco_mpi.mpi.waiting import Waiting
 from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.rounds import RankRounds
@@ -56,11 +60,16 @@ class Transport(Protocol):
     def take_in_all(self) -> None:
         """Receive all messages that have arrived, without waiting."""
 
-    def close(self, round_: int, step: int, diverged: bool, time_limit_s: float) -> None:
-        """Send the last message, and complete all transfers. Collective."""
+    def close(self, round_: int, step: int, diverged: bool, members: Members) -> None:
+        """Send the last message, and complete all transfers with the ranks that remain. Collective."""
 
 
-def drive(rank: RankRounds, transport: Transport, progress_thread: ProgressThread | None = None) -> None:
+def drive(
+    rank: RankRounds,
+    transport: Transport,
+    progress_thread: ProgressThread | None = None,
+    waiting: Waiting | None = None,
+) -> None:
     """Go through all rounds of a rank.
 
     Parameters
@@ -70,11 +79,19 @@ def drive(rank: RankRounds, transport: Transport, progress_thread: ProgressThrea
         The transport of the rank's exchange.
     progress_thread : ProgressThread, optional
         Receives messages while a block of the gradient is computed.
+    waiting : Waiting, optional
+        Watches the waits without a deadline.
     """
     compute_block = rank.worker.gradients.compute_block
     for action in rank.run():
+        attend()
         if isinstance(action, Wait):
-            transport.progress(action.until)
+            if waiting is None or action.until < math.inf:
+                transport.progress(action.until)
+            elif transport.progress(time.perf_counter() + LOOK_S):
+                waiting.restart()
+            else:
+                waiting.check()
         elif isinstance(action, Compute):
             in_progress = compute_block() if progress_thread is None else progress_thread.run(compute_block)
             action.done = not in_progress

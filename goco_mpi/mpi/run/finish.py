@@ -20,6 +20,7 @@ from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
 from goco_mpi.errors import RunError, divergence
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment, Ended
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
+from goco_mpi.mpi.presence import answers
 from goco_mpi.mpi.run import evaluate
 from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.run.stacked_params import stack
@@ -48,12 +49,14 @@ class _End(NamedTuple):
     attendance: attendance.Attendance
     lag: int
     checkpoint_id: int
+    heard: dict[int, int]
 
 
-def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | None:
+def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: Sequence[int]) -> Outcome | None:
     """Return the outcome of a run on `Session.root`, and None on the other ranks. Collective.
 
-    If a rank fails meanwhile the call can be repeated. ``scratch`` is a directory for large temporary files.
+    If a rank freezes or fails meanwhile, the call can be repeated. ``scratch`` is a directory for large temporary
+    files, and ``n_test_rows`` has the number of each rank.
 
     Raises
     ------
@@ -69,7 +72,8 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | 
         join_last_point(session, cast("SumRounds", rank).computation)
         ends = _ends(session, rank)
     if run.tolerance_check is not None:
-        run.tolerance_check.close(session, config.stop.shutdown_s)
+        with answers.turn(False):
+            run.tolerance_check.close(session, config.stop.shutdown_s)
     _check_divergence(session, run, ends)
     equal = layout.method.has_standby_holders
     # A solver that has ended has the result, even if a rank that rounds differently has taken more rounds.
@@ -80,7 +84,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | 
         losses, params, path = broadcast(session.comm, (losses, rank.params, rank.path()), newest)
         rank.adopt(params)
         if path is not None and path["chosen"] is not None:
-            _take_penalty(run, path["chosen"])
+            take_penalty(run, path["chosen"])
     stopped_by, last_round = _first_reason(ends, config.rounds, session.size)
     if layout.grid is not None and ends[newest].reason in SOLVER_ENDS:
         stopped_by, last_round = str(ends[newest].reason), ends[newest].round
@@ -88,19 +92,25 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | 
         last_round = result_round
     if equal and last_round != result_round:  # the last row of the history has these parameters
         losses[last_round] = losses.get(result_round, np.nan)
+    failed = sorted(set(range(session.size)) - {end.rank for end in ends})
+    survivors = layout.without(failed) if failed else None
+    lost, n_unscored = survivors is not None and bool(survivors.lost_shards), sum(n_test_rows[one] for one in failed)
+    if lost and config.stop.on_lost_shard == "stop" and stopped_by != DISCONNECTED:
+        stopped_by = LOST_SHARD  # also if it was noticed after the last round: the result cannot be evaluated
     if recorders.checkpoints is not None:
         ids = {end.rank: end.checkpoint_id for end in ends}
         recorders.checkpoints.write_final(rank, config, stopped_by, ids, keeper=ends[newest].rank)
     recorders.snapshots.replace_last(last_round, rank)
-    failed = sorted(set(range(session.size)) - {end.rank for end in ends})
-    survivors = layout.without(failed) if failed else None
-    lost = survivors is not None and bool(survivors.lost_shards)
     local = problem.local
-    if recorders.failures is not None and survivors is not None:
-        local = recorders.failures.with_new_owners(session.rank, survivors)
+    if survivors is not None:
+        from goco_mpi.mpi.run.rank_failures import with_new_owners
+
+        local = with_new_owners(layout, local, session.rank, survivors)
     history = evaluate.history(session, local, recorders.snapshots, losses, equal, recomputes=bool(failed))
     stacked_params = stack(session, rank.result, equal, scratch, stores_one_row(config))
-    gathered = session.comm.gather((_counts(session, run), recorders.failures.noticed if recorders.failures else {}))
+    gathered = session.comm.gather(
+        (rank_counts(session, run), recorders.failures.noticed if recorders.failures else {})
+    )
     if recorders.checkpoints is not None and session.root:
         recorders.checkpoints.clean_up()  # all ranks have written their parts
     loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(problem.start))
@@ -110,7 +120,12 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | 
         first_loss = history[0]["loss"] if loss_start is None else loss_start
         is_judged = layout.method.exchange == "gossip" and stopped_by not in STOPPED_EARLY  # its job may end soon
         found = _assessed(session, run, ends, (history[-1]["loss"], first_loss), is_judged)
-        if path is None and stopped_by not in STOPPED_EARLY and history[-1]["test_score"] is not None:
+        if (
+            path is None
+            and stopped_by not in STOPPED_EARLY
+            and history[-1]["test_score"] is not None
+            and not n_unscored
+        ):
             overfits = _overfitting(session, local, rank.result, equal, history[-1]["loss"])
     times = []
     if recorders.timeline is not None:
@@ -118,8 +133,6 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | 
     if stacked_params is None or gathered is None:
         return None
     ranks, noticed = [counts for counts, _ in gathered], [noticed for _, noticed in gathered]
-    if lost and config.stop.on_lost_shard == "stop" and stopped_by != DISCONNECTED:
-        stopped_by = LOST_SHARD  # also if it was noticed after the last round: the result cannot be evaluated
     outcome = Outcome(
         history=history,
         ranks=ranks,
@@ -139,13 +152,20 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | 
         preparation=problem.local.preparation,
         lost=shards_text(survivors.lost_shards, problem.loading.sizes) if survivors is not None and lost else None,
         path=path,
+        absent=session.absent,
+        unscored={"ranks": failed, "rows": n_unscored, "of": sum(n_test_rows)} if n_unscored else None,
         overfitting=overfits,
         first_params=problem.start if problem.start.any() else None,
         test_baseline=local.objective.test_baseline if isinstance(local, RowObjective) else None,
     )
     from goco_mpi.record.convergence import judged, with_attendance  # the other ranks do not need them
 
-    outcome = judged(config, with_attendance(layout, outcome, [end.attendance for end in ends]), found)
+    heard = (
+        {}
+        if equal or layout.method.exchange != "gossip"
+        else {one: max(end.heard.get(one, 0) for end in ends) for one in session.absent}
+    )
+    outcome = judged(config, with_attendance(layout, outcome, [end.attendance for end in ends], heard), found)
     if outcome.preparation is None or (outcome.warning is None and outcome.preparation.warning is None):
         return outcome
     from goco_mpi.data.named_warnings import explained
@@ -155,6 +175,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None) -> Outcome | 
 
 def _ends(session: Session, rank: Rounds) -> list[_End]:
     """Return the state of each rank. Each collective call waits for the slowest rank, so that one carries all this."""
+    neighbors = getattr(rank.exchange, "neighbors", ())
     own = _End(
         session.rank,
         rank.round,
@@ -166,11 +187,12 @@ def _ends(session: Session, rank: Rounds) -> list[_End]:
         rank.attendance,
         rank.lag,
         rank.exchange.checkpoint_id,
+        {one.rank: one.receive.newest_round for one in neighbors if one.rank in session.members.missing.absent},
     )
     return session.comm.allgather(own)
 
 
-def _take_penalty(run: Run, strength: float) -> None:
+def take_penalty(run: Run, strength: float) -> None:
     """Give the objective the penalty that a path has chosen. The data were prepared as if there were none."""
     from goco_mpi.linear.paths.path_run import PathRun
     from goco_mpi.linear.without_events import WEAK_PENALTY
@@ -233,7 +255,7 @@ def _first_reason(ends: Sequence[_End], n_rounds: int, n_ranks: int) -> tuple[st
     return "rounds", n_rounds
 
 
-def _counts(session: Session, run: Run) -> dict[str, Any]:
+def rank_counts(session: Session, run: Run) -> dict[str, Any]:
     """Return this rank's row of ``ranks.csv``."""
     checkpoints = run.recorders.checkpoints
     return {

@@ -12,7 +12,8 @@ from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
 from goco_mpi.linear.problem import Problem
-from goco_mpi.mpi.polling import shutdown_timeout
+from goco_mpi.mpi.gossip.gossip_transport import GossipTransport
+from goco_mpi.mpi.members import Members
 from goco_mpi.mpi.run.driver import Transport
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import ANSWER_EVERY_S, SumDriver
@@ -105,23 +106,16 @@ class PreconditionerSetUp(Observer):
         self._answer()
         self._gossip.take_in_all()
 
-    def close(self, round_: int, step: int, diverged: bool, time_limit_s: float) -> None:
+    def close(self, round_: int, step: int, diverged: bool, members: Members) -> None:
         """Close both transports, when all ranks have the result. Collective.
 
         Raises
         ------
         InputError
             If the data have no preconditioner; on every rank.
-        RunError
-            If another rank does not end within the time limit.
         """
-        end_s = time.perf_counter() + time_limit_s
-        while self._answer():
-            if time.perf_counter() > end_s:
-                raise shutdown_timeout("Not all ranks began their rounds", time_limit_s, "stop.shutdown_s")
-            self._gossip.take_in_all()
-            time.sleep(ANSWER_EVERY_S)
-        self._gossip.close(round_, step, diverged, time_limit_s)
-        self._driver.close(time_limit_s=time_limit_s)
+        assert isinstance(self._gossip, GossipTransport)  # only gossip has a preconditioner
+        self._gossip.close(round_, step, diverged, members, lambda: not self._answer() or bool(members.missing.absent))
+        self._driver.close()
         if self._error is not None:
             raise self._session.agreed(self._error)

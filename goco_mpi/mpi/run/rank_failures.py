@@ -12,6 +12,9 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Encoding
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, Survivors, ranks_text, shards_text
+from goco_mpi.errors import SilenceError, hosts_text
+from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.waiting import leave_out
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds
@@ -54,7 +57,7 @@ class RankFailureHandler(Observer):
         worker, config = rank.context.worker, self._layout.config
         self.noticed.update(dict.fromkeys(failed, rank.round))
         survivors = self._layout.without(self.noticed)
-        rank.local_loss = self.with_new_owners(worker, survivors).loss
+        rank.local_loss = with_new_owners(self._layout, self._local, worker, survivors).loss
         if isinstance(rank, RankRounds):
             weights = survivors.weights[worker, self._layout.placement.shards_of(worker)]
             if not np.array_equal(weights, self._local.weights):
@@ -69,13 +72,6 @@ class RankFailureHandler(Observer):
         if worker == int(survivors.alive.argmax()):
             self._print(failed, rank, survivors)
 
-    def with_new_owners(self, rank: int, survivors: Survivors) -> LocalObjective:
-        """Return this rank's objective, whose loss includes the shards that the rank owns among the survivors."""
-        if survivors.alive.all():
-            return self._local
-        placement = self._layout.placement
-        return self._local.owning(survivors.owned(rank, placement.shards_of(rank)), placement.n_shards)
-
     def _print(self, failed: Sequence[int], rank: Rounds, survivors: Survivors) -> None:
         text = f"goco: {ranks_text(list(failed))} failed in round {rank.round}"
         if survivors.lost_shards:
@@ -85,3 +81,24 @@ class RankFailureHandler(Observer):
             if len(self.noticed) > len(failed):  # the rank that reported the others may have failed before it did
                 text += f", without {ranks_text(sorted(self.noticed))}"
         sys.stderr.write(f"{text}\n")  # in one piece, as MPI prints warnings at the same time
+
+
+def with_new_owners(layout: Layout, local: LocalObjective, rank: int, survivors: Survivors) -> LocalObjective:
+    """Return a rank's objective, whose loss includes the shards that the rank owns among the survivors."""
+    return local.owning(survivors.owned(rank, layout.placement.shards_of(rank)), layout.placement.n_shards)
+
+
+def stop_without(session: Session, rank: Rounds, silent: list[int], message: str) -> None:
+    """Stop a run in which all holders of a shard have been silent for its limit, and leave these ranks out.
+
+    Raises
+    ------
+    SilenceError
+        If fewer than half of the ranks would remain.
+    """
+    presence = session.members.presence
+    text = f"{message} Silent: {hosts_text(presence.hosts_of(silent))}"
+    if not presence.rules.can_spare(silent):
+        raise SilenceError(f"{text}.", presence.hosts_of(silent))
+    leave_out(presence, silent, text)
+    rank.stop(LOST_SHARD)

@@ -13,6 +13,7 @@ from goco_mpi.core.placement import Placement
 from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.remaining_error import Assessment, Ended, assess
+from goco_mpi.mpi.presence import abandoned, answers
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.pieces.sums import Computation
@@ -34,11 +35,17 @@ def assessed(
     problem = Problem(
         of_shards.objective, lambda piece: of_shards.rows(holders.shards[piece]), holders.n_pieces, of_shards.intercept
     )
-    driver = SumDriver(remaining, holders, layout.config.stop.sum_wait_s)
 
     def run(computation: Computation[Any]) -> Any:
         return driver.run(computation, partial(driver.compute, term=computation.term))
 
-    found = assess(problem, run, ended, tolerance, layout.config.record.optimum)
-    driver.close(time_limit_s=layout.config.stop.shutdown_s)
+    with answers.turn(False):
+        driver = SumDriver(remaining, holders, layout.config.stop.sum_wait_s)
+        try:
+            found = assess(problem, run, ended, tolerance, layout.config.record.optimum)
+            driver.close()
+        except BaseException:
+            driver.stop_answering()
+            abandoned.append(driver)
+            raise
     return found

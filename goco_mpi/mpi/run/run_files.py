@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.errors import InputError, RunError
+from goco_mpi.errors import GocoError, InputError, RunError, hosts_text
+from goco_mpi.mpi import ending, job_end
 from goco_mpi.mpi.output import Check, OutputDirectory
+from goco_mpi.mpi.presence import look_all
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.status_writer import StatusWriter
 from goco_mpi.mpi.run.training import check_data
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.shrink import retry_without_failed_ranks
 from goco_mpi.mpi.stop.stop_requests import check_no_stop_file, stop_file
+from goco_mpi.record import atomic_files
 from goco_mpi.record.outcome import Outcome
 
 
@@ -38,6 +42,8 @@ class RunDirectory(OutputDirectory):
     def __init__(self, session: Session, path: Path, force: bool, resume: bool) -> None:
         super().__init__(session, session.host, path, "--out")
         self._session, self.force, self.resume = session, force, resume
+        self._record: dict[str, Any] | None = None
+        self._message: str | None = None
 
     def prepare(self, config: RunConfig, verbose: bool) -> ResumePoint:
         """Claim the directory, check that the run can be recorded, and return its resume point. Collective.
@@ -49,6 +55,8 @@ class RunDirectory(OutputDirectory):
         """
         session = self._session
         point = self.open(lambda: self._find_resume_point(config, verbose))
+        if job_end.is_command():
+            ending.Job.end_file = self._end_file
         if point.is_finished:
             if point.data is not None and (point.stamp is None or point.stamp != point.data.files):
                 check_data(session, config, point)
@@ -56,11 +64,17 @@ class RunDirectory(OutputDirectory):
                 _print(f"{str(self.path)!r} is finished, and is not run again.")
         return replace(point, claim=self.claim)
 
+    @property
+    def _end_file(self) -> Path:
+        return stop_file(self.path).with_suffix(".ended")
+
     def _find_resume_point(self, config: RunConfig, verbose: bool) -> ResumePoint:
         from goco_mpi.mpi.run import same_data  # the other ranks may need neither
         from goco_mpi.record import run_directory
 
         run_directory.check_output(self.path, self.force or self.resume)
+        with contextlib.suppress(OSError):
+            self._end_file.unlink()
         point = resume.finished_point(self.path, config, self._session.size) if self.resume else None
         if point is None:
             check_no_stop_file(self.path)
@@ -87,42 +101,80 @@ class RunDirectory(OutputDirectory):
                 with contextlib.suppress(OSError):
                     stop_file(self.path).unlink(missing_ok=True)
 
-    def write(self, config: RunConfig, outcome: Outcome | None) -> dict[str, Any] | None:
-        """Write the record on the rank that has the outcome; return its result there. Collective.
+    def save_first(self, config: RunConfig, outcome: Outcome) -> None:
+        """Write a provisional record on this rank alone, unless another rank of the job has written one."""
 
-        If a rank fails meanwhile, the others repeat the call, and the record is written once.
+        def check() -> None:
+            self.claim.check()
+            if self._result_of_job() is not None:
+                raise InputError("another rank was quicker")
+
+        with contextlib.suppress(GocoError):  # the final record may still succeed, or else says why not
+            check()
+            self._write_run(self.path, config, self._session.environment(is_alone=True), outcome, check)
+            _print(f"a provisional result is in {str(self.path)!r}. The job waits for {hosts_text(outcome.absent)}.")
+
+    def write(self, config: RunConfig, outcome: Outcome | None) -> Callable[[], tuple[Outcome, dict[str, Any]]]:
+        """Write the record on the root, which has the outcome. Collective; a repeated call keeps the first record.
+
+        Return a function for the root, which returns what is recorded and its table ``result``, or raises the error.
         """
-        session = self._session
-        written: list[dict[str, Any]] = []
+        environment = self._session.environment()
 
-        def write_once(environment: dict[str, Any]) -> None:
-            if outcome is None:
-                raise RunError("The rank that saves the results failed before it could save them. Run again.")
-            if not written:
-                written.append(self._write_run(config, environment, outcome))
+        def recorded() -> tuple[Outcome, dict[str, Any]]:
+            from goco_mpi.record.run_directory import read_outcome, read_run
 
-        def write() -> None:
-            environment = session.environment()
-            session.from_root(lambda: write_once(environment))
+            assert outcome is not None
+            stored = self._result_of_job()
+            if stored is not None and not stored.get("provisional") and self._record is None:  # by an earlier root
+                return replace(read_outcome(read_run(self.path)), absent=outcome.absent), stored
+            if self._message is None and (self._record is None or (stored or {}).get("provisional")):
+                self._message = self.save(partial(write, outcome), "The complete result")
+            if self._message is not None:
+                raise RunError(self._message)
+            assert self._record is not None
+            return outcome, self._record
 
-        retry_without_failed_ranks(session, write, config.stop.shutdown_s)
-        return written[0] if written else None
+        def write(outcome: Outcome, path: Path, check: Check) -> None:
+            self._record = self._write_run(path, config, environment, outcome, check)
 
-    def _write_run(self, config: RunConfig, environment: dict[str, Any], outcome: Outcome) -> dict[str, Any]:
-        """Write the record; under another name if something else has taken its place during the run."""
+        # While the root is silent, another rank may write a provisional record. That has ended after the barrier.
+        if outcome is not None:
+            with contextlib.suppress(GocoError):
+                recorded()
+        self._session.barrier()
+        return recorded
+
+    def _write_run(
+        self, path: Path, config: RunConfig, environment: dict[str, Any], outcome: Outcome, check: Check
+    ) -> dict[str, Any]:
         from goco_mpi.record.run_directory import write_run
 
-        result: dict[str, Any] = {}
+        def check_all() -> None:
+            look_all()  # which stops a rank that was left out meanwhile
+            check()
 
-        def write(path: Path, check: Check) -> None:
-            kept = outcome
-            if path != self.path and outcome.resumed_from is not None and not outcome.resumed_from.path.exists():
-                kept = replace(outcome, resumed_from=None, events=None, timeline=None)
-            result.update(write_run(path, config, environment, kept, self.force or self.resume, check))
+        look_all()
+        replaces = self.force or self.resume or self._result_of_job() is not None
+        write = partial(
+            write_run, path, config, {**environment, "job": self.claim.token}, force=replaces, check=check_all
+        )
+        try:
+            return write(outcome=outcome)
+        except RunError:
+            if outcome.resumed_from is None:
+                raise
+        # Only a replay needs the copy of the first checkpoint, which may be deleted, or too large for the disk.
+        return write(outcome=replace(outcome, resumed_from=None, events=None, timeline=None))
 
-        if message := self.save(write, "The complete result"):
-            raise RunError(message)
-        return result
+    def _result_of_job(self) -> dict[str, Any] | None:
+        """Return the table ``result`` if a rank of this job has written the directory."""
+        atomic_files.refresh(self.path)
+        with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
+            run = json.loads((self.path / "run.json").read_text())
+            if run["environment"]["job"] == self.claim.token is not None:
+                return dict(run["result"])
+        return None
 
 
 def _print(text: str) -> None:

@@ -32,6 +32,8 @@ from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.mpi import launcher
+from goco_mpi.mpi.presence import answers
+from goco_mpi.mpi.run import limits
 from goco_mpi.mpi.run.checkpoint.beginning import begin
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
@@ -50,6 +52,7 @@ from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
+from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.recorders import EventRecorder, Snapshots, TimelineRecorder
 
 Array = NDArray[np.float64]
@@ -93,11 +96,17 @@ class Control:
         Requests from outside to stop the run. It stops on all ranks when one of them notices a request.
     resume_point : ResumePoint, optional
         The directory for the checkpoints, and the checkpoints to resume from. None: no checkpoints.
+    save_first : callable (outcome) -> None
+        Called on one rank with a provisional outcome, if another rank is silent after the rounds.
+    publish : callable (outcome or None) -> None
+        The last collective step, with the outcome on the root. It is repeated if ranks freeze or fail in it.
     """
 
     observers: Sequence[Observer] = ()
     requests: StopRequests | None = None
     resume_point: ResumePoint | None = None
+    save_first: Callable[[Outcome], None] = lambda outcome: None
+    publish: Callable[[Outcome | None], None] = lambda outcome: None
 
 
 @dataclass(frozen=True, eq=False)
@@ -174,6 +183,7 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
     # Connect after everything that may fail: a transport has posted receives, which only its end completes.
     with_loss = config.stop.target_loss is not None or any(observer.needs_loss for observer in control.observers)
     with_loss = session.comm.allreduce(with_loss, MPI.LOR)
+    answers.set_turn(False)  # the transports call MPI from now on
     recorders = _recorders(session, problem, beginning.writer, isinstance(state, SolverRun))
     observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
     if isinstance(state, SolverRun):
@@ -229,9 +239,13 @@ def _vector_rounds(
 
         observers.append(check := ToleranceCheck(session, layout, tolerance, problem.start))
     if layout.grid is not None:
+        from goco_mpi.mpi.run.rank_failures import stop_without
         from goco_mpi.protocol.gossip.silence import SilenceWatch
 
-        observers.append(SilenceWatch(layout.grid, config.stop.shutdown_s, "Raise stop.shutdown_s"))
+        limit = limits.at_end(config.stop)
+        observers.append(
+            SilenceWatch(layout.grid, limit.limit_s, f"Raise {limit.option}", partial(stop_without, session))
+        )
     if config.method.preconditioned:
         from goco_mpi.mpi.run.preconditioner_set_up import PreconditionerSetUp
 

@@ -7,30 +7,32 @@ import dataclasses
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
+
+import numpy as np
 
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.data.load import HeldRows
-from goco_mpi.errors import InputError
+from goco_mpi.errors import InputError, SilenceError
 from goco_mpi.linear.preparation import Preparation
+from goco_mpi.mpi.presence import answers
 from goco_mpi.mpi.progress_thread import ProgressThread
-from goco_mpi.mpi.run import evaluate, same_data
+from goco_mpi.mpi.run import evaluate, limits, same_data
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.run.driver import Transport, drive
+from goco_mpi.mpi.run.driver import drive
 from goco_mpi.mpi.run.finish import evaluate_run
+from goco_mpi.mpi.run.first_save import FirstSave
 from goco_mpi.mpi.run.loading import Loading, load
-from goco_mpi.mpi.run.setup import Control, RankInput, set_up
+from goco_mpi.mpi.run.setup import Control, RankInput, Run, set_up
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.shrink import retry_without_failed_ranks, shrink
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.actions import ComputePiece
-from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.outcome import Outcome
@@ -63,7 +65,7 @@ def train_experiment(
     InputError
         If config, data and number of ranks do not fit; the same on every rank.
     RunError
-        If the run diverged (on every rank), or a rank did not end in time.
+        If the run diverged (on every rank), or cannot go on without silent ranks.
     """
     with contextlib.ExitStack() as stack:
         layout, local, loading, point = _load(session, config, control.resume_point, stack)
@@ -74,13 +76,14 @@ def train_experiment(
             dissimilarity = evaluate.gradient_dissimilarity(session, local, layout.placement.n_shards)
         warm = None if warm_start is None else resume.warm_start(session, warm_start, local.n_params)
         start = (local.preparation or Preparation()).first_params(local.n_params) if warm is None else warm
-        outcome = minimize_problem(session, RankInput(layout, local, start, loading), control)
-    if outcome is None:
-        return None
-    data = None if point is None else point.data
-    return dataclasses.replace(
-        outcome, first_params=start if start.any() else warm, gradient_dissimilarity=dissimilarity, data=data
-    )
+        return minimize_problem(
+            session,
+            RankInput(layout, local, start, loading),
+            control,
+            first_params=start if start.any() else warm,
+            gradient_dissimilarity=dissimilarity,
+            data=None if point is None else point.data,
+        )
 
 
 def check_data(session: Session, config: RunConfig, point: ResumePoint) -> None:
@@ -106,26 +109,61 @@ def _load(
     return layout, local, loading, point
 
 
-def minimize_problem(session: Session, problem: RankInput, control: Control) -> Outcome | None:
+def minimize_problem(session: Session, problem: RankInput, control: Control, **facts: Any) -> Outcome | None:
     """Minimise the objective of a problem, of which every rank has its part. Collective.
 
-    Results and errors are those of `train_experiment`.
+    Results and errors are those of `train_experiment`. ``facts`` are further attributes of the outcome.
     """
-    run, config = set_up(session, problem, control), problem.layout.config
-    session.barrier()
-    _cancel_if_requested(session, run.rank, control.requests)
-    if isinstance(run.transport, SumDriver):
-        _take_sums(cast("SumRounds", run.rank), run.transport, problem)
-    else:
-        _exchange_vectors(cast("RankRounds", run.rank), run.transport, config)
-    if session.fault_tolerant:
-        shrink(session, config.stop.shutdown_s)
+    members, stop = session.members, problem.layout.config.stop
+    with answers.turn(True):
+        run = set_up(session, problem, control)
+        n_test_rows = _begin_together(session, run, control.requests)
+        save = FirstSave(session, run, lambda outcome: control.save_first(dataclasses.replace(outcome, **facts)))
+        members.patience = limits.in_rounds(stop, control.requests)
+        members.closing = dataclasses.replace(limits.at_end(stop), save=save)
+        _go_through_rounds(session, run, save)
+    members.closing = dataclasses.replace(limits.in_evaluation(stop), save=save)
     scratch = None if control.resume_point is None else control.resume_point.directory.parent
-    return retry_without_failed_ranks(session, lambda: evaluate_run(session, run, scratch), config.stop.shutdown_s)
+    outcome: Outcome | None = None
+
+    def conclude() -> Outcome | None:
+        nonlocal outcome
+        # An outcome from before the loss of a rank is better than a new one.
+        if not (session.comm.Get_size() < session.size and session.comm.bcast(outcome is not None)):
+            found = evaluate_run(session, run, scratch, n_test_rows)
+            outcome = None if found is None else dataclasses.replace(found, **facts)
+        control.publish(None if outcome is None else dataclasses.replace(outcome, absent=session.absent))
+        return outcome
+
+    with answers.turn(True):
+        return session.together(conclude)
+
+
+def _go_through_rounds(session: Session, run: Run, save: FirstSave) -> None:
+    """Go through the rounds, and close their transport in a meeting of the ranks that remain."""
+    members, rank, transport = session.members, run.rank, run.transport
+    try:
+        with members.in_rounds():
+            if isinstance(transport, SumDriver):
+                members.patience = dataclasses.replace(members.patience, save=save)
+                _take_sums(cast("SumRounds", rank), transport, run.problem)
+            else:
+                has_thread = run.problem.layout.config.method.progress_thread
+                with ProgressThread(transport.take_in_all) if has_thread else contextlib.nullcontext() as thread:
+                    drive(cast("RankRounds", rank), transport, thread, members.waiting())
+    except SilenceError:
+        if rank.has_one_result:  # other methods have no state to resume from in the middle of a round
+            save([])
+        raise
+    save.note_end()
+    if isinstance(transport, SumDriver):
+        transport.close()
+    else:
+        transport.close(rank.round, rank.counts.rounds, rank.diverged, members)
 
 
 def _take_sums(rank: SumRounds, driver: SumDriver, problem: RankInput) -> None:
-    """Go through the rounds of exact sums, and close their transport."""
+    """Go through the rounds of exact sums."""
 
     def run_callback(function: Callable[..., object], *arguments: object) -> object:
         # Mixed ranks need the answers of one that is slow in the user's code.
@@ -144,14 +182,6 @@ def _take_sums(rank: SumRounds, driver: SumDriver, problem: RankInput) -> None:
         driver.stop_answering()
     if rows is not None and rows.late and not rank.exchange.stopped:
         rank.exchange.stop()  # also after the last round, as late ranks may still read
-    driver.close(time_limit_s=problem.layout.config.stop.shutdown_s)
-
-
-def _exchange_vectors(rank: RankRounds, transport: Transport, config: RunConfig) -> None:
-    """Go through the rounds of any other method, and close their transport."""
-    with ProgressThread(transport.take_in_all) if config.method.progress_thread else contextlib.nullcontext() as thread:
-        drive(rank, transport, thread)
-    transport.close(rank.round, rank.counts.rounds, rank.diverged, config.stop.shutdown_s)
 
 
 def _read_late(rank: SumRounds, driver: SumDriver, rows: HeldRows) -> None:
@@ -170,8 +200,14 @@ def _read_late(rank: SumRounds, driver: SumDriver, rows: HeldRows) -> None:
     rows.read_until(has_ended)
 
 
-def _cancel_if_requested(session: Session, rank: Rounds, requests: StopRequests | None) -> None:
-    """Cancel the rounds on all ranks if one of them was asked to stop during the set-up. Collective."""
-    reason = None if requests is None else requests.pending(time.perf_counter())
-    if session.comm.allreduce(reason is not None, MPI.LOR):
-        rank.cancel(reason)
+def _begin_together(session: Session, run: Run, requests: StopRequests | None) -> list[int]:
+    """Cancel the rounds if a rank was asked to stop in the set-up; return the test rows of each rank. Collective."""
+    session.barrier()
+    reason, local = None if requests is None else requests.pending(time.perf_counter()), run.problem.local
+    numbers = np.zeros(session.size + 1, dtype=np.int64)
+    numbers[session.rank] = local.test.n_rows if isinstance(local, RowObjective) and local.test is not None else 0
+    numbers[-1] = reason is not None
+    *n_test_rows, n_stopped = session.comm.allreduce(numbers).tolist()
+    if n_stopped:
+        run.rank.cancel(reason)
+    return list(n_test_rows)

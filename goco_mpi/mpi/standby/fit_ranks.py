@@ -7,7 +7,6 @@ next one.
 from __future__ import annotations
 
 import functools
-import math
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -17,6 +16,7 @@ from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.wait_notice import WaitNotice
+from goco_mpi.mpi.waiting import user_patience
 from goco_mpi.pieces.piece_holders import PieceHolders, default_copies, default_n_pieces
 from goco_mpi.pieces.rank_groups import default_n_groups
 from goco_mpi.pieces.ranks import Ranks
@@ -27,6 +27,8 @@ T = TypeVar("T")
 
 TIME_LIMIT_S = 3600.0
 """Time without a new piece after which a sum fails. Two ranks may do something else for long between two fits."""
+CLOSING_S = 600.0
+"""Default limit of a meeting at the end of a fit. All ranks have begun that fit, so that none does other work."""
 PIECES_OF_TWO_RANKS = 4
 """Two ranks cannot spread the work of a slow one, and each further piece costs a pass over the vector."""
 MIN_RANKS_IN_TWO_GROUPS = 16
@@ -58,12 +60,13 @@ class FitRanks(Session):
     """
 
     def __init__(self, comm: MPI.Intracomm | None = None, for_gossip: bool = False) -> None:
-        super().__init__(comm, limits_blas=False)
+        super().__init__(comm, is_hurried=True)
         if comm is not None and not (launch := launcher.inspect()).is_guess:  # other groups use cores, too
             self.ranks_on_node = max(self.ranks_on_node, launch.n_local)
         self.holders = holders_of_fit(self.size, self.ranks_per_node(), for_gossip)
-        self.driver = SumDriver(self, self.holders, TIME_LIMIT_S, option="", closing_option="", in_program=True)
+        self.driver = SumDriver(self, self.holders, TIME_LIMIT_S, option="", in_program=True)
         self.driver.notice = self.notice = WaitNotice()
+        self.members.closing = user_patience(CLOSING_S)
         self._ended = False
         launcher.limit_loaded_blas()
 
@@ -75,7 +78,7 @@ class FitRanks(Session):
     def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
         """See `Ranks`."""
         try:
-            with threads.single_blas():  # once, and not for each piece
+            with threads.single_blas(), self.members.in_rounds():  # one BLAS limit for all pieces
                 return self.driver.run(
                     computation, functools.partial(self.driver.compute, term=term or computation.term)
                 )
@@ -98,8 +101,15 @@ class FitRanks(Session):
 
     def barrier(self) -> None:
         """See `Ranks`."""
+        if self.members.is_together:
+            super().barrier()
+        else:
+            self.members.require_all()
+            self._meet_in_call()
+
+    def _meet_in_call(self) -> None:
         job_end.needs_all_ranks()
-        self.notice.wait_for_all(self.comm.Ibarrier())
+        self.notice.wait_for_all(self.comm.Ibarrier(), self.members.wait)
 
     def end_with_process(self, on_all_ranks: bool = True) -> None:
         """End when the process does. It first leaves all its sums, as a rank may wait in another one than the first."""
@@ -116,7 +126,8 @@ class FitRanks(Session):
             return
         self._ended = True
         try:
-            self.driver.end(math.inf)
+            self.members.closing = self.members.patience  # the other ranks may be busy with their program
+            self.driver.close()
         except Exception as error:
             self.end_job(error)
 
@@ -124,8 +135,8 @@ class FitRanks(Session):
 @functools.cache
 def job_ranks(for_gossip: bool) -> Ranks:
     """Return all ranks of the job. Collective; only the first call waits for the other ranks."""
-    if not job_end.needs_all_ranks():
-        WaitNotice().wait_for_all(MPI.COMM_WORLD.Ibarrier())
+    if not job_end.needs_all_ranks(waits=True):
+        WaitNotice().wait_for_start(MPI.COMM_WORLD.Ibarrier())
     if MPI.COMM_WORLD.Get_size() == 1:
         Session().close()  # which checks that the launcher has started no more
         return Ranks()

@@ -13,7 +13,6 @@ from typing import cast
 
 from goco_mpi.errors import RunError
 from goco_mpi.mpi import job_end
-from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.standby.fit_ranks import TIME_LIMIT_S, FitRanks, job_ranks
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
@@ -48,12 +47,12 @@ class GroupRanks(FitRanks):
         """Whether all ranks have left, and the threads and communicators are freed."""
         return self._closer is not None and not self._closer.is_alive()
 
-    def barrier(self) -> None:
-        """See `Ranks`. A rank that has left answers one more meeting with its number."""
+    def _meet_in_call(self) -> None:
+        """Wait for all ranks. A rank that has left answers one more meeting with its number."""
         if self.fault_tolerant:
-            super().barrier()
+            self.notice.wait_for_all(self.comm.Ibarrier(), self.members.wait)
             return
-        self.notice.wait_for_all(self.comm.Iallreduce(MPI.IN_PLACE, self._left_rank, MPI.MAX))
+        self.notice.wait_for_all(self.comm.Iallreduce(MPI.IN_PLACE, self._left_rank, MPI.MAX), self.members.wait)
         if (rank := self._left_rank[0]) >= 0:
             error = RunError(f"fit needs rank {rank} of comm, which has ended or has freed comm. {ADVICE}")
             self.end_job(error)
@@ -91,9 +90,8 @@ class GroupRanks(FitRanks):
         self.is_open = False
         self._leave()
         super().end()
-        wait(self._last_meeting)
-        if not self.fault_tolerant:  # that would wait for failed ranks
-            self.close()
+        self.members.waiting(leaves_out=True).until(lambda: self._last_meeting.Test() or self.members.missing.ranks)
+        self.close()
 
 
 def ranks_of_fit(comm: MPI.Intracomm | None, for_gossip: bool) -> Ranks:
@@ -126,7 +124,7 @@ def _shared_or_new(comm: MPI.Intracomm, for_gossip: bool) -> GroupRanks:
     earlier = next((sums for sums in _all_sums if sums.serves(comm, for_gossip)), None)
     all_have_it = array("i", [earlier is not None])
     # A rank that ends before its first fit cannot report that, as it does not know the communicator.
-    if not WaitNotice().wait_for_all(comm.Iallreduce(MPI.IN_PLACE, all_have_it, MPI.MIN), TIME_LIMIT_S):
+    if not WaitNotice().wait_for_start(comm.Iallreduce(MPI.IN_PLACE, all_have_it, MPI.MIN), TIME_LIMIT_S):
         job_end.abort(f"has waited {TIME_LIMIT_S:g} s for the other ranks of comm to join a fit. {ADVICE}")
     if earlier is not None:
         if all_have_it[0]:

@@ -17,12 +17,13 @@ import numpy as np
 from goco_mpi.compute import threads
 from goco_mpi.compute.abandoning import while_needed
 from goco_mpi.compute.vectors import Array
-from goco_mpi.errors import InputError, RunError
+from goco_mpi.errors import InputError, RunError, SilenceError, hosts_text
+from goco_mpi.mpi.presence import attend
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.shrink import shrink
 from goco_mpi.mpi.start import MPI, thread_advice
 from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
+from goco_mpi.mpi.waiting import SUSPECT_S, Patience
 from goco_mpi.pieces.piece_holders import PieceHolders, default_copies
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.pieces.terms import Term, as_term, read_only
@@ -38,8 +39,8 @@ ANSWER_EVERY_S = 2e-3
 """Time between two looks for messages while a rank computes."""
 POLLS_PER_ANSWER = 30
 """The same as a multiple of the sleep of a waiting rank, where ranks share cores."""
-LONGEST_WAIT_S = 1.0
-"""Time after which a waiting rank checks whether a notice is due."""
+LONGEST_WAIT_S = 0.1
+"""Time after which a waiting rank checks for silent ranks, and whether a notice is due."""
 ROUNDING = 1e-6
 """Relative error of a sum of durations."""
 LONG_WAIT_S = 60.0
@@ -58,8 +59,8 @@ class SumDriver:
     holders : PieceHolders
     time_limit_s : float, optional
         Time without a new piece after which the missing ones are an error.
-    option, closing_option : str
-        Names of the user's options for this limit and for that of `close`, for messages; empty if there is none.
+    option : str
+        Name of the user's option for this limit, for messages; empty if there is none.
     in_program : bool
         Whether the thread also answers between the calls, as a program may be in a call of MPI that waits for a late
         rank. It is an `InputError` if MPI does not allow that.
@@ -82,14 +83,14 @@ class SumDriver:
         holders: PieceHolders,
         time_limit_s: float | None = None,
         option: str = "stop.sum_wait_s",
-        closing_option: str = "stop.shutdown_s",
         in_program: bool = False,
     ) -> None:
         if in_program and session.size > 1 and (advice := thread_advice("multiple")):
             raise session.agreed(
                 InputError(f"Sums without waiting need MPI with the thread level MPI.THREAD_MULTIPLE. {advice}")
             )
-        comm = session.comm.Dup()  # the last call that waits for all ranks
+        # The last call that waits for all ranks. It blocks, so that an action which may lose ranks does without it.
+        comm = session.comm.plain if session.members.is_together else session.comm.Dup()
         from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
         from goco_mpi.protocol.standby.computations import Computations
         from goco_mpi.protocol.standby.patience import latency_s
@@ -97,7 +98,7 @@ class SumDriver:
         self._in_program, self._has_failed = in_program, False
         self.rules = Computations(session.rank, holders, time.perf_counter, latency_s(session.share_cores))
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
-        self.transport = connect(comm, self.rules, session.poll_s, closing_option, self.rules.looked)
+        self.transport = connect(comm, self.rules, session.poll_s, self.rules.looked)
         self._session, self._holders, self._option, self._has_named_ranks = session, holders, option, False
         self._time_limit_s = math.inf if time_limit_s is None else time_limit_s
         self.wait_s = self._waited_s = self._overslept_s = 0.0
@@ -111,6 +112,7 @@ class SumDriver:
     def _answer(self) -> None:
         while self.transport.progress():
             self.rules.sums.pass_on()
+        attend()
 
     def run(self, computation: Computation[T], compute: Callable[[ComputePiece], None]) -> T:
         """Return the result of a computation, or raise its error: the same on all ranks."""
@@ -134,7 +136,9 @@ class SumDriver:
         if between_calls is not None:
             between_calls.pause()
         self._has_failed, self._waited_s, sums = True, 0.0, self.rules.sums
+        self._waiting = self._session.members.waiting()
         while True:
+            attend()
             try:
                 action = next(actions)
             except StopIteration as end:
@@ -193,13 +197,15 @@ class SumDriver:
         awaited, end_s = (sums.progress, agreement.number), min(until, began_s + self._time_limit_s - self._waited_s)
         self.transport.progress(end_s)
         self.wait_s += time.perf_counter() - began_s
+        if not self._waited_s:
+            self._waiting.restart()
         # If this rank was stopped meanwhile, only the time until the planned end counts.
         self._waited_s += max(min(time.perf_counter(), end_s) - began_s, 0.0)
         if (sums.progress, agreement.number) != awaited:
             self._waited_s = 0.0
         elif self._waited_s >= self._time_limit_s * (1.0 - ROUNDING):
             advice = f"Raise {self._option} if that is expected." if self._option else "Check their nodes."
-            raise RunError(f"{self._delay(self._time_limit_s)} {advice}")
+            raise SilenceError(f"{self._delay(self._time_limit_s)} {advice}", self._awaited_hosts())
         elif self._waited_s >= LONG_WAIT_S and not self._has_named_ranks:
             self._has_named_ranks = True
             limit = "without a limit" if self._time_limit_s == math.inf else f"for at most {self._time_limit_s:g} s"
@@ -207,14 +213,34 @@ class SumDriver:
             sys.stderr.write(f"goco: {self._delay(LONG_WAIT_S)} Rank {self._session.rank} waits {limit}.{advice}\n")
         if self.notice is not None:
             self.notice.waited(self._waited_s)
+        if self._session.members.is_together:
+            self._session.members.check_losses()
+        if self._waited_s:
+            self._waiting.check(self._needs)
+
+    def _needs(self, ranks: set[int]) -> bool:
+        """Return whether the sums cannot go on without some ranks."""
+        if self._session.members.is_together:
+            return bool(ranks)
+        voters = self.rules.agreement.silent_voters
+        return bool(ranks) and bool(self._holders.lost(ranks) or (len(voters) > 1 and ranks.issuperset(voters)))
+
+    def _awaited(self) -> tuple[list[int], str]:
+        """Return the ranks for which this one waits, and what they have to do."""
+        if silent := self.rules.agreement.silent_voters or self.rules.shares.silent:
+            return silent, "answer"
+        piece = min(self.rules.sums.missing(), default=0)
+        return sorted(self._holders.holders(piece)), f"compute piece {piece}"
+
+    def _awaited_hosts(self) -> dict[int, str]:
+        """Return the hosts of the ranks that are silent altogether, or else of those for which this one waits."""
+        presence = self._session.members.presence
+        return presence.hosts_of(presence.rules.silent(SUSPECT_S) or self._awaited()[0])
 
     def _delay(self, seconds: float) -> str:
         """Return the sentences that name the ranks for which this one has waited so long."""
-        if silent := self.rules.agreement.silent_voters or self.rules.shares.silent:
-            return f"Ranks {silent} did not answer within {seconds:g} s. {FROZEN}"
-        piece = min(self.rules.sums.missing(), default=0)
-        ranks = sorted(self._holders.holders(piece))
-        return f"Ranks {ranks} did not compute piece {piece} within {seconds:g} s. {FROZEN}"
+        (ranks, task), hosts = self._awaited(), hosts_text(self._awaited_hosts())
+        return f"Ranks {ranks} did not {task} within {seconds:g} s. Look at {hosts}. {FROZEN}"
 
     def _loss(self, piece: int) -> RunError:
         """Return the error for a piece that no remaining rank can add."""
@@ -231,28 +257,15 @@ class SumDriver:
         if thread is not None:
             thread.__exit__(None, None, None)
 
-    def close(self, time_limit_s: float = math.inf) -> None:
-        """Begin no further sum, and answer the other ranks until all have their last total. Collective.
-
-        Raises
-        ------
-        RunError
-            If that takes longer than the time limit.
-        """
+    def close(self) -> None:
+        """Begin no further sum, and answer the remaining ranks until all have their last total. Collective."""
         self.stop_answering()
         self.rules.sums.left.add(self._session.rank)
-        self.transport.close(time_limit_s=time_limit_s)
+        self.transport.close(self._session.members)
 
     def agree(self, value: T, name: str = "agree") -> T:
         """Return the value that one of the ranks has passed, the same one on every rank."""
         return self.drive(self.rules.agree(name, value), lambda action: None)
-
-    def end(self, time_limit_s: float | None = None) -> None:
-        """Close the sums within a time limit, by default that of the sums, and leave out failed ranks. Collective."""
-        limit_s = self._time_limit_s if time_limit_s is None else time_limit_s
-        self.close(time_limit_s=limit_s)
-        if self._session.fault_tolerant:
-            shrink(self._session, limit_s)
 
 
 class PieceSums(SumDriver):
@@ -281,7 +294,14 @@ class PieceSums(SumDriver):
             copies = default_copies(session.size)
             holders = PieceHolders(len(pieces), session.size, copies, ranks_per_node=session.ranks_per_node())
         self._function, self._pieces = function, {piece: pieces[piece] for piece in holders.held(session.rank)}
-        super().__init__(session, holders, time_limit_s, "time_limit_s", "time_limit_s", in_program=True)
+        super().__init__(session, holders, time_limit_s, "time_limit_s", in_program=True)
+
+    def end(self, time_limit_s: float | None = None) -> None:
+        """Close the sums, and leave out ranks that are later than a limit, by default that of the sums. Collective."""
+        members, limit_s = self._session.members, self._time_limit_s if time_limit_s is None else time_limit_s
+        if limit_s < members.closing.limit_s:
+            members.closing = Patience(limit_s, "time_limit_s")
+        self.close()
 
     @property
     def n_standby(self) -> int:

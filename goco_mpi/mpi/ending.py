@@ -1,0 +1,180 @@
+"""End the job: finalize MPI if all ranks are there, and otherwise abort, as a finalize waits for every rank."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import io
+import math
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import NoReturn
+
+from goco_mpi.errors import SilenceError, hosts_text
+from goco_mpi.mpi import launcher, process_failures
+from goco_mpi.mpi.aborting import abort_job, exit_delay_s, flush_output
+from goco_mpi.mpi.polling import MAX_PAUSE_S
+from goco_mpi.mpi.presence import Presence, absent, answers, hosts_of, look_all, presences
+from goco_mpi.mpi.start import MPI, REQUESTED_LEVEL
+from goco_mpi.mpi.waiting import Patience, Waiting
+
+LEFT_OUT_CODE = 75
+"""Exit code of a program that has left ranks out, whose own work may be missing: EX_TEMPFAIL of sysexits.h."""
+LAST_REPORTS_S = 2.0
+"""Longest wait for the last reports of other ranks. Some MPIs warn of messages that no rank has received."""
+SPARE_S = 4.0
+"""Time beyond the limit for a blocking call of MPI, and for the first rank's abort."""
+WRITE_LIMIT_S, WATCH_S = 2.0, 0.25
+
+
+class Job:
+    """The settings for the end of this process.
+
+    Attributes
+    ----------
+    patience : Patience
+        That of the last meeting.
+    end_file : Path or None
+        Gets the exit code and the absent ranks before an abort, for job scripts: srun loses that code.
+    """
+
+    patience = Patience()
+    end_file: Path | None = None
+
+
+def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_others: Callable[[], object]) -> None:
+    """Meet the other ranks for the last time. Abort the job if ranks were left out, and otherwise prepare the finalize.
+
+    Parameters
+    ----------
+    code : int
+        The exit code of this rank.
+    is_command : bool
+        Whether this is ``goco run``, whose result is complete without the absent ranks.
+    is_finalizing : bool
+        Whether the program is in its own call of the finalize.
+    await_others : callable () -> None
+        Waits for the end of the ranks with which this one has no meeting.
+    """
+    groups = [one for one in presences if one.meets_at_exit]
+    has_whole_job = any(one.rules.size == MPI.COMM_WORLD.Get_size() > 1 for one in groups)
+    code = _meet(groups, code)
+    if absent:
+        _flush_files()
+        if not has_whole_job:
+            await_others()
+        _meet(groups, code)
+        is_first = all(one.rules.rank < min(one.rules.reports, default=math.inf) for one in groups)
+        _end_without_absent(code or (0 if is_command else LEFT_OUT_CODE), is_first)
+    answers.end()
+    for presence in tuple(presences):
+        presence.close()
+    end_s = time.perf_counter() + LAST_REPORTS_S
+    while presences and time.perf_counter() < end_s:
+        time.sleep(MAX_PAUSE_S)
+        look_all()
+    if is_finalizing:
+        return
+    if has_whole_job and Job.patience.limit_s < math.inf:  # no thread of Python runs during the finalize
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+        signal.alarm(math.ceil(min(Job.patience.seconds() + SPARE_S, 1e9)))
+    # With ULFM, mpi4py does not finalize. Open MPI 5.0 may wait there for failed ranks forever (its issue 11404). If a
+    # process ends without it, mpiexec counts it as failed, too, and returns the exit code of the others.
+    is_ours = REQUESTED_LEVEL is not None and launcher.requests_fault_tolerance()
+    has_failures = any(one.rules.missing.failed for one in groups)
+    if is_ours and not (has_failures or process_failures.FailedRanks(MPI.COMM_WORLD).update()):
+        MPI.Finalize()
+
+
+def abort(message: str, code: int = 1, silent: Mapping[int, str] | None = None) -> NoReturn:
+    """Print a message, and end the job at once. ``silent`` has the hosts of the ranks that are the cause."""
+    answers.end()
+    flush_output()
+    may_abort = not process_failures.is_fault_tolerant() or process_failures.stagger_abort_messages(MPI.COMM_WORLD)
+    _print(message)
+    _write_end_file(code, silent or {})
+    # MPICH asks the launcher to end the job only for the world. For other groups it relies on their ranks.
+    abort_job(MPI.COMM_WORLD, code, only_exits=not may_abort)
+
+
+@contextlib.contextmanager
+def watchdog(patience: Patience) -> Iterator[None]:
+    """End this rank, and with it the job, if a rank freezes in a short call of MPI that blocks."""
+    has_returned = threading.Event()
+
+    def watch() -> None:
+        waited_s = 0.0
+        while not has_returned.wait(WATCH_S):
+            waited_s += WATCH_S
+            if waited_s >= patience.seconds() + SPARE_S:
+                _print(f"goco: a rank froze while MPI made a communicator. The job ends after {waited_s:g} s.")
+                os._exit(LEFT_OUT_CODE)
+
+    with contextlib.suppress(RuntimeError):  # Python starts no thread at its exit
+        threading.Thread(target=watch, name="goco_mpi.watchdog", daemon=True).start()
+    try:
+        yield
+    finally:
+        has_returned.set()
+
+
+def _meet(groups: list[Presence], code: int) -> int:
+    """Meet in each group, and return the highest exit code."""
+    flush_output()
+    for group in groups:
+        group.rules.notes = group.rules.notes | {"code": code}
+        try:
+            Waiting(group, replace(Job.patience, leaves_out=True)).meet(awaits_closed=False)
+        except SilenceError as error:
+            abort(f"goco: {error}", code or LEFT_OUT_CODE, error.hosts)
+        code = max([code, *(one.notes.get("code", 0) for one in group.rules.reports.values())])
+    return code
+
+
+def _end_without_absent(code: int, is_first: bool) -> NoReturn:
+    """Abort on the first rank. The others stay, as the launcher would take their exit for a failure."""
+    answers.end()
+    has_ulfm = process_failures.is_fault_tolerant()  # an abort then ends only its own rank
+    if is_first:
+        _print(f"goco: the job ends without {hosts_text(hosts_of(absent))}, by MPI_Abort with the exit code {code}.")
+        _write_end_file(code, {})
+    else:
+        time.sleep(SPARE_S / (1 + has_ulfm) + exit_delay_s(MPI.COMM_WORLD.Get_rank()))
+    abort_job(MPI.COMM_WORLD, code, only_exits=has_ulfm and not is_first)
+
+
+def _flush_files() -> None:
+    """Write what the program has left in open files. Python would do that later, but an abort does not."""
+    for one in gc.get_objects():
+        if type(one) in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom):
+            with contextlib.suppress(OSError, ValueError):
+                if one.writable():
+                    one.flush()
+
+
+def _write_end_file(code: int, silent: Mapping[int, str]) -> None:
+    if (path := Job.end_file) is None:
+        return
+    from goco_mpi.record.atomic_files import atomic_file
+
+    def write() -> None:
+        lines = [str(code), *(f"{rank} {host}" for rank, host in {**hosts_of(absent), **silent}.items())]
+        with contextlib.suppress(OSError), atomic_file(path) as file:
+            file.write("".join(f"{line}\n" for line in lines).encode())
+
+    try:
+        (thread := threading.Thread(target=write, daemon=True)).start()
+        thread.join(WRITE_LIMIT_S)  # the file system may hang
+    except RuntimeError:  # Python starts no thread at its exit
+        write()
+
+
+def _print(message: str) -> None:
+    with contextlib.suppress(OSError, ValueError):
+        print(f"{message}\n", end="", file=sys.stderr, flush=True)

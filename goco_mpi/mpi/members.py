@@ -1,0 +1,231 @@
+"""The ranks of a session that remain: they meet, and go on without those that are silent or have failed."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any, TypeVar, cast
+
+from goco_mpi.errors import GocoError
+from goco_mpi.mpi import ending, process_failures
+from goco_mpi.mpi.polled_comm import PolledComm
+from goco_mpi.mpi.polling import MAX_PAUSE_S, pause
+from goco_mpi.mpi.presence import Presence, answers
+from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.waiting import SUSPECT_S, Patience, Waiting, left_out_error
+from goco_mpi.pieces.meetings import Missing
+
+GROUP_TAG = 32004
+"""Open MPI creates a communicator of some ranks with ordinary messages."""
+
+T = TypeVar("T")
+
+
+class _RanksMissing(BaseException):
+    """Ends a collective action that has lost ranks. No handler of errors must take it for one."""
+
+
+class Members:
+    """The remaining ranks of a communicator, and all waits for them. Collective with ULFM.
+
+    Parameters
+    ----------
+    comm : MPI.Intracomm
+        A private duplicate.
+    hosts : sequence of str
+    poll_s : float
+        Sleep between two tests of a collective call.
+
+    Attributes
+    ----------
+    comm : PolledComm
+        Of the ranks that have passed the last meeting.
+    patience : Patience
+        That of calls which need every rank.
+    closing : Patience
+        That of `meet` and `together`.
+    is_together : bool
+        Whether this rank is in the action of `together`.
+    """
+
+    def __init__(self, comm: MPI.Intracomm, hosts: Sequence[str], poll_s: float) -> None:
+        # With ULFM the reports need a communicator that no failed call has touched.
+        self.presence = Presence(comm.Dup() if process_failures.is_fault_tolerant() else comm, hosts)
+        self._rules, self._poll_s, self._n_stretches = self.presence.rules, poll_s, 0
+        self.patience = self.closing = Patience()
+        self.is_together = False
+        self._use(comm)
+
+    @property
+    def missing(self) -> Missing:
+        """The ranks that were left out or have failed, as far as this one knows."""
+        return self._rules.missing
+
+    @property
+    def is_first_waiting(self) -> bool:
+        """Whether this rank has waited for some time, and no lower one does."""
+        return self._rules.is_first_waiting(SUSPECT_S)
+
+    def note(self, **facts: Any) -> None:
+        """Add short facts to the next reports of this rank."""
+        self._rules.notes = self._rules.notes | facts
+
+    def notes(self, name: str) -> dict[int, Any]:
+        """Return a fact of all remaining ranks that have reported it, this one included."""
+        of_ranks = {rank: one.notes for rank, one in self._rules.reports.items()}
+        of_ranks[self._rules.rank] = self._rules.notes
+        return {rank: notes[name] for rank, notes in of_ranks.items() if name in notes}
+
+    @contextlib.contextmanager
+    def in_rounds(self) -> Iterator[None]:
+        """Mark a stretch of rounds. A rank that stays in it counts as silent for those that `meet`."""
+        self._n_stretches += 1
+        self._rules.work = self._n_stretches
+        try:
+            yield
+        finally:
+            self._rules.work = 0
+
+    def meet(self, is_ready: Callable[[], object] = lambda: True) -> bool:
+        """Wait until all ranks are ready, and remove the missing ones from `comm`; return whether there are new ones.
+
+        Collective. ``is_ready`` is called until the end, so that it can transfer messages for late ranks.
+
+        Raises
+        ------
+        SilenceError
+            If more than half of the ranks are silent.
+        """
+        if self.is_together:  # only the end of the action can remove ranks
+            self.wait(is_ready)
+            self.barrier(is_ready)
+            return False
+        before, waiting = self._rules.agreed, self.waiting(leaves_out=True)
+        waiting.until(is_ready)
+        waiting.meet(is_ready)
+        if self._rules.agreed == before:
+            return False
+        self._shrink(self._rules.agreed)
+        return True
+
+    def together(self, action: Callable[[], T]) -> T:
+        """Run a collective action, and run it again without the ranks that freeze or fail in it. Collective.
+
+        Raises
+        ------
+        GocoError
+            That of the action, or of `meet`.
+        """
+        while True:
+            result, agreed, self.is_together = None, None, True
+            try:
+                self.check_losses()
+                result = action()
+            except GocoError as error:
+                if not error.agreed:
+                    raise
+                agreed = error
+            except (_RanksMissing, MPI.Exception) as error:
+                if isinstance(error, MPI.Exception) and not process_failures.is_process_failure(error):
+                    raise
+                self.waiting().until(lambda: self.missing != self._rules.agreed)
+            finally:
+                self.is_together = False
+            if not self.meet():
+                if agreed is not None:
+                    raise agreed
+                return cast("T", result)
+
+    def close(self) -> None:
+        """End the reports, unless the ranks have to meet again at their exit. It waits for no rank."""
+        self.presence.meets_at_exit |= bool(self.missing.ranks)
+        with answers.turn(False):
+            if self.comm != self.presence.comm and not self.missing.ranks:
+                self.comm.plain.Free()
+            if not self.presence.meets_at_exit:
+                self.presence.close()
+        self._use(cast("MPI.Intracomm", MPI.COMM_NULL))
+        self.patience = self.closing = Patience()  # their functions would keep the data of a run in memory
+
+    # --- waits inside collective calls ---
+
+    def waiting(self, leaves_out: bool = False) -> Waiting:
+        """Return a new wait."""
+        is_closing = leaves_out or self.is_together
+        return Waiting(self.presence, replace(self.closing, leaves_out=True) if is_closing else self.patience)
+
+    def wait(self, condition: Callable[[], object]) -> None:
+        """Wait without using the core for a condition that needs all ranks of `comm`."""
+
+        def is_over() -> object:
+            self.check_losses()
+            return condition()
+
+        self.waiting().until(is_over)
+
+    def barrier(self, meanwhile: Callable[[], object] = bool) -> None:
+        """Wait for all ranks of `comm` without using the core. Collective."""
+        with answers.turn(False):
+            request = self.comm.Ibarrier()
+
+        def is_over() -> bool:
+            meanwhile()
+            return request.Test()
+
+        self.wait(is_over)
+
+    def check_losses(self) -> None:
+        """End the collective call in progress if `comm` has lost ranks."""
+        if self.missing != self._rules.agreed:
+            if self.is_together:
+                raise _RanksMissing
+            self.require_all()
+
+    def require_all(self) -> None:
+        """Raise an error if any rank is missing."""
+        if self.missing.absent:
+            raise left_out_error(self.presence.hosts_of(self.missing.absent))
+        if self.missing.failed and process_failures.FailedRanks(self.presence.comm).update():
+            raise MPI.Exception(MPI.ERR_PROC_FAILED)
+
+    def _poll(self, condition: Callable[[], object]) -> None:
+        """Do as `wait`, but test often: MPI only moves long messages while it is called."""
+        with answers.turn(False):
+            waiting, n_tests = self.waiting(), 0
+            while not condition():
+                self.check_losses()
+                waiting.check()
+                n_tests += 1
+                if waiting.waited_s > SUSPECT_S and self._rules.silent(SUSPECT_S):
+                    time.sleep(MAX_PAUSE_S)
+                else:
+                    pause(n_tests, self._poll_s)
+
+    @contextlib.contextmanager
+    def _blocking(self) -> Iterator[None]:
+        """Guard a collective call that blocks. If there is a limit, all ranks first come to it."""
+        has_limit = self.patience.limit_s < math.inf or self.patience.is_stopped is not None
+        with answers.turn(False), contextlib.ExitStack() as stack:
+            if has_limit and self._rules.size > 1:
+                self.barrier()
+                stack.enter_context(ending.watchdog(self.patience))
+            yield
+
+    def _shrink(self, missing: Missing) -> None:
+        """Make a communicator of the remaining ranks. Only they take part in that, also without ULFM."""
+        whole = self.presence.comm
+        with answers.turn(False), ending.watchdog(self.closing):
+            if missing.absent:
+                self._use(whole.Create_group(whole.Get_group().Excl(sorted(missing.ranks)), GROUP_TAG))
+                return
+            while True:
+                with process_failures.ignored():
+                    self._use(cast("MPI.Intracomm", whole.Shrink()))
+                    return
+
+    def _use(self, comm: MPI.Intracomm) -> None:
+        self.comm = PolledComm(comm)
+        self.comm.plain, self.comm.poll, self.comm.blocking = comm, self._poll, self._blocking

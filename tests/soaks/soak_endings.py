@@ -1,0 +1,88 @@
+"""Jobs in which a rank freezes at a random moment after loading: make soak SOAK=endings.
+
+The rank wakes up at another moment, or never. Each job must end, and leave the model of scikit-learn on disk. With the
+default method that has the bits of a calm run. --table instead tries each entry, two ranks and three moments.
+"""
+
+import argparse
+import functools
+import itertools
+import shutil
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import numpy as np
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "support"))
+from frozen_jobs import COMMANDS, LIMIT_S, Job
+
+EXACT = "lbfgs", "train", "minimize", "fit", "fit_file", "fit_path", "sums"
+ENTRIES = *EXACT, "goco", "goco_exact", "fit_goco", "means"
+
+
+def drawn(seed, entries):
+    """Return the entry, the number of ranks, and the arguments of the freeze."""
+    rng = np.random.default_rng(seed)
+    n_ranks, moment = int(rng.integers(3, 5)), str(rng.choice(["early", "late", "end", "end"]))
+    pause_s = rng.choice([0.0, round(rng.uniform(0.1, LIMIT_S + 3.0), 2)], p=[0.4, 0.6])
+    return (
+        str(rng.choice(entries)),
+        n_ranks,
+        int(rng.integers(n_ranks)),
+        moment,
+        int(5000 ** rng.random()),
+        float(pause_s),
+    )
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--runs", type=int, default=100)
+    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--entries", nargs="+", default=ENTRIES)
+    parser.add_argument("--table", action="store_true")
+    parser.add_argument("--mpiexec", default="mpiexec")
+    options = parser.parse_args()
+    mpiexec, scratch = options.mpiexec.split(), Path(tempfile.mkdtemp(prefix="goco-endings-"))
+
+    @functools.cache
+    def calm_model(entry, n_ranks):
+        job = Job(mpiexec, Path(tempfile.mkdtemp(dir=scratch)), entry, "none", "never", n_ranks=n_ranks)
+        assert job.wait() == 0, job.log
+        return job.model()
+
+    def passes(case):
+        entry, n_ranks, rank, *freeze = case
+        job = Job(mpiexec, Path(tempfile.mkdtemp(dir=scratch)), entry, rank, *freeze, n_ranks=n_ranks)
+        try:
+            code, (mark,) = job.wait(), job.directory.glob("frozen-*")
+            seconds = time.time() - mark.stat().st_mtime
+            if not freeze[-1] or "ends without" in job.log:
+                job.check_end_without(rank)
+            else:
+                assert code == 0, job.log
+            job.check_model()
+            assert entry not in COMMANDS or "provisional" not in job.result
+            assert entry not in EXACT or np.array_equal(job.model(), calm_model(entry, n_ranks)), "other bits"
+        except Exception as error:
+            print(f"FAILED {case} in {job.directory}: {type(error).__name__}: {error}", flush=True)
+            return False
+        print(f"{case}: code {code}, {seconds:.1f} s after the freeze in {mark.read_text()}", flush=True)
+        return True
+
+    cases = [drawn(options.seed + run, options.entries) for run in range(options.runs)]
+    if options.table:
+        cases = list(itertools.product(options.entries, [4], [0, 2], ["early", "late", "end"], [0], [0]))
+    with ThreadPoolExecutor(2) as pool:  # the jobs mostly wait
+        n_passed = sum(pool.map(passes, cases))
+    print(f"{n_passed} of {len(cases)} jobs passed")
+    if n_passed < len(cases):
+        sys.exit(1)
+    shutil.rmtree(scratch)
+
+
+if __name__ == "__main__":
+    main()

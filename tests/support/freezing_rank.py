@@ -1,0 +1,149 @@
+"""A program in which ranks freeze: freezing_rank.py ENTRY RANKS MOMENT [N_CALLS [PAUSE_S]].
+
+Each of the ranks, such as 0,2, stops itself at one of MOMENTS, or so many calls of the package's functions after it.
+It wakes up after the pause, or never. The model goes into the directory ``out``, or else into ``model.npy``.
+"""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import goco_mpi
+
+STEPS = "StandbySum._end_round", "RankRounds._current_encoding", "PartialMeans.average_with_note"
+MOMENTS = {
+    "loading": (("load_rows",), 1),
+    "early": (STEPS, 3),
+    "late": (STEPS, 8),
+    "end": (("Members.meet", "Members.together", "PartialMeans.finish"), 1),
+    "evaluation": (("history",), 1),
+    "writing": (("_write_csv",), 1),
+    "exit": (("finalize_or_abort",), 1),
+    "never": ((), 1),
+}
+"""The functions whose calls count, and the number of the call."""
+N_STEPS = 40
+PACKAGE = str(Path(goco_mpi.__file__).parent)
+
+
+def freeze_at(moment, n_calls, pause_s):
+    names, n_left = MOMENTS[moment]
+
+    def count(frame, event, argument):
+        nonlocal n_left, n_calls
+        if event != "call" or not frame.f_code.co_filename.startswith(PACKAGE):
+            return
+        n_left -= frame.f_code.co_qualname in names
+        n_calls -= n_left <= 0
+        is_last = moment != "never" and frame.f_code.co_name == "finalize_or_abort"  # a slow rank skips steps
+        if n_calls < 0 or is_last:
+            sys.setprofile(None)
+            Path(f"frozen-{os.getpid()}").write_text(frame.f_code.co_qualname)
+            if pause_s:
+                quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
+                subprocess.Popen(["sh", "-c", f"sleep {pause_s}; kill -CONT {os.getpid()}"], **quiet)
+            os.kill(os.getpid(), signal.SIGSTOP)
+
+    sys.setprofile(count)
+
+
+def rows():
+    import numpy as np
+
+    table = np.loadtxt("rows.csv", delimiter=",", skiprows=1)
+    return table[:, :-1], table[:, -1]
+
+
+class Logistic:
+    """The loss of scikit-learn's default model, without an intercept, divided by the number of rows."""
+
+    def __init__(self):
+        self.x, self.y = rows()
+
+    def loss(self, params, shard):
+        import numpy as np
+
+        outputs = self.x[shard::8] @ params
+        return np.mean(np.logaddexp(0, outputs) - self.y[shard::8] * outputs) + params @ params / (2 * len(self.y))
+
+    def gradient(self, params, shard, out=None):
+        import numpy as np
+
+        x, y = self.x[shard::8], self.y[shard::8]
+        return x.T @ (1 / (1 + np.exp(-x @ params)) - y) / len(y) + params / len(self.y)
+
+
+def save(params):
+    import numpy as np
+
+    np.save(name := f"model-{os.getpid()}.npy", params)
+    Path(name).replace("model.npy")
+
+
+def by_sums():
+    model = Logistic()
+    params = 0 * model.x[0]
+    with goco_mpi.standby_sum(lambda shard, at: model.gradient(at, shard) / 8, range(8)) as total:
+        for _ in range(N_STEPS):
+            params = params - 4 * total(params)
+    save(params)
+
+
+def by_means():
+    model = Logistic()
+    params = 0 * model.x[0]
+    with goco_mpi.partial_mean(params, out="loop") as means:
+        while means.step < N_STEPS:
+            if means.average(gradient := sum(model.gradient(params, shard) for shard in range(8)) / 8):
+                params -= gradient * 2
+    save(params)
+
+
+def by_torch():
+    import torch
+
+    from goco_mpi.torch import DataParallel
+
+    x, y = map(torch.tensor, rows())
+    module = torch.nn.Linear(x.shape[1], 1, bias=False).double()
+    optimizer = torch.optim.SGD(module.parameters(), lr=2.0, weight_decay=1 / len(y))
+    parallel = DataParallel(module, optimizer, out="loop")
+    while parallel.step < N_STEPS:
+        optimizer.zero_grad()
+        torch.nn.functional.binary_cross_entropy_with_logits(module(x)[:, 0], y).backward()
+        optimizer.step()
+    parallel.finish()
+    if parallel.is_leader:
+        save(module.weight.detach().numpy()[0])
+
+
+def by_command():
+    global main
+    from goco_mpi.cli.main import main
+
+    sys.argv[1:] = ["run", "experiment.toml", "--out", "out", "--resume"]
+    sys.exit(main())
+
+
+ENTRIES = {
+    "command": by_command,
+    "train": lambda: goco_mpi.train("experiment.toml", out="out"),
+    "minimize": lambda: save(goco_mpi.minimize(model := Logistic(), 0 * model.x[0], shards=range(8)).x),
+    "fit": lambda: save(goco_mpi.LogisticRegression(fit_intercept=False).fit(*rows()).coef_[0]),
+    "fit_file": lambda: goco_mpi.LogisticRegression(fit_intercept=False, out="out").fit("rows.csv", "y"),
+    "fit_goco": lambda: goco_mpi.LogisticRegression(fit_intercept=False, out="out", solver="goco").fit(*rows()),
+    "fit_path": lambda: goco_mpi.LogisticRegressionCV(
+        Cs=[1e-6, 1], fit_intercept=False, out="out", scoring="neg_log_loss"
+    ).fit(*rows()),
+    "sums": by_sums,
+    "means": by_means,
+    "torch": by_torch,
+}
+
+if __name__ == "__main__":
+    entry, ranks, moment, n_calls, pause_s = [*sys.argv[1:], "0", "0"][:5]
+    if (os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"]) in ranks.split(","):
+        freeze_at(moment, int(n_calls), float(pause_s))
+    ENTRIES[entry]()

@@ -1,0 +1,132 @@
+"""Start jobs of ``freezing_rank.py``, and compare their models with that of scikit-learn."""
+
+import contextlib
+import functools
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import numpy as np
+
+HOST, LIMIT_S, HANG_S = socket.gethostname(), 3, 90
+EXPERIMENT = """
+edition = 2
+data = {{source = "rows.csv", target = "y", test_fraction = {test_fraction}, intercept = false}}
+model = {{kind = "logistic", l2 = 0.00125}}
+"""
+COMMANDS = {
+    "lbfgs": "",
+    "goco": 'rounds = 400\nmethod = {kind = "goco", preconditioned = true}\ninject = {kind = "delays", work_s = 0.002}',
+    "goco_exact": 'method = {kind = "goco_exact"}',
+}
+"""The further keys of the entries that call ``goco run``."""
+ERRORS = {"goco": 0.1, "means": 0.1, "torch": 0.1}
+"""Distance from the optimum of the entries that are not exact."""
+
+
+@functools.cache
+def table():
+    rng = np.random.default_rng(0)
+    x = rng.standard_normal((800, 5)).round(3)
+    return x, x @ [1.0, -1.0, 0.5, 0.0, -0.5] + rng.logistic(size=800) > 0
+
+
+@functools.cache
+def optimum():
+    from sklearn.linear_model import LogisticRegression
+
+    return LogisticRegression(fit_intercept=False, solver="newton-cholesky", tol=1e-12).fit(*table()).coef_[0]
+
+
+class Job:
+    """A running job. As a context manager it leaves no process behind."""
+
+    def __init__(self, mpiexec, directory, entry, *freeze, n_ranks=4, keys="", limit_s=LIMIT_S, test_fraction=0.0):
+        self.directory, self.entry = directory, entry
+        directory.mkdir(exist_ok=True)
+        np.savetxt(directory / "rows.csv", np.column_stack(table()), "%g", ",", header="a,b,c,d,e,y", comments="")
+        experiment = EXPERIMENT.format(test_fraction=test_fraction)
+        (directory / "experiment.toml").write_text(f"{experiment}{COMMANDS.get(entry, '')}\n{keys}")
+        program = [Path(__file__).with_name("freezing_rank.py"), "command" if entry in COMMANDS else entry, *freeze]
+        with (directory / "log").open("w") as log:
+            self.process = subprocess.Popen(
+                [*mpiexec, "-n", str(n_ranks), sys.executable, *map(str, program if freeze else ["-c", entry])],
+                cwd=directory,
+                env=os.environ | {"GOCO_SHUTDOWN_S": str(limit_s or ""), "OMP_NUM_THREADS": "1"},
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *error):
+        if self.process.poll() is None:
+            self.signal(signal.SIGKILL, _family(self.process.pid))
+            self.process.wait()
+
+    @property
+    def log(self):
+        return (self.directory / "log").read_text()
+
+    @property
+    def result(self):
+        return json.loads((self.directory / "out" / "run.json").read_text())["result"]
+
+    @property
+    def frozen(self):
+        return [int(file.name.partition("-")[2]) for file in self.directory.glob("frozen-*")]
+
+    @property
+    def ranks(self):
+        return [pid for pid in _family(self.process.pid) if _family(pid) == [pid]]
+
+    def signal(self, number, pids):
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    def wait_until(self, condition):
+        end_s = time.monotonic() + HANG_S
+        while True:
+            has_ended = self.process.poll() is not None
+            if condition():
+                return
+            assert not has_ended and time.monotonic() < end_s, self.log
+            time.sleep(0.05)
+
+    def wait(self):
+        """Return the exit code."""
+        with self:
+            self.wait_until(lambda: self.process.poll() is not None)
+        assert "Traceback" not in self.log, self.log
+        return self.process.returncode
+
+    def model(self):
+        from goco_mpi import load_model
+
+        out = self.directory / "out"
+        return load_model(out).coef_[0] if out.exists() else np.load(self.directory / "model.npy")
+
+    def check_model(self):
+        assert np.abs(self.model() - optimum()).max() < ERRORS.get(self.entry, 1e-3), self.log
+
+    def check_end_without(self, rank):
+        assert self.wait() == (0 if self.entry in COMMANDS else 75), self.log
+        assert f"the job ends without rank {rank} on {HOST}," in self.log, self.log
+        self.check_model()
+
+
+def _family(pid):
+    """Return a process and all that it has started, the youngest first."""
+    children = []
+    with contextlib.suppress(OSError):
+        for file in Path(f"/proc/{pid}/task").glob("*/children"):
+            children += map(int, file.read_text().split())
+    return [*(one for child in children for one in _family(child)), pid]
