@@ -135,6 +135,18 @@ class Clock:
         return self.wall
 
 
+def checking_threads() -> list[threading.Thread]:
+    return [thread for thread in threading.enumerate() if thread.name == "goco_mpi.stop_file"]
+
+
+def answer(requests: StopRequests, now: float) -> str | None:
+    """Return the answer after the check that is due at a time."""
+    requests.pending(now)
+    for thread in checking_threads():
+        thread.join()
+    return requests.pending(now)
+
+
 @pytest.mark.parametrize(("size", "watchers"), [(1, 1), (3, 3), (10, 10), (11, 6), (64, 10), (1000, 10)])
 def test_any_number_of_ranks_checks_the_stop_file_every_second(
     monkeypatch: pytest.MonkeyPatch, size: int, watchers: int
@@ -144,13 +156,14 @@ def test_any_number_of_ranks_checks_the_stop_file_every_second(
     looks: list[tuple[int, float]] = []
 
     def ask(rank: int) -> StopRequests:
-        stop_file = SimpleNamespace(exists=lambda: looks.append((rank, clock.now)))
+        stop_file = SimpleNamespace(parent=Path(), exists=lambda: looks.append((rank, clock.now)))
         return StopRequests(rank, size, stop_file=stop_file)
 
     requests = [ask(rank) for rank in range(size)]
     for tenth in range(300):
         clock.now = 500.0 + 0.1 * tenth
         assert not any(request.pending(clock.now) for request in requests)
+        assert not answer(requests[0], clock.now)
     assert len(looks) == pytest.approx(30, abs=watchers)
     assert len({rank for rank, _ in looks}) == watchers
     # Each of these ranks checks often enough if all others are frozen, and rank 0 is one of them.
@@ -163,10 +176,21 @@ def test_a_new_stop_file_is_noticed(monkeypatch: pytest.MonkeyPatch, tmp_path: P
     clock = Clock()
     monkeypatch.setattr(requests_module, "time", clock)
     requests = StopRequests(stop_file=tmp_path / "out.stop")
-    assert requests.pending(0.0) is None
+    assert answer(requests, 0.0) is None
     (tmp_path / "out.stop").touch()
-    assert requests.pending(0.5) is None  # the file is only checked once per second
-    assert requests.pending(1.0) == "stop_file"
+    assert answer(requests, 0.5) is None  # the file is only checked once per second
+    assert answer(requests, 1.0) == "stop_file"
+    (tmp_path / "out.stop").unlink()
+    assert answer(requests, 1.5) == answer(requests, 9.0) == "stop_file"
+
+
+def test_a_file_system_that_hangs_holds_only_one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(requests_module, "time", Clock())
+    answers = threading.Event()
+    requests = StopRequests(stop_file=SimpleNamespace(parent=Path(), exists=lambda: answers.wait(TIMEOUT_S)))
+    assert not any(map(requests.pending, range(9))) and len(checking_threads()) == 1
+    answers.set()
+    assert answer(requests, 9.0) == "stop_file" and not checking_threads()
 
 
 def test_errors_of_the_file_system_do_not_stop_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -179,8 +203,8 @@ def test_errors_of_the_file_system_do_not_stop_the_run(monkeypatch: pytest.Monke
             raise found
         return found
 
-    requests = StopRequests(stop_file=SimpleNamespace(exists=exists))
-    assert [requests.pending(now) for now in (1.0, 2.0, 3.0)] == [None, None, "stop_file"]
+    requests = StopRequests(stop_file=SimpleNamespace(parent=Path(), exists=exists))
+    assert [answer(requests, now) for now in (1.0, 2.0, 3.0)] == [None, None, "stop_file"]
 
 
 @pytest.mark.parametrize(

@@ -5,21 +5,27 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import threading
 import time
 from pathlib import Path
 
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.stop import scheduler_end
 from goco_mpi.mpi.stop.signals import StopSignals
+from goco_mpi.record.atomic_files import refresh
 
 FILE_CHECK_PERIOD_S = 1.0
 """Seconds between two checks for the stop file, by any of the ranks."""
 MAX_CHECKING_RANKS = 10
 """Ranks that check for the stop file in turn. More would slow down the file system, and a single one might freeze."""
+FIRST_WAIT_S = 0.2
+"""Longest wait for the check of the first call, which comes before the rounds. No later call waits."""
 
 
 class StopRequests:
     """The requests to stop the run that one rank has noticed. It is enough if any one rank notices a request.
+
+    Each check for the file has a thread of its own, so that a file system that hangs delays no rank.
 
     Parameters
     ----------
@@ -42,7 +48,9 @@ class StopRequests:
     ) -> None:
         self._signals = signals or StopSignals()
         self._stop_file = stop_file
-        self._next_check_s = math.inf
+        self._reasons: list[str] = []
+        self._checking = threading.Lock()
+        self._next_check_s, self._wait_s = math.inf, FIRST_WAIT_S
         now = time.perf_counter()
         if stop_file is not None:
             stride = -(-size // MAX_CHECKING_RANKS)  # ranks far apart, as successive ranks are on the same node
@@ -59,22 +67,40 @@ class StopRequests:
     def pending(self, now: float) -> str | None:
         """Return the kind of a request to stop the run: ``signal``, ``stop_file`` or ``scheduler``; None without one.
 
+        Any thread may call this, and the first request stays the answer. A call starts the check for the file if that
+        is due, and a later call has its result.
+
         Parameters
         ----------
         now : float
             Time of `time.perf_counter`.
         """
-        if self._signals.received:
-            return "signal"
-        if now >= self._end_s:
-            return "scheduler"
-        if now >= self._next_check_s:
-            self._next_check_s = now + self._period_s
-            assert self._stop_file is not None  # otherwise no check is due
-            with contextlib.suppress(OSError):  # an error of the file system does not end the run
-                if self._stop_file.exists():
-                    return "stop_file"
-        return None
+        if not self._reasons:
+            if self._signals.received:
+                self._reasons.append("signal")
+            elif now >= self._end_s:
+                self._reasons.append("scheduler")
+            elif now >= self._next_check_s and self._checking.acquire(blocking=False):
+                self._next_check_s = now + self._period_s
+                self._start_check()
+            self._wait_s = 0.0
+        return self._reasons[0] if self._reasons else None
+
+    def _start_check(self) -> None:
+        thread = threading.Thread(target=self._check, args=[self._stop_file], name="goco_mpi.stop_file", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError:  # Python is ending, or has no thread left
+            self._checking.release()
+        else:
+            thread.join(self._wait_s)
+
+    def _check(self, file: Path) -> None:
+        with contextlib.suppress(OSError):  # an error of the file system does not end the run
+            refresh(file.parent)
+            if file.exists():
+                self._reasons.append("stop_file")
+        self._checking.release()
 
 
 def stop_file(out: Path) -> Path:
