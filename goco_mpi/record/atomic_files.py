@@ -5,11 +5,15 @@ after a crash or a power failure. A killed process may leave a temporary file ``
 
 A directory that cannot be renamed, such as the volume of a container, is replaced file by file. Its JSON file, by which
 readers know it, is removed first and added last.
+
+A writer may freeze at any line, and wake after another rank has written in its place. So each of its renames leads from
+or to a temporary name, and the next writer takes these names away. The renames of the first one then fail.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import re
 import shutil
@@ -22,6 +26,7 @@ from goco_mpi.errors import InputError
 
 COMPANIONS = (".checkpoints", ".status")
 _FILLING = "goco"
+_REPLACED = ".replaced"
 
 
 def companion(out: Path, suffix: str) -> Path:
@@ -80,7 +85,7 @@ def check_output(out: Path, force: bool, option: str, kind: str, marker: str) ->
     """
     try:
         free = not out.exists() or (out.is_dir() and not _content(out))
-        replaceable = (out / marker).is_file()
+        replaceable = any((one / marker).is_file() for one in (out, *_unfinished(out / _FILLING)))
         parent = out if _is_fixed(out) else next(parent for parent in resolve(out).parents if parent.exists())
     except OSError as error:
         raise InputError(f"{option} {str(out)!r} cannot be used: {error.strerror}. Choose another {option}.") from None
@@ -121,7 +126,7 @@ def atomic_file(path: Path, durable: bool = True) -> Iterator[BinaryIO]:
             if durable:
                 file.flush()
                 os.fsync(file.fileno())
-        temporary.replace(path)
+        rename(temporary, path)
     except BaseException:
         with contextlib.suppress(OSError):
             temporary.unlink(missing_ok=True)
@@ -134,7 +139,8 @@ def atomic_file(path: Path, durable: bool = True) -> Iterator[BinaryIO]:
 def atomic_directory(out: Path) -> Iterator[Path]:
     """Create a temporary directory that replaces ``out`` when the block ends without an error.
 
-    If ``out`` is a symbolic link, the link stays and its target is replaced.
+    If ``out`` is a symbolic link, the link stays and its target is replaced. If a job has claimed ``out``, all writes
+    that began before this one are cancelled. The block must then end with a check of the claim.
 
     Raises
     ------
@@ -144,26 +150,59 @@ def atomic_directory(out: Path) -> Iterator[Path]:
     """
     out = resolve(out)
     in_place = _is_fixed(out) or any((out / name).exists() for name in COMPANIONS)
-    temporary = _temporary(out / _FILLING if in_place else out)
+    place = out / _FILLING if in_place else out
+    # Listed before the check of the claim, so that a rank that freezes after it cannot cancel its successor.
+    unfinished = _unfinished(place) if companion(out, ".status").exists() else []
+    temporary = _temporary(place)
+    earlier = _earlier(temporary)
+    earlier.mkdir(parents=True)
     try:
-        temporary.mkdir(parents=True)
+        temporary.mkdir()
         yield temporary
         for directory, _, files in os.walk(temporary):
             for name in files:
                 _flush(Path(directory, name))
             _flush_directory(Path(directory))
-    except BaseException:
-        shutil.rmtree(temporary, ignore_errors=True)
+    except BaseException as error:
+        if isinstance(error, Exception):
+            _check_not_cancelled(temporary)
+        _remove(temporary)
         raise
     try:
+        for path in unfinished:
+            with contextlib.suppress(OSError):  # its writer may have ended since
+                rename(path, earlier / path.name)
         if in_place or not _replace_whole(temporary, out):
             _replace_content(temporary, out)
     except OSError as error:
+        _check_not_cancelled(temporary)
+        with contextlib.suppress(OSError):
+            earlier.rmdir()  # so that the next writer keeps this result
         raise OSError(error.errno, f"{error.strerror}. The complete result is in {str(temporary)!r}") from None
-    for leftover in (_earlier(temporary), temporary):
-        shutil.rmtree(leftover, ignore_errors=True)
+    _remove(temporary)
     _flush_directory(out)
     _flush_directory(out.parent)
+
+
+def cancel_files(directory: Path) -> None:
+    """Make each `atomic_file` fail that is open in a directory, in any process."""
+    for path in _temporaries(directory, ".+"):
+        with contextlib.suppress(OSError):
+            path.unlink()
+
+
+def rename(source: Path, target: Path) -> None:
+    """Rename a path. NFS reports an error if it repeats a rename whose answer was lost, so the outcome decides."""
+    before = source.lstat()
+    try:
+        source.rename(target)
+    except OSError:
+        for directory in {source.parent, target.parent}:
+            refresh(directory)
+        with contextlib.suppress(OSError):
+            if os.path.samestat(before, target.lstat()) and not os.path.lexists(source):
+                return
+        raise
 
 
 def refresh(directory: Path) -> None:
@@ -189,6 +228,32 @@ def _temporary(path: Path) -> Path:
     return path.with_name(f".{path.name}.{uuid.uuid4().hex[:12]}")
 
 
+def _temporaries(directory: Path, name: str, suffix: str = "") -> list[Path]:
+    """Return the entries that `_temporary` has named, for a regular expression of the final name."""
+    pattern = re.compile(rf"\.{name}\.[0-9a-f]{{12}}{re.escape(suffix)}")
+    try:
+        return [path for path in directory.iterdir() if pattern.fullmatch(path.name)]
+    except OSError:
+        return []
+
+
+def _unfinished(place: Path) -> list[Path]:
+    """Return both temporary directories of each write that has not ended."""
+    found = _temporaries(place.parent, re.escape(place.name), _REPLACED)
+    return [path for earlier in found for path in (earlier.with_suffix(""), earlier)]
+
+
+def _check_not_cancelled(new: Path) -> None:
+    if not _earlier(new).exists():
+        _remove(new)
+        raise OSError(errno.ECANCELED, "Another process has removed the temporary files") from None
+
+
+def _remove(new: Path) -> None:
+    for path in (new, _earlier(new)):
+        shutil.rmtree(path, ignore_errors=True)
+
+
 def _flush(path: Path) -> None:
     """Flush a file, or the entries of a directory, to disk."""
     descriptor = os.open(path, os.O_RDONLY)
@@ -209,21 +274,20 @@ def resolve(path: Path) -> Path:
 
 
 def _earlier(new: Path) -> Path:
-    """Return the place of the version that ``new`` replaces, until it is deleted."""
-    return new.with_name(new.name + ".old")
+    """Return the directory for all that ``new`` replaces. It exists from the beginning of a write to its end."""
+    return new.with_name(new.name + _REPLACED)
 
 
 def _replace_whole(new: Path, out: Path) -> bool:
     """Rename ``new`` to ``out``; return whether that was possible."""
     try:
-        _rename_all([(out, _earlier(new)), (new, out)] if out.exists() else [(new, out)])
+        _rename_all([(out, _earlier(new) / out.name), (new, out)] if out.exists() else [(new, out)])
     except OSError:
         return False
     return True
 
 
 def _replace_content(new: Path, out: Path) -> None:
-    _earlier(new).mkdir()
     out.mkdir(exist_ok=True)
     removals = [(path, _earlier(new) / path.name) for path in _content(out)]
     _rename_all([*removals, *((path, out / path.name) for path in reversed(_content(new)))])
@@ -233,6 +297,6 @@ def _rename_all(moves: list[tuple[Path, Path]]) -> None:
     """Rename all paths, or none."""
     with contextlib.ExitStack() as undo:
         for source, target in moves:
-            source.rename(target)
-            undo.callback(target.rename, source)
+            rename(source, target)
+            undo.callback(rename, target, source)
         undo.pop_all()

@@ -5,6 +5,7 @@ ranks change the second line every second. Another job watches that file: if it 
 it replaces the claim. On the same node it looks for the process instead.
 
 A job that was only suspended may thus lose its claim. So it asks `Claim.is_lost` before it writes (ADR 42).
+A single rank loses it when its job goes on without it, or has ended.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import os
 import threading
 import time
 import uuid
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Self
 
@@ -32,6 +34,9 @@ SILENCE_S = 10.0
 """Time without a change after which a job counts as ended."""
 ENDING_S = 2.0
 """Time in which a job that is being killed may end, before the next one is refused."""
+REPAIR_S = 2.0
+"""A deleted claim is made again only so soon after it was last seen. A rank that has replaced the owner keeps the file
+for as long, so that the former owner cannot mistake the end of the job for a deletion."""
 POLL_S = 0.1
 
 
@@ -43,7 +48,7 @@ class Owner(msgspec.Struct, frozen=True):
     token : str
         Unique for each claim.
     host, pid
-        Of the rank that took the claim.
+        Of the rank that took the claim, or that has replaced it.
     machine : str
         The same for all processes that see each other; empty if unknown.
     started : str
@@ -52,6 +57,8 @@ class Owner(msgspec.Struct, frozen=True):
         Whether the job may go on without that process.
     job, n_restarts
         The number of the batch job, if there is one, and how often Slurm has requeued it.
+    left_out : frozenset of int
+        The ranks of the job that must not write any more.
     """
 
     token: str = "unknown"
@@ -62,6 +69,7 @@ class Owner(msgspec.Struct, frozen=True):
     is_fault_tolerant: bool = False
     job: str = ""
     n_restarts: int = 0
+    left_out: frozenset[int] = frozenset()
 
     def __str__(self) -> str:
         job = f"job {self.job}" if self.job else "another job"
@@ -88,6 +96,8 @@ class Claim:
         self._created: list[Path] = []
         self._has_taken = self._replaces_own = self.was_lost = False
         self._seen_s: float | None = None
+        self._rank = 0
+        self._kept_until_s: float | None = None
         self._closed = threading.Event()
         self._thread: threading.Thread | None = None
 
@@ -134,7 +144,7 @@ class Claim:
             self._take(successor, owner)
             with contextlib.suppress(FileNotFoundError):
                 if _owner_of(_read(file)) == other:
-                    successor.replace(file)
+                    atomic_files.rename(successor, file)
                 else:
                     successor.unlink()
             if _owner_of(_read(file)) == owner:
@@ -168,32 +178,72 @@ class Claim:
 
     def join(self, ticket: Ticket | None, rank: int, size: int) -> None:
         """Share the claim that a rank of this job has taken."""
-        self._ticket = ticket
-        if ticket is not None and self._thread is None and rank % -(-size // N_RENEWING_RANKS) == 0:
-            self._thread = threading.Thread(target=self._renew, args=ticket, name="goco_mpi.claim", daemon=True)
+        self._ticket, self._rank = ticket, rank
+        self.is_lost()  # only a rank that has seen the file can miss it: its node may have another file system
+        if rank % -(-size // N_RENEWING_RANKS) == 0:
+            self._start_renewing()
+
+    def leave_out(self, ranks: Iterable[int]) -> None:
+        """Take the claim from some ranks of this job, and become its owner. The root calls this before it writes.
+
+        All files that are being written in the directory are cancelled.
+        """
+        if self._ticket is None or self.is_lost():
+            return
+        file, owner = self._ticket
+        left_out = owner.left_out.union(map(int, ranks))
+        if left_out == owner.left_out:
+            return
+        owner = msgspec.structs.replace(_this_process(owner.is_fault_tolerant), token=owner.token, left_out=left_out)
+        atomic_files.cancel_files(file.parent)
+        with contextlib.suppress(OSError, ArgumentError):
+            with atomic_files.atomic_file(file, durable=False) as opened:
+                opened.write(msgspec.json.encode(owner) + b"\n")
+                self.check()
+            if not self._has_taken:
+                self._kept_until_s = time.monotonic() + REPAIR_S
+            self._ticket, self._has_taken = (file, owner), True
+            atomic_files.cancel_files(self._out)
+            self._start_renewing()
+
+    def _start_renewing(self) -> None:
+        if self._ticket is not None and self._thread is None and not self._closed.is_set():
+            self._thread = threading.Thread(target=self._renew, args=self._ticket, name="goco_mpi.claim", daemon=True)
             self._thread.start()
 
     def _renew(self, file: Path, owner: Owner) -> None:
-        while not self._closed.wait(PERIOD_S) and not self.is_lost():
-            with contextlib.suppress(OSError), file.open("r+b") as opened:  # the close sends it to an NFS server
-                if _owner_of(opened.readline()) == owner:
-                    opened.seek(opened.tell())
-                    opened.write(uuid.uuid4().hex.encode())
+        while not self._closed.wait(PERIOD_S) and not self.was_lost:
+            if not self.is_lost():
+                with contextlib.suppress(OSError), file.open("r+b") as opened:  # the close sends it to an NFS server
+                    if self._is_shared(_owner_of(opened.readline()), owner):
+                        opened.seek(opened.tell())
+                        opened.write(uuid.uuid4().hex.encode())
+
+    def _is_shared(self, found: Owner | None, owner: Owner) -> bool:
+        return found is not None and found.token == owner.token and self._rank not in found.left_out
 
     def is_lost(self) -> bool:
-        """Return whether another job has taken the directory, even if it has ended since."""
-        if self._ticket is None or self.was_lost:
+        """Return whether this rank must not write.
+
+        Another job has taken the directory, even if it has ended since. Or this job has ended, or left the rank out.
+        """
+        if (ticket := self._ticket) is None or self.was_lost:
             return self.was_lost
-        file, owner = self._ticket
-        now = time.monotonic()
+        (file, owner), began_s = ticket, time.monotonic()
         with contextlib.suppress(OSError):
             found = _owner_of(_read(file))
-            if found == owner:
-                self._seen_s = now
-            elif (found is not None and found.pid) or (self._seen_s is not None and now - self._seen_s > SILENCE_S / 2):
+            if self._is_shared(found, owner):
+                self._seen_s = began_s
+            elif found is not None and found.pid:
                 self.was_lost = True
-            elif self._has_taken and not self._closed.is_set():  # no job can have taken it so soon: a user deleted it
-                _create(file, owner)
+            elif self._seen_s is not None:
+                unseen_s = time.monotonic() - self._seen_s
+                if unseen_s > SILENCE_S / 2 or (self._has_taken and unseen_s > REPAIR_S):
+                    self.was_lost = True
+                elif not self._has_taken:
+                    return True  # unless the owner makes the file again
+                elif not self._closed.is_set() and _create(file, owner):  # a user has deleted it
+                    self._seen_s = began_s
         return self.was_lost
 
     @property
@@ -213,9 +263,15 @@ class Claim:
             self._thread.join(PERIOD_S)  # with a limit, as the file system may hang
         if not (self._has_taken or is_root) and not self._created:
             return
+        if not self._has_taken:
+            self.leave_out(range(self._rank))
+        if self._kept_until_s is not None:
+            time.sleep(max(self._kept_until_s - time.monotonic(), 0.0))
         with contextlib.suppress(OSError):
             if self._ticket is not None and not self.is_lost():
-                file, self._ticket = self._ticket[0], None
+                (file, owner), self._ticket = self._ticket, None
+                if owner.left_out:  # their threads may have written since the status was deleted
+                    status_files.end(file.parent)
                 file.unlink()
                 file.parent.rmdir()
         with contextlib.suppress(OSError):

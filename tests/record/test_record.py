@@ -220,9 +220,7 @@ def test_failed_rename_restores_earlier_run(tmp_path, monkeypatch):
     failed = []
 
     def fail_to_take_the_place(self, target):
-        if (self.name.startswith(".run.") and self.suffix != ".old") or (
-            Path(target) == out / "ranks.csv" and len(failed) < 2
-        ):
+        if self.name.startswith(".run.") or (Path(target) == out / "ranks.csv" and len(failed) < 2):
             failed.append(self)
             no_space()
         return rename(self, target)
@@ -234,6 +232,9 @@ def test_failed_rename_restores_earlier_run(tmp_path, monkeypatch):
     assert out.is_dir()
     assert contents(out) == before
     kept = str(raised.value).split("complete result is in")[1].split("'")[1]
+    monkeypatch.undo()
+    (tmp_path / "run.status").mkdir()
+    write(out, force=True)  # the next job keeps it
     assert read_run(Path(kept)).run["result"]["loss"] == 0.1
 
 
