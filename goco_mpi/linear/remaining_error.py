@@ -50,6 +50,11 @@ def allowed_error(tolerance: float, loss: float, first_loss: float | None, const
     return tolerance**2 * scale + 16 * EPSILON * abs(loss) + EPSILON * math.sqrt(EPSILON) * abs(first_loss or 0.0)
 
 
+def next_check(round_: float) -> int:
+    """Return the round of the check of the loss that follows the one of this round."""
+    return math.ceil(CHECK_GROWTH * round_)
+
+
 @dataclass
 class LossChecks:
     """The loss at the mean of all workers in some rounds, which shows when more rounds would gain little.
@@ -70,9 +75,14 @@ class LossChecks:
     tolerance: float
     checks: list[tuple[float, float]] = field(default_factory=list)
 
+    @property
+    def due(self) -> int:
+        """The round of the next check."""
+        return next_check(self.checks[-1][0]) if self.checks else FIRST_CHECK
+
     def is_due(self, round_: int) -> bool:
         """Return whether the loss of this round is to be computed."""
-        return round_ >= (CHECK_GROWTH * self.checks[-1][0] if self.checks else FIRST_CHECK)
+        return round_ >= self.due
 
     def has_settled(self, round_: float, loss: float, first_loss: float | None) -> bool:
         """Add the loss of a round, and return whether the run can end."""

@@ -162,6 +162,13 @@ def test_three_failures_do_not_change_the_result(goco: Goco, tmp_path: Path) -> 
     assert messages[-1].endswith("the run continues with 13 of 16 ranks, without ranks 0, 3 and 11")
 
 
+def test_the_tolerance_ends_gossip_after_failures(goco: Goco) -> None:
+    ended = goco(6, {0: ["round", 7], 4: ["round", 14]}, "method.tolerance=1e-3", "rounds=2000")
+    assert_optimal(ended, gap=1e-6)
+    assert ended.failed == [0, 4]
+    assert max(ended.result["rounds"]) < 1000
+
+
 def test_exact_diffusion_reaches_the_optimum_after_a_failure(goco: Goco) -> None:
     ended = goco(5, {2: ["round", 30]}, "method.kind=exact_diffusion", "rounds=150", "method.message_deadline_s=inf")
     assert_optimal(ended)

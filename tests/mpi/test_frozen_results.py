@@ -1,14 +1,22 @@
 """The result of gossip on MPI in which a rank stands still until the others are near their end."""
 
+import time
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 from mpi4py import MPI
+from sklearn.datasets import load_diabetes
+from sklearn.linear_model import Ridge
+from sklearn.preprocessing import scale
 
-from goco_mpi import load_model, train
+from goco_mpi import load_model, minimize, train
+from goco_mpi.config.reading import parse_config
 from goco_mpi.core.attendance import Attendance
+from goco_mpi.linear.remaining_error import LossChecks
+from goco_mpi.mpi.run import tolerance_check
 from goco_mpi.mpi.run.tolerance_check import ToleranceCheck
+from goco_mpi.protocol.observer import Observer
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
@@ -76,18 +84,74 @@ def test_a_warm_start_from_a_checkpoint_leaves_it_out(tmp_path):
     np.testing.assert_allclose(params, result.x)
 
 
-def test_the_check_of_the_tolerance_leaves_it_out(session):
+def test_the_check_of_the_tolerance_leaves_it_out(session, monkeypatch):
     is_frozen, points = session.rank == 1, []
-    params, check = np.full(2, 0.0 if is_frozen else 5.0), ToleranceCheck(session, None, 0.1, np.zeros(2))
+    monkeypatch.setattr(tolerance_check, "_loss", lambda context, shard, point: points.append(point) or 1.0)
+    layout = SimpleNamespace(config=parse_config({"method": {"kind": "goco"}}))
+    check = ToleranceCheck(session, layout, 0.1, np.zeros(2))
     rank = SimpleNamespace(
         round=100,
-        result=params,
+        result=np.full(2, 0.0 if is_frozen else 5.0),
         attendance=Attendance(2 if is_frozen else 100),
-        exchange=SimpleNamespace(n_failed=0),
-        local_loss=lambda point: points.append(point) or 1.0,
+        context=SimpleNamespace(worker=session.rank, n_workers=session.size, n_shards=1, shards=(0,)),
     )
-    check.before_round(rank)
+    check.load_state_dict({"checks": [(6.0, 2.0)], "first_loss": 3.0})  # as 0.3.0 stored it
+    check.start(rank)
     while len(points) < 2:
         check.after_round(rank)
-    check.close(session, 60.0)
+    all_have_it = session.comm.Ibarrier()
+    while not all_have_it.Test():
+        check.after_round(rank)
+    for _ in range(2):
+        check.close(session, 60.0)
     np.testing.assert_allclose(points[1], 5.0)
+    assert check.state_dict()["checks"][0] == (6.0, 2.0) and check._link not in tolerance_check._open_links
+
+
+class FrozenToTheEnd(Observer):
+    """One rank makes no call of MPI from a round on, until the rounds of all others have ended."""
+
+    def __init__(self, frozen, since, folder):
+        self.is_frozen, self.since, self.folder = WORLD.rank == frozen, since, folder
+
+    def before_round(self, rank):
+        time.sleep(0.001)  # so that ranks on one core take turns
+        while self.is_frozen and rank.round >= self.since and len(list(self.folder.glob("ended*"))) < WORLD.size - 1:
+            time.sleep(0.02)
+
+    def finish(self, rank):
+        (self.folder / f"ended{WORLD.rank}").touch()
+
+
+@pytest.mark.variants(2)
+@pytest.mark.parametrize(
+    ("kind", "frozen", "since"), [("goco", 0, 7), ("goco_exact", 0, 1), ("goco", 2, 1), ("push_pull", 1, 6)]
+)
+def test_the_tolerance_ends_a_run_beside_a_frozen_rank(kind, frozen, since, tmp_path):
+    features, targets = load_diabetes(return_X_y=True)
+    method = {"kind": kind, "tolerance": 0.05, "message_deadline_s": 0.2}
+    tables = {
+        "rounds": 2000,
+        "data": {"source": "diabetes", "standardize": True, "test_fraction": 0.0},
+        "model": {"kind": "least_squares", "l2": 1.0},
+        "placement": {"replication": 2},
+        "method": method if kind == "goco_exact" else {**method, "gradient_deadline_s": np.inf},
+    }
+    result = train(tables, observers=[FrozenToTheEnd(frozen, since, WORLD.bcast(tmp_path))])
+    model = Ridge(len(targets)).fit(scale(features), targets)
+    lowest = (np.mean((model.predict(scale(features)) - targets) ** 2) + model.coef_ @ model.coef_) / 2
+    assert result.nit < 500 and result.fun == pytest.approx(lowest, rel=0.05**2)
+
+
+def test_the_checks_have_each_shard_of_an_objective_once(monkeypatch):
+    seen, has_settled = [], LossChecks.has_settled
+    monkeypatch.setattr(LossChecks, "has_settled", lambda *given: seen.append(given[2:]) or has_settled(*given))
+    objective = SimpleNamespace(
+        loss=lambda x, shard: np.mean((x - shard) ** 2), gradient=lambda x, shard, out: x - shard
+    )
+    method, shards = {"kind": "push_pull", "learning_rate": 0.2, "late_gradients": "wait", "tolerance": 1e-3}, range(7)
+    result = minimize(
+        objective, np.zeros(20_000), shards=shards, placement={"replication": 2}, method=method, rounds=500
+    )
+    assert result.nit < 200
+    assert WORLD.bcast(seen)[-1] == pytest.approx((np.var(shards), np.mean(np.square(shards))))

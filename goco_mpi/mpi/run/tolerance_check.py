@@ -1,31 +1,38 @@
-"""``method.tolerance`` of gossip on MPI: end the rounds without a barrier."""
+"""``method.tolerance`` of gossip on MPI: end the rounds without waiting for any rank."""
 
 from __future__ import annotations
 
+import contextlib
+import math
 import time
-from typing import Any
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, cast
 
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
+from goco_mpi.core.attendance import LONG_GAP
+from goco_mpi.core.completion_rates import SILENT_ROUNDS
+from goco_mpi.core.methods import WorkerContext
+from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.remaining_error import LossChecks
-from goco_mpi.mpi.polling import wait
-from goco_mpi.mpi.process_failures import is_process_failure
+from goco_mpi.mpi import polling
+from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
+from goco_mpi.protocol.gossip.loss_at_mean import LossAtMean
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
+from goco_mpi.protocol.rounds import RankRounds
 
-WEIGHT_BEHIND = 1e-12
-"""Weight in the mean of a rank that is far behind. It is above 0, as all ranks may be."""
+_open_links: set[NewestMessages] = set()
+"""MPI may use the buffers of their requests until the process ends."""
 
 
 class ToleranceCheck(Observer):
-    """Ends the run when the loss at the mean of the ranks has settled. Collective.
-
-    Two nonblocking sums give the mean and then its loss. The rounds go on meanwhile, so that a slow rank only delays
-    the check. After a rank has failed there are no more checks.
+    """Ends the run when the loss at the mean of the ranks has settled, by the rules of `LossAtMean`. Collective.
 
     Parameters
     ----------
@@ -36,61 +43,141 @@ class ToleranceCheck(Observer):
     """
 
     def __init__(self, session: Session, layout: Layout, tolerance: float, start: Array) -> None:
-        self._comm, self._size, self._start = session.comm.Dup(), session.size, start
+        self._link, self._options, self._start = NewestMessages(session), layout.config.method, start
         self._checks = LossChecks(tolerance)
-        self._request: MPI.Request | None = None
-        self._total = np.empty(0)
-        self._n_sums, self._has_failed = 0, False
-        self._first_loss: float | None = None
+        self._first_losses: dict[int, float] = {}
 
-    def before_round(self, rank: Rounds) -> None:
-        """Compute this rank's part of the first loss. A preconditioner has moved a regression to its best constant."""
-        if self._first_loss is None:
-            self._first_loss = rank.local_loss(self._start if rank.round else rank.params)
+    def start(self, rank: Rounds) -> None:
+        """Go on from the checks so far."""
+        context, options, losses = rank.context, self._options, partial(self._losses, cast("RankRounds", rank))
+        recovery = max(options.max_age, SILENT_ROUNDS if options.rates == "live" else LONG_GAP) + context.n_workers
+        self._rules = LossAtMean(
+            context.worker, context.n_workers, context.n_shards, self._link, self._checks, losses, recovery
+        )
+
+    def _losses(self, rank: RankRounds, params: Array) -> Array:
+        context, start, first = rank.context, self._start, self._first_losses
+        if unknown := [shard for shard in context.shards if shard not in first]:
+            if self._options.preconditioned:  # a regression begins at its best constant
+                start = rank.worker.method.start(start, context).params
+            first |= {shard: _loss(context, shard, start) for shard in unknown}
+        is_warm = self._start.any()
+        return np.array([(k, _loss(context, k, params), math.nan if is_warm else first[k]) for k in context.shards])
+
+    def poll(self, rank: Rounds) -> None:
+        """Pass the messages of a check on, so that it takes few rounds."""
+        if self._rules.is_waiting:
+            self._take_in()
+            self._rules.pass_on()
 
     def after_round(self, rank: Rounds) -> None:
         """Go on with the check as far as that needs no waiting."""
-        if self._has_failed or rank.exchange.n_failed:
-            return
-        try:
-            if self._request is None:
-                if self._checks.is_due(rank.round):
-                    weight = WEIGHT_BEHIND if rank.attendance.is_behind(rank.round) else 1.0
-                    self._begin_sum(weight * np.append(rank.result, [rank.round, 1.0]))
-            elif self._request.Test():
-                self._take_sum(rank)
-        except MPI.Exception as error:
-            if not is_process_failure(error):
-                raise
-            self._has_failed = True
-
-    def _take_sum(self, rank: Rounds) -> None:
-        self._request, total = None, self._total
-        if self._n_sums % 2:
-            mean = total[:-1] / total[-1]
-            self._begin_sum(np.array([mean[-1] / self._size, rank.local_loss(mean[:-1]), self._first_loss]))
-        elif self._checks.has_settled(float(total[0]), float(total[1]), None if self._start.any() else float(total[2])):
+        self._take_in()
+        self._rules.step(rank.round, lambda: None if rank.attendance.is_behind(rank.round) else rank.result)
+        if self._rules.has_settled:
             rank.stop("tolerance")
 
-    def _begin_sum(self, own: Array) -> None:
-        self._total, self._n_sums = own, self._n_sums + 1
-        self._request = self._comm.Iallreduce(MPI.IN_PLACE, own)
+    def _take_in(self) -> None:
+        for sender, message in self._link.transfer():
+            self._rules.receive(sender, message)
 
     def close(self, session: Session, time_limit_s: float) -> None:
-        """Complete the sum that only some ranks may have begun. Collective, unless ranks have failed."""
-        if self._comm == MPI.COMM_NULL or session.comm.Get_size() < self._size:
-            return
-        n_sums, end_s = session.comm.allreduce(self._n_sums, MPI.MAX), time.perf_counter() + time_limit_s
-        while self._request is None or wait(self._request, end_s):
-            if self._n_sums == n_sums:
-                self._comm.Free()
-                return
-            self._begin_sum(np.zeros(3 if self._n_sums % 2 else len(self._start) + 2))
+        """Complete the messages that are on their way. Collective, unless ranks are missing. It may be repeated."""
+        if session.comm.Get_size() == session.size:
+            self._link.close(session.comm, time.perf_counter() + time_limit_s)
 
     def state_dict(self) -> dict[str, Any]:
         """Return the checks so far."""
-        return {"checks": self._checks.checks, "first_loss": self._first_loss}
+        return {"checks": self._checks.checks, "first_losses": list(self._first_losses.items())}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
-        """Restore what `state_dict` returned."""
-        self._checks.checks, self._first_loss = state.get("checks", []), state.get("first_loss")
+        """Restore what `state_dict` returned. Earlier releases stored no first loss per shard: it is computed again."""
+        self._checks.checks, self._first_losses = state.get("checks", []), dict(state.get("first_losses", ()))
+
+
+def _loss(context: WorkerContext, shard: int, params: Array) -> float:
+    """Return the part of F of a shard that this rank holds."""
+    if isinstance(problem := context.terms, Problem):
+        return problem.objective.loss(params, problem.rows(shard))
+    return context.local.owning(np.equal(context.shards, shard), context.n_shards).loss(params)
+
+
+class NewestMessages:
+    """The `Link` on MPI. Of each kind, one message is on its way to a rank, and the newest other one waits. Collective.
+
+    Sends are synchronous, so that a frozen rank takes few of MPI's buffers.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self._comm = session.comm.Dup()
+        self._failed_ranks = FailedRanks(self._comm) if session.fault_tolerant else None
+        self.failed: set[int] = set()
+        self._sends: dict[tuple[int, float], MPI.Request] = {}
+        self._unsent: dict[tuple[int, float], Array] = {}
+        self._arriving: list[tuple[int, MPI.Request, Array]] = []
+        self._n_sent, self._n_received, self._longest = [0] * session.size, [0] * session.size, [0] * session.size
+        self._status = MPI.Status()
+        _open_links.add(self)
+
+    def send(self, receiver: int, message: Array) -> None:
+        """See `Link`."""
+        if (key := (receiver, message[0])) in self._sends:
+            self._unsent[key] = message
+        elif receiver not in self.failed:
+            with _unless_failed():
+                self._sends[key] = self._comm.Issend(message, receiver)
+                self._n_sent[receiver] += 1
+                self._longest[receiver] = max(self._longest[receiver], len(message))
+
+    def has_taken_all(self, receiver: int) -> bool:
+        """See `Link`."""
+        return all(rank != receiver for rank, _ in self._sends)
+
+    def transfer(self) -> list[tuple[int, Array]]:
+        """Complete and start transfers; return the messages that have arrived, with their senders."""
+        if self._failed_ranks is not None and (failed := self._failed_ranks.update()):
+            self.failed.update(failed)
+            self._comm.Ack_failed()  # otherwise each probe for any source would fail
+        with _unless_failed():
+            while self._comm.Iprobe(status=self._status):
+                self._receive(self._status.Get_source(), self._status.Get_count(MPI.DOUBLE))
+        for key, request in list(self._sends.items()):
+            with _unless_failed():
+                if key[0] not in self.failed and request.Test():
+                    del self._sends[key]
+                    if key in self._unsent:
+                        self.send(key[0], self._unsent.pop(key))
+        arrived = []
+        arriving, self._arriving = self._arriving, []
+        for sender, request, message in arriving:
+            with _unless_failed():  # a broken message is dropped
+                if request.Test():
+                    arrived.append((sender, message))
+                else:
+                    self._arriving.append((sender, request, message))
+        return arrived
+
+    def _receive(self, sender: int, length: int) -> None:
+        message = np.empty(length)
+        self._arriving.append((sender, self._comm.Irecv(message, sender), message))
+        self._n_received[sender] += 1
+
+    def close(self, comm: MPI.Intracomm, end_s: float) -> None:
+        """Receive all messages that have left, and free the communicator if that ends in time. Collective."""
+        for sender, (n_sent, longest) in enumerate(comm.alltoall(list(zip(self._n_sent, self._longest, strict=True)))):
+            while self._n_received[sender] < n_sent:
+                self._receive(sender, longest)
+        requests = [*self._sends.values(), *(request for _, request, _ in self._arriving)]
+        if self in _open_links and all(polling.wait(request, end_s) for request in requests):
+            _open_links.remove(self)
+            self._comm.Free()
+
+
+@contextlib.contextmanager
+def _unless_failed() -> Iterator[None]:
+    """Leave the block if MPI reports a failed rank."""
+    try:
+        yield
+    except MPI.Exception as error:
+        if not is_process_failure(error):
+            raise

@@ -1,0 +1,232 @@
+"""Find the loss at the mean of the ranks of gossip from time to time, without waiting for a frozen rank.
+
+The parameters are added up along a tree. Its root, the *leader*, sends their mean back down. Every rank reports the
+loss of each shard that it holds, and the leader judges as soon as it has all shards, from whichever holders.
+
+A rank waits for its children only for some of its own steps. If its parent takes no message for as long, it turns to
+the next rank, and leads if there is none. The ranks need not agree: with two leaders, each has the whole loss at a mean
+of some ranks, or nothing.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from typing import Protocol
+
+import numpy as np
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.linear.remaining_error import WINDOW, LossChecks, next_check
+
+PING, PART, MEAN, LOSSES, CHECKS, STOP = range(6)
+"""A message has its kind, the round of the next check, and then
+
+- PART: the number of some ranks, and the sums of their rounds and of their parameters;
+- MEAN: the leader, and the means of the rounds and of the parameters;
+- LOSSES: for each shard its number, and its parts of the loss at the mean and at the start;
+- CHECKS: the round and the loss of each check so far.
+"""
+RADIX = 4
+"""So many successive ranks form a branch of the tree, and so many branches a larger one. A node has few branches."""
+MIN_PATIENCE, PATIENCE_PER_ROUND = 8, 0.02
+"""Steps for which a rank waits for another one: at least, and relative to the rounds so far."""
+
+
+class Link(Protocol):
+    """Carries messages. One that has not left yet may be replaced by a newer one of its kind for the same rank."""
+
+    @property
+    def failed(self) -> Collection[int]:
+        """The ranks that have failed."""
+
+    def send(self, receiver: int, message: Array) -> None:
+        """Send a message, which must not change afterwards."""
+
+    def has_taken_all(self, receiver: int) -> bool:
+        """Return whether a rank has taken all messages."""
+
+
+@dataclass(eq=False)
+class _Check:
+    """One rank's state from one mean to the next."""
+
+    due: int
+    news: Array  # for ranks that are still at an earlier check
+    informed: set[int] = field(default_factory=set)
+    total: Array | None = None  # a PART
+    has_own_part: bool = False
+    senders: set[int] = field(default_factory=set)
+    receivers: set[int] = field(default_factory=set)
+    n_steps: int = 0  # since it was due
+
+
+class LossAtMean:
+    """The rules of one rank.
+
+    Parameters
+    ----------
+    rank, n_ranks, n_shards : int
+    link : Link
+    checks : LossChecks
+    losses : callable (params) -> ndarray of shape (n_held, 3)
+        The rows of LOSSES. The loss at the start is NaN after a warm start.
+    recovery_rounds : int
+        Rounds in which gossip recovers from a frozen rank. The loss may stand still for so long, far from its minimum.
+
+    Attributes
+    ----------
+    has_settled : bool
+        Whether a leader has found that the run can end.
+    """
+
+    def __init__(
+        self,
+        rank: int,
+        n_ranks: int,
+        n_shards: int,
+        link: Link,
+        checks: LossChecks,
+        losses: Callable[[Array], Array],
+        recovery_rounds: int,
+    ) -> None:
+        self._rank, self._n_ranks, self._n_shards, self._link = rank, n_ranks, n_shards, link
+        self._checks, self._losses, self._recovery_rounds = checks, losses, recovery_rounds
+        self._n_levels = next(level for level in range(n_ranks) if RADIX**level >= n_ranks)
+        widths = [RADIX**level for level in range(self._n_levels + 1)]
+        heights = [sum(one % width == 0 for width in widths[1:]) for one in range(n_ranks)]
+        self._height = height = heights[rank]
+        self._branch = range(rank, min(rank + widths[height], n_ranks))
+        self._children = {child for width in widths[:height] for child in self._branch[width : RADIX * width : width]}
+        leaders = sorted(range(n_ranks), key=lambda one: -heights[one])
+        self._superiors = [rank - rank % width for width in widths[height + 1 :]] + leaders[: leaders.index(rank)]
+        self._check = _Check(checks.due, _message(PING, checks.due))
+        self._mean: Array | None = None  # its losses are yet to be computed
+        self._led: dict[int, tuple[float, bool, dict[float, Array]]] = {}
+        self._n_steps = 0
+        self._silent_from: dict[int, int] = {}  # a step, unless that rank takes its messages
+        self.has_settled = False
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a check is due, and its mean has not arrived."""
+        return self._check.n_steps > 0
+
+    @property
+    def _patience(self) -> int:
+        return max(MIN_PATIENCE, int(PATIENCE_PER_ROUND * self._check.due))
+
+    def step(self, round_: int, params: Callable[[], Array | None]) -> None:
+        """Count a step, and compute what is due. ``params`` returns None if this rank is too far behind to count."""
+        self._n_steps += 1
+        self._report_losses()
+        if round_ >= (check := self._check).due:
+            check.n_steps += 1
+            if not check.has_own_part and (own := params()) is not None:
+                self._add(_message(PART, check.due, 1, round_, own))
+                check.has_own_part, check.receivers = True, set()
+            self.pass_on()
+            self._report_losses()
+
+    def pass_on(self) -> None:
+        """Send the sum up the tree, or its mean down, if it is complete or the time for it is over."""
+        check, link, patience = self._check, self._link, self._patience
+        if not self.is_waiting:
+            return
+        count = 0 if check.total is None else check.total[2]
+        parent = next((one for one in self._superiors if not self._is_silent(one)), None)
+        if parent is None:
+            has_all = count >= self._n_ranks - len(link.failed)
+            # The other ranks need time to find a leader other than rank 0.
+            if check.total is not None and (has_all or check.n_steps > patience * (self._n_levels + bool(self._rank))):
+                self._lead(check.total, has_all)
+        elif count >= len(self._branch) or check.n_steps > patience * self._height:
+            is_new = parent not in check.receivers
+            if is_new or self._n_steps >= self._silent_from[parent]:  # it may have frozen since it took the sum
+                check.receivers.add(parent)
+                self._send([parent], check.total if is_new and check.total is not None else _message(PING, check.due))
+
+    def receive(self, sender: int, message: Array) -> None:
+        """Take in a message."""
+        kind, due = int(message[0]), int(message[1])
+        if kind == STOP:
+            self.has_settled = True
+        elif kind == LOSSES:
+            self._take_losses(due, message[2:].reshape(-1, 3))
+        elif kind == CHECKS:
+            known = dict(zip(message[2::2].tolist(), message[3::2].tolist(), strict=True)) | dict(self._checks.checks)
+            if len(known) > len(self._checks.checks):
+                self._checks.checks = sorted(known.items())
+                self._send(self._check.informed - {sender}, message)
+        elif kind == MEAN:
+            if self._mean is None or due >= self._mean[1]:
+                self._mean = message
+            self._advance(message)
+        elif due < self._check.due:
+            self._inform({sender})
+        else:
+            self._advance(_message(PING, due))
+            self._check.senders.add(sender)
+            if kind == PART:
+                self._add(message)
+
+    def _is_silent(self, rank: int) -> bool:
+        is_overdue = self._n_steps >= self._silent_from.get(rank, math.inf)
+        return rank in self._link.failed or (is_overdue and not self._link.has_taken_all(rank))
+
+    def _add(self, part: Array) -> None:
+        if self._check.total is not None:
+            part[2:] += self._check.total[2:]  # not the other way round: the total may be on its way
+        self._check.total = part
+
+    def _lead(self, total: Array, has_all: bool) -> None:
+        mean = total / total[2]
+        round_ = float(mean[3])
+        mean[:3] = MEAN, (due := next_check(round_)), self._rank
+        self._led[due] = round_, has_all or round_ - round_ / WINDOW > self._recovery_rounds, {}
+        self.receive(self._rank, mean)
+        self._inform(set(self._superiors))  # one of them may be slow, and the only holder of a shard
+
+    def _advance(self, news: Array) -> None:
+        """Go on to the check that a message names, if that is a later one."""
+        if news[1] > self._check.due:
+            waiting, self._check = self._check.senders, _Check(int(news[1]), news)
+            self._inform(waiting | self._children)
+
+    def _inform(self, ranks: set[int]) -> None:
+        self._send(ranks - self._check.informed, self._check.news)
+        self._check.informed |= ranks
+
+    def _report_losses(self) -> None:
+        if (mean := self._mean) is not None:
+            self._mean = None
+            self._send([int(mean[2])], _message(LOSSES, mean[1], self._losses(mean[4:]).ravel()))
+
+    def _take_losses(self, due: int, rows: Array) -> None:
+        if due not in self._led:
+            return
+        round_, may_end, shards = self._led[due]
+        shards.update(zip(rows[:, 0].tolist(), rows[:, 1:], strict=True))
+        if len(shards) < self._n_shards:
+            return
+        self._led = {later: one for later, one in self._led.items() if later > due}
+        if self._checks.checks and round_ <= self._checks.checks[-1][0]:
+            return  # another leader was faster
+        loss, first = np.sum([shards[shard] for shard in sorted(shards)], axis=0).tolist()
+        if self._checks.has_settled(round_, loss, None if math.isnan(first) else first) and may_end:
+            self._send(range(self._n_ranks), _message(STOP, due))  # frozen ranks may have cut the graph of the gossip
+        self._send(self._check.informed, _message(CHECKS, due, np.ravel(self._checks.checks)))
+
+    def _send(self, receivers: Iterable[int], message: Array) -> None:
+        for receiver in receivers:
+            if receiver == self._rank:
+                self.receive(receiver, message)
+            else:
+                if self._link.has_taken_all(receiver):
+                    self._silent_from[receiver] = self._n_steps + self._patience
+                self._link.send(receiver, message)
+
+
+def _message(*fields: float | Array) -> Array:
+    return np.hstack(fields, dtype=np.float64)
