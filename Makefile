@@ -131,6 +131,7 @@ soak.gossip = tests/soaks/soak.py $(RUNS:%=--runs %) --mpiexec '$(MPIEXEC)'
 soak.sums = tests/soaks/soak_sums.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
 soak.loading = tests/soaks/soak_loading.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
 soak.means = tests/soaks/soak_means.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
+soak.endings = tests/soaks/soak_endings.py $(RUNS:%=--runs %) $(ARGS) --mpiexec '$(MPIEXEC)'
 soak.groups = tests/soaks/soak_groups.py $(RUNS:%=--runs %)
 soak.sweep = tests/soaks/soak_network.py --sweep
 soak.network = tests/soaks/soak_network.py $(RUNS:%=--runs %)

@@ -140,7 +140,8 @@ def train(
             resume_point = directory.prepare(resolved, verbose)
             if resume_point.is_finished:
                 return session.from_root(lambda: replace(read_result(directory.path), absent={}))
-            shared, save_first = _SharedResult(session, resolved, directory), partial(directory.save_first, resolved)
+            shared = _SharedResult(session, resolved, directory)
+            save_first = partial(directory.save_first, resolved, verbose)
             with directory.running() as writer:
                 control = Control([*observers, writer], requests, resume_point, save_first, shared.publish)
                 train_experiment(session, resolved, control, warm)

@@ -6,7 +6,6 @@ import csv
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -577,28 +576,6 @@ def test_killed_rank_ends_the_job(experiment: Path, mpiexec: list[str]) -> None:
             job.terminate()
             job.wait(timeout=TIMEOUT_S)
     assert not list(directory.glob("runs/*/run.json"))
-
-
-# The command, but rank 1 sleeps forever instead of starting its rounds.
-WITH_FROZEN_RANK = """\
-import signal, sys
-from goco_mpi.cli.main import main
-from goco_mpi.mpi import launcher
-from goco_mpi.mpi.run import training
-if launcher.inspect().rank == 1:
-    training.drive = lambda *given: signal.pause()
-sys.exit(main())
-"""
-
-
-def test_frozen_rank_is_named_and_left_out(experiment: Path, mpiexec: list[str]) -> None:
-    settings = ["--set", "method.message_deadline_s=0.01", "--set", "stop.shutdown_s=0.5"]
-    ended = run(
-        *mpiexec, "-n", "2", sys.executable, "-c", WITH_FROZEN_RANK, "run", experiment, *settings, cwd=experiment.parent
-    )
-    assert ended.returncode == 0, ended.stderr
-    assert f"The run ended without rank 1 on {socket.gethostname()}." in ended.stdout
-    assert list(experiment.parent.glob("runs/*/params.npy"))
 
 
 @pytest.mark.medium

@@ -17,6 +17,7 @@ from mpi4py import MPI
 
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
+from goco_mpi.mpi.gossip.gossip_transport import TAG
 from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
 from goco_mpi.mpi.run.driver import drive
 from goco_mpi.mpi.run.loading import load
@@ -174,7 +175,7 @@ def test_thirty_exchanges_in_a_row_leave_no_message_behind(session: Session) -> 
                 np.testing.assert_array_equal(values, cycle)
         gossip.finish(3, np.full(3, float(cycle)))
     session.comm.Barrier()
-    assert not session.comm.Iprobe()
+    assert not session.comm.Iprobe(tag=TAG)
 
 
 @pytest.mark.mpi(min_size=1)

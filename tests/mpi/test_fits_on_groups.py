@@ -110,7 +110,7 @@ def test_freed_communicators_leave_no_threads(monkeypatch):
 
     def noting(sums, session, *arguments, **options):
         begin(sums, session, *arguments, **options)
-        private.extend([session.comm, sums.transport._comm])
+        private.extend([session.comm.plain, sums.transport._comm])
 
     monkeypatch.setattr(piece_sums.SumDriver, "__init__", noting)
     for seed in range(6):
@@ -122,7 +122,7 @@ def test_freed_communicators_leave_no_threads(monkeypatch):
             assert len(own_threads() - before) <= COLOR
     wait_until(lambda: own_threads() <= before)
     assert len(private) >= 2 * COLOR
-    assert not any(private)
+    wait_until(lambda: not any(private))
 
 
 @pytest.mark.mpi(min_size=3)

@@ -91,7 +91,7 @@ def test_rows_beyond_the_memory_are_refused_before_they_are_read(table, monkeypa
 
 
 def test_no_rank_leaves_a_fit_while_another_reads(session, table, monkeypatch):
-    experiment, read_until, barrier, calls = table(), HeldRows.read_until, FitRanks.barrier, []
+    experiment, read_until, together, calls = table(), HeldRows.read_until, FitRanks.together, []
 
     def read(rows, has_ended):  # the late rank reads when the others have ended
         while rows.unread and not has_ended():
@@ -101,10 +101,10 @@ def test_no_rank_leaves_a_fit_while_another_reads(session, table, monkeypatch):
 
     slow_reader(monkeypatch, 1)
     monkeypatch.setattr(HeldRows, "read_until", read)
-    monkeypatch.setattr(FitRanks, "barrier", lambda ranks: (barrier(ranks), calls.append("barrier")))
+    monkeypatch.setattr(FitRanks, "together", lambda *given: (together(*given), calls.append("meeting")))
     found = ENTRIES["fit"](experiment, None)
     Path(experiment["data"]["source"]).unlink(missing_ok=True)
-    assert calls[-2:] == ["read", "barrier"]
+    assert calls[-2:] == ["read", "meeting"]
     assert len(set(session.gather(found.tobytes()))) == 1
 
 

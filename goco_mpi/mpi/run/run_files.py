@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -101,7 +100,7 @@ class RunDirectory(OutputDirectory):
                 with contextlib.suppress(OSError):
                     stop_file(self.path).unlink(missing_ok=True)
 
-    def save_first(self, config: RunConfig, outcome: Outcome) -> None:
+    def save_first(self, config: RunConfig, verbose: bool, outcome: Outcome) -> None:
         """Write a provisional record on this rank alone, unless another rank of the job has written one."""
 
         def check() -> None:
@@ -112,7 +111,8 @@ class RunDirectory(OutputDirectory):
         with contextlib.suppress(GocoError):  # the final record may still succeed, or else says why not
             check()
             self._write_run(self.path, config, self._session.environment(is_alone=True), outcome, check)
-            _print(f"a provisional result is in {str(self.path)!r}. The job waits for {hosts_text(outcome.absent)}.")
+            if verbose:
+                _print(f"{str(self.path)!r} has a provisional result. The job waits for {hosts_text(outcome.absent)}.")
 
     def write(self, config: RunConfig, outcome: Outcome | None) -> Callable[[], tuple[Outcome, dict[str, Any]]]:
         """Write the record on the root, which has the outcome. Collective; a repeated call keeps the first record.
@@ -169,6 +169,8 @@ class RunDirectory(OutputDirectory):
 
     def _result_of_job(self) -> dict[str, Any] | None:
         """Return the table ``result`` if a rank of this job has written the directory."""
+        import json  # the other ranks do not need it
+
         atomic_files.refresh(self.path)
         with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
             run = json.loads((self.path / "run.json").read_text())

@@ -115,6 +115,7 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
     Results and errors are those of `train_experiment`. ``facts`` are further attributes of the outcome.
     """
     members, stop = session.members, problem.layout.config.stop
+    before = members.patience, members.closing
     with answers.turn(True):
         run = set_up(session, problem, control)
         n_test_rows = _begin_together(session, run, control.requests)
@@ -126,17 +127,18 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
     scratch = None if control.resume_point is None else control.resume_point.directory.parent
     outcome: Outcome | None = None
 
-    def conclude() -> Outcome | None:
+    def conclude() -> None:
         nonlocal outcome
         # An outcome from before the loss of a rank is better than a new one.
         if not (session.comm.Get_size() < session.size and session.comm.bcast(outcome is not None)):
             found = evaluate_run(session, run, scratch, n_test_rows)
             outcome = None if found is None else dataclasses.replace(found, **facts)
         control.publish(None if outcome is None else dataclasses.replace(outcome, absent=session.absent))
-        return outcome
 
     with answers.turn(True):
-        return session.together(conclude)
+        session.together(conclude)
+    members.patience, members.closing = before  # `save` would keep the rows in memory
+    return outcome
 
 
 def _go_through_rounds(session: Session, run: Run, save: FirstSave) -> None:

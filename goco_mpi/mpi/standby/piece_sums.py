@@ -23,7 +23,7 @@ from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI, thread_advice
 from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
-from goco_mpi.mpi.waiting import SUSPECT_S, Patience
+from goco_mpi.mpi.waiting import SUSPECT_S, Patience, Waiting
 from goco_mpi.pieces.piece_holders import PieceHolders, default_copies
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.pieces.terms import Term, as_term, read_only
@@ -136,7 +136,7 @@ class SumDriver:
         if between_calls is not None:
             between_calls.pause()
         self._has_failed, self._waited_s, sums = True, 0.0, self.rules.sums
-        self._waiting = self._session.members.waiting()
+        waiting = self._session.members.waiting()
         while True:
             attend()
             try:
@@ -152,7 +152,7 @@ class SumDriver:
             elif isinstance(action, Call):
                 self.call(action.function)
             else:
-                self._wait(action.until)
+                self._wait(action.until, waiting)
             if sums.ended and not survives_loss and (lost := sums.lost()):
                 raise self._loss(lost[0])
 
@@ -190,7 +190,7 @@ class SumDriver:
     def _answering(self, function: Callable[..., T], *arguments: object) -> T:
         return function(*arguments) if self._thread is None else self._thread.run(function, *arguments)
 
-    def _wait(self, until: float) -> None:
+    def _wait(self, until: float, waiting: Waiting) -> None:
         """Wait until a message arrives or a time."""
         sums, agreement, began_s = self.rules.sums, self.rules.agreement, time.perf_counter()
         until = min(until, began_s + LONGEST_WAIT_S)
@@ -198,7 +198,7 @@ class SumDriver:
         self.transport.progress(end_s)
         self.wait_s += time.perf_counter() - began_s
         if not self._waited_s:
-            self._waiting.restart()
+            waiting.restart()
         # If this rank was stopped meanwhile, only the time until the planned end counts.
         self._waited_s += max(min(time.perf_counter(), end_s) - began_s, 0.0)
         if (sums.progress, agreement.number) != awaited:
@@ -216,7 +216,7 @@ class SumDriver:
         if self._session.members.is_together:
             self._session.members.check_losses()
         if self._waited_s:
-            self._waiting.check(self._needs)
+            waiting.check(self._needs)
 
     def _needs(self, ranks: set[int]) -> bool:
         """Return whether the sums cannot go on without some ranks."""
