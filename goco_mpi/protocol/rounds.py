@@ -163,7 +163,7 @@ class RankRounds(Rounds):
             self._comeback.attendance = Attendance(*state.get("attendance", [self.round]))
         self.worker.gradients.load_state_dict(state["gradients"])
         vars(self.worker.deadline).update(vars(state["deadline"]))
-        self.exchange.load_state_dict(state["exchange"])
+        self.exchange.load_state_dict(self.exchange.state_dict() | state["exchange"])  # it may only have the counts
 
     def run(self) -> Iterator[Action]:
         """Go through all rounds. At the end, the exchange has the vector for this rank's last message."""

@@ -4,22 +4,26 @@ A checkpoint is a directory with one file per rank. All checkpoints are beside t
 
 =====================================================  ==============================================================
 ``DIR.checkpoints/checkpoint-00000042/rank00003.npz``  state of rank 3 (`goco_mpi.record.flatten`)
-``DIR.checkpoints/checkpoint-00000042/complete.json``  metadata; written when the files of all ranks are there
+``DIR.checkpoints/checkpoint-00000042/complete.json``  metadata; written when a run can resume from the files
 =====================================================  ==============================================================
 
 With exact sums only one of the files has the parameters and the state of the solver, which are the same on all ranks.
 
-Each rank writes its own file without waiting for the others. The last one also writes ``complete.json``. Only complete
-checkpoints are read. Every file is written atomically (`goco_mpi.record.atomic_files`), and names its job: the ranks
-of a killed job may still write while the next one begins.
+Each rank writes its own file without waiting for the others. The last one also writes ``complete.json``. A rank may
+*accept* a checkpoint before that, so that it is complete without some ranks. With exact sums, the rank that has written
+the solver always does. Only complete checkpoints are read.
+
+Every file is written atomically (`goco_mpi.record.atomic_files`), and names its job: the ranks of a killed job may
+still write while the next one begins.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import itertools
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -31,6 +35,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core import attendance
+from goco_mpi.core.methods import method_class
 from goco_mpi.errors import InputError
 from goco_mpi.record import data_identity
 from goco_mpi.record.atomic_files import atomic_file, companion
@@ -40,12 +45,17 @@ from goco_mpi.record.data_identity import DataIdentity
 SCHEMA_VERSION = 2
 BY_DEVIATION = "by_deviation"
 """A key of ``complete.json``. A run without it has divided all sparse features by their root mean square."""
+MAY_LACK_RANKS = "may_lack_ranks"
+"""A key of ``complete.json`` in an accepted checkpoint. Its ``rounds`` are those of the rank that has accepted it."""
+LOOSE = "is_loose"
+"""A key in the state of a rank that may not fit those of the others. A resumed run then starts at their mean."""
 STOPPED_EARLY = ("signal", "stop_file", "scheduler", "time_limit_s", "failed_rank")
 """Values of ``stopped_by`` after which a run is expected to be resumed."""
 MAY_CHANGE = ("rounds", "stop", "checkpoint", "record")
 """Keys and tables of the experiment file that may change when a run is resumed."""
 OF_THE_JOB = "placement.ranks_per_node"
 """A key that each job finds itself."""
+_DELETED = (errno.ENOENT, errno.ESTALE, errno.EEXIST)
 _PREFIX = "checkpoint-"
 _COMPLETE = "complete.json"
 _STATE = "state"
@@ -56,15 +66,19 @@ class DamagedError(Exception):
     """A checkpoint cannot be read. An older one may still be readable."""
 
 
+class OtherRanksError(InputError):
+    """A run cannot be resumed on this number of ranks. The caller adds the way to a new run."""
+
+
 @dataclass(frozen=True)
 class CompleteCheckpoint:
-    """A checkpoint for which every rank has written its file.
+    """A checkpoint from which a run can resume.
 
     Attributes
     ----------
     path : Path
     number : int
-        Checkpoints of one directory are numbered in the order in which they were written.
+        Checkpoints of one directory are numbered in the order in which they were begun.
     document : dict
         Content of ``complete.json``: schema version, number of ranks, metadata, config, data, job and the round of
         each rank. Empty if the file is damaged.
@@ -78,6 +92,22 @@ class CompleteCheckpoint:
     def rounds(self) -> list[int]:
         """Round in which each rank resumes."""
         return list(self.document["rounds"])
+
+    @property
+    def newest_round(self) -> int:
+        """The highest of the `rounds`; -1 if the checkpoint is damaged."""
+        return int(max(self.document.get("rounds") or [-1]))
+
+    def has(self, rank: int) -> bool:
+        """Return whether the file of a rank belongs to the checkpoint."""
+        return rank < self.document["n_ranks"] and (
+            MAY_LACK_RANKS not in self.document or (self.path / _file(rank)).exists()
+        )
+
+
+def has_one_solver(config: RunConfig) -> bool:
+    """Return whether the state of one rank serves all ranks of an experiment, however many they are."""
+    return method_class(config.method.kind).exchange == "standby"
 
 
 def directory_of(out: Path) -> Path:
@@ -133,6 +163,7 @@ class CheckpointFiles:
             self._document["job"] = claim.token
         self._claim = claim
         self._n_ranks = n_ranks
+        self._has_one_solver = has_one_solver(config)
         self._keep = keep
         self._protected: set[str] = set()
 
@@ -161,7 +192,7 @@ class CheckpointFiles:
             ) from None
 
     def write(self, number: int, rank: int, round_: int | None, text: str, arrays: Mapping[str, NDArray[Any]]) -> None:
-        """Write the file of one rank, then call `tidy`.
+        """Write the file of one rank. If it has a state, mark complete checkpoints and delete old ones.
 
         Parameters
         ----------
@@ -187,52 +218,94 @@ class CheckpointFiles:
             **{f"array{name}": array for name, array in arrays.items()},
         }
         path = self.directory / _name(number)
-        path.mkdir(parents=True, exist_ok=True)
-        with atomic_file(path / _file(rank)) as file:
-            np.savez(file, **content)
+        try:
+            path.mkdir(parents=True, exist_ok=True)
+            with atomic_file(path / _file(rank)) as file:
+                np.savez(file, **content)
+            if not self._has_one_solver:
+                self._mark_if_whole(path, again=True)
+                self.tidy()
+            elif round_ is not None:
+                self.accept(number, round_, n_parts=1)
+        except OSError as error:
+            # Another rank deletes a checkpoint as soon as newer ones are complete.
+            if error.errno not in _DELETED or not any(found.number > number for found in self._of_this_job()):
+                raise
+
+    def accept(self, number: int, round_: int, n_parts: int) -> bool:
+        """Make a checkpoint complete if so many ranks have written their files; return whether it is complete.
+
+        Raises
+        ------
+        OSError
+            If the checkpoint has been deleted, or cannot be marked.
+        """
+        path = self.directory / _name(number)
+        if (found := _marked(path)) and (MAY_LACK_RANKS not in found.document or found.newest_round >= round_):
+            return True
+        if len(ranks_in(path)) < n_parts or self._is_displaced():
+            return False
+        self._mark(path, {"rounds": [round_] * self._n_ranks, MAY_LACK_RANKS: True})
         self.tidy()
+        return True
+
+    def newest_round(self) -> int:
+        """Return the newest round in the complete checkpoints of this job; -1 if there are none."""
+        return max((found.newest_round for found in self._of_this_job()), default=-1)
 
     def tidy(self) -> None:
-        """Mark complete checkpoints as such, and delete old ones.
+        """Mark the checkpoints that have all files as complete, and delete old ones. The next call repeats what fails.
 
         All checkpoints are examined, not only the newest: on a network file system a rank may see the files of the
         others late, so that none of them was the last when it wrote its own.
         """
         if self._is_displaced():
             return
-        for path in _checkpoints(self.directory):
-            with contextlib.suppress(DamagedError, FileNotFoundError):  # another rank may have deleted it
-                self._mark_if_complete(path)
-        complete = [path for path in _checkpoints(self.directory) if (path / _COMPLETE).exists()]
-        kept = {path.name for path in complete[-self._keep :]} | self._protected
-        for path in _checkpoints(self.directory):
-            # An incomplete checkpoint older than the newest complete one stays incomplete: all ranks are past it.
-            if complete and path < complete[-1] and path.name not in kept:
-                remove_checkpoint(path)
+        with contextlib.suppress(OSError):
+            paths = _checkpoints(self.directory)
+            for path in () if self._has_one_solver else paths:
+                self._mark_if_whole(path)
+            complete = _newest_first(paths)
+            kept = {found.path.name for found in complete[: self._keep]} | self._protected
+            for path in paths:
+                if complete and path < complete[0].path and path.name not in kept:
+                    remove_checkpoint(path)
 
-    def _mark_if_complete(self, path: Path) -> None:
-        names = [_file(rank) for rank in range(self._n_ranks)]
-        present = {file.name for file in path.iterdir()}  # NFS may remember that a single name did not exist
-        if _COMPLETE in present or not present.issuperset(names):
-            return
-        headers = [_header(path / name) for name in names]
-        if all(header.get("job") == self._document.get("job") for header in headers):
-            rounds = [header["round"] for header in headers]
-            newest = max((round_ for round_ in rounds if round_ is not None), default=None)
-            if newest is None:
+    def remove_after(self, number: int) -> None:
+        """Delete the checkpoints with higher numbers."""
+        with contextlib.suppress(OSError):
+            if newest_number(self.directory) > number and not self._is_displaced():
+                remove_all(self.directory, after=number)
+
+    def _of_this_job(self) -> list[CompleteCheckpoint]:
+        paths = [path for path in _checkpoints(self.directory) if path.name not in self._protected]
+        return [found for found in _newest_first(paths) if found.document.get("job") == self._document.get("job")]
+
+    def _mark_if_whole(self, path: Path, again: bool = False) -> None:
+        try:
+            if (not again and (path / _COMPLETE).exists()) or len(ranks_in(path)) < self._n_ranks:
                 return
-            document = {**self._document, "rounds": [newest if round_ is None else round_ for round_ in rounds]}
+            headers = [_header(path / _file(rank)) for rank in range(self._n_ranks)]
+        except (DamagedError, OSError):  # another rank may have deleted it
+            return
+        if all(header.get("job") == self._document.get("job") for header in headers):
+            self._mark(path, {"rounds": [header["round"] for header in headers]})
+
+    def _mark(self, path: Path, facts: dict[str, Any]) -> None:
+        content = json.format(json.encode(self._document | facts)) + b"\n"
+        if (found := _marked(path)) is None or found.document != json.decode(content):
             with atomic_file(path / _COMPLETE) as file:
-                file.write(json.format(json.encode(document)) + b"\n")
+                file.write(content)
 
     def _is_displaced(self) -> bool:
         return self._claim is not None and self._claim.is_lost()
 
 
-def remove_all(directory: Path) -> None:
-    """Delete all checkpoints of a directory, and the directory if it is empty then."""
+def remove_all(directory: Path, after: int = -1) -> None:
+    """Delete all checkpoints of a directory, or those after a number, and the directory if it is empty then."""
     for path in _checkpoints(directory):
-        remove_checkpoint(path)
+        if _number(path) > after:
+            remove_checkpoint(path)
     with contextlib.suppress(OSError):
         directory.rmdir()
 
@@ -259,25 +332,46 @@ def complete_checkpoints(directory: Path) -> list[CompleteCheckpoint]:
     InputError
         If one was written with another schema version.
     """
-    found = []
-    for path in reversed(_checkpoints(directory)):
-        try:
-            content = json.decode((path / _COMPLETE).read_bytes())
-        except OSError:
-            continue  # incomplete, or just deleted
-        except ValueError:
-            content = None
-        document = content if isinstance(content, dict) else {}
-        version = document.get("schema_version")
-        if version not in (None, SCHEMA_VERSION):
+    found = _newest_first(_checkpoints(directory))
+    for one in found:
+        if (version := one.document.get("schema_version")) not in (None, SCHEMA_VERSION):
             raise InputError(
-                f"{str(path)!r} has schema version {version}, but this version of goco reads {SCHEMA_VERSION}. Resume "
-                "with the version of goco that wrote it, or start a new run from its parameters with --warm-start."
+                f"{str(one.path)!r} has schema version {version}, but this version of goco reads {SCHEMA_VERSION}. "
+                "Resume with the version of goco that wrote it, or start a new run from its parameters with "
+                "--warm-start."
             )
-        if not isinstance(document.get("config"), dict):
-            document = {}  # it counts as damaged
-        found.append(CompleteCheckpoint(path, _number(path), document))
     return found
+
+
+def _newest_first(paths: Sequence[Path]) -> list[CompleteCheckpoint]:
+    """Order the complete checkpoints by job, and then by round: a woken rank may give an old state a new number."""
+    found = list(filter(None, map(_marked, paths)))
+    of_jobs = itertools.groupby(found, key=lambda one: (bool(one.document), one.document.get("job")))
+    return [one for _, of_job in of_jobs for one in sorted(of_job, key=lambda one: one.newest_round)][::-1]
+
+
+def _marked(path: Path) -> CompleteCheckpoint | None:
+    """Return a checkpoint if it is complete."""
+    try:
+        content = json.decode((path / _COMPLETE).read_bytes())
+    except OSError:
+        return None  # incomplete, or just deleted
+    except ValueError:
+        content = None
+    match content:
+        case {"config": dict(), "rounds": [*rounds]} if all(isinstance(round_, int) for round_ in rounds):
+            document = content
+        case {"schema_version": version} if version != SCHEMA_VERSION:
+            document = {"schema_version": version}
+        case _:
+            document = {}  # it counts as damaged
+    return CompleteCheckpoint(path, _number(path), document)
+
+
+def ranks_in(path: Path) -> list[int]:
+    """Return the ranks that have a file in a checkpoint, or in a copy of one."""
+    names = (file.name.removeprefix("rank").removesuffix(".npz") for file in path.iterdir())
+    return sorted(int(name) for name in names if name.isdecimal())  # NFS may remember that a single name did not exist
 
 
 def check_same_run(found: CompleteCheckpoint, config: RunConfig, n_ranks: int) -> None:
@@ -298,7 +392,7 @@ def check_same_run(found: CompleteCheckpoint, config: RunConfig, n_ranks: int) -
 def check_same_experiment(
     name: str, recorded: dict[str, Any], recorded_ranks: int, config: RunConfig, n_ranks: int
 ) -> None:
-    """Check that a run is resumed with the same experiment and the same number of ranks.
+    """Check that a run is resumed with the same experiment, and unless it `has_one_solver` on as many ranks.
 
     Parameters
     ----------
@@ -321,13 +415,13 @@ def check_same_experiment(
         "or start a new run: in another --out, where --warm-start can take over the parameters, or in the same one "
         "with --force instead of --resume."
     )
-    if recorded_ranks != n_ranks:
+    if recorded_ranks != n_ranks and not has_one_solver(config):
         ranks = f"{recorded_ranks} rank{'s' * (recorded_ranks != 1)}"
-        raise InputError(f"{name} was written by {ranks}. Got {n_ranks}. Start {ranks}, {new_run}")
+        raise OtherRanksError(f"{name} was written by {ranks}. Got {n_ranks}. Start {ranks}")
     from goco_mpi.config.reading import flat, recorded_config  # only the rank that resumes a run needs them
 
     before, now = (flat(to_dict(one)) for one in (recorded_config(recorded["config"]), config))
-    free = {OF_THE_JOB}
+    free = {OF_THE_JOB, *["placement.replication"] * has_one_solver(config)}
     if data_identity.identity_in(recorded) and config.data.source not in NO_PATHS:  # the rows will be compared instead
         free |= {"data.source", *["data.target"] * os.path.isfile(config.data.target or "")}  # noqa: PTH113
     if "first_year" not in recorded["config"]["data"]:  # version 0.2.0 needed these keys to resume such a run
@@ -397,13 +491,26 @@ def mean_params(directory: Path) -> NDArray[np.float64] | None:
         return None
     newest = checkpoints[0]
     _check_document(newest)
-    files = [newest.path / _file(rank) for rank in range(newest.document["n_ranks"])]
+    files = [newest.path / _file(rank) for rank in range(newest.document["n_ranks"]) if newest.has(rank)]
     try:
-        files = [file for file in files if _header(file)["round"] is not None]
+        rounds = {file: round_ for file in files if (round_ := _header(file)["round"]) is not None}
     except FileNotFoundError as error:
         raise DamagedError(f"{error.filename!r} cannot be read: {error.strerror}") from None
-    counts = attendance.counted([_params(file)[1] for file in files])
-    return np.asarray(sum(_params(file)[0] for file in itertools.compress(files, counts)) / counts.sum())
+    if not rounds:
+        raise DamagedError(f"{str(newest.path)!r} has no file with parameters")
+    ages = [_params(file)[1] for file in rounds]
+    counts = in_mean(list(rounds.values()), ages) if MAY_LACK_RANKS in newest.document else attendance.counted(ages)
+    return np.asarray(sum(_params(file)[0] for file in itertools.compress(rounds, counts)) / counts.sum())
+
+
+def in_mean(rounds: Sequence[int], ages: Sequence[attendance.Attendance]) -> NDArray[np.bool_]:
+    """Return which files count in the mean. Of a method that does not average, only those of the newest round do."""
+    return attendance.counted(ages) if any(age.reached for age in ages) else np.equal(rounds, max(rounds))
+
+
+def solver_round(stored: Mapping[str, Any]) -> int:
+    """Return the round in which exact sums resume with the result of `read_rank`; -1 if it has no solver."""
+    return int(stored["round"] - getattr(stored["state"], "n_repeated", 0)) if "state" in stored else -1
 
 
 def _params(file: Path) -> tuple[NDArray[np.float64], attendance.Attendance]:

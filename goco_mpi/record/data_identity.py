@@ -18,20 +18,25 @@ class DataIdentity(msgspec.Struct, frozen=True):
     n_rows, n_params : int
     files : str or None
         A checksum of the sizes and times of the files. While it is the same, they need not be read again.
+    n_ranks : int
+        The ranks with which the run began. The checksum takes the test rows in as many parts.
     """
 
     checksum: str
     n_rows: int
     n_params: int
     files: str | None = None
+    n_ranks: int = 0
 
 
 def identity_in(document: Mapping[str, Any]) -> DataIdentity | None:
     """Return the identity in ``run.json`` or ``complete.json``; None for built-in data, and for version 0.1."""
     try:
-        return msgspec.convert(document.get("data"), DataIdentity)
+        found = msgspec.convert(document.get("data"), DataIdentity)
     except msgspec.ValidationError:
         return None
+    n_ranks = found.n_ranks or document.get("environment", document).get("n_ranks", 0)  # of a run up to 0.3.0
+    return msgspec.structs.replace(found, n_ranks=n_ranks)
 
 
 def entry(identity: DataIdentity | None) -> dict[str, Any]:

@@ -9,8 +9,8 @@ from __future__ import annotations
 import copy
 import dataclasses
 import zipfile
+from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -27,7 +27,7 @@ from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.linear.problem import Problem
-from goco_mpi.record.checkpoint_files import DamagedError, read_rank
+from goco_mpi.record.checkpoint_files import LOOSE, DamagedError, ranks_in, read_rank, solver_round
 from goco_mpi.record.events import Events
 from goco_mpi.record.outcome import stores_one_row
 from goco_mpi.record.run_directory import (
@@ -168,11 +168,10 @@ def _parameters(
     drawn = batch(config)
     contexts = layout.contexts(local_objectives, problem.train.n_rows)
 
+    is_resumed = run.run["result"].get("resumed_from") is not None
+
     def starts() -> list[Start] | None:
-        path = run.path / START
-        if run.run["result"].get("resumed_from") is None:
-            return None
-        return [_start(path, layout.method, context, start) for context in contexts]
+        return _starts(run, layout.method, contexts, start) if is_resumed else None
 
     if layout.method.exchange == "standby":
         version = run.run["environment"].get("solver")
@@ -182,8 +181,11 @@ def _parameters(
 
         def replayed(disturbed: bool) -> Array:
             solver = layout.method.start(start, contexts[0])
-            if (stored := starts()) is not None:
-                resume(solver, max((one for one in stored if one.state is not None), key=_round).state)
+            if is_resumed:
+                stored = _stored(run, lambda _: solver)
+                if "state" not in (newest := max(stored, key=solver_round, default={})):
+                    raise InputError(f"{str(run.path / START)!r} is damaged: no file has the state of the solver.")
+                resume(solver, newest["state"])
             return replay_sums(solver, contexts, events, disturbed, int(run.history["round"][-1]))
 
         return replayed(disturbed=False), replayed(disturbed=True)
@@ -219,24 +221,38 @@ def _parameters(
     return found, found
 
 
-def _start(path: Path, method: Method[Any], context: WorkerContext, params: Array) -> Start:
-    """Return the state in which a rank of a resumed run started."""
+def _stored(run: RunRecord, like: Callable[[int], object]) -> list[dict[str, Any]]:
+    """Return the files of the checkpoint from which a run was resumed, given a new state of each rank."""
+    path = run.path / START
     try:
-        stored = read_rank(path, context.worker, method.start(params, context))
+        return [read_rank(path, rank, like(rank)) for rank in ranks_in(path)]
+    except OSError as error:
+        raise InputError(f"{str(path)!r} cannot be read: {error.strerror or error}.") from None
     except DamagedError as error:
         raise InputError(f"{error}.") from None
+
+
+def _starts(run: RunRecord, method: Method[Any], contexts: list[WorkerContext], params: Array) -> list[Start]:
+    """Return the states in which the ranks of a resumed run started."""
+    stored = _stored(run, lambda rank: method.start(params, contexts[rank]))
+    if len(stored) < len(contexts) or any(LOOSE in one for one in stored):
+        raise InputError(
+            f"{str(run.path)!r} cannot be replayed: it was resumed from a checkpoint that was saved without some "
+            "ranks. Its events are intact, and goco report and goco predict work. Run the experiment again to replay "
+            "it."
+        )
+    return [_start(one, method, context) for one, context in zip(stored, contexts, strict=True)]
+
+
+def _start(stored: dict[str, Any], method: Method[Any], context: WorkerContext) -> Start:
     received = [
         None
         if channel is None or channel["vector"] is None
         else (channel["vector_step"], channel["vector_round"], channel["vector"])
         for channel in stored["exchange"].get("channels", [])
     ]
-    state: Any = method.resumed(stored["state"], context) if "state" in stored else None  # one rank has it for all
+    state = method.resumed(stored["state"], context)
     return Start(state, stored["counts"].rounds, received, stored["gradients"]["last"], stored["round"])
-
-
-def _round(start: Start) -> int:
-    return start.round
 
 
 def _recorded_schedule(config: RunConfig, step_size: float) -> StepSchedule:

@@ -6,6 +6,9 @@ import time
 import zlib
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
+
+import numpy as np
 
 from goco_mpi.config.data_keys import DataConfig
 from goco_mpi.config.data_source import NO_PATHS
@@ -17,6 +20,8 @@ from goco_mpi.data.readers.formats import STORE, TABLES, find_files
 from goco_mpi.data.split import parts_of_test
 from goco_mpi.errors import InputError
 from goco_mpi.linear import checksums
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.objectives.categorical import CategoricalRows
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.loading import Loading
 from goco_mpi.mpi.session import Session
@@ -68,7 +73,7 @@ def checked(session: Session, point: ResumePoint, layout: Layout, local: RowObje
     source, before = layout.config.data.source, point.data
     if before is not None and before.files is not None and before.files == point.stamp:
         return point
-    now = _identity(session, layout, local, loading, point.stamp)
+    now = _identity(session, (before and before.n_ranks) or session.size, local, loading, point.stamp)
     if before is not None and before.checksum != now.checksum:
         raise session.agreed(
             InputError(
@@ -87,34 +92,68 @@ def _difference(before: DataIdentity, now: DataIdentity) -> str:
     return f"{before.n_rows} rows. Got {got}"
 
 
-def _identity(
-    session: Session, layout: Layout, local: RowObjective, loading: Loading, stamp: str | None
-) -> DataIdentity:
+def _identity(session: Session, n_parts: int, local: RowObjective, loading: Loading, stamp: str | None) -> DataIdentity:
     """Return the same identity, whichever ranks have read which rows. Late ranks have none, and add nothing."""
     assert loading.rows is not None and loading.rows.source is not None
     held, source = loading.rows, loading.rows.source
     n_rows, known = session.comm.bcast((source.n_samples, source.checksum) if session.root else None)
     own: dict[tuple[str, int], int] = {}
-    if known is None and session.rank not in held.late:
-        own = _checksums(session.rank, layout.n_workers, held, n_test=n_rows - sum(held.sizes))
+    if known is None:
+        rows = {("test", k): part for k, part in _test_parts(session, held, n_rows - sum(held.sizes), n_parts).items()}
+        rows |= {("shard", shard): held.piece(shard) for shard in held.summed if session.rank not in held.late}
+        own = {name: checksums.of_rows(one) for name, one in rows.items()}
     if session.root and (prepared := local.preparation) is not None:
         names = [None if array is None else array.tolist() for array in (prepared.labels, prepared.feature_names)]
         scaling = [array for array in (prepared.shift, prepared.scale) if array is not None]
         own["names", 0] = checksums.of_arrays(scaling, (names, (source.categories, known)))
     session.barrier()
     of_all = sorted(item for one in session.comm.allgather(own) for item in one.items())
-    return DataIdentity(_digest(of_all), n_rows, local.n_params, stamp)
+    return DataIdentity(_digest(of_all), n_rows, local.n_params, stamp, n_parts)
 
 
-def _checksums(rank: int, n_ranks: int, held: HeldRows, n_test: int) -> dict[tuple[str, int], int]:
-    """Return the checksums of the shards and of the parts of the test rows for which a rank is responsible."""
-    assert held.test is not None
-    rows = {("shard", shard): held.piece(shard) for shard in held.summed}
-    on_time = [other for other in range(n_ranks) if other not in held.late]
-    parts = parts_of_test(n_test, n_ranks, on_time.index(rank), len(on_time))
-    first = min(part.start for part in parts.values())
-    rows |= {("test", k): held.test.part(slice(part.start - first, part.stop - first)) for k, part in parts.items()}
-    return {name: checksums.of_rows(one) for name, one in rows.items()}
+def _test_parts(session: Session, held: HeldRows, n_test: int, n_parts: int) -> dict[int, WeightedRows]:
+    """Return some of the equal parts of the test rows, so that one rank has each of them. Collective.
+
+    Rows are only sent if the run began on another number of ranks.
+    """
+    on_time, own = [rank for rank in range(session.size) if rank not in held.late], {}
+    if held.test is not None and session.rank in on_time:
+        parts = parts_of_test(n_test, session.size, on_time.index(session.rank), len(on_time))
+        first, n_own = min(part.start for part in parts.values()), held.test.n_rows
+        if n_parts != session.size:  # the parts that touch this rank's rows, so that an empty one has a rank too
+            of_all = parts_of_test(n_test, n_parts, 0, 1).items() if n_own or session.rank == on_time[0] else ()
+            parts = {k: part for k, part in of_all if first <= part.stop and part.start <= first + n_own}
+        own = {
+            k: held.test.part(slice(max(part.start - first, 0), min(part.stop - first, n_own)))
+            for k, part in parts.items()
+        }
+    if n_parts == session.size:
+        return own
+    sent: dict[int, dict[int, WeightedRows]] = {}
+    for k, rows in own.items():
+        sent.setdefault(k * session.size // n_parts, {})[k] = rows
+    received = [one for _, one in sorted(session.exchange(sent).items())]
+    return {k: _joined([one[k] for one in received if k in one]) for k in set[int]().union(*received)}
+
+
+def _joined(parts: list[Any]) -> Any:
+    """Return successive rows, or successive parts of one of their attributes, as one object."""
+    first = parts[0]
+
+    def of(name: str) -> Any:
+        return _joined([getattr(part, name) for part in parts])
+
+    if first is None or len(parts) == 1:
+        return first
+    if isinstance(first, WeightedRows):
+        return replace(first, **{name: of(name) for name in ("features", "targets", "weights", "offsets", "fold_keys")})
+    if isinstance(first, CategoricalRows):
+        return CategoricalRows(first.layout, of("numbers"), of("positions"))
+    if isinstance(first, np.ndarray):
+        return np.concatenate(parts)
+    import scipy.sparse as sp
+
+    return sp.vstack(parts, format="csr")
 
 
 def _digest(value: object) -> str:

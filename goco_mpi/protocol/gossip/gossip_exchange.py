@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.attendance import MIN_GAP
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.mixing import Received
 from goco_mpi.protocol.actions import Wait
@@ -273,14 +274,15 @@ class GossipExchange(VectorExchange):
         if receive.newest_round > self.newest_round:
             self.newest_round = receive.newest_round
         if status is not RUNNING:
-            self._take_in_status(status)
+            self._take_in_status(status, receive.newest_round)
         receive.post()
 
-    def _take_in_status(self, status: SenderStatus) -> None:
+    def _take_in_status(self, status: SenderStatus, round_: int) -> None:
         self.diverged |= status.diverged
         self.stopped |= status.stopped
         self.newest_checkpoint_id = max(self.newest_checkpoint_id, status.checkpoint_id)
-        if status.finished and status.checkpoint_id:
+        is_old = status.checkpoint_id <= self.checkpoint_id and round_ + MIN_GAP < self._round  # of a woken rank
+        if status.finished and status.checkpoint_id and not is_old:
             self.final_checkpoint_id = status.checkpoint_id
         if status.stop_round:
             self._stop_in_round(status.stop_round)

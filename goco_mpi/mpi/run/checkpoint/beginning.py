@@ -10,10 +10,10 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.linear.solvers.solver_run import SolverRun
-from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, check_storable
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.checkpoint.sum_checkpoints import SumCheckpoints
+from goco_mpi.mpi.run.checkpoint.vector_checkpoints import VectorCheckpoints
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.record.checkpoint_files import CheckpointFiles, CompleteCheckpoint
@@ -53,13 +53,14 @@ def begin(
     if point is None:
         return Beginning()
     files = _checkpoint_files(session, layout.config, point, schedule, state)
-    resumed_from, stored = resume.read(session, point, state) if point.checkpoints else (None, {})
-    if resumed_from is not None:
+    resumed_from, stored = None, dict[str, Any]()
+    if point.checkpoints:
+        from goco_mpi.mpi.run.checkpoint.stored_state import read  # only a resumed run needs it
+
+        resumed_from, stored = read(session, point, layout, context, state)
         files.protect(resumed_from)
-        if isinstance(state, SolverRun):
-            stored |= resume.newest_state(session, stored)
-    writer = SumCheckpoints if isinstance(state, SolverRun) else CheckpointWriter
-    return Beginning(writer(layout.config.checkpoint, files, session.prefix), point.newest_id, resumed_from, stored)
+    writer = SumCheckpoints if isinstance(state, SolverRun) else VectorCheckpoints
+    return Beginning(writer(layout, files, session.prefix), point.newest_id, resumed_from, stored)
 
 
 def _checkpoint_files(

@@ -2,21 +2,33 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 import sys
 import threading
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
-from goco_mpi.config.schema import CheckpointConfig, RunConfig, to_dict
+from numpy.typing import NDArray
+
+from goco_mpi.config.layout import Layout
+from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core.methods import State
+from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
 from goco_mpi.errors import InputError
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY, CheckpointFiles
 from goco_mpi.record.outcome import needs_more_rounds
+
+UNFINISHED = (*STOPPED_EARLY, LOST_SHARD, DISCONNECTED)
+"""Values of ``stopped_by`` after which ``--resume`` always continues."""
+SOLVER_ENDS = ("tolerance", "no_progress")
+REST = 8.0
+"""A rank skips fewer checkpoints when its last one began so many times longer ago than writing it took."""
+
+Part = tuple[str, dict[str, NDArray[Any]]]
 
 
 def check_storable(state: State) -> None:
@@ -38,23 +50,17 @@ def check_storable(state: State) -> None:
         ) from None
 
 
-def is_unfinished(config: RunConfig, stopped_by: str) -> bool:
-    """Return whether a run that has ended for this reason is expected to be resumed."""
-    return stopped_by in STOPPED_EARLY or needs_more_rounds(stopped_by, to_dict(config))
+class CheckpointWriter(Observer, ABC):
+    """Writes one rank's parts of the checkpoints, without waiting for other ranks and without MPI.
 
-
-class CheckpointWriter(Observer):
-    """Writes one rank's parts of the checkpoints, without waiting for other ranks.
-
-    A rank begins a checkpoint when it is due by its own rounds or clock, or when a message reports a newer one than its
-    own. It copies its state, and a thread writes the copy. A checkpoint that begins while the last one is still being
-    written is skipped. From then on the rank writes only every second checkpoint, then every fourth, and so on: all
-    ranks write the checkpoints whose number is a multiple of a high power of two, so that these are complete.
+    The rank copies its state, and a thread writes the copy. A checkpoint that begins while the last one is still being
+    written is skipped. The rank then writes only every second checkpoint, then every fourth, and so on, until writing
+    is quick again. All ranks write the checkpoints whose number is a multiple of a high power of two.
 
     Parameters
     ----------
-    config : CheckpointConfig
-        Without ``every`` and ``every_s`` the only checkpoint is that of a run that has not finished.
+    layout : Layout
+        Without ``checkpoint.every`` and ``every_s`` the only checkpoint is that of a run that has not finished.
     files : CheckpointFiles
     prefix : str
         Name of this rank, for messages about files that cannot be written.
@@ -66,75 +72,53 @@ class CheckpointWriter(Observer):
         of an error.
     """
 
-    def __init__(self, config: CheckpointConfig, files: CheckpointFiles, prefix: str) -> None:
-        self._config = config
+    def __init__(self, layout: Layout, files: CheckpointFiles, prefix: str) -> None:
+        self._layout, self._config = layout, layout.config.checkpoint
         self._files = files
         self._prefix = prefix
-        self._periodic = config.every is not None or config.every_s is not None
-        self._next_round = self._next_s = math.inf
-        self._start_s = 0.0
-        self._stride = 1
+        self._periodic = self._config.every is not None or self._config.every_s is not None
+        self._first_id, self._first_step = 0, math.inf
+        self._spare_after: int | None = None
+        self._stride, self._rested_s = 1, 0.0
         self._thread: threading.Thread | None = None
-        self._prepared: Callable[[], None] | None = None
         self.n_written = self.n_skipped = self.n_failed = 0
 
     def start(self, rank: Rounds) -> None:
-        """Start the clock."""
-        self._start_s = time.perf_counter()
-        self._schedule(rank.round)
-
-    def before_round(self, rank: Rounds) -> None:
-        """Write this rank's part if one is due before the gradient."""
-        if not rank.exchange.n_failed and self._is_due(rank):
-            self._make(rank)
-
-    def before_send(self, rank: Rounds) -> None:
-        """Write this rank's part if a received message asks for one."""
-        if self._is_requested(rank):
-            self._make(rank)
-
-    def before_mix(self, rank: Rounds) -> None:
-        """Write this rank's part of a checkpoint if a message that has arrived requests one."""
-        if self._is_requested(rank):
-            self._make(rank, after_sending=True)
-
-    def finish(self, rank: Rounds) -> None:
-        """Write the final checkpoint, unless this rank has written its part of a finished neighbour's.
-
-        In a run without regular checkpoints it is only written in `complete`.
-        """
-        exchange = rank.exchange
-        if exchange.n_failed or rank.diverged or exchange.diverged or self._has_final(rank):
-            return
-        if self._periodic or exchange.stopped or rank.has_one_result:
-            exchange.final_checkpoint_id = max(exchange.checkpoint_id + 1, exchange.newest_checkpoint_id)
-            self._make(rank)
+        """Note the checkpoint and the step after which this job begins."""
+        self._first_id, self._first_step = rank.exchange.checkpoint_id, rank.counts.rounds
 
     def save_now(self, rank: Rounds) -> None:
-        """Write the present state of a rank that waits for a silent one, and return when it is written. No MPI."""
-        self.complete(True, 60.0)
+        """Save the present state while the rank waits for a silent one, in a round or after the rounds.
+
+        The call returns when a run can resume from that state, or after ``stop.shutdown_s``. It may be repeated.
+        """
+        if rank.counts.rounds > self._first_step and not (rank.diverged or rank.exchange.diverged):
+            self._save_now(rank)
+            self._join()
 
     def write_final(self, rank: Rounds, config: RunConfig, stopped_by: str, ids: dict[int, int], keeper: int) -> None:
-        """Write the final checkpoint if the run needs one, and wait for it. No MPI; the call may be repeated.
+        """Write the final checkpoint if the run needs one, and wait for it. The call may be repeated with fewer ranks.
 
         ``ids`` has the ``checkpoint_id`` of each remaining rank, and ``keeper`` is the rank with the newest round.
         """
-        self.complete(is_unfinished(config, stopped_by), config.stop.shutdown_s)
-
-    def complete(self, wanted: bool, time_limit_s: float) -> None:
-        """Write the part that `finish` prepared if it is ``wanted``, and wait until all parts are written."""
-        if wanted and self._prepared is not None:
-            self._start_thread(self._prepared)
-            self._prepared = None
-        if self._thread is not None:
-            self._thread.join(time_limit_s)
-            if self._thread.is_alive():
-                self._print_problem(f"is not complete: writing it took longer than {time_limit_s:g} s")
+        absent = set(range(self._layout.n_workers)) - set(ids)
+        if (
+            stopped_by in UNFINISHED
+            or (rank.has_one_result and needs_more_rounds(stopped_by, to_dict(config)))
+            or (absent and self._layout.without(absent).lost_shards)
+            or (self._periodic and self._may_continue_after(stopped_by))
+        ):
+            self._spare_after = None
+            self._write_final(rank, ids, keeper)
+        else:
+            self._spare_after = max(ids.values()) if self._periodic else self._first_id
+        self._join()
 
     def clean_up(self) -> None:
-        """Remove old and incomplete checkpoints. Call it when all ranks have written their parts."""
-        with contextlib.suppress(OSError):
-            self._files.tidy()
+        """Remove old checkpoints, and those of `save_now` if the run has finished. On one rank, after `write_final`."""
+        if self._spare_after is not None:
+            self._files.remove_after(self._spare_after)
+        self._files.tidy()
 
     def counts(self) -> dict[str, int]:
         """Return the counts, by column of the record."""
@@ -144,88 +128,42 @@ class CheckpointWriter(Observer):
             "checkpoints_failed": self.n_failed,
         }
 
-    def _is_requested(self, rank: Rounds) -> bool:
-        """Return whether this rank knows of a checkpoint that it has not written its part of."""
-        exchange = rank.exchange
-        return exchange.newest_checkpoint_id > exchange.checkpoint_id and not exchange.n_failed
+    @abstractmethod
+    def _save_now(self, rank: Rounds) -> None:
+        """Start the threads of `save_now`."""
 
-    def _has_final(self, rank: Rounds) -> bool:
-        return 0 < rank.exchange.final_checkpoint_id <= rank.exchange.checkpoint_id
+    @abstractmethod
+    def _write_final(self, rank: Rounds, ids: dict[int, int], keeper: int) -> None:
+        """Start the threads of `write_final`."""
 
-    def _is_due(self, rank: Rounds) -> bool:
-        if self._is_requested(rank):
-            return True
-        if self._has_final(rank):
-            return False
-        if rank.round >= self._next_round:
-            return True
-        if time.perf_counter() >= self._next_s:
-            self._schedule(rank.round)
-            return rank.exchange.request_checkpoint()
-        return False
+    def _may_continue_after(self, stopped_by: str) -> bool:
+        return True
 
-    def _make(self, rank: Rounds, after_sending: bool = False) -> None:
-        """Copy the rank's state as its part of the next checkpoint, and start a thread that writes it."""
+    def _copy(self, rank: Rounds, state: dict[str, Any]) -> Part | None:
+        """Return the copy of a state for `CheckpointFiles.write`; None if it cannot be stored."""
+        from goco_mpi.record.flatten import flatten
+
         try:
-            write = self._begin(rank, after_sending)
-        except TypeError as error:  # the state of a user's method; see `check_storable`
+            return flatten(state)
+        except TypeError as error:  # the state of a user's method or observer; see `check_storable`
             self.n_failed += 1
             if self.n_failed == 1 and rank.context.worker == 0:
                 self._print(f"cannot be made: {error}. The run continues without checkpoints")
-            return
-        if write is None:
-            self.n_skipped += 1
-        elif self._periodic:
-            self._start_thread(write)
-        else:
-            self._prepared = write
-
-    def _begin(self, rank: Rounds, after_sending: bool) -> Callable[[], None] | None:
-        """Take the next checkpoint id and copy the state; return the function that writes it, or None to skip it."""
-        from goco_mpi.record.flatten import flatten
-
-        exchange, round_ = rank.exchange, rank.round
-        first_id, new_id = exchange.checkpoint_id + 1, max(exchange.checkpoint_id + 1, exchange.newest_checkpoint_id)
-        # No message with an id in this range was mixed, so this state is valid for all of them.
-        ids = self._ids_to_write(range(first_id, new_id + 1), final=bool(exchange.final_checkpoint_id))
-        exchange.checkpoint_id = first_id  # messages with this id or a later one do not belong to the state
-        try:
-            state = self._state_of(rank, after_sending) if ids else None
-            part = None if state is None else flatten(state)
-        finally:
-            exchange.checkpoint_id = new_id
-            self._schedule(max(round_, exchange.newest_round))
-        if state is None or part is None:
             return None
-        text, arrays = part
-        worker, resumed_in = rank.context.worker, round_ if "state" in state else None
 
-        def write() -> None:
-            for checkpoint_id in ids:
-                self._files.write(checkpoint_id, worker, resumed_in, text, arrays)
+    @property
+    def _is_writing(self) -> bool:
+        return self._thread is not None and self._thread.is_alive()
 
-        return write
-
-    def _state_of(self, rank: Rounds, after_sending: bool) -> dict[str, Any]:
-        return rank.state_dict(after_sending)
-
-    def _ids_to_write(self, ids: range, final: bool) -> range:
-        """Return those of several checkpoints to write: at most two, as ranks that end may each have begun one."""
-        if final:
-            return ids[-2:]
+    def _not_skipped(self, ids: range) -> range:
+        """Return those of several checkpoints for which the rank has time."""
+        if not self._is_writing and time.perf_counter() > self._rested_s:
+            self._stride = max(self._stride // 2, 1)
         own = range(-(-ids.start // self._stride) * self._stride, ids.stop, self._stride)
-        if own and self._thread is not None and self._thread.is_alive():
-            self._stride *= 2
-            return range(0)
-        return own[-2:]
-
-    def _schedule(self, round_: int) -> None:
-        """Set the round and the time at which this rank begins the next checkpoint."""
-        if self._config.every is not None:
-            self._next_round = (round_ // self._config.every + 1) * self._config.every
-        if self._config.every_s is not None:
-            passed = (time.perf_counter() - self._start_s) / self._config.every_s
-            self._next_s = self._start_s + (math.floor(passed + 0.5) + 1) * self._config.every_s
+        if own and self._is_writing:
+            self._stride, own = 2 * self._stride, range(0)
+        self.n_skipped += not own
+        return own
 
     def _start_thread(self, write: Callable[[], None]) -> None:
         previous = self._thread
@@ -233,16 +171,24 @@ class CheckpointWriter(Observer):
         def work() -> None:
             if previous is not None:
                 previous.join()
+            began_s = time.perf_counter()
             try:
                 write()
-                self.n_written += 1
             except OSError as error:
                 self.n_failed += 1
                 if self.n_failed == 1:
                     self._print_problem(f"cannot be written: {error.strerror or error}. The run continues without")
+            self._rested_s = began_s + REST * (time.perf_counter() - began_s)
 
         self._thread = threading.Thread(target=work, name="goco_mpi.checkpoint", daemon=True)
         self._thread.start()
+
+    def _join(self) -> None:
+        if self._thread is not None:
+            time_limit_s = self._layout.config.stop.shutdown_s
+            self._thread.join(min(time_limit_s, threading.TIMEOUT_MAX))
+            if self._thread.is_alive():
+                self._print_problem(f"is not complete: writing it took longer than {time_limit_s:g} s")
 
     def _print_problem(self, problem: str) -> None:
         self._print(f"{problem}. Free some space there, or choose another --out next time")

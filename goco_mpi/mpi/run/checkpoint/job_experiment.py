@@ -21,7 +21,7 @@ def experiment_of_job(
     config: RunConfig, n_ranks: int, ranks_per_node: int, memory: int, resumed: Path | None, verbose: bool
 ) -> RunConfig:
     """Return the experiment of a job with so many bytes of memory, which may resume a run directory. On one rank."""
-    config = config if resumed is None else with_recorded_rules(config, resumed)
+    config = config if resumed is None else _with_recorded_shards(with_recorded_rules(config, resumed), resumed)
     return with_ranks(_with_copies(config, n_ranks, ranks_per_node, memory, resumed, verbose), n_ranks, ranks_per_node)
 
 
@@ -30,11 +30,11 @@ def _with_copies(
 ) -> RunConfig:
     """Return an experiment with its default number of copies. Print why each shard is not on two ranks, if so.
 
-    A resumed run keeps its number of copies, even if this job has other nodes or another amount of memory.
+    A resumed run on as many ranks keeps its copies, even if this job has other nodes or another amount of memory.
     """
     if not chooses_copies(config, n_ranks):
         return config
-    if resumed is not None and (recorded := recorded_copies(resumed)):
+    if resumed is not None and (recorded := _recorded_copies(resumed, n_ranks)):
         copies = min(recorded, n_ranks)
     else:
         copies, reason = default_copies(config, n_ranks, copies_in_memory(config, memory), ranks_per_node)
@@ -44,19 +44,32 @@ def _with_copies(
     return replace(config, placement=replace(config.placement, replication=copies))
 
 
-def _recorded_tables(out: Path, name: str) -> list[dict[str, Any]]:
-    """Return a table of the experiment from each checkpoint, newest first, or else from the result of the run."""
+def _documents(out: Path) -> list[dict[str, Any]]:
+    """Return the document of each checkpoint, newest first, or else that of the result of the run."""
     from goco_mpi.record.run_directory import read_run
 
     documents = [found.document for found in checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out))]
-    if not any(documents) and (out / "run.json").exists():
-        documents = [read_run(out).run]
-    return [table for document in documents if (table := document.get("config", {}).get(name))]
+    return [read_run(out).run] if not any(documents) and (out / "run.json").exists() else list(filter(None, documents))
 
 
-def recorded_copies(out: Path) -> int | None:
-    """Return on how many ranks the earlier run in this directory had each shard; None if there is no such run."""
-    return next(filter(None, (table.get("replication") for table in _recorded_tables(out, "placement"))), None)
+def _recorded_tables(out: Path, name: str) -> list[dict[str, Any]]:
+    return [table for document in _documents(out) if (table := document.get("config", {}).get(name))]
+
+
+def _recorded_copies(out: Path, n_ranks: int) -> int | None:
+    """Return on how many ranks each shard was in an earlier job of this size; None if there was no such job."""
+    jobs = (one for one in _documents(out) if one.get("environment", one).get("n_ranks") == n_ranks)
+    return next(filter(None, (one["config"].get("placement", {}).get("replication") for one in jobs)), None)
+
+
+def _with_recorded_shards(config: RunConfig, out: Path) -> RunConfig:
+    """Return an experiment with the shards of the run in ``out``. Its folds, scaling and checksum depend on them."""
+    if config.data.shards is not None or not checkpoint_files.has_one_solver(config):
+        return config
+    n_shards = None
+    with contextlib.suppress(InputError, OSError):  # `find_resume_point` reports that
+        n_shards = next((table.get("shards") for table in _recorded_tables(out, "data")), None)
+    return replace(config, data=replace(config.data, shards=n_shards))
 
 
 def with_recorded_rules(config: RunConfig, out: Path) -> RunConfig:

@@ -1,7 +1,10 @@
-"""Find and read the state with which a run begins: a checkpoint, or the parameters of another run."""
+"""Find the state with which a run begins: a checkpoint, or the parameters of another run."""
 
 from __future__ import annotations
 
+import contextlib
+import itertools
+import shlex
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,13 +15,16 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.methods import State
-from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
 from goco_mpi.errors import InputError, shell_word
-from goco_mpi.mpi.large_messages import broadcast
+from goco_mpi.mpi.run.checkpoint.checkpoint_writer import SOLVER_ENDS, UNFINISHED
 from goco_mpi.mpi.session import Session
 from goco_mpi.record import checkpoint_files
-from goco_mpi.record.checkpoint_files import STOPPED_EARLY, CheckpointFiles, CompleteCheckpoint, DamagedError
+from goco_mpi.record.checkpoint_files import (
+    CheckpointFiles,
+    CompleteCheckpoint,
+    DamagedError,
+    OtherRanksError,
+)
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity, identity_in
 
@@ -63,7 +69,8 @@ class ResumePoint:
 
     def first_rounds(self, n_ranks: int) -> list[int]:
         """Return the round in which each rank begins."""
-        return self.checkpoints[0].rounds if self.checkpoints else [0] * n_ranks
+        rounds = self.checkpoints[0].rounds if self.checkpoints else [0]
+        return rounds if len(rounds) == n_ranks else [max(rounds)] * n_ranks
 
     def files(self, config: RunConfig, n_ranks: int, metadata: dict[str, Any]) -> CheckpointFiles:
         """Return the files for the run's new checkpoints; `checkpoints` are not deleted."""
@@ -112,12 +119,14 @@ def _has_checkpoints_of_others(directory: Path, data: DataIdentity | None) -> bo
 
 def _is_final(run: dict[str, Any], config: RunConfig) -> bool:
     stopped_by = run["result"]["stopped_by"]
+    if run["result"].get("provisional"):  # one rank has saved it before it waited for the others
+        return checkpoint_files.has_one_solver(config) and stopped_by in SOLVER_ENDS
     if stopped_by == "rounds":
         return config.rounds <= int(run["config"]["rounds"])
     if stopped_by in ("target_loss", "gradient_norm"):
         target = getattr(config.stop, stopped_by)
         return target is not None and target >= run["config"]["stop"][stopped_by]
-    return stopped_by not in (*STOPPED_EARLY, LOST_SHARD, DISCONNECTED)
+    return stopped_by not in UNFINISHED
 
 
 def _check_recorded_run(out: Path, run: dict[str, Any], config: RunConfig, n_ranks: int) -> None:
@@ -162,98 +171,51 @@ def find_resume_point(out: Path, config: RunConfig, n_ranks: int, resume: bool, 
             )
         checkpoint_files.remove_all(directory)
         return ResumePoint(directory)
-    checkpoints = []
+    try:
+        checkpoints = _checked_checkpoints(out, config, n_ranks)
+    except OtherRanksError as error:
+        raise _new_run(error, out, n_ranks) from None
+    if newest_id and not checkpoints:
+        notify(f"no checkpoint in {str(directory)!r} is complete: the run starts from the beginning")
+    data = identity_in(checkpoints[0].document) if checkpoints else None
+    is_older = bool(checkpoints) and checkpoint_files.BY_DEVIATION not in checkpoints[0].document
+    return ResumePoint(directory, tuple(checkpoints), newest_id, data, keeps_first_scaling=is_older)
+
+
+def _checked_checkpoints(out: Path, config: RunConfig, n_ranks: int) -> list[CompleteCheckpoint]:
+    """Return the checkpoints of a run directory, after a check that this job may continue its run."""
+    directory, checkpoints = checkpoint_files.directory_of(out), []
     for checkpoint in checkpoint_files.complete_checkpoints(directory):
         try:
             checkpoint_files.check_same_run(checkpoint, config, n_ranks)
             checkpoints.append(checkpoint)
         except DamagedError as error:
-            _print(f"{error}; looking for an older checkpoint")
+            notify(f"{error}; looking for an older checkpoint")
     if not checkpoints and (out / "run.json").exists():
         from goco_mpi.record.run_directory import read_run
 
-        _check_recorded_run(out, read_run(out).run, config, n_ranks)
+        _check_recorded_run(out, run := read_run(out).run, config, n_ranks)
+        if run["result"].get("provisional"):
+            return []
         raise InputError(
             f"The run directory {str(out)!r} has a result, but {str(directory)!r} has no complete checkpoint to resume "
             f"from. Begin at that result with --warm-start {shell_word(out)} and another --out, or start from the "
             "beginning with --force instead of --resume."
         )
-    if newest_id and not checkpoints:
-        _print(f"no checkpoint in {str(directory)!r} is complete: the run starts from the beginning")
-    data = identity_in(checkpoints[0].document) if checkpoints else None
-    is_older = bool(checkpoints) and checkpoint_files.BY_DEVIATION not in checkpoints[0].document
-    return ResumePoint(directory, tuple(checkpoints), newest_id, data, keeps_first_scaling=is_older)
+    return checkpoints
 
 
 def print_beginning(out: Path, config: RunConfig, point: ResumePoint) -> None:
     """Print in which round a run with ``--resume`` begins."""
     if point.checkpoints:
         newest = point.checkpoints[0]
-        _print(f"the run continues from round {min(newest.rounds)}, with the checkpoint {newest.path}")
+        notify(f"the run continues from round {min(newest.rounds)}, with the checkpoint {newest.path}")
         if point.data is None and config.data.source not in NO_PATHS:
-            _print("that checkpoint is of an older goco. It cannot show whether the data are still the same")
+            notify("that checkpoint is of an older goco. It cannot show whether the data are still the same")
     else:
         keeps = config.checkpoint.every is not None or config.checkpoint.every_s is not None
         advice = "" if keeps else ". With --set checkpoint.every=100 it saves one every 100 rounds"
-        _print(f"{str(out)!r} has no checkpoint: the run starts from the beginning{advice}")
-
-
-def read(session: Session, resume_point: ResumePoint, like: State) -> tuple[CompleteCheckpoint, dict[str, Any]]:
-    """Return the newest checkpoint that all ranks can read, and the state of this rank in it. Collective.
-
-    Parameters
-    ----------
-    session : Session
-    resume_point : ResumePoint
-        With at least one checkpoint.
-    like : State
-        A new state of the run's method.
-
-    Raises
-    ------
-    InputError
-        If no checkpoint can be read on all ranks, or it is of other data; on every rank.
-    """
-    for checkpoint in resume_point.checkpoints:
-        state: dict[str, Any] = {}
-        problem = None
-        try:
-            state = checkpoint_files.read_rank(checkpoint.path, session.rank, like, checkpoint.document.get("job"))
-        except DamagedError as error:
-            problem = f"{session.prefix} {error}"
-        found = session.comm.allgather((problem, state.get("params", like.params).size))
-        if not (problems := [one for one, _ in found if one is not None]):
-            if sizes := {size for _, size in found} - {like.params.size}:
-                raise session.agreed(_other_data(checkpoint, min(sizes), like.params.size))
-            return checkpoint, state
-        if session.rank == 0:
-            _print(f"{problems[0]}; looking for an older checkpoint")
-    raise session.agreed(
-        InputError(
-            f"No checkpoint in {str(resume_point.directory)!r} can be read on all ranks. Check that all nodes see that "
-            "directory, or start from the beginning with --force."
-        )
-    )
-
-
-def newest_state(session: Session, stored: dict[str, Any]) -> dict[str, Any]:
-    """Return the round and the state of the rank that was ahead, for methods with the same state on all ranks.
-
-    Collective. Only one rank has stored it, or in earlier releases each rank that of its own round.
-    """
-    newest = int(np.argmax(session.comm.allgather(stored["round"] if "state" in stored else -1)))
-    state: dict[str, Any] = broadcast(
-        session.comm, {name: stored.get(name) for name in ("round", "params", "state")}, newest
-    )
-    return state
-
-
-def _other_data(checkpoint: CompleteCheckpoint, before: int, now: int) -> InputError:
-    return InputError(
-        f"data.source must have the same data as when the run began. The checkpoint {str(checkpoint.path)!r} has "
-        f"{before} parameters. Got {now}. Restore the data of that run, or start from the beginning with --force "
-        "instead of --resume."
-    )
+        notify(f"{str(out)!r} has no checkpoint: the run starts from the beginning{advice}")
 
 
 def warm_start(session: Session, source: Path, n_params: int) -> Array:
@@ -277,7 +239,7 @@ def warm_start(session: Session, source: Path, n_params: int) -> Array:
         from goco_mpi.record.run_directory import read_result_params
 
         params: Array | None
-        if (source / "params.npy").exists():
+        if (source / "params.npy").exists() and not _has_gone_on(source):
             params = read_result_params(source)
         else:
             try:
@@ -302,5 +264,37 @@ def warm_start(session: Session, source: Path, n_params: int) -> Array:
     return session.from_root(mean)
 
 
-def _print(text: str) -> None:
+def _has_gone_on(out: Path) -> bool:
+    """Return whether the run of a result was resumed, and has a checkpoint of a later round."""
+    from goco_mpi.config.reading import recorded_config
+    from goco_mpi.record.run_directory import read_run
+
+    with contextlib.suppress(InputError, DamagedError):
+        if found := checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out)):
+            record = read_run(out)
+            config, n_ranks = recorded_config(record.run["config"]), record.run["environment"]["n_ranks"]
+            checkpoint_files.check_same_run(found[0], config, n_ranks)
+            return bool(found[0].newest_round > max(record.history["round"], default=-1))
+    return False
+
+
+def _new_run(error: OtherRanksError, out: Path, n_ranks: int) -> InputError:
+    """Return the error with the command that starts a new run at the newest parameters."""
+    directory, new, result = checkpoint_files.directory_of(out), f"{out}-on-{n_ranks}", out / "params.npy"
+    newest = checkpoint_files.complete_checkpoints(directory)[:1]
+    has_newest = result.exists() and all(one.path.stat().st_mtime <= result.stat().st_mtime for one in newest)
+    source = str(out if has_newest else directory)
+    command = f"train(..., out={new!r}, warm_start={source!r})"
+    if sys.argv[1:2] == ["run"]:
+        replaced = ("--out", "--warm-start")
+        words = [b for a, b in itertools.pairwise(sys.argv) if a not in replaced and b.split("=")[0] not in replaced]
+        command = f"goco {shlex.join(words)} --out {shell_word(new)} --warm-start {shell_word(source)}"
+    return InputError(
+        f"{error}, or start from the beginning with --force instead of --resume. Only the method lbfgs resumes on "
+        f"another number of ranks. This starts a new run at the newest mean of the parameters: {command}"
+    )
+
+
+def notify(text: str) -> None:
+    """Print a sentence about the beginning of the run."""
     print(f"goco: {text}.", file=sys.stderr, flush=True)

@@ -1,0 +1,166 @@
+"""Read the state with which each rank resumes, also if the checkpoint has no file of that rank."""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import replace
+from typing import Any, NamedTuple, cast
+
+import numpy as np
+
+from goco_mpi.config.layout import Layout
+from goco_mpi.core.attendance import Attendance
+from goco_mpi.core.methods import State, WorkerContext
+from goco_mpi.core.survivors import ranks_text
+from goco_mpi.errors import InputError
+from goco_mpi.linear.solvers.solver_run import SolverRun
+from goco_mpi.mpi.large_messages import broadcast
+from goco_mpi.mpi.run.checkpoint.resume import ResumePoint, notify
+from goco_mpi.mpi.session import Session
+from goco_mpi.protocol.counters import ExchangeCounts, RunCounts
+from goco_mpi.record.checkpoint_files import LOOSE, CompleteCheckpoint, DamagedError, in_mean, read_rank, solver_round
+
+Stored = dict[str, Any]
+
+
+class _Summary(NamedTuple):
+    """The facts about a rank's state that all ranks need."""
+
+    round: int
+    n_params: int
+    is_loose: bool
+
+
+def read(
+    session: Session, point: ResumePoint, layout: Layout, context: WorkerContext, like: State
+) -> tuple[CompleteCheckpoint, Stored]:
+    """Return the newest checkpoint that all ranks can read, and the state of this rank. Collective.
+
+    ``like`` is a new state of the run's method.
+
+    Raises
+    ------
+    InputError
+        If no checkpoint can be read on all ranks, or it is of other data; on every rank.
+    """
+    checkpoint, stored, found = _newest_readable(session, point, like)
+    if sizes := {one.n_params for one in found.values()} - {like.params.size}:
+        raise session.agreed(_other_data(checkpoint, min(sizes), like.params.size))
+    newest = max(found, key=lambda rank: found[rank].round)
+    if isinstance(like, SolverRun):
+        if session.root and checkpoint.document["n_ranks"] <= context.n_shards < session.size:
+            notify(
+                f"a resumed run keeps its shards, so that only {context.n_shards} of {session.size} ranks own rows. "
+                "A new run with --warm-start would use all"
+            )
+        common = broadcast(session.comm, max(stored.values(), key=solver_round, default=None), newest)
+        own = stored.get(session.rank) or _older_part(point, session.rank, like) or _without_counts(common)
+        own, rounds = own | {name: common[name] for name in ("round", "params", "state")}, [common["round"]]
+    elif len(found) == session.size and not any(one.is_loose for one in found.values()):
+        own, rounds = stored[session.rank], [one.round for one in found.values()]
+    else:
+        own = session.on_all_ranks(lambda: stored.get(session.rank) or _without_counts(_part(checkpoint, newest, like)))
+        own, rounds = _at_mean(session, layout, context, own, found), [found[newest].round]
+    return replace(checkpoint, document=checkpoint.document | {"rounds": rounds * (session.size // len(rounds))}), own
+
+
+def _newest_readable(
+    session: Session, point: ResumePoint, like: State
+) -> tuple[CompleteCheckpoint, dict[int, Stored], dict[int, _Summary]]:
+    """Return a checkpoint, the files that this rank has read, and a summary of each rank that has read a state."""
+    for checkpoint in point.checkpoints:
+        stored, problem, summary = dict[int, Stored](), None, None
+        try:
+            ranks = range(session.rank, checkpoint.document["n_ranks"], session.size)
+            stored = {rank: _part(checkpoint, rank, like) for rank in ranks if checkpoint.has(rank)}
+        except DamagedError as error:
+            problem = f"{session.prefix} {error}"
+        if "state" in (best := max(stored.values(), key=solver_round, default={})):
+            round_ = solver_round(best) if isinstance(like, SolverRun) else best["round"]
+            summary = _Summary(round_, best["params"].size, LOOSE in best)
+        problems, summaries = zip(*session.comm.allgather((problem, summary)), strict=True)
+        if any(summaries) and not any(problems):
+            return checkpoint, stored, {rank: one for rank, one in enumerate(summaries) if one}
+        if session.root:
+            problem = next(filter(None, problems), f"{str(checkpoint.path)!r} has no file with a state")
+            notify(f"{problem}; looking for an older checkpoint")
+    raise session.agreed(
+        InputError(
+            f"No checkpoint in {str(point.directory)!r} can be read on all ranks. Check that all nodes see that "
+            "directory, or start from the beginning with --force."
+        )
+    )
+
+
+def _part(checkpoint: CompleteCheckpoint, rank: int, like: State) -> Stored:
+    return read_rank(checkpoint.path, rank, like, checkpoint.document.get("job"))
+
+
+def _older_part(point: ResumePoint, rank: int, like: State) -> Stored | None:
+    """Return the newest file of a rank in any checkpoint, for its counts and its observers."""
+    for checkpoint in point.checkpoints:
+        with contextlib.suppress(DamagedError):
+            return _part(checkpoint, rank, like)
+    return None
+
+
+def _without_counts(other: Stored) -> Stored:
+    """Return the state of another rank, for one that has no file."""
+    return other | {
+        "counts": RunCounts(wall_s=other["counts"].wall_s),
+        "gradients": {"counts": []},
+        "exchange": {"counts": ExchangeCounts()},
+    }
+
+
+def _at_mean(
+    session: Session, layout: Layout, context: WorkerContext, own: Stored, found: dict[int, _Summary]
+) -> Stored:
+    """Return the state of a rank whose method begins again, in the newest round and at the mean. Collective.
+
+    Methods conserve sums over all ranks, or keep copies of their neighbours. These are only right if all ranks begin
+    again, without older messages. Exact GOCO has neither, and keeps its models.
+    """
+    rank, rounds, has_file = session.rank, [one.round for one in found.values()], session.rank in found
+    channels = zip(context.neighbors, own["exchange"].get("channels", ()), strict=False)
+    heard = {other: channel["newest_round"] for other, channel in channels if channel is not None}
+    ages, all_heard = zip(*session.comm.allgather((Attendance(*own["attendance"]), heard)), strict=True)
+    counted = np.compress(in_mean(rounds, [ages[one] for one in found]), list(found))
+    mean = np.empty_like(own["params"])
+    session.comm.Reduce(np.where(rank in counted, own["params"] / len(counted), 0.0), mean)
+    session.comm.Bcast(mean)  # so that all have the same bits
+    state = layout.method.start(mean, context)
+    state = own["state"] if layout.grid is not None and has_file else _with_memory(state, own["state"])
+    age = ages[rank] if has_file else Attendance(1 + max(one.get(rank, -1) for one in all_heard))
+    if session.root and (missing := sorted(set(range(session.size)) - set(found))):
+        notify(f"the checkpoint lacks {ranks_text(missing)}: the run continues at the mean of the others")
+    return own | {
+        "round": max(rounds),
+        "state": state,
+        "attendance": age.at(max(rounds)),
+        "gradients": own["gradients"] | {"last": None},
+        "exchange": {"counts": own["exchange"]["counts"]},
+    }
+
+
+def _with_memory(new: Any, old: State) -> State:
+    """Return a new state with the average and the completion rates that the wrappers of a method have collected."""
+    from goco_mpi.core.methods.adaptive_weights import AdaptiveWeightsState
+    from goco_mpi.core.methods.averaged import AveragedState
+    from goco_mpi.core.methods.preconditioned import RecentParamsState
+
+    if not isinstance(old, AdaptiveWeightsState | AveragedState | RecentParamsState):
+        return cast("State", new)
+    if isinstance(old, AdaptiveWeightsState):
+        old.alive = None
+    old.inner = _with_memory(new.inner, old.inner)
+    old.params = old.inner.params
+    return old
+
+
+def _other_data(checkpoint: CompleteCheckpoint, before: int, now: int) -> InputError:
+    return InputError(
+        f"data.source must have the same data as when the run began. The checkpoint {str(checkpoint.path)!r} has "
+        f"{before} parameters. Got {now}. Restore the data of that run, or start from the beginning with --force "
+        "instead of --resume."
+    )
