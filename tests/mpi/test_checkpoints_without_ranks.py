@@ -44,9 +44,9 @@ def folder(tmp_path, monkeypatch):
 
 
 def gossip(folder, kind, **options):
-    if kind not in ("goco_exact", "allreduce"):
+    if kind not in ("chebyshev", "allreduce"):
         options = {"learning_rate": 0.2, "gradient_deadline_s": np.inf, **options}
-    if kind not in ("exact_diffusion", "chebyshev", "allreduce", "sgc"):
+    if kind not in ("exact_diffusion", "chebyshev", "allreduce"):
         options["message_deadline_s"] = 0.2
     data = {"source": str(folder / "rows.npz"), "test_fraction": 0.0}
     return {"data": data, "model": {"kind": "least_squares", "l2": 0.0}, "method": {"kind": kind, **options}}

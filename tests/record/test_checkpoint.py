@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import json
 import os
@@ -72,6 +73,31 @@ def test_complete_checkpoint_is_marked_later_if_necessary(tmp_path: Path) -> Non
     assert checkpoint_files.complete_checkpoints(tmp_path) == []
     writer.tidy()
     assert newest(tmp_path, N_RANKS) == 1
+
+
+@pytest.mark.parametrize("number", [2, 6, 9])
+@pytest.mark.parametrize("kind", ["goco", "lbfgs"])
+def test_old_state_of_a_woken_rank_displaces_nothing(tmp_path: Path, kind: str, number: int) -> None:
+    writer = checkpoint_files.CheckpointFiles(tmp_path, parse_config({"method": {"kind": kind}}), 3, {})
+    for one, rank, round_ in [(4, 1, 40), (5, 1, 50), (6, 1, 60), (number, 0, 3)]:
+        writer.write(one, rank, round_, *flatten({"params": np.full(2, float(round_))}))
+        with contextlib.suppress(FileNotFoundError):
+            writer.accept(one, round_, n_parts=1)
+    assert [found.newest_round for found in checkpoint_files.complete_checkpoints(tmp_path)][:2] == [60, 50]
+    assert names(tmp_path)[0] == "checkpoint-00000005"
+    np.testing.assert_array_equal(checkpoint_files.mean_params(tmp_path), 60.0)
+
+
+def test_stale_handle_of_another_checkpoint_is_no_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def iterdir(path: Path, original: Any = Path.iterdir) -> Any:
+        if path.name == "checkpoint-00000001":
+            raise OSError(errno.ESTALE, os.strerror(errno.ESTALE))
+        return original(path)
+
+    (tmp_path / "checkpoint-00000001").mkdir()
+    monkeypatch.setattr(Path, "iterdir", iterdir)
+    write_set(files(tmp_path, N_RANKS), 2, N_RANKS, N_PARAMS)
+    assert newest(tmp_path, N_RANKS) == 2
 
 
 def test_concurrent_writes_give_complete_checkpoints(tmp_path: Path) -> None:
