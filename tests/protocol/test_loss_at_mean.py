@@ -61,6 +61,7 @@ def run(size, copies=2, is_frozen=lambda rank, round_: False, rounds=700, error=
 def test_calm_ranks_check_the_mean_of_all(size):
     ranks = run(size, copies=1)
     rounds = [round_ for round_, _ in ranks[0].checks.checks]
+    assert len({rank.end for rank in ranks}) == 1
     assert size > 4 or rounds == CALM_ROUNDS
     assert all(CALM_END / 1.22 < rank.end < 1.1 * CALM_END for rank in ranks)
     np.testing.assert_allclose([point[1] for rank in ranks for point in rank.points], (size - 1) / 2)

@@ -64,22 +64,13 @@ class ToleranceCheck(Observer):
         is_warm = self._start.any()
         return np.array([(k, _loss(context, k, params), math.nan if is_warm else first[k]) for k in context.shards])
 
-    def poll(self, rank: Rounds) -> None:
-        """Pass the messages of a check on, so that it takes few rounds."""
-        if self._rules.is_waiting:
-            self._take_in()
-            self._rules.pass_on()
-
     def after_round(self, rank: Rounds) -> None:
         """Go on with the check as far as that needs no waiting."""
-        self._take_in()
+        for sender, message in self._link.transfer():
+            self._rules.receive(sender, message)
         self._rules.step(rank.round, lambda: None if rank.attendance.is_behind(rank.round) else rank.result)
         if self._rules.has_settled:
             rank.stop("tolerance")
-
-    def _take_in(self) -> None:
-        for sender, message in self._link.transfer():
-            self._rules.receive(sender, message)
 
     def close(self, session: Session, time_limit_s: float) -> None:
         """Complete the messages that are on their way. Collective, unless ranks are missing. It may be repeated."""

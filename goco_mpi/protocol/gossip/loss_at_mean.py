@@ -26,12 +26,16 @@ PING, PART, MEAN, LOSSES, CHECKS, STOP = range(6)
 - PART: the number of some ranks, and the sums of their rounds and of their parameters;
 - MEAN: the leader, and the means of the rounds and of the parameters;
 - LOSSES: for each shard its number, and its parts of the loss at the mean and at the start;
-- CHECKS: the round and the loss of each check so far.
+- CHECKS: the round and the loss of each check so far;
+- STOP: the round in which the run ends.
 """
 RADIX = 4
 """So many successive ranks form a branch of the tree, and so many branches a larger one. A node has few branches."""
 MIN_PATIENCE, PATIENCE_PER_ROUND = 8, 0.02
 """Steps for which a rank waits for another one: at least, and relative to the rounds so far."""
+STOP_ROUNDS = 4
+"""Rounds from the leader's decision to the end. Ranks in step must end together: the last vector of one that has ended
+has no step, and would move the mean."""
 
 
 class Link(Protocol):
@@ -74,11 +78,6 @@ class LossAtMean:
         The rows of LOSSES. The loss at the start is NaN after a warm start.
     recovery_rounds : int
         Rounds in which gossip recovers from a frozen rank. The loss may stand still for so long, far from its minimum.
-
-    Attributes
-    ----------
-    has_settled : bool
-        Whether a leader has found that the run can end.
     """
 
     def __init__(
@@ -104,14 +103,14 @@ class LossAtMean:
         self._check = _Check(checks.due, _message(PING, checks.due))
         self._mean: Array | None = None  # its losses are yet to be computed
         self._led: dict[int, tuple[float, bool, dict[float, Array]]] = {}
-        self._n_steps = 0
+        self._n_steps = self._round = 0
         self._silent_from: dict[int, int] = {}  # a step, unless that rank takes its messages
-        self.has_settled = False
+        self._last_round = self._last_step = math.inf
 
     @property
-    def is_waiting(self) -> bool:
-        """Whether a check is due, and its mean has not arrived."""
-        return self._check.n_steps > 0
+    def has_settled(self) -> bool:
+        """Whether the run ends now."""
+        return self._round >= self._last_round or self._n_steps >= self._last_step
 
     @property
     def _patience(self) -> int:
@@ -119,21 +118,19 @@ class LossAtMean:
 
     def step(self, round_: int, params: Callable[[], Array | None]) -> None:
         """Count a step, and compute what is due. ``params`` returns None if this rank is too far behind to count."""
-        self._n_steps += 1
+        self._n_steps, self._round = self._n_steps + 1, round_
         self._report_losses()
         if round_ >= (check := self._check).due:
             check.n_steps += 1
             if not check.has_own_part and (own := params()) is not None:
                 self._add(_message(PART, check.due, 1, round_, own))
                 check.has_own_part, check.receivers = True, set()
-            self.pass_on()
+            self._pass_on()
             self._report_losses()
 
-    def pass_on(self) -> None:
+    def _pass_on(self) -> None:
         """Send the sum up the tree, or its mean down, if it is complete or the time for it is over."""
         check, link, patience = self._check, self._link, self._patience
-        if not self.is_waiting:
-            return
         count = 0 if check.total is None else check.total[2]
         parent = next((one for one in self._superiors if not self._is_silent(one)), None)
         if parent is None:
@@ -151,7 +148,8 @@ class LossAtMean:
         """Take in a message."""
         kind, due = int(message[0]), int(message[1])
         if kind == STOP:
-            self.has_settled = True
+            self._last_round = min(self._last_round, float(message[2]))
+            self._last_step = min(self._last_step, self._n_steps + self._patience)  # this rank may be far behind
         elif kind == LOSSES:
             self._take_losses(due, message[2:].reshape(-1, 3))
         elif kind == CHECKS:
@@ -215,7 +213,8 @@ class LossAtMean:
             return  # another leader was faster
         loss, first = np.sum([shards[shard] for shard in sorted(shards)], axis=0).tolist()
         if self._checks.has_settled(round_, loss, None if math.isnan(first) else first) and may_end:
-            self._send(range(self._n_ranks), _message(STOP, due))  # frozen ranks may have cut the graph of the gossip
+            # To all ranks, as frozen ones may have cut the graph of the gossip.
+            self._send(range(self._n_ranks), _message(STOP, due, self._round + STOP_ROUNDS))
         self._send(self._check.informed, _message(CHECKS, due, np.ravel(self._checks.checks)))
 
     def _send(self, receivers: Iterable[int], message: Array) -> None:
