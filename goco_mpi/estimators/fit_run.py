@@ -1,41 +1,38 @@
 """A fit with a directory: checkpoints, the status for ``goco watch``, and the record for ``goco report``.
 
-All ranks go through the same iterations, so that rank 0 alone reads and writes its state. They only meet at
-the start and at the end.
+All ranks go through the same iterations, so that any can write the state. A checkpoint is written by the rank that has
+just computed the first piece: rank 0, or a standby holder in its place. Every sum has such a rank, and it is on time.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import socket
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
-
-import numpy as np
 
 from goco_mpi.compute import threads
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.fit_input import FitInput, settings_of
 from goco_mpi.estimators.fit_progress import FitProgress, FitState, T
-from goco_mpi.estimators.same_rows import fingerprint, sketch
-from goco_mpi.linear import checksums
+from goco_mpi.estimators.fit_resume import Change, RowsOfFit, continued
 from goco_mpi.linear.objectives import LinearLoss
 from goco_mpi.linear.paths.plan import PathPlan
-from goco_mpi.linear.paths.search import PathState
 from goco_mpi.linear.preparation import Preparation
-from goco_mpi.linear.solvers.retired import Retired, start_of_fit
-from goco_mpi.linear.solvers.start import Start
 from goco_mpi.linear.solvers.state import InterimResult, Watch
 from goco_mpi.mpi.output import Check, OutputDirectory
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.pieces.terms import Term
 from goco_mpi.record import fit_directory
+from goco_mpi.record.atomic_files import refresh
 from goco_mpi.record.fit_directory import FitRecord, RankWork
 from goco_mpi.record.flatten import flatten
 
@@ -60,13 +57,10 @@ class FitRun(FitProgress):
     ) -> None:
         ranks, n_ranks = data.ranks, data.ranks.size
         super().__init__(data, bool(model.verbose), path)
-        self._out, self._preparation = Path(model.out), data.preparation
-        self._work = RankWork(socket.gethostname(), threads.count())
+        self._out = Path(model.out)
+        self._work = RankWork(socket.gethostname(), threads.count(), rank=ranks.rank)
         self._directory = OutputDirectory(ranks, self._work.host, self._out, "out =")
-        n_rows, checksum, pattern = data.total(
-            "checksum", lambda rows, piece: [rows.n_rows, fingerprint(rows, piece), checksums.of_pattern(rows.features)]
-        )
-        row_sums, squared_rounding = data.total("sketch", sketch)
+        rows = RowsOfFit(data, bool(model.distributed))
         settings = settings_of(model) | {"standardize": repr(losses[0].scales is not None)}  # a source may ask for it
         settings |= (
             {} if path is None else {"cv": repr(path.folds) + f" by {path.held_out_by}" * bool(path.held_out_by)}
@@ -75,37 +69,59 @@ class FitRun(FitProgress):
             estimator=type(model).__name__,
             parameters={name: text for name, text in settings.items() if name not in CHANGEABLE},
             n_ranks=n_ranks,
-            n_rows=round(n_rows),
             n_features=data.n_features,
-            checksum=round(checksum),
             kind=losses[0].kind,
             options=losses[0].options,
             intercept=bool(model.fit_intercept),
-            sketch=row_sums.tolist(),
-            pattern=round(pattern),
             table_rules=data.table_rules,
+            **rows.fields,
         )
-
-        def begin() -> Any:
-            if saved := fit_directory.begin(self._out, self._record, np.sqrt(squared_rounding)):
-                has_same_bits = fit_directory.read(self._out).checksum == self._record.checksum
-                saved = {target: _continued(one, has_same_bits) for target, one in saved[0].items()}, *saved[1:]
-                self.states, self.history = saved[:2]
-            self._directory.describe_job(
-                method="goco_exact" if model.solver == "goco" else "lbfgs",
-                rounds=max_rounds * (len(losses) + (0 if path is None else path.n_fits)),
-                first_rounds=[self.n_iterations] * n_ranks,
-            )
-            return saved
-
-        if saved := self._directory.open(begin, any_error=True):
-            self.states, self.history, earlier_s = saved
-            self._begin_s -= earlier_s
+        describe_job = partial(
+            self._directory.describe_job,
+            method="goco_exact" if model.solver == "goco" else "lbfgs",
+            rounds=max_rounds * (len(losses) + (0 if path is None else path.n_fits)),
+        )
+        self._earlier = self._directory.open(lambda: fit_directory.earlier_fit(self._out, self._record), any_error=True)
+        try:
+            self._begin(rows, describe_job)
+        except BaseException:
+            self._directory.close()
+            raise
         self._computation: Computation[Any] | None = None
-        self._due_s, self._asked_s, self._earlier_wait_s = 0.0, 0.0, ranks.wait_s
+        self._due_s = self._join_due_s = self._asked_s = 0.0
+        self._earlier_wait_s = ranks.wait_s
         self._writer: threading.Thread | None = None
-        self._has_warned = False
+        self._is_always_timely = (n_ranks == 1 or model.solver == "goco") and ranks.rank in ranks.holders.holders(0)
+        self._has_first_piece = self._is_displaced = False
+        self._failures: set[str] = set()
         self._directory.status.start(**self._numbers())
+
+    def _begin(self, rows: RowsOfFit, describe_job: Callable[..., None]) -> None:
+        """Take over the state in the directory, if it has one for these rows. Collective."""
+        earlier, now = self._earlier, self._record
+        change = Change.NONE if earlier is None else rows.change_since(earlier)
+        if earlier is not None and change == Change.ROWS:
+            names_ranks = earlier.n_ranks != now.n_ranks
+            texts = (
+                f"data of checksum {r.checksum:x}" + f" on {r.n_ranks} ranks" * names_ranks for r in (earlier, now)
+            )
+            raise fit_directory.other_fit(self._out, *texts)
+
+        def on_root() -> tuple[FitRecord, Any, int]:
+            record, saved, checksum = fit_directory.begin(self._out, now, earlier)
+            self.states, self.history = saved[:2] if saved else ({}, [])
+            describe_job(first_rounds=[self.n_iterations] * now.n_ranks)
+            return record, saved, checksum
+
+        self._record, saved, checksum = self._ranks.from_root(on_root, any_error=True)
+        if saved is None or earlier is None:
+            self._earlier = None
+            return
+        if checksum != earlier.checksum:  # a job was killed between its first checkpoint and its record
+            change = Change.NONE if checksum == now.checksum else Change.ORDER if now.moments else Change.ROUNDING
+        states, self.history, earlier_s = saved
+        self.states = {target: continued(state, change, self._data) for target, state in states.items()}
+        self._begin_s -= earlier_s
 
     def __exit__(self, *error: object) -> None:
         self._await_writer()
@@ -126,6 +142,7 @@ class FitRun(FitProgress):
                 work.compute_s += counted_until_s - began_s
                 work.own_pieces += piece in own
                 work.standby_pieces += piece not in own
+                self._has_first_piece |= piece == 0
             return value
 
         self._computation = computation
@@ -136,20 +153,22 @@ class FitRun(FitProgress):
         return replace(super().watch(target), is_due=self._is_due)
 
     def _is_due(self) -> bool:
-        """Return whether the slices of a state are to be joined now. The time for that counts as time for writing."""
+        """Return whether the slices of a state are to be joined now."""
         self._asked_s = self.seconds
-        return bool(self.n_iterations) and self.seconds >= self._due_s
+        return bool(self.n_iterations) and self.seconds >= max(self._due_s, self._join_due_s)
 
     def observe(self, target: int, solver: InterimResult) -> FitState:
         """See `FitProgress`."""
         state = super().observe(target, solver)
         self._directory.status.update(**self._numbers())
-        if self.n_iterations and self.seconds >= self._due_s and solver.can_be_saved:
-            joining_s = 0.0 if self.states[target] is solver else self.seconds - self._asked_s
-            if self._ranks.rank == 0:
-                self._save(self._record, earlier_s=joining_s)
-            else:
-                self._due_s = self.seconds + max(MIN_PERIOD_S, PERIOD_PER_WRITE * joining_s)
+        is_timely, self._has_first_piece = self._is_always_timely or self._has_first_piece, False
+        if self.n_iterations and solver.can_be_saved:
+            is_joined = self.states[target] is not solver
+            if is_joined or self.seconds >= self._join_due_s:
+                joining_s = self.seconds - self._asked_s if is_joined else 0.0
+                self._join_due_s = self.seconds + max(MIN_PERIOD_S, PERIOD_PER_WRITE * joining_s)
+            if is_timely and self.seconds >= self._due_s:
+                self._save_checkpoint(0.0 if is_joined else MIN_PERIOD_S)  # any rank's clock may ask for the next join
         return state
 
     def count_work(self, compute_s: float, wait_s: float, n_pieces: int) -> None:
@@ -164,53 +183,80 @@ class FitRun(FitProgress):
 
     def finish(self, table: Array, warnings: list[str], preparation: Preparation) -> None:
         """See `FitProgress`. The directory is complete when any rank returns."""
-        self._preparation = preparation
+        self._await_writer()
         self._directory.status.finish(**self._numbers())
         work = self._ranks.gather(self._work)
         if self._ranks.rank == 0:
-            # A fit that had ended before keeps its account of the work.
-            earlier = fit_directory.read(self._out) if not any(rank.own_pieces for rank in work) else self._record
-            self._save(earlier if earlier.ranks else replace(earlier, ranks=work, warnings=warnings), table)
-            self._await_writer()
+            self.save_model(table, warnings, preparation, work)
         self._directory.close()  # another rank may begin the next fit in this directory
         self._ranks.gather(None)
         super().finish(table, warnings, preparation)
 
-    def _save(self, record: FitRecord, table: Array | None = None, earlier_s: float = 0.0) -> None:
-        """Copy the state, and write it in a thread. A full disk does not end the fit."""
+    def save_model(
+        self,
+        table: Array,
+        warnings: list[str],
+        preparation: Preparation,
+        work: Sequence[RankWork] = (),
+        absent: Mapping[int, str] | None = None,
+    ) -> None:
+        """Complete the directory, without any other rank. If another job has taken it, write a new one.
+
+        Any ranks may call this, also at the same time or again. The record with the most ``absent`` ranks stays, and of
+        these the one with the ``work`` of the most ranks. By default that is only the work of this rank.
+        """
         self._await_writer()
-        began_s, self._due_s = self.seconds, np.inf
-        record = replace(record, history=list(self.history), wall_s=record.wall_s or began_s)
-        record = replace(record, path=None if self.path is None else self.path.summary(self.scores))
+        record = replace(
+            self._present_record(), ranks=[*work] or [self._work], warnings=warnings, absent={**(absent or {})}
+        )
+        stage = (*record.stage, 1, len(record.absent), len(record.ranks))
+        if (old := self._earlier) and old.ranks and (len(old.history), old.warnings) == (len(self.history), warnings):
+            record = old  # a fit that had ended before keeps its account of the work
         state = flatten((self.states, self.history, record.wall_s))
-        model = None if table is None else (table, self._preparation)
+
+        def write(path: Path, check: Check) -> None:
+            path.mkdir(exist_ok=True)
+            fit_directory.write(path, replace(record, stage=stage), state, (table, preparation), check)
+
+        with self._surviving_failure("The model"):
+            if not self._is_displaced and (message := self._directory.save(write, "The model")):
+                self._is_displaced = True
+                print(message, file=sys.stderr)
+
+    def _save_checkpoint(self, least_period_s: float) -> None:
+        """Copy the state, and write it in a thread, unless another job has taken the directory."""
+        self._await_writer()
+        record, self._due_s = self._present_record(), math.inf
+        passes = [int(state.n_passes) for state in self.states.values() if not isinstance(state, dict)]
+        record = replace(record, stage=(*record.stage, 0, len(self.states) - len(passes), sum(passes)))
+        state, check = flatten((self.states, self.history, record.wall_s)), self._directory.claim.check
 
         def write() -> None:
-            try:
-                self._write(record, state, model)
-            except OSError as error:
-                if table is not None or not self._has_warned:
-                    what = "A checkpoint" if table is None else "The model"
-                    print(f"{what} cannot be written to {str(self._out)!r}: {error.strerror}.", file=sys.stderr)
-                self._has_warned = True
-            self._due_s = began_s + max(MIN_PERIOD_S, PERIOD_PER_WRITE * (self.seconds - began_s + earlier_s))
+            with self._surviving_failure("A checkpoint"), contextlib.suppress(ArgumentError):
+                check()
+                if self._ranks.rank == 0:
+                    self._out.mkdir(exist_ok=True)
+                refresh(self._out)
+                if self._out.is_dir():  # it may be on a disk that only rank 0 has
+                    fit_directory.write(self._out, record, state, None, check)
+            self._due_s = record.wall_s + max(least_period_s, PERIOD_PER_WRITE * (self.seconds - record.wall_s))
 
         self._writer = threading.Thread(target=write, name="goco_mpi.checkpoint")
         self._writer.start()
 
-    def _write(self, record: FitRecord, state: Any, model: tuple[Array, Preparation] | None) -> None:
-        """Write into the directory. If another job has taken it, write only the model, into a new one."""
+    def _present_record(self) -> FitRecord:
+        path = None if self.path is None else self.path.summary(self.scores)
+        return replace(self._record, history=list(self.history), wall_s=self.seconds, path=path)
 
-        def write(path: Path, check: Check) -> None:
-            check()
-            path.mkdir(exist_ok=True)
-            fit_directory.write(path, record, state, model, check)
-
-        if model is None:
-            with contextlib.suppress(ArgumentError):
-                write(self._out, self._directory.claim.check)
-        elif message := self._directory.save(write, "The model"):
-            print(message, file=sys.stderr)
+    @contextlib.contextmanager
+    def _surviving_failure(self, what: str) -> Iterator[None]:
+        """Report once that something cannot be written. A full disk does not end the fit."""
+        try:
+            yield
+        except OSError as error:
+            if what not in self._failures:
+                print(f"{what} cannot be written to {str(self._out)!r}: {error.strerror}.", file=sys.stderr)
+            self._failures.add(what)
 
     def _await_writer(self) -> None:
         if self._writer is not None:
@@ -227,21 +273,3 @@ class FitRun(FitProgress):
             "wait_s": round(work.wait_s, 3),
             **({"loss": self.history[-1][3] / holders.n_ranks} if self.history else {}),
         }
-
-
-def _continued(state: Any, has_same_bits: bool) -> Any:
-    """Return the state from which a target goes on. For rows with other bits, only its parameters are kept."""
-    if isinstance(state, Retired):
-        return start_of_fit(state)
-    if has_same_bits:
-        return state
-    if isinstance(state, PathState):
-        return replace(state, solver=_continued(state.solver, has_same_bits), ending=None)
-    if isinstance(state, dict):
-        start = Start(state["table"].flatten(), n_passes=state["n_rounds"])
-        return (
-            start
-            if state.get("path") is None
-            else replace(PathState.first(start.params()), solver=start, scores=state["path"])
-        )
-    return Start(state.params(), n_passes=state.n_passes)

@@ -15,7 +15,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.linear import checksums
 from goco_mpi.linear.objectives import WeightedRows
-from goco_mpi.linear.objectives.features import Features, nbytes
+from goco_mpi.linear.objectives.features import Features, nbytes, view_of
 from goco_mpi.pieces.ranks import Ranks, equal_part
 from goco_mpi.pieces.sums import Computation, Sum, Sums
 from goco_mpi.pieces.terms import SparseTerm
@@ -26,6 +26,8 @@ ROUNDING, ROUNDING_OF_SINGLE = 1e-9, 1e-4
 """Difference between the columns of two ranks, relative to their norm, that an earlier step may cause by rounding."""
 ROUNDINGS_OF_LARGEST = 100.0
 """Further difference, in rounding errors of the largest column. A column may consist of such errors."""
+BIAS_OF_SINGLE = 1e-6
+"""Relative rounding error that all products of float32 values may have in the same direction."""
 BLOCK_BYTES, MIN_BLOCK_ROWS, MAX_BLOCK_ROWS = 1 << 22, 1 << 8, 1 << 16
 MIN_SKETCH_LENGTH, MAX_SKETCH_LENGTH = 64, 1024
 MAX_WHOLE_BYTES = 1 << 23
@@ -126,6 +128,28 @@ def sketch(rows: WeightedRows, piece: int) -> Array:
     for first, part in enumerate((*map(_projection, checksums.per_row(rows)), values)):
         np.add.at(found.T, (first + np.arange(part.shape[1])) % found.shape[1], part.T)
     return np.array([found[0] * _random_factors(found.dtype)[piece % MAX_BLOCK_ROWS], np.square(found[1])])
+
+
+def moments(rows: WeightedRows, of_rounding: bool = False) -> Array:
+    """Return sums of products within each row, which no order of the rows changes; or their largest rounding errors."""
+    x, n_columns = rows.features, rows.features.shape[1]
+    size: Callable[[Any], Any] = abs if of_rounding else lambda values: values
+    factors = size(np.resize(_random_factors(np.dtype(np.float64)), n_columns))
+    length = max(rows.n_rows * max(BLOCK_BYTES, 32 * n_columns) // max(nbytes(x), 1), MIN_BLOCK_ROWS)
+
+    def of_block(start: int) -> Array:
+        part = slice(start, min(start + length, rows.n_rows))
+        block = size(cast("Any", view_of(x, part)).astype(np.float64, copy=of_rounding))  # abs sorts sparse rows
+        own = [size(values[part]) for values in checksums.per_row(rows)]
+        own = [values if values.ndim == 1 else values @ np.sqrt(1.0 + np.arange(values.shape[1])) for values in own]
+        table = np.array([block @ factors, *own])
+        places = np.arange(n_columns) % MIN_SKETCH_LENGTH
+        return np.append(table @ table.T, [np.bincount(places, sums * factors) for sums in table @ block])
+
+    with threads.single_blas(), np.errstate(all="ignore"):
+        found = np.nan_to_num(threads.added(of_block, range(0, rows.n_rows or 1, length)))
+    rounding = BIAS_OF_SINGLE if x.dtype == np.float32 else ROUNDING
+    return np.asarray(found.clip(-LARGEST, LARGEST) * (rounding if of_rounding else 1.0))
 
 
 def _projection(array: NDArray[Any]) -> Array:

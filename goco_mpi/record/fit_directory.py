@@ -6,16 +6,25 @@
 ``model.npz``        at the end: ``table``, with a row per feature and intercept
 ``preparation.npz``  at the end: classes and columns, as in a run directory
 ===================  ===============================================================
+
+Several ranks may write, and any may freeze at any moment. So there is no lock. A rank completes its temporary file,
+deletes those of the other ranks, checks that the directory has nothing newer, and renames its file. If another rank has
+written since that check, the file is gone, and the rank begins again.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
+import os
+import secrets
+import time
 import zipfile
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 import msgspec
 import numpy as np
@@ -24,7 +33,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.data_keys import BY_ALL_ROWS, BY_FIRST_ROWS, TABLE_RULES
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.linear.preparation import Preparation
-from goco_mpi.record.atomic_files import atomic_file
+from goco_mpi.record.atomic_files import atomic_file, refresh
 from goco_mpi.record.flatten import restore
 from goco_mpi.record.run_directory import PREPARATION
 
@@ -33,6 +42,8 @@ SCHEMA_VERSION = 1
 ADDED_PARAMETERS = {"standardize": "False", "l1_ratio": "0.0", "alpha": "1.0", "multi_class": "'auto'"}
 ADDED_PARAMETERS |= {"weights_are_counts": "None", "alphas": "10", "n_alphas": "100"}
 """The values that a fit has had if its directory is older than the parameter."""
+MAX_ATTEMPTS = 100
+"""Attempts to replace a file while other ranks do the same."""
 _DAMAGE = OSError, ValueError, KeyError, EOFError, zipfile.BadZipFile, msgspec.DecodeError
 
 
@@ -46,6 +57,8 @@ class RankWork:
     standby_pieces: int = 0
     compute_s: float = 0.0
     wait_s: float = 0.0
+    rank: int | None = None
+    """None up to version 0.3.0, whose records have all ranks in their order."""
 
 
 @dataclass(frozen=True)
@@ -54,7 +67,7 @@ class FitRecord:
 
     Attributes
     ----------
-    estimator, parameters, n_ranks, n_rows, n_features, checksum
+    estimator, parameters, n_rows, n_features, checksum
         They must be the same for a fit to continue. The checksum covers features, targets and weights.
     kind, options, intercept
         The model, as in an experiment file.
@@ -62,10 +75,20 @@ class FitRecord:
         Sums of the rows. A fit with another checksum may continue if they differ only by rounding errors.
     pattern : int or None
         A checksum of the places of sparse features, which the sketch does not cover.
+    n_ranks, piece_sizes
+        Those with which the three were computed. Version 0.3.0 and earlier ones have not stored the sizes.
+    moments : list of float
+        With ``distributed``, sums that do not depend on the order of the rows.
     history : list of tuple
         Target, iteration, seconds and loss of each iteration.
     ranks : list of RankWork
-        Empty until the fit has ended.
+        Empty until the fit has ended. It may lack some ranks.
+    absent : dict of int to str
+        The ranks without which the fit has ended, and their hosts.
+    token : str
+        Drawn when the fit first began.
+    stage : tuple of int
+        Orders the records of a fit: the number of its start, whether it has ended, and numbers that grow within these.
     path : dict or None
         The scores of the penalties so far, if the fit chooses one; see `goco_mpi.linear.paths.plan`.
     table_rules : int or None
@@ -89,6 +112,11 @@ class FitRecord:
     ranks: list[RankWork] = field(default_factory=list)
     path: dict[str, Any] | None = None
     table_rules: int | None = None
+    piece_sizes: list[int] = field(default_factory=list)
+    moments: list[float] = field(default_factory=list)
+    absent: dict[int, str] = field(default_factory=dict)
+    token: str = ""
+    stage: tuple[int, ...] = ()
     schema_version: int = SCHEMA_VERSION
 
 
@@ -120,41 +148,67 @@ def path_rules(out: Path) -> int | None:
     return None
 
 
-def begin(out: Path, record: FitRecord, rounding: NDArray[np.float64]) -> Any:
-    """Return the state in the directory of this fit. If there is none, create the directory and return None.
-
-    ``rounding`` is the most by which rounding errors change each number of the sketch.
+def earlier_fit(out: Path, record: FitRecord) -> FitRecord | None:
+    """Return the record in a directory, if its fit has made progress. The caller compares the values of the rows.
 
     Raises
     ------
     InputError
-        If ``out`` cannot be written, is damaged, or has anything but this fit.
+        If ``out`` cannot be used, is damaged, or has anything but this fit.
     """
     try:
         if _has_progress(out):
-            _check_same(out, read(out), record, rounding)
-        elif out.is_dir() and not is_fit(out) and {path.name for path in out.glob("[!.]*")} - {"lost+found"}:
-            raise ArgumentError(f"out = {str(out)!r} has other files than those of a fit. Choose another directory.")
-        elif is_fit(out):
+            _check_same(out, earlier := read(out), record)
+            return earlier
+        if is_fit(out):
             read(out)  # a fit without any progress is replaced, but no other file of that name
-        if not (out / CHECKPOINT).exists():
-            out.mkdir(parents=True, exist_ok=True)
-            _write_record(out, record)
-            return None
+        elif out.is_dir() and {path.name for path in out.glob("[!.]*")} - {"lost+found"}:
+            raise ArgumentError(f"out = {str(out)!r} has other files than those of a fit. Choose another directory.")
     except OSError as error:
-        raise ArgumentError(f"out = {str(out)!r} cannot be written: {error.strerror}. Choose another one.") from None
+        raise _unusable(out, error) from None
+    return None
+
+
+def begin(out: Path, record: FitRecord, earlier: FitRecord | None) -> tuple[FitRecord, Any, int]:
+    """Return the record with the token and the stage of this start, the stored state, and the checksum of its rows.
+
+    Without a checkpoint, it creates the directory, and the state is None.
+
+    Raises
+    ------
+    InputError
+        If ``out`` cannot be written, or is damaged.
+    """
+    try:
+        if earlier is None or not (out / CHECKPOINT).exists():
+            record = replace(record, token=secrets.token_hex(6), stage=(1,))
+            out.mkdir(parents=True, exist_ok=True)
+            _replace(out / FILE, partial(_write_record, record), lambda: True)
+            return record, None, record.checksum
+    except OSError as error:
+        raise _unusable(out, error) from None
     try:
         arrays = _read_arrays(out / CHECKPOINT)
-        return restore(arrays["state"].tobytes().decode(), arrays)
+        state = restore(arrays["state"].tobytes().decode(), arrays)
     except _DAMAGE:
         raise ArgumentError(f"{str(out / CHECKPOINT)!r} is damaged. Delete it to fit from the start.") from None
+    start = 1 + int(max((0,), earlier.stage, tuple(arrays.get("stage", ())))[0])
+    return replace(record, token=earlier.token, stage=(start,)), state, int(arrays.get("checksum", earlier.checksum))
 
 
-def _check_same(out: Path, earlier: FitRecord, now: FitRecord, rounding: NDArray[np.float64]) -> None:
-    is_alike = len(earlier.sketch) == len(now.sketch) and earlier.pattern in (None, now.pattern)
-    if is_alike and (np.abs(np.subtract(earlier.sketch, now.sketch)) <= rounding).all():
-        now = replace(now, checksum=earlier.checksum)
+def _unusable(out: Path, error: OSError) -> ArgumentError:
+    return ArgumentError(f"out = {str(out)!r} cannot be written: {error.strerror}. Choose another one.")
 
+
+def other_fit(out: Path, old: str, new: str) -> ArgumentError:
+    """Return the error for a directory whose fit has something else than the present one."""
+    return ArgumentError(
+        f"out = {str(out)!r} has another fit, with {old} instead of {new}. Give each fit its own directory, or delete "
+        "this one."
+    )
+
+
+def _check_same(out: Path, earlier: FitRecord, now: FitRecord) -> None:
     added = {name: text for name, text in ADDED_PARAMETERS.items() if name in now.parameters}
     earlier = replace(earlier, parameters=added | earlier.parameters)
 
@@ -162,17 +216,12 @@ def _check_same(out: Path, earlier: FitRecord, now: FitRecord, rounding: NDArray
         return [
             record.estimator,
             *(f"{name} = {record.parameters.get(name)}" for name in earlier.parameters),
-            f"{record.n_ranks} ranks",
             f"{record.n_rows} rows of {record.n_features} features",
-            f"data of checksum {record.checksum:x}",
         ]
 
     for old, new in zip(facts(earlier), facts(now), strict=True):
         if old != new:
-            raise ArgumentError(
-                f"out = {str(out)!r} has another fit, with {old} instead of {new}. Give each fit its own directory, "
-                "or delete this one."
-            )
+            raise other_fit(out, old, new)
 
 
 def write(
@@ -182,25 +231,75 @@ def write(
     model: tuple[NDArray[np.float64], Preparation] | None,
     check: Callable[[], None] = lambda: None,
 ) -> None:
-    """Write a flattened state, the model if the fit has ended, and the record. It may raise an OSError.
+    """Write a flattened state, the model if the fit has ended, and the record, unless these are there at a later stage.
 
     ``check`` is called right before each file is replaced, and may prevent that by an error.
+
+    Raises
+    ------
+    OSError
+        If a file cannot be written.
+    InputError
+        If the directory has another fit by now.
     """
+
+    def is_newer(name: str) -> bool:
+        check()
+        refresh(out)
+        stage = record.stage if model is None or name == FILE else record.stage[:2]  # all ranks have the same model
+        with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
+            stored = msgspec.json.decode((out / FILE).read_bytes(), type=FitRecord)
+            if stored.token != record.token:
+                raise ArgumentError(f"out = {str(out)!r} has another fit.")
+            if stored.stage >= stage:
+                return False
+        return name != CHECKPOINT or _stage_of(out / name) < stage
+
     files: dict[str, dict[str, Any]] = {CHECKPOINT: {"state": np.frombuffer(state[0].encode(), np.uint8), **state[1]}}
+    files[CHECKPOINT] |= {"stage": record.stage, "checksum": record.checksum}  # the record may not follow
     if model is not None:
         files[MODEL] = {"table": model[0]}
         files[PREPARATION] = {name: value for name, value in vars(model[1]).items() if value is not None}
     for name, arrays in files.items():
-        with atomic_file(out / name) as file:
-            np.savez(file, **arrays)
-            check()
-    _write_record(out, record, check)
+        _replace(out / name, partial(np.savez, **arrays), partial(is_newer, name))
+    _replace(out / FILE, partial(_write_record, record), partial(is_newer, FILE))
 
 
-def _write_record(out: Path, record: FitRecord, check: Callable[[], None] = lambda: None) -> None:
-    with atomic_file(out / FILE) as file:
-        file.write(msgspec.json.encode(record) + b"\n")
-        check()
+def _replace(path: Path, fill: Callable[[BinaryIO], None], is_newer: Callable[[], bool]) -> None:
+    """Replace a file only if the new one ``is_newer`` at that very moment."""
+    for attempt in range(1, MAX_ATTEMPTS + 1):
+        try:
+            if is_newer():
+                with atomic_file(path) as file:
+                    fill(file)
+                    file.flush()
+                    os.fsync(file.fileno())  # now, so that two ranks rarely delete each other's files
+                    for other in set(path.parent.glob(f".{path.name}.*")) - {Path(file.name)}:
+                        other.unlink(missing_ok=True)
+                    if not is_newer():
+                        raise FileExistsError
+            return
+        except FileExistsError:
+            return
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ESTALE) or attempt == MAX_ATTEMPTS or not path.parent.is_dir():
+                raise
+            time.sleep(1e-3 * secrets.randbelow(attempt))  # the program's own random numbers stay as they are
+
+
+def _stage_of(checkpoint: Path) -> tuple[int, ...]:
+    """Return the stage of a checkpoint; an empty one if it is missing, damaged, or of an earlier version."""
+    with (
+        contextlib.suppress(FileNotFoundError, ValueError, KeyError, EOFError, zipfile.BadZipFile),
+        checkpoint.open("rb") as file,
+        np.load(file, allow_pickle=False) as arrays,
+    ):
+        return tuple(arrays["stage"].tolist())
+    return ()
+
+
+def _write_record(record: FitRecord, file: BinaryIO) -> None:
+    file.write(msgspec.json.encode(record) + b"\n")
 
 
 def _read_arrays(path: Path) -> dict[str, NDArray[Any]]:

@@ -7,7 +7,7 @@ from pathlib import Path
 from statistics import median
 
 from goco_mpi.record import fit_directory
-from goco_mpi.record.fit_directory import FitRecord
+from goco_mpi.record.fit_directory import FitRecord, RankWork
 from goco_mpi.report import coefficients, penalty_path
 from goco_mpi.report.console import print_table
 
@@ -54,12 +54,18 @@ def work(fit: FitRecord) -> Table:
     """Return the titles and rows of a table with the work of each rank."""
     return ("rank", "host", "threads", "own pieces", "for others", "computing", "waiting"), [
         (k, r.host, r.threads, r.own_pieces, r.standby_pieces, f"{r.compute_s:.3g} s", f"{r.wait_s:.3g} s")
-        for k, r in enumerate(fit.ranks)
+        for k, r in _by_rank(fit).items()
     ]
 
 
 def slow_ranks(fit: FitRecord) -> str:
-    """Return a sentence that names the slow ranks; empty if there are none."""
-    pieces = [rank.own_pieces + rank.standby_pieces for rank in fit.ranks]
-    slow = [f"rank {rank}" for rank, count in enumerate(pieces) if count < SLOW * median(pieces)]
-    return f"Slow: {', '.join(slow)}. Other ranks took over." if slow else ""
+    """Return the sentences that name the slow ranks and the absent ones; empty if there are none."""
+    pieces = {rank: own.own_pieces + own.standby_pieces for rank, own in _by_rank(fit).items()}
+    slow = ", ".join(f"rank {rank}" for rank, count in pieces.items() if count < SLOW * median(pieces.values()))
+    absent = ", ".join(f"rank {rank} on {host}" for rank, host in sorted(fit.absent.items()))
+    named = f"Slow: {slow}. " * bool(slow) + f"Absent at the end: {absent}. " * bool(absent)
+    return named and f"{named}Other ranks took over."
+
+
+def _by_rank(fit: FitRecord) -> dict[int, RankWork]:
+    return {place if own.rank is None else own.rank: own for place, own in enumerate(fit.ranks)}

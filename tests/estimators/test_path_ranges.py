@@ -60,7 +60,7 @@ def test_path_resumes_within_probes_and_after_a_move(tmp_path, monkeypatch):
         stage = run.scores.n_moves, run.scores.probes, len(run.scores.probed)
         if run.n_iterations and stage not in stages:
             stages.append(stage)
-            run._save(run._record)
+            run._save_checkpoint(0.0)
             raise KeyboardInterrupt
         return state
 

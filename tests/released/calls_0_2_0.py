@@ -5,6 +5,7 @@ default ranges of L2 paths, ``score`` and ``best_score_`` after a choice, and th
 """
 
 import json
+import sys
 import tomllib
 from collections.abc import Callable
 from functools import partial
@@ -59,10 +60,8 @@ class Fit(NamedTuple):
         if self.source is not None:
             return model.fit(self.source, self.target)
         rows, table = rows_of(self.form), frame()
-        if model.distributed:
-            from mpi4py.MPI import COMM_WORLD
-
-            own = np.array_split(np.arange(len(table)), COMM_WORLD.size)[COMM_WORLD.rank]
+        if model.distributed and (mpi := sys.modules.get("mpi4py.MPI")):
+            own = np.array_split(np.arange(len(table)), mpi.COMM_WORLD.size)[mpi.COMM_WORLD.rank]
             rows, table = rows[own], table.iloc[own]
         named = getattr(rows, "columns", ())
         arguments = {key: name if name in named else table[name].to_numpy() for key, name in self.arguments.items()}

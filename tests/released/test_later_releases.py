@@ -181,6 +181,12 @@ def check_continued(name: str) -> None:
         assert json.loads(Path(out, "fit.json").read_text())["history"][: len(before)] == before
 
 
+@pytest.mark.variants(5)
+@pytest.mark.parametrize("name", OF_THREE_RANKS)
+def test_a_fit_of_three_ranks_continues_in_one_process(name: str) -> None:
+    check_continued(name)
+
+
 @pytest.mark.mpi(min_size=3)
 @pytest.mark.ranks(3)  # 3 ranks wrote the checkpoints
 class TestOnThreeRanks:
@@ -211,6 +217,14 @@ class TestOnThreeRanks:
     @pytest.mark.parametrize("name", OF_THREE_RANKS)
     def test_a_fit_of_three_ranks_continues(self, name: str, rank: int) -> None:
         check_continued(name)
+
+    @pytest.mark.variants(2)
+    @for_each("directory", lambda release: release.fit_directories)
+    def test_a_fit_of_one_process_continues(self, release: Release, directory: str, rank: int) -> None:
+        fit = DIRECTORIES[name := directory.partition("@")[0]]
+        assert_same(
+            fit.described(fit.fitted(out=f"fits/{directory}")), release.expected["fits"][name], accuracy_of(name)
+        )
 
     @staticmethod
     def check_resumed(release: Release, out: str, run: str, rank: int) -> None:

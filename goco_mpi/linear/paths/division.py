@@ -85,9 +85,7 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
         return np.asarray(np.bincount(_classes(rows), weights, n_classes) if has_classes else [weights.sum()], float)
 
     def sizes(piece: int) -> Array:
-        rows, table = problem.read(piece), np.zeros((problem.n_pieces + 1, n_classes))
-        table[piece + 1] = by_class(rows, np.ones(rows.n_rows))
-        return table.ravel()
+        return class_sizes(problem.read(piece), piece, problem.n_pieces, n_classes)
 
     def weights(piece: int) -> Array:
         rows = problem.read(piece)
@@ -115,6 +113,13 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
     is_unseen = (trained == 0.0) & ((whole > 0.0) | (class_ends[-1] == 0))  # test rows may have all of a class
     shares = yield from agreed(trained.sum(axis=1) / whole.sum())
     return _without_unseen(division, is_unseen, scored, class_ends[-1]), shares
+
+
+def class_sizes(rows: WeightedRows, piece: int, n_pieces: int, n_classes: int) -> Array:
+    """Return what a piece adds to a flat table whose cumulative sums are `Division.class_ends`."""
+    table = np.zeros((n_pieces + 1, n_classes))
+    table[piece + 1] = np.bincount(_classes(rows), minlength=n_classes) if n_classes > 1 else rows.n_rows
+    return table.ravel()
 
 
 def treatment_of_weights(problem: Problem, plan: PathPlan) -> Sums[tuple[bool, tuple[str, ...]]]:
