@@ -275,7 +275,7 @@ def test_a_run_can_be_resumed_if_the_rank_that_stopped_it_fails(goco: Goco, meth
         ),
         ({2: ["job's round", 30]}, ["method.kind=sgc"], "Rank 2 failed while the run needed all ranks"),
     ],
-    ids=["write", "setup", "allreduce", "sgc"],
+    ids=["setup", "allreduce", "sgc"],
 )
 def test_a_job_that_cannot_continue_prints_one_message(
     failures: dict[int, list[Any]], settings: list[str], message: str, goco: Goco
@@ -402,7 +402,9 @@ if sys.argv[1] in ("before", "after"):  # the rounds of exact GOCO
         FitProgress.count_work = fail
     else:
         goco_solver._on_ranks = lambda *given, run=goco_solver._on_ranks: fail() or run(*given)
-    Ridge(solver="goco").fit(x, y)
+    model = Ridge(solver="goco").fit(x, y)
+    os.write(1, f"{np.allclose(model.coef_, [1, 2, 3], atol=0.02)}\\n".encode())
+    sys.exit()
 Ridge().fit(x, y)
 MPI.COMM_WORLD.gather(None, root=2)
 fail()
@@ -413,13 +415,14 @@ os.write(1, f"{np.allclose(model.coef_, [1, 2, 3], atol=0.02)}\\n".encode())
 """
 
 
-def test_a_fit_continues_without_a_failed_rank(fault_tolerant_python):
-    done = run_program(fault_tolerant_python, 4, FAILING_FIT, "default")
+@pytest.mark.parametrize("kind", ["default", "after"])
+def test_a_fit_continues_without_a_failed_rank(fault_tolerant_python, kind):
+    done = run_program(fault_tolerant_python, 4, FAILING_FIT, kind)
     assert (done.returncode, done.stdout.split()) == (0, ["True"] * 3), done.stderr
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize("kind", ["before", "after", "distributed", "own"])
+@pytest.mark.parametrize("kind", ["before", "distributed", "own"])
 def test_a_fit_that_needs_a_failed_rank_names_it(fault_tolerant_python, kind):
     done = run_program(fault_tolerant_python, 4, FAILING_FIT, kind)
     assert (done.returncode != 0, done.stdout) == (True, "")
@@ -467,3 +470,23 @@ def test_an_error_of_one_rank_ends_a_fault_tolerant_job(fault_tolerant_python, p
     done = run_program(fault_tolerant_python, 5, ERROR_OF_ONE_RANK, place)
     assert done.returncode != 0
     assert done.stderr.count("ValueError: an error of the program") == done.stderr.count("Traceback") == 1, done.stderr
+
+
+LATE_END = """
+import os, sys, time
+from goco_mpi import Ridge, train
+
+train({"rounds": 2})
+if os.environ["PMIX_RANK"] == "1":
+    time.sleep(1.0)  # the others are at their exit, or in their fit
+    exec(sys.argv[1])
+if "exit" in sys.argv[1]:
+    Ridge(distributed=True).fit([[0.0], [1.0]], [0.0, 1.0])
+"""
+
+
+@pytest.mark.parametrize(("end", "said"), [("sys.exit(3)", "rank 1, which has ended"), ("1 / 0", "ZeroDivisionError")])
+def test_a_late_exit_or_error_ends_a_fault_tolerant_job(fault_tolerant_python, end, said):
+    done = run_program(fault_tolerant_python, 5, LATE_END, end)
+    assert done.returncode != 0
+    assert said in done.stderr
