@@ -141,12 +141,12 @@ class StopConfig(Table, frozen=True):
     """End this long before the time limit of the batch job, if the scheduler gives one. At most half of the time that
     is left at the start."""
     shutdown_s: Annotated[Seconds, POSITIVE] = 60.0
-    """Time that finished ranks wait for the others. Then the job is aborted."""
+    """Time that finished ranks wait for a silent one. Then they write the result and end the job without it."""
     on_lost_shard: Annotated[str, one_of("stop", "continue")] = "stop"
     """Reaction if all ranks that hold a shard have failed: ``stop`` with an error, or ``continue`` without it."""
     sum_wait_s: Annotated[Seconds, POSITIVE] | None = None
-    """Time that an exact sum waits without progress, as when all holders of a shard are frozen. Then the job is
-    aborted. Default: no limit."""
+    """Time that an exact sum waits without progress, as when all holders of a shard are frozen, and that loading
+    waits for a silent rank. Then the job is aborted. Default: no limit."""
 
 
 class SimulateConfig(Table, frozen=True):
