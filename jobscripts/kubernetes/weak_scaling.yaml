@@ -35,9 +35,51 @@ spec:
                   sleep 2
               done
               end=$(($(date +%s) + 1800)) # goco stops before and saves its result
-              mpiexec -n 1 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out runs/weak_scaling/1 --ranks 1 --resume --set data.synthetic.n_samples=10000 --set data.shards=8
-              mpiexec -n 2 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out runs/weak_scaling/2 --ranks 2 --resume --set data.synthetic.n_samples=20000 --set data.shards=16
-              exec mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out runs/weak_scaling/4 --ranks 4 --resume --set data.synthetic.n_samples=40000 --set data.shards=32
+              has_result() { # whether this launch has written its final record
+                  [ ! -e "$out.status/job" ] && [ ! -e "$out/.status/job" ] && [ -e "$out/run.json" ] &&
+                      [ "$(cksum <"$out/run.json")" != "$earlier" ] && ! grep -q '"provisional": true' <"$out/run.json"
+              }
+
+              out='' stopped='' run='' absent=''
+              supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
+                  rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
+                  earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0
+                  [ -z "$stopped" ] || return 0
+                  [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
+                  "$@" &
+                  run=$!
+                  while kill -0 "$run" 2>/dev/null && [ "$pauses" -lt 100 ]; do
+                      sleep 0.2
+                      if [ -e "$out.ended" ] || has_result; then pauses=$((pauses + 1)); else pauses=0; fi
+                  done
+                  if kill "$run" 2>/dev/null; then
+                      echo "goco: the run has been over for 20 s. Ending its launcher." >&2
+                      sleep 3
+                      kill -KILL "$run" 2>/dev/null
+                      code=137
+                  else
+                      wait "$run"
+                      code=$?
+                  fi
+                  run=''
+                  ls -- "$(dirname -- "$out")" "$out" >/dev/null 2>&1 # NFS then shows new files
+                  if [ -s "$out.ended" ]; then
+                      { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
+                  elif [ "$code" -gt 2 ] && has_result; then
+                      grep -q '"problem": null' <"$out/run.json"
+                      code=$?
+                  fi
+                  return "$code"
+              }
+              trap 'stopped=yes; [ -z "$run" ] || kill "$run" || true' TERM # only this shell receives it
+              out=runs/weak_scaling/1
+              supervise mpiexec -n 1 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 1 --resume --set data.synthetic.n_samples=10000 --set data.shards=8 || exit
+              [ -z "$stopped" ] || exit 143
+              out=runs/weak_scaling/2
+              supervise mpiexec -n 2 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 2 --resume --set data.synthetic.n_samples=20000 --set data.shards=16 || exit
+              [ -z "$stopped" ] || exit 143
+              out=runs/weak_scaling/4
+              supervise mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 4 --resume --set data.synthetic.n_samples=40000 --set data.shards=32 || exit
           volumes:
           - name: work
             persistentVolumeClaim:

@@ -23,12 +23,6 @@ export PALS_CPU_BIND=none PALS_PPN=1
 . ./site.sh
 set -u
 
-echo "date      $(date -u +%Y-%m-%dT%H:%M:%SZ)"
-echo "host      $(hostname)"
-echo "job       $PBS_JOBID"
-echo "revision  $(git describe --always --dirty 2>/dev/null || echo none)"
-echo "threads   $OMP_NUM_THREADS"
-
 launch() { # launch RANKS COMMAND...: start the ranks; replaces this shell
     local ranks=$1
     shift
@@ -36,28 +30,60 @@ launch() { # launch RANKS COMMAND...: start the ranks; replaces this shell
     exec mpiexec --hostfile "$PBS_NODEFILE" -n "$ranks" "$@"
 }
 
+echo "date      $(date -u +%Y-%m-%dT%H:%M:%SZ)"
+echo "host      $(hostname)"
+echo "job       $PBS_JOBID"
+echo "revision  $(git describe --always --dirty 2>/dev/null || echo none)"
+echo "threads   $OMP_NUM_THREADS"
+
+has_result() { # whether this launch has written its final record
+    [ ! -e "$out.status/job" ] && [ ! -e "$out/.status/job" ] && [ -e "$out/run.json" ] &&
+        [ "$(cksum <"$out/run.json")" != "$earlier" ] && ! grep -q '"provisional": true' <"$out/run.json"
+}
+
+out='' stopped='' run='' absent=''
+supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
+    rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
+    earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0
+    [ -z "$stopped" ] || return 0
+    [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
+    "$@" &
+    run=$!
+    while kill -0 "$run" 2>/dev/null && [ "$pauses" -lt 100 ]; do
+        sleep 0.2
+        if [ -e "$out.ended" ] || has_result; then pauses=$((pauses + 1)); else pauses=0; fi
+    done
+    if kill "$run" 2>/dev/null; then
+        echo "goco: the run has been over for 20 s. Ending its launcher." >&2
+        sleep 3
+        kill -KILL "$run" 2>/dev/null
+        code=137
+    else
+        wait "$run"
+        code=$?
+    fi
+    run=''
+    ls -- "$(dirname -- "$out")" "$out" >/dev/null 2>&1 # NFS then shows new files
+    if [ -s "$out.ended" ]; then
+        { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
+    elif [ "$code" -gt 2 ] && has_result; then
+        grep -q '"problem": null' <"$out/run.json"
+        code=$?
+    fi
+    return "$code"
+}
+
 # A signal (before the time limit, or from a user) stops the run, which writes a checkpoint.
 # Not every mpiexec passes it on to its ranks, so they are stopped by a file.
-stopped='' again='' run='' out=''
-trap 'stopped=yes again=yes; [ -z "$run" ] || echo "$PBS_JOBID" >"$out.stop"' USR1 TERM
+trap 'stopped=yes; [ -z "$run" ] || echo "$PBS_JOBID" >"$out.stop"' USR1 TERM
 
 train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
-    local ranks=$1 experiment=$2 code=0
+    local ranks=$1 experiment=$2
     out=$3
     shift 3
     mkdir -p "$(dirname "$out")"
     [ ! -s "$out.stop" ] || rm "$out.stop" # left by a job that was killed; the file of a user is empty
-    [ -z "$stopped" ] || return 0
-    launch "$ranks" goco run "$experiment" --out "$out" --ranks "$ranks" --resume "$@" &
-    run=$!
-    again=yes
-    while [ -n "$again" ]; do # a signal ends "wait", but not the run
-        again=''
-        wait "$run"
-        code=$?
-    done
-    run=''
-    return "$code"
+    supervise launch "$ranks" goco run "$experiment" --out "$out" --ranks "$ranks" --resume "$@"
 }
 
 (launch 4 goco info)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import re
 import shutil
 import signal
 import socket
@@ -102,7 +103,7 @@ class Slurm:
         For commands that use this Slurm, without variables of a launcher of the tests.
     """
 
-    def __init__(self, n_nodes: int = 4, cpus: int = 2, nodes: Nodes | None = None) -> None:
+    def __init__(self, n_nodes: int = 4, cpus: int | Sequence[int] = 2, nodes: Nodes | None = None) -> None:
         self._inside = nodes.inside if nodes else lambda node: []
         self.n_nodes = n_nodes
         self._root = Path(tempfile.mkdtemp(prefix="goco_mpi-slurm-"))
@@ -115,7 +116,10 @@ class Slurm:
         if nodes:
             places = [{"host": name, "address": f"{SUBNET}.{i}"} for i, name in enumerate(nodes.names, 1)]
         text = CONF.format(**places[0], ports=ports, root=self._root)
-        lines = [NODE.format(name=f"node{i}", **place, port=ports[i], cpus=cpus) for i, place in enumerate(places, 1)]
+        sizes = [cpus] * n_nodes if isinstance(cpus, int) else cpus
+        lines = [
+            NODE.format(name=f"node{i}", **place, port=ports[i], cpus=sizes[i - 1]) for i, place in enumerate(places, 1)
+        ]
         (self._root / "slurm.conf").write_text("".join([*lines, text]))
 
     def __enter__(self) -> Slurm:
@@ -203,11 +207,18 @@ class Slurm:
         number = self._ask(["squeue", "-h", "-j", job, "-o", "%A"]).strip()
         self._ask(["scancel", f"--signal={name}", "--batch", number])
 
-    def wait(self, job: str, seconds: float = 180.0, pause_s: float = 0.1) -> dict[str, str]:
-        """Wait until a job, or all of an array, has ended; return the states."""
+    def wait(self, job: str, seconds: float = 180.0, pause_s: float = 0.1, hurries: bool = False) -> dict[str, str]:
+        """Wait until a job, or all of an array, has ended; return the states.
+
+        With ``hurries`` a requeued job starts at once, and not after two minutes.
+        """
 
         def ended() -> bool:
             states = self.states(job)
+            listed = self._ask(["squeue", "-h", "-r", "-t", "PD", "-j", job, "-o", "%i %r"]) if hurries else ""
+            for number in re.findall(r"(\S+) BeginTime", listed):
+                time.sleep(1.1)  # a node refuses a job in the second in which it has ended that job
+                self._ask(["scontrol", "update", f"JobId={number}", "StartTime=now"])
             return bool(states) and all(state in ENDED for state in states.values())
 
         self._wait_until(ended, f"job {job} did not end", seconds, pause_s)

@@ -39,7 +39,7 @@ printf '%s\\0' "$@" >>calls
 printf '\\n' >>calls
 case "$*" in
     *" goco info") exit "${INFO_CODE:-0}" ;;
-    *) exit "${RUN_CODE:-0}" ;;
+    *) eval "${RUN:-}"; exit "${RUN_CODE:-0}" ;;
 esac
 """
 
@@ -209,6 +209,17 @@ def test_pod_outlives_the_run(here: Path, capsys: pytest.CaptureFixture[str]) ->
 def test_failed_run_ends_the_launcher(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code, calls = launch(mpi_job(capsys, "--scaling", "strong"), here, RUN_CODE="7")
     assert (code, [call[1] for call in calls]) == (7, ["4", "1"])
+
+
+def test_pod_ends_a_launcher_that_outlives_its_run(here, capsys):
+    assert launch(mpi_job(capsys, "--out", "a"), here, RUN="echo 0 >a.ended; kill -STOP $$")[0] == 0
+
+
+@pytest.mark.parametrize(("words", "code"), [("", 0), ("--scaling strong", 143)])
+def test_signal_to_the_pod_reaches_the_launcher(here, capsys, words, code):
+    waits = "trap 'exit 0' TERM; for i in $(seq 200); do kill $PPID; /bin/sleep 0.05; done"
+    ended, calls = launch(mpi_job(capsys, *words.split()), here, RUN=waits, RUN_CODE="7")
+    assert (ended, len(calls)) == (code, 2)
 
 
 def test_launcher_gives_up_if_workers_stay_unreachable(here: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -6,10 +6,13 @@ In tests/cluster they run under real schedulers and launchers.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -30,10 +33,11 @@ kind = "least_squares"
 """
 # Records its arguments. A run then acts according to the file "behaviour".
 LAUNCHER = """\
-#!/bin/bash
 trap 'echo usr1 >>signals; exit "${behaviour#signal }"' USR1
 behaviour=$(cat behaviour)
 [[ $1 = ${WORKS:-*} ]] || exit 2
+[[ $* = *getconf* ]] && exec printf '%s\\n' ${SIZES-}
+[[ $* = *" goco "* ]] || exit 0
 while [ "$1" != goco ]; do shift; done
 printf '%s\\0' "$OMP_NUM_THREADS" "$@" >call
 cat call >>calls
@@ -43,12 +47,13 @@ out=$5
 case $behaviour in
     wait) while [ ! -e "$out.stop" ]; do sleep 0.02; done; rm "$out.stop" ;;
     signal*) while :; do sleep 0.02; done ;;
+    *" "*) eval "$behaviour" ;;
     *) exit "$behaviour" ;;
 esac
 """
 LIMIT_S = 20.0
 ENVIRONMENT = {
-    "slurm": {"SLURM_SUBMIT_DIR": ".", "SLURM_JOB_ID": "17", "SLURM_CPUS_ON_NODE": "5"},
+    "slurm": {"SLURM_SUBMIT_DIR": ".", "SLURM_JOB_ID": "17", "SLURM_JOB_CPUS_PER_NODE": "5(x4)"},
     "pbs": {"PBS_O_WORKDIR": ".", "PBS_JOBID": "17.server", "PBS_NODEFILE": "nodes"},
     "lsf": {"LS_SUBCWD": ".", "LSB_JOBID": "17", "LSB_DJOB_HOSTFILE": "nodes"},
 }
@@ -60,14 +65,15 @@ class Shell:
     def __init__(self, directory: Path, render: Callable[..., str]) -> None:
         self.directory = directory
         self._render = render
-        programs = directory / "bin"
-        programs.mkdir()
-        for name in ("mpiexec", "srun"):
-            (programs / name).write_text(LAUNCHER)
-        (programs / "scontrol").write_text('#!/bin/bash\necho "$@" >>requeued\n')
-        for path in programs.iterdir():
-            path.chmod(0o755)
+        (directory / "bin").mkdir()
+        self.replace(mpiexec=LAUNCHER, srun=LAUNCHER, scontrol='echo "$@" >>requeued', squeue="")
+        self.replace(sleep=f"exec {shutil.which('sleep')} 0.001")
         (directory / "small.toml").write_text(EXPERIMENT)
+
+    def replace(self, **programs: str) -> None:
+        for name, text in programs.items():
+            (self.directory / "bin" / name).write_text(f"#!/bin/bash\n{text}\n")
+            (self.directory / "bin" / name).chmod(0o755)
 
     @contextlib.contextmanager
     def start(self, *words: str, behaviour: str = "0", **more: str) -> Iterator[subprocess.Popen[str]]:
@@ -212,9 +218,7 @@ def test_signal_is_passed_on_to_srun(shell: Shell, behaviour: str, code: int) ->
 
 @pytest.mark.parametrize("scheduler", ENVIRONMENT)
 def test_signal_just_before_a_run_is_not_lost(shell, scheduler):
-    mkdir = shell.directory / "bin" / "mkdir"
-    mkdir.write_text('#!/bin/bash\nkill -USR1 "$PPID"\n')
-    mkdir.chmod(0o755)
+    shell.replace(mkdir='kill -USR1 "$PPID"')
     assert shell.run(scheduler, "small.toml", behaviour="7")[0] == 0
     assert [call[2] for call in shell.calls()] == ["info"]
 
@@ -264,13 +268,14 @@ def test_ranks_of_a_node_divide_its_cores(shell):
 
 
 @pytest.mark.parametrize("scheduler", ["pbs", "lsf"])
-@pytest.mark.parametrize(("n_domains", "n_cores", "binding"), [(2, 16, "numa"), (8, 16, "none"), (2, 4, "none")])
-def test_mpiexec_binds_ranks_that_fill_one_domain_each(shell, scheduler, n_domains, n_cores, binding):
+@pytest.mark.parametrize(
+    ("domains", "n_cores", "binding"),
+    [("2 2", 16, "numa"), ("8 8", 16, "none"), ("2 2", 4, "none"), ("2 8", 16, "none")],
+)
+def test_mpiexec_binds_ranks_that_fill_one_domain_each(shell, scheduler, domains, n_cores, binding):
     shown = "$PRTE_MCA_hwloc_default_binding_policy $PALS_CPU_BIND ${HYDRA_BINDING:-none} $OMP_NUM_THREADS"
-    programs = {"grep": f"seq {n_domains}", "nproc": f"echo {n_cores}", "getconf": "echo 16"}
-    for name, line in (programs | {"mpiexec": f"echo {shown} >binding"}).items():
-        (shell.directory / "bin" / name).write_text(f"#!/bin/sh\n{line}\n")
-        (shell.directory / "bin" / name).chmod(0o755)
+    shell.replace(grep=f"seq {domains[0]}", nproc=f"echo {n_cores}", getconf="echo 16")
+    shell.replace(mpiexec=f"[[ $* = *cpulist* ]] && printf '%s\\n' {domains}; echo {shown} >binding")
     assert shell.run(scheduler, "small.toml", "--ranks-per-node", "2")[0] == 0
     assert (shell.directory / "binding").read_text().split() == [*[binding] * 3, str(n_cores // 2)]
 
@@ -280,3 +285,88 @@ def test_srun_gives_each_rank_of_a_node_successive_cores(shell):
     assert shell.run("slurm", "small.toml", "--ranks-per-node", "2")[0] == 0
     wanted = {"--nodes=4", "--ntasks=8", "--ntasks-per-node=2", "--cpus-per-task=2", "--distribution=block:block"}
     assert wanted <= set((shell.directory / "options").read_text().split())
+
+
+@pytest.mark.parametrize(("chosen", "binding"), [("", "cores"), ("ldoms", "ldoms")])
+def test_srun_does_not_leave_binding_to_the_site(shell, chosen, binding):
+    shell.replace(srun='echo "$@" >options')
+    shell.run("slurm", "small.toml", "--ranks-per-node", "2", SLURM_CPU_BIND=chosen)
+    assert f"--cpu-bind={binding}" in (shell.directory / "options").read_text().split()
+
+
+@pytest.mark.parametrize("words", ["slurm", "slurm --launcher mpiexec", "pbs", "lsf"])
+@pytest.mark.parametrize(("options", "threads"), [("", "32"), ("--ranks-per-node 2", "16"), ("--prologue own", "40")])
+def test_threads_fit_the_smallest_node(shell, words, options, threads):
+    shell.replace(nproc="echo 48")
+    (shell.directory / "own").write_text("OMP_NUM_THREADS=40\n")
+    sizes = {"SLURM_JOB_CPUS_PER_NODE": "48,32(x2),128", "SIZES": "Welcome 48 32 32 128"}
+    shell.run(*words.split(), "small.toml", *options.split(), **sizes)
+    assert shell.calls()[-1][0] == threads
+
+
+def ended(*lines: str) -> str:
+    """Return the shell code with which a run announces its abort."""
+    return f"printf '%s\\n' {shlex.join(lines)} >\"$out.ended\"; "
+
+
+def record(**result: object) -> str:
+    """Return the shell code with which a run writes its record."""
+    text = json.dumps({"result": {"problem": None, **result}}, indent=2)
+    return f'mkdir -p "$out"; echo {shlex.quote(text)} >"$out/run.json"; '
+
+
+HANG = "trap '' TERM; kill -STOP $$"
+STATUS = 'mkdir "$out.status"; touch "$out.status/job"; '
+# The behaviour of the launcher, the exit code of the script, and whether the job is requeued.
+ENDINGS = {
+    "finished without a rank": (ended("0", "2 c") + "exit 137", 0, False),
+    "an error that srun hides": (ended("1") + "exit 137", 1, False),
+    "an error after the record": (record() + ended("1") + "exit 0", 1, False),
+    "unfinished without a rank": (ended("1", "2 c") + "exit 1", 1, True),
+    "a hang after an abort": (ended("0", "2 c") + HANG, 0, False),
+    "a hang after the record": (record() + HANG, 0, False),
+    "a launcher that ends with 0": (
+        record(problem="diverged") + "trap 'exit 0' TERM; while sleep 1; do :; done",
+        1,
+        False,
+    ),
+    "an alarm after the record": (record() + "exit 142", 0, False),
+    "an alarm after divergence": (record(problem="diverged") + "exit 142", 1, False),
+    "killed after a provisional record": (record(provisional=True) + "exit 137", 137, True),
+    "refused beside another job": (record() + "exit 2", 2, False),
+}
+
+
+@pytest.mark.parametrize("name", ENDINGS)
+def test_the_files_of_a_run_decide_its_ending(shell, name):
+    behaviour, code, is_requeued = ENDINGS[name]
+    shell.keep_checkpoint()
+    assert shell.run("slurm", "small.toml", "--requeue", behaviour=behaviour)[0] == code
+    assert shell.requeued() == ["requeue 17"] * is_requeued
+
+
+@pytest.mark.parametrize(
+    "written", ["", record(provisional=True), STATUS + record(loss=1)], ids=["old", "provisional", "status"]
+)
+def test_a_launcher_stays_until_its_run_is_over(shell, written):
+    assert shell.run("pbs", "small.toml", behaviour=record() + ended("0", "2 c"))[0] == 0
+    shell.replace(sleep="echo >>pauses")
+    outlast = 'touch pauses; until [ "$(wc -l <pauses)" -gt 130 ]; do :; done; exit 7'
+    assert shell.run("pbs", "small.toml", behaviour=written + outlast)[::2] == (7, "")
+
+
+@pytest.mark.parametrize(("scheduler", "code"), [("slurm", 1), ("pbs", 1), ("lsf", 99)])
+def test_a_series_ends_at_a_frozen_node(shell, scheduler, code):
+    words = scheduler, "small.toml", "--scaling", "strong", "--requeue", "--out", "a b*"
+    assert shell.run(*words, behaviour=ended("0", "0 a"))[0] == code
+    assert [call[2] for call in shell.calls()] == ["info", "run"]
+    assert shell.requeued() == ["requeue 17"] * (scheduler == "slurm")  # although there is no checkpoint
+
+
+@pytest.mark.xfail(strict=True, reason="run.json has no key 'problem' yet")
+@pytest.mark.parametrize(("scale", "code"), [(1, 0), (30, 1)])
+def test_a_real_record_shows_its_exit_code(shell, scale, code):
+    words = f"run small.toml --out real --set method.kind=dgd --set method.learning_rate_scale={scale}"
+    assert subprocess.run([sys.executable, "-m", "goco_mpi", *words.split()], timeout=60).returncode == code
+    assert "problem" in json.loads(Path("real/run.json").read_text())["result"]
+    assert shell.run("pbs", "small.toml", behaviour='mv real "$out"; exit 142')[0] == code

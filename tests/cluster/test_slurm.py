@@ -15,6 +15,7 @@ from pathlib import Path
 import jobs
 import pytest
 import slurm
+from sklearn.datasets import load_breast_cancer
 from slurm import Slurm
 
 pytestmark = pytest.mark.cluster
@@ -80,10 +81,10 @@ def test_an_array_runs_the_members_of_a_sweep(cluster: Slurm, place: Path) -> No
     assert "2 of 6 members are finished" in ended.stdout
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def large_cluster(cluster: Slurm) -> Iterator[Slurm]:
-    """A second Slurm, in which two jobs of four nodes run at a time."""
-    with Slurm(n_nodes=8) as running:
+    """A second Slurm, in which two jobs of four nodes run at a time. Its first node is larger than the others."""
+    with Slurm(n_nodes=8, cpus=[3] + [2] * 7) as running:
         yield running
 
 
@@ -207,15 +208,69 @@ def test_a_chain_of_jobs_continues_after_failures(cluster: Slurm, place: Path) -
     cluster.fail_node(3)
     cluster.wait_for(lambda: not is_running(3), "the failed node was not noticed")
     cluster.start_node(3)
-
-    def all_done() -> bool:
-        for number, state in cluster.states(job).items():
-            if state == "PENDING":  # Slurm would wait for two minutes before it starts a requeued job
-                cluster.run("scontrol", "update", f"JobId={number}", "StartTime=now", cwd=place)
-        return set(cluster.states(job).values()) == {"COMPLETED"}
-
-    cluster.wait_for(all_done, "the chain did not end")
+    assert set(cluster.wait(job, hurries=True).values()) == {"COMPLETED"}
     record = jobs.check(out)
     assert record.history["round"][-1] == n_rounds
     for number in (2, 3):  # requeued, and found a later checkpoint or the finished run
         assert "restarted 1 times" in output(place, name, element(number))
+
+
+def goco(cluster: Slurm, place: Path, words: str) -> str:
+    ended = cluster.run("bash", "-c", f". ./site.sh; goco {words}", cwd=place)
+    assert ended.returncode == 0, ended.stderr
+    return ended.stdout
+
+
+def test_a_job_completes_although_a_task_never_returns(cluster, place):
+    table = load_breast_cancer()
+    labels = table.target_names[table.target]
+    with (place / "cancer.csv").open("w", newline="") as file:
+        rows = ([*row, label] for row, label in zip(table.data.tolist(), labels, strict=True))
+        csv.writer(file).writerows([[*table.feature_names, "target"], *rows])
+    (place / "cancer.toml").write_text(
+        'data = {source = "cancer.csv", standardize = true}\nmodel = {kind = "logistic", l2 = 0.002}\n'
+        'checkpoint.every = 1\nstop.shutdown_s = 3\ninject = {kind = "delays", work_s = 0.1}\n'
+    )
+    goco(cluster, place, "jobscript slurm cancer.toml --nodes 4 --mpi pmi2 --requeue --prologue site.sh >job.sh")
+    job = cluster.submit("job.sh", cwd=place)
+    cluster.wait_for(lambda: list(place.glob("runs/*.checkpoints/*/complete.json")), "the rounds did not begin", 60)
+    os.kill(cluster.ranks("run")[2], signal.SIGSTOP)
+    assert cluster.wait(job, 60) == {job: "COMPLETED"}, output(place, "cancer", job)
+    assert cluster.ranks("run") == []
+    result = json.loads((place / "runs" / "cancer" / "run.json").read_text())["result"]
+    assert (result["stopped_by"], [one["rank"] for one in result["absent_ranks"]]) == ("tolerance", [2])
+    lines = goco(cluster, place, "predict runs/cancer cancer.csv").splitlines()
+    assert (labels == [line.split(",")[0] for line in lines[-len(labels) :]]).mean() > 0.97
+
+
+# Notes the nodes of each run. The first two runs name the node of rank 1 as frozen, and end as an abort does.
+FREEZING_GOCO = """\
+#!/bin/bash
+[ "$1 $SLURM_PROCID" = "run 1" ] || exit 0
+scontrol show hostnames | paste -s >>nodes
+[ "$(wc -l <nodes)" -le 2 ] || exit 0
+printf '%s\\n' {code} "1 $SLURMD_NODENAME.example.org" '2 node[1-8]' '3 $(>expanded)' >"$4.ended"
+kill -KILL $$
+"""
+
+
+def submit_freezing(cluster: Slurm, place: Path, options: str, code: int) -> str:
+    goco(cluster, place, f"jobscript slurm experiments/train.toml --mpi none --prologue site.sh {options} >job.sh")
+    (place.parent / "bin" / "goco").write_text(FREEZING_GOCO.format(code=code))
+    return cluster.submit("job.sh", cwd=place)
+
+
+@pytest.mark.parametrize(("options", "code"), [("--requeue", 1), ("--chain 3", 0)])
+def test_the_next_jobs_avoid_frozen_nodes(large_cluster, place, options, code):
+    job = submit_freezing(large_cluster, place, f"--nodes 5 --directive=--exclude=node8 {options}", code)
+    assert set(large_cluster.wait(job, 60, hurries=True).values()) == {"COMPLETED"}
+    first, second, third = (line.split() for line in (place / "nodes").read_text().splitlines())
+    assert not {"node8", first[1]} & set(second)
+    assert set(third) == {f"node{i}" for i in range(1, 8)} - {first[1], second[1]}
+    assert not (place / "expanded").exists()
+
+
+def test_no_node_is_excluded_if_too_few_remain(cluster, place):
+    job = submit_freezing(cluster, place, "--nodes 4 --chain 2", 0)
+    assert set(cluster.wait(job, 60).values()) == {"COMPLETED"}
+    assert "not excluded" in output(place, "train", f"{job}_1")

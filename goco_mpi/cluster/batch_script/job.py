@@ -171,7 +171,7 @@ class Scheduler:
     job : str
         Shell string with the id of the job and, if the scheduler reports it, the number of restarts.
     cores : str
-        Shell expression for the number of cores that the job has on a node.
+        Shell expression for the number of cores that the job has on its smallest node, or else `ALL_CORES`.
     hostfile : str
         Options of mpiexec that name the nodes of the job; empty if every MPI finds them itself.
     remote_shell : str
@@ -180,6 +180,8 @@ class Scheduler:
         Whether a job can ask the scheduler for its time limit.
     requeue : callable (Job) -> list of str
         Shell code that puts a failed job back into the queue, at most `MAX_RESTARTS` times; None if there is none.
+    exclude : callable (Job) -> list of str
+        Shell code that keeps the requeued job, and the rest of its array, off the hosts in ``$absent``.
     notices : callable (Job) -> list of str
         Requests that the job lacks, and that only the user can make.
     """
@@ -196,6 +198,7 @@ class Scheduler:
     remote_shell: str = ""
     reports_end: bool = False
     requeue: Callable[[Job], list[str]] | None = None
+    exclude: Callable[[Job], list[str]] = lambda job: []
     notices: Callable[[Job], list[str]] = lambda job: []
 
 

@@ -14,6 +14,7 @@ import shlex
 from pathlib import PurePosixPath
 
 from goco_mpi.cluster.batch_script.job import MAX_RESTARTS, Job, Run
+from goco_mpi.cluster.batch_script.supervise import SUPERVISE
 from goco_mpi.errors import InputError, check_one_of
 
 KUBERNETES = "kubernetes"
@@ -61,7 +62,7 @@ def render_mpi_job(job: Job, volume: str) -> str:
             raise InputError(f"{parameter} must be a path relative to the root of the volume. Got {path!r}.")
     cores = job.cores or job.ranks_per_node
     memory = f"\n                memory: {job.memory}i" if job.requests_memory else ""
-    script = "\n".join(" " * 14 + line for line in _script(job, job.rank_cores or 1))
+    script = "\n".join((" " * 14 + line).rstrip() for line in _script(job, job.rank_cores or 1))
     pod = f"""\
             image: {json.dumps(job.container, ensure_ascii=False)}
             workingDir: {DIRECTORY}
@@ -134,7 +135,11 @@ def _script(job: Job, cores: int) -> list[str]:
         ]
     variables = f'env PATH="$PATH" OMP_NUM_THREADS={cores}'
     start = f'{variables} GOCO_JOB_END_TIME="$end" goco'
-    runs = [f"{launch} -n {run.n_ranks} {start} {_arguments(job.experiment, run)}" for run in job.runs]
+    runs: list[str] = []
+    for run in job.runs:
+        command = f"{launch} -n {run.n_ranks} {start} {_arguments(job.experiment, run)}"
+        runs += ['[ -z "$stopped" ] || exit 143'] if runs else []  # an evicted pod has not finished its series
+        runs += [f"out={_quoted(run.out)}", f"supervise {command} || exit"]
     return [
         *lines,
         f"tries={MAX_TRIES}",
@@ -144,12 +149,17 @@ def _script(job: Job, cores: int) -> list[str]:
         "    sleep 2",
         "done",
         f"end=$(($(date +%s) + {job.time_s})) # goco stops before and saves its result",
-        *runs[:-1],
-        f"exec {runs[-1]}",  # so that it receives the signals to the pod
+        *SUPERVISE.splitlines(),
+        """trap 'stopped=yes; [ -z "$run" ] || kill "$run" || true' TERM # only this shell receives it""",
+        *runs,
     ]
 
 
 def _arguments(experiment: str, run: Run) -> str:
-    """Return the arguments of goco, with ``$$`` for ``$``: Kubernetes replaces ``$(NAME)`` also within quotes."""
-    words = ["run", experiment, "--out", run.out, "--ranks", str(run.n_ranks), "--resume"]
-    return shlex.join([*words, *(word for setting in run.settings for word in ("--set", setting))]).replace("$", "$$")
+    settings = "".join(f" --set {_quoted(setting)}" for setting in run.settings)
+    return f'run {_quoted(experiment)} --out "$out" --ranks {run.n_ranks} --resume{settings}'
+
+
+def _quoted(word: str) -> str:
+    """Quote a word for the shell, with ``$$`` for ``$``: Kubernetes replaces ``$(NAME)`` also within quotes."""
+    return shlex.quote(word).replace("$", "$$")

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Iterator
 
 from goco_mpi.cluster.batch_script.job import ALL_CORES, SRUN, Job, Run, Scheduler
 from goco_mpi.cluster.batch_script.lsf import LSF
 from goco_mpi.cluster.batch_script.pbs import PBS
 from goco_mpi.cluster.batch_script.slurm import SLURM
+from goco_mpi.cluster.batch_script.supervise import SUPERVISE
 from goco_mpi.errors import check_one_of
 from goco_mpi.mpi.thread_level import UNBOUND_MVAPICH
 
 SCHEDULERS = {scheduler.name: scheduler for scheduler in (SLURM, PBS, LSF)}
+_COUNT_DOMAINS = 'grep -ls "[0-9]" /sys/devices/system/node/node*/cpulist | wc -l'
+_UNBOUND_OPEN_MPI = "export OMPI_MCA_hwloc_base_binding_policy=none PRTE_MCA_hwloc_default_binding_policy=none"
 
 
 def render(job: Job, scheduler: Scheduler) -> str:
@@ -32,8 +36,10 @@ def render(job: Job, scheduler: Scheduler) -> str:
     parts = [
         "\n".join(["#!/bin/bash", f"# {job.command}", *_directives(job, scheduler)]) + "\n",
         _environment(job, scheduler),
-        _job_info(scheduler),
         _launch(job, scheduler),
+        *_other_nodes(job, scheduler),
+        _job_info(scheduler),
+        SUPERVISE,
         _train(job, scheduler),
         _first_launch(job),
         _runs(job, scheduler),
@@ -68,7 +74,7 @@ def _environment(job: Job, scheduler: Scheduler) -> str:
     if job.launcher != SRUN:
         lines += [
             "# Open MPI and Cray's PALS would bind each rank to one core. Other launchers ignore these variables.",
-            "export OMPI_MCA_hwloc_base_binding_policy=none PRTE_MCA_hwloc_default_binding_policy=none",
+            _UNBOUND_OPEN_MPI,
             f"export PALS_CPU_BIND=none PALS_PPN={job.ranks_per_node}",
             *(_binding_to_domains(job) if job.ranks_per_node > 1 else ()),
         ]
@@ -92,13 +98,38 @@ def _binding_to_domains(job: Job) -> list[str]:
     """Render the binding by mpiexec. With fewer ranks than NUMA domains, or a part of a node, it would waste cores."""
     return [
         "# On whole nodes with one rank per NUMA domain, each rank stays in its domain, as it does with Intel MPI.",
-        "domains=$(grep -ls '[0-9]' /sys/devices/system/node/node*/cpulist | wc -l)",
+        f"domains=$({_COUNT_DOMAINS})",
         f'if [ "$domains" -eq {job.ranks_per_node} ] && [ "{ALL_CORES}" -eq "$(getconf _NPROCESSORS_ONLN)" ]; then',
         "    export OMPI_MCA_rmaps_base_mapping_policy=numa OMPI_MCA_hwloc_base_binding_policy=numa",
         "    export PRTE_MCA_rmaps_default_mapping_policy=numa PRTE_MCA_hwloc_default_binding_policy=numa",
         "    export HYDRA_BINDING=numa PALS_CPU_BIND=numa",
         "fi",
     ]
+
+
+def _other_nodes(job: Job, scheduler: Scheduler) -> Iterator[str]:
+    """Render the corrections for nodes that differ from the first. They need the mpiexec of the prologue."""
+    if job.launcher == SRUN or job.nodes == 1:
+        return
+    if job.cores is None and scheduler.cores == ALL_CORES:
+        per_node = job.ranks_per_node
+        part = "least" if per_node == 1 else f"least > {per_node} ? least / {per_node} : 1"
+        yield f"""\
+# Another node may have fewer cores than this one.
+least=$(launch {job.n_ranks} getconf _NPROCESSORS_ONLN 2>/dev/null | sed -n '/^[0-9][0-9]*$/p' | sort -n | head -n1)
+if [ -n "$least" ] && [ "$OMP_NUM_THREADS" = "$cores" ] && [ $(({part})) -lt "$cores" ]; then
+    OMP_NUM_THREADS=$(({part}))
+fi
+"""
+    if job.ranks_per_node > 1:
+        yield f"""\
+# Ranks are not bound if another node has another number of domains.
+if [ "$domains" -eq {job.ranks_per_node} ] &&
+    [ "$(launch {job.n_ranks} sh -c '{_COUNT_DOMAINS}' | sort -u)" != "$domains" ]; then
+    {_UNBOUND_OPEN_MPI}
+    export HYDRA_BINDING=none PALS_CPU_BIND=none
+fi
+"""
 
 
 def _job_info(scheduler: Scheduler) -> str:
@@ -116,7 +147,8 @@ def _launch(job: Job, scheduler: Scheduler) -> str:
         protocol = f"--mpi={job.mpi}" if job.mpi else '${protocol:+"--mpi=$protocol"}'
         nodes = '"$ranks"' if job.ranks_per_node == 1 else f"$((ranks / {job.ranks_per_node}))"
         # Successive ranks share a node, and each gets successive cores: a NUMA domain, if the numbers agree.
-        blocks = "" if job.ranks_per_node == 1 else " --distribution=block:block"
+        # Without --cpu-bind the site's CpuBind decides. Each of its values gives a single rank all its cores.
+        blocks = "" if job.ranks_per_node == 1 else ' --distribution=block:block --cpu-bind="${SLURM_CPU_BIND:-cores}"'
         command = (
             f'srun {protocol} --nodes={nodes} --ntasks="$ranks" --ntasks-per-node={job.ranks_per_node} \\\n'
             f'        --cpus-per-task="$cores"{blocks} --kill-on-bad-exit=1'
@@ -163,25 +195,14 @@ def _train(job: Job, scheduler: Scheduler) -> str:
     return f"""\
 # A signal (before the time limit, or from a user) stops the run, which writes a checkpoint.
 # {comment}
-stopped='' again='' run='' out=''
-trap 'stopped=yes again=yes; [ -z "$run" ] || {stop}' USR1 TERM
+trap 'stopped=yes; [ -z "$run" ] || {stop}' USR1 TERM
 
 train() {{ # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
-    local ranks=$1 experiment=$2 code=0
+    local ranks=$1 experiment=$2
     out=$3
     shift 3
     mkdir -p "$(dirname "$out")"
-{cleanup}    [ -z "$stopped" ] || return 0
-    launch "$ranks" {_goco(job)} run "$experiment" --out "$out" --ranks "$ranks" --resume "$@" &
-    run=$!
-    again=yes
-    while [ -n "$again" ]; do # a signal ends "wait", but not the run
-        again=''
-        wait "$run"
-        code=$?
-    done
-    run=''
-    return "$code"
+{cleanup}    supervise launch "$ranks" {_goco(job)} run "$experiment" --out "$out" --ranks "$ranks" --resume "$@"
 }}
 """
 
@@ -202,17 +223,23 @@ def _runs(job: Job, scheduler: Scheduler) -> str:
         ]
     else:
         lines = [" &&\n    ".join(_call(experiment, run) for run in job.runs)]
+    if next_jobs := _next_jobs(job, scheduler):
+        lines += ["code=$?", *next_jobs, 'exit "$code"']
+    return "\n".join(lines) + "\n"
+
+
+def _next_jobs(job: Job, scheduler: Scheduler) -> list[str]:
+    """Render the restart of a failed job, and the exclusion of frozen nodes from the jobs that follow."""
+    lines = []
     if job.requeue and scheduler.requeue:
         lines += [
-            "code=$?",
-            "# Requeue the job if a rank failed (exit code above 2) and there is a checkpoint to resume from.",
-            'if [ "$code" -gt 2 ] && [ -z "$stopped" ] &&',
-            '    [ -n "$(ls -- "$out"{,/}.checkpoints/*/complete.json 2>/dev/null)" ]; then',
+            "# Requeue an unfinished run if a rank was frozen, or if one failed (code above 2) after a checkpoint.",
+            'saved=$(ls -- "$out"{,/}.checkpoints/*/complete.json 2>/dev/null)',
+            "if [[ -z $stopped && (($code -ne 0 && -n $absent) || ($code -gt 2 && -n $saved)) ]]; then",
             *(f"    {line}" for line in scheduler.requeue(job)),
             "fi",
-            'exit "$code"',
         ]
-    return "\n".join(lines) + "\n"
+    return lines + (scheduler.exclude(job) if job.requeue or job.is_array else [])
 
 
 def _call(experiment: str, run: Run) -> str:

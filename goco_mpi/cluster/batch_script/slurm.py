@@ -42,7 +42,29 @@ def _memory(job: Job) -> list[str]:
 def _requeue(job: Job) -> list[str]:
     # One element of an array has the id of the whole array as its SLURM_JOB_ID.
     own = "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID" if job.is_array else "$SLURM_JOB_ID"
-    return [f'[ "${{SLURM_RESTART_COUNT:-0}}" -lt {MAX_RESTARTS} ] && scontrol requeue "{own}"']
+    return [
+        "trap '' TERM # Slurm sends it to a requeued job",
+        f'[ "${{SLURM_RESTART_COUNT:-0}}" -lt {MAX_RESTARTS} ] && scontrol requeue "{own}"',
+    ]
+
+
+def _exclude(job: Job) -> list[str]:
+    """Return the code that excludes nodes. Only names that Slurm itself has printed reach scontrol."""
+    whole = '"$SLURM_ARRAY_JOB_ID"' if job.is_array else '"$SLURM_JOB_ID"'
+    return f"""\
+# Keep the next jobs off the frozen nodes. Slurm changes only jobs that wait.
+if [ -n "$absent" ] && next=$(squeue -hr -j {whole} -t PD,CG -o %i | paste -sd,) && [ -n "$next" ]; then
+    frozen=$(sinfo -ahN -n "$SLURM_JOB_NODELIST" -o '%N %n' | while read -r node host; do
+        cut -d. -f1 <<<"$absent" | grep -qxF -e "${{node%%.*}}" -e "${{host%%.*}}" && echo "$node"
+    done)
+    nodes=$(scontrol show hostnames "$(squeue -h -j {whole} -o %x | paste -sd,),$frozen" | sort -u)
+    others=$(sinfo -hN -p "$SLURM_JOB_PARTITION" -o %N | grep -cvxF -e "$nodes")
+    if [ -n "$frozen" ] && [ "$others" -ge "$SLURM_JOB_NUM_NODES" ]; then
+        scontrol update JobId="$next" ExcNodeList="$(paste -sd, <<<"$nodes")"
+    else
+        echo "goco: the frozen nodes are not excluded: Slurm does not know their names, or has too few others." >&2
+    fi
+fi""".splitlines()
 
 
 SLURM = Scheduler(
@@ -53,7 +75,8 @@ SLURM = Scheduler(
     directory="SLURM_SUBMIT_DIR",
     index='"$SLURM_ARRAY_TASK_ID"',
     job="$SLURM_JOB_ID, restarted ${SLURM_RESTART_COUNT:-0} times",
-    cores="$SLURM_CPUS_ON_NODE",
+    cores="""$(tr , '\\n' <<<"$SLURM_JOB_CPUS_PER_NODE" | cut -d'(' -f1 | sort -n | head -n 1)""",  # 48,32(x3)
     reports_end=True,
     requeue=_requeue,
+    exclude=_exclude,
 )

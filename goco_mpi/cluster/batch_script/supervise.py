@@ -1,0 +1,50 @@
+"""The shell code that waits for a launcher, and takes the exit code of a run from its files.
+
+A launcher may hang beside a frozen node, and srun reports every abort as SIGKILL. The code is for any POSIX shell.
+"""
+
+GRACE_S = 20
+"""Seconds that a launcher may outlive its run. With ULFM, healthy ranks may need 15 s."""
+KILL_S = 3
+"""Seconds from SIGTERM, after which a launcher ends the ranks that it can reach, to SIGKILL."""
+
+# Pauses are counted, and not read from a clock, as the job may be suspended as a whole.
+SUPERVISE = f"""\
+has_result() {{ # whether this launch has written its final record
+    [ ! -e "$out.status/job" ] && [ ! -e "$out/.status/job" ] && [ -e "$out/run.json" ] &&
+        [ "$(cksum <"$out/run.json")" != "$earlier" ] && ! grep -q '"provisional": true' <"$out/run.json"
+}}
+
+out='' stopped='' run='' absent=''
+supervise() {{ # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
+    rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
+    earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0
+    [ -z "$stopped" ] || return 0
+    [ -z "$absent" ] || {{ echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }}
+    "$@" &
+    run=$!
+    while kill -0 "$run" 2>/dev/null && [ "$pauses" -lt {5 * GRACE_S} ]; do
+        sleep 0.2
+        if [ -e "$out.ended" ] || has_result; then pauses=$((pauses + 1)); else pauses=0; fi
+    done
+    if kill "$run" 2>/dev/null; then
+        echo "goco: the run has been over for {GRACE_S} s. Ending its launcher." >&2
+        sleep {KILL_S}
+        kill -KILL "$run" 2>/dev/null
+        code=137
+    else
+        wait "$run"
+        code=$?
+    fi
+    run=''
+    ls -- "$(dirname -- "$out")" "$out" >/dev/null 2>&1 # NFS then shows new files
+    if [ -s "$out.ended" ]; then
+        {{ read -r code; absent=$(cut -d' ' -f2); }} <"$out.ended"
+    elif [ "$code" -gt 2 ] && has_result; then
+        grep -q '"problem": null' <"$out/run.json"
+        code=$?
+    fi
+    return "$code"
+}}
+"""
+"""Reads ``out`` and ``stopped``. Sets ``run`` to the launcher's process, and ``absent`` to the frozen ranks' hosts."""
