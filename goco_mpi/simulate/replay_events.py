@@ -41,15 +41,12 @@ class Start:
         The newest message of each neighbour at that time: its step, its round and its content.
     last : FinishedGradient, optional
         The last finished gradient, which later steps may use.
-    round : int
-        Round of the first event.
     """
 
     state: State
     step: int = 0
     received: Sequence[tuple[int, int, Array] | None] = ()
     last: FinishedGradient | None = None
-    round: int = 0
 
 
 def replay_gossip(

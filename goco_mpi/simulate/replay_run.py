@@ -9,7 +9,6 @@ from __future__ import annotations
 import copy
 import dataclasses
 import zipfile
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -19,6 +18,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.layout import batch, lay_out, step_schedule
 from goco_mpi.config.reading import recorded_config
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.core.attendance import Attendance
 from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION, resume
 from goco_mpi.core.step_size import StepSchedule
@@ -27,8 +27,9 @@ from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.linear.problem import Problem
-from goco_mpi.record.checkpoint_files import LOOSE, DamagedError, ranks_in, read_rank, solver_round
+from goco_mpi.record.checkpoint_files import LOOSE, DamagedError, in_mean, ranks_in, read_rank, solver_round
 from goco_mpi.record.events import Events
+from goco_mpi.record.missing_parts import Stored, begun_again, without_counts
 from goco_mpi.record.outcome import stores_one_row
 from goco_mpi.record.run_directory import (
     PREPARATION,
@@ -182,7 +183,7 @@ def _parameters(
         def replayed(disturbed: bool) -> Array:
             solver = layout.method.start(start, contexts[0])
             if is_resumed:
-                stored = _stored(run, lambda _: solver)
+                stored = (_part(run, rank, solver) for rank in _stored_ranks(run))
                 if "state" not in (newest := max(stored, key=solver_round, default={})):
                     raise InputError(f"{str(run.path / START)!r} is damaged: no file has the state of the solver.")
                 resume(solver, newest["state"])
@@ -221,27 +222,37 @@ def _parameters(
     return found, found
 
 
-def _stored(run: RunRecord, like: Callable[[int], object]) -> list[dict[str, Any]]:
-    """Return the files of the checkpoint from which a run was resumed, given a new state of each rank."""
-    path = run.path / START
+def _stored_ranks(run: RunRecord) -> list[int]:
+    """Return the ranks with a file in the checkpoint from which a run was resumed; else one, whose reading fails."""
+    return ((run.path / START).is_dir() and ranks_in(run.path / START)) or [0]
+
+
+def _part(run: RunRecord, rank: int, like: object) -> Stored:
     try:
-        return [read_rank(path, rank, like(rank)) for rank in ranks_in(path)]
-    except OSError as error:
-        raise InputError(f"{str(path)!r} cannot be read: {error.strerror or error}.") from None
+        return read_rank(run.path / START, rank, like)
     except DamagedError as error:
         raise InputError(f"{error}.") from None
 
 
 def _starts(run: RunRecord, method: Method[Any], contexts: list[WorkerContext], params: Array) -> list[Start]:
     """Return the states in which the ranks of a resumed run started."""
-    stored = _stored(run, lambda rank: method.start(params, contexts[rank]))
-    if len(stored) < len(contexts) or any(LOOSE in one for one in stored):
+    found = {rank: _part(run, rank, method.start(params, contexts[rank])) for rank in _stored_ranks(run)}
+    if len(found) == len(contexts) and not any(LOOSE in one for one in found.values()):
+        return [_start(found[context.worker], method, context) for context in contexts]
+    if method.exchange != "gossip" or not all("attendance" in one for one in found.values()):
         raise InputError(
-            f"{str(run.path)!r} cannot be replayed: it was resumed from a checkpoint that was saved without some "
-            "ranks. Its events are intact, and goco report and goco predict work. Run the experiment again to replay "
-            "it."
+            f"{str(run.path)!r} cannot be replayed: the checkpoint from which it was resumed lacks some ranks. Its "
+            "events are intact, and goco report and goco predict work. Run the experiment again to replay it."
         )
-    return [_start(one, method, context) for one, context in zip(stored, contexts, strict=True)]
+    parts, newest = list(found.values()), max(found, key=lambda rank: found[rank]["round"])
+    counts = in_mean([one["round"] for one in parts], [Attendance(*one["attendance"]) for one in parts])
+    mean = (np.stack([one["params"] for one in parts])[counts] / counts.sum()).sum(axis=0)
+
+    def start_of(context: WorkerContext) -> Start:
+        own = found.get(context.worker) or without_counts(_part(run, newest, method.start(params, context)))
+        return _start(begun_again(own, context.worker in found, mean, method, context), method, context)
+
+    return list(map(start_of, contexts))
 
 
 def _start(stored: dict[str, Any], method: Method[Any], context: WorkerContext) -> Start:
@@ -252,7 +263,7 @@ def _start(stored: dict[str, Any], method: Method[Any], context: WorkerContext) 
         for channel in stored["exchange"].get("channels", [])
     ]
     state = method.resumed(stored["state"], context)
-    return Start(state, stored["counts"].rounds, received, stored["gradients"]["last"], stored["round"])
+    return Start(state, stored["counts"].rounds, received, stored["gradients"]["last"])
 
 
 def _recorded_schedule(config: RunConfig, step_size: float) -> StepSchedule:

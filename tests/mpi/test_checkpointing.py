@@ -235,7 +235,11 @@ def _parts(session: Session, config: RunConfig, out: Path) -> list[dict[str, Any
     place = layout.context(session.rank, problem.local_objective(layout, session.rank))
     like = layout.method.start(np.zeros(problem.objective.n_params), place)
     sets = session.from_root(lambda: checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out)))
-    return [checkpoint_files.read_rank(found.path, session.rank, like) for found in sets]
+    return [
+        checkpoint_files.read_rank(found.path, session.rank, like)
+        for found in sets
+        if all(map(found.has, range(session.size)))
+    ]
 
 
 @pytest.mark.long

@@ -1,5 +1,6 @@
 """Checkpoints while a rank stands still. A copy of their directory stands for the files that a killed job leaves."""
 
+import contextlib
 import json
 import shutil
 import threading
@@ -19,7 +20,7 @@ from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
 WORLD = MPI.COMM_WORLD
-pytestmark = [pytest.mark.mpi(min_size=2), pytest.mark.ranks(2, 3)]
+pytestmark = [pytest.mark.medium, pytest.mark.mpi(min_size=2), pytest.mark.ranks(2, 3)]
 
 RNG = np.random.default_rng(0)
 FEATURES = RNG.normal(size=(600, 3))
@@ -116,6 +117,19 @@ def test_exact_sums_keep_two_new_checkpoints_during_a_freeze(folder, frozen, per
     assert WORLD.rank or replay(read_run(folder / "killed")).agrees
 
 
+@pytest.mark.ranks(4)
+@pytest.mark.parametrize("case", ["slices", "path", "groups"])
+def test_larger_layouts_save_without_rank_0(folder, case, monkeypatch):
+    wide = {"source": "synthetic_sparse", "synthetic": {"n_samples": 600, "n_features": 20_000, "density": 0.001}}
+    path = {"model": {"kind": "logistic"}, "path": {"penalty": "l2", "count": 2, "folds": 2}}
+    tables = {**SUMS, "checkpoint": {"every": 3}, **{"slices": {"data": wide}, "path": path}.get(case, {})}
+    if case == "groups":
+        monkeypatch.setattr("goco_mpi.pieces.piece_holders.default_n_groups", lambda _: 2)
+    whole = train(tables, out=folder / "run", observers=[Freeze(folder, 0, 2, 13)])
+    assert rounds_in(folder / "killed") == [12, 9]
+    assert train(tables, out=folder / "killed", resume=True).fun == pytest.approx(whole.fun, rel=1e-9)
+
+
 @pytest.mark.parametrize(
     ("kind", "frozen", "options", "error"),
     [
@@ -136,8 +150,7 @@ def test_gossip_resumes_without_the_file_of_a_frozen_rank(folder, kind, frozen, 
     assert resumed.history[0]["round"] >= 38
     assert resumed.history[0]["loss"] < 0.2 * np.mean(TARGETS**2) / 2
     np.testing.assert_allclose(resumed.x, BEST, atol=error)
-    with pytest.raises(InputError, match="saved without some ranks"):
-        replay(read_run(folder / "killed"))
+    assert WORLD.rank or replay(read_run(folder / "killed")).agrees
 
 
 @pytest.mark.parametrize(
@@ -151,6 +164,8 @@ def test_ranks_that_wait_at_the_end_save_their_state(folder, kind, error):
     resumed = train({**tables, "rounds": 300}, out=folder / "killed", resume=True)
     assert resumed.history[0]["round"] == 7
     np.testing.assert_allclose(resumed.x, BEST, atol=error)
+    with pytest.raises(InputError, match="lacks some ranks") if kind == "allreduce" else contextlib.nullcontext():
+        assert replay(read_run(folder / "killed")).agrees
 
 
 @pytest.mark.parametrize("until", [6, np.inf])
@@ -163,6 +178,7 @@ def test_exact_methods_save_now_and_leave_nothing_later(folder, kind, until):
     resumed = train(tables, out=folder / "killed", resume=True)
     assert resumed.success
     assert resumed.fun == pytest.approx(whole.fun, rel=1e-10)
+    assert WORLD.rank or replay(read_run(folder / "killed")).agrees
 
 
 @pytest.mark.parametrize("stopping", [0, 1])

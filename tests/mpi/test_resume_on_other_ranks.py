@@ -16,7 +16,7 @@ from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
 WORLD = MPI.COMM_WORLD
-pytestmark = [pytest.mark.mpi(min_size=3), pytest.mark.ranks(3)]
+pytestmark = [pytest.mark.medium, pytest.mark.mpi(min_size=3), pytest.mark.ranks(3)]
 
 
 def on_ranks(n_ranks, tables, **options):

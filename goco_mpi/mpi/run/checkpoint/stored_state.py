@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import replace
-from typing import Any, NamedTuple, cast
+from typing import NamedTuple
 
 import numpy as np
 
@@ -17,10 +17,8 @@ from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.mpi.large_messages import broadcast
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint, notify
 from goco_mpi.mpi.session import Session
-from goco_mpi.protocol.counters import ExchangeCounts, RunCounts
 from goco_mpi.record.checkpoint_files import LOOSE, CompleteCheckpoint, DamagedError, in_mean, read_rank, solver_round
-
-Stored = dict[str, Any]
+from goco_mpi.record.missing_parts import Stored, begun_again, without_counts
 
 
 class _Summary(NamedTuple):
@@ -54,12 +52,12 @@ def read(
                 "A new run with --warm-start would use all"
             )
         common = broadcast(session.comm, max(stored.values(), key=solver_round, default=None), newest)
-        own = stored.get(session.rank) or _older_part(point, session.rank, like) or _without_counts(common)
+        own = stored.get(session.rank) or _older_part(point, session.rank, like) or without_counts(common)
         own, rounds = own | {name: common[name] for name in ("round", "params", "state")}, [common["round"]]
     elif len(found) == session.size and not any(one.is_loose for one in found.values()):
         own, rounds = stored[session.rank], [one.round for one in found.values()]
     else:
-        own = session.on_all_ranks(lambda: stored.get(session.rank) or _without_counts(_part(checkpoint, newest, like)))
+        own = session.on_all_ranks(lambda: stored.get(session.rank) or without_counts(_part(checkpoint, newest, like)))
         own, rounds = _at_mean(session, layout, context, own, found), [found[newest].round]
     return replace(checkpoint, document=checkpoint.document | {"rounds": rounds * (session.size // len(rounds))}), own
 
@@ -104,23 +102,10 @@ def _older_part(point: ResumePoint, rank: int, like: State) -> Stored | None:
     return None
 
 
-def _without_counts(other: Stored) -> Stored:
-    """Return the state of another rank, for one that has no file."""
-    return other | {
-        "counts": RunCounts(wall_s=other["counts"].wall_s),
-        "gradients": {"counts": []},
-        "exchange": {"counts": ExchangeCounts()},
-    }
-
-
 def _at_mean(
     session: Session, layout: Layout, context: WorkerContext, own: Stored, found: dict[int, _Summary]
 ) -> Stored:
-    """Return the state of a rank whose method begins again, in the newest round and at the mean. Collective.
-
-    Methods conserve sums over all ranks, or keep copies of their neighbours. These are only right if all ranks begin
-    again, without older messages. Exact GOCO has neither, and keeps its models.
-    """
+    """Return the state of a rank whose method begins again, in the newest round and at the mean. Collective."""
     rank, rounds, has_file = session.rank, [one.round for one in found.values()], session.rank in found
     channels = zip(context.neighbors, own["exchange"].get("channels", ()), strict=False)
     heard = {other: channel["newest_round"] for other, channel in channels if channel is not None}
@@ -129,33 +114,11 @@ def _at_mean(
     mean = np.empty_like(own["params"])
     session.comm.Reduce(np.where(rank in counted, own["params"] / len(counted), 0.0), mean)
     session.comm.Bcast(mean)  # so that all have the same bits
-    state = layout.method.start(mean, context)
-    state = own["state"] if layout.grid is not None and has_file else _with_memory(state, own["state"])
     age = ages[rank] if has_file else Attendance(1 + max(one.get(rank, -1) for one in all_heard))
     if session.root and (missing := sorted(set(range(session.size)) - set(found))):
         notify(f"the checkpoint lacks {ranks_text(missing)}: the run continues at the mean of the others")
-    return own | {
-        "round": max(rounds),
-        "state": state,
-        "attendance": age.at(max(rounds)),
-        "gradients": own["gradients"] | {"last": None},
-        "exchange": {"counts": own["exchange"]["counts"]},
-    }
-
-
-def _with_memory(new: Any, old: State) -> State:
-    """Return a new state with the average and the completion rates that the wrappers of a method have collected."""
-    from goco_mpi.core.methods.adaptive_weights import AdaptiveWeightsState
-    from goco_mpi.core.methods.averaged import AveragedState
-    from goco_mpi.core.methods.preconditioned import RecentParamsState
-
-    if not isinstance(old, AdaptiveWeightsState | AveragedState | RecentParamsState):
-        return cast("State", new)
-    if isinstance(old, AdaptiveWeightsState):
-        old.alive = None
-    old.inner = _with_memory(new.inner, old.inner)
-    old.params = old.inner.params
-    return old
+    own = begun_again(own, has_file, mean, layout.method, context)
+    return own | {"round": max(rounds), "attendance": age.at(max(rounds))}
 
 
 def _other_data(checkpoint: CompleteCheckpoint, before: int, now: int) -> InputError:
