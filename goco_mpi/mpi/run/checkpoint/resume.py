@@ -272,7 +272,7 @@ def _has_gone_on(out: Path) -> bool:
     with contextlib.suppress(InputError, DamagedError):
         if found := checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out)):
             record = read_run(out)
-            config, n_ranks = recorded_config(record.run["config"]), record.run["environment"]["n_ranks"]
+            config, n_ranks = recorded_config(record.run["config"]), found[0].document.get("n_ranks", 0)
             checkpoint_files.check_same_run(found[0], config, n_ranks)
             return bool(found[0].newest_round > max(record.history["round"], default=-1))
     return False
