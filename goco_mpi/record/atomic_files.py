@@ -184,6 +184,13 @@ def atomic_directory(out: Path) -> Iterator[Path]:
     _flush_directory(out.parent)
 
 
+def needless_writes(out: Path) -> list[Path]:
+    """Return the temporary directories of a directory that is complete. Deleting them in order cancels their writes."""
+    out = resolve(out)
+    found = [*_unfinished(out), *_unfinished(out / _FILLING)]
+    return found[::-1] if found and any(out.glob("*.json")) else []
+
+
 def cancel_files(directory: Path) -> None:
     """Make each `atomic_file` fail that is open in a directory, in any process."""
     for path in _temporaries(directory, ".+"):

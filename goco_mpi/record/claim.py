@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import shutil
 import threading
 import time
 import uuid
@@ -268,7 +269,10 @@ class Claim:
         if self._kept_until_s is not None:
             time.sleep(max(self._kept_until_s - time.monotonic(), 0.0))
         with contextlib.suppress(OSError):
+            needless = atomic_files.needless_writes(self._out)  # before the check, so that none is of a later job
             if self._ticket is not None and not self.is_lost():
+                for path in needless:
+                    shutil.rmtree(path, ignore_errors=True)
                 (file, owner), self._ticket = self._ticket, None
                 if owner.left_out:  # their threads may have written since the status was deleted
                     status_files.end(file.parent)

@@ -120,6 +120,16 @@ def test_a_writer_frozen_in_any_line_does_no_harm(kind, wakes, tmp_path):
     assert len(list(itertools.takewhile(trial, itertools.count()))) > 20
 
 
+def test_the_release_cancels_a_write_that_began_later(tmp_path):
+    (first, second), late = job(out := tmp_path / "run"), contextlib.ExitStack()
+    write(out, "first", lambda: (late.enter_context(atomic_directory(out)) / FILES[0]).touch())
+    first.close()
+    second.close()
+    with pytest.raises(OSError, match="Another process"):
+        late.close()
+    assert texts(out) == ["first"] * 2 and entries(tmp_path) == {"run", *FILES}
+
+
 def test_writers_without_a_claim_do_not_cancel_each_other(tmp_path):
     write(tmp_path / "store", "first", lambda: write(tmp_path / "store", "second"))
     assert texts(tmp_path / "store") == ["first"] * 2
