@@ -97,7 +97,7 @@ class FitProgress:
                 penalty = f"{self.path.name} = {self.path.shown(scores.strengths)[*place]:.3g}"
                 self._print(f"fold {fold}, {penalty}: held-out loss {scores.fits[number].loss:.6g}")
             self._n_printed = len(scores.fits)
-        return self.states, self.history
+        return dict(self.states), list(self.history)
 
     def count_work(self, compute_s: float, wait_s: float, n_pieces: int) -> None:
         """Note work of this rank that was no part of a `run`."""

@@ -29,7 +29,7 @@ import numpy as np
 
 from goco_mpi.compute import threads
 from goco_mpi.compute.vectors import Array
-from goco_mpi.errors import InputError
+from goco_mpi.errors import InputError, RunError
 from goco_mpi.pieces.column_terms import Mask
 from goco_mpi.pieces.terms import Term, dense, read_only
 
@@ -122,12 +122,41 @@ class Proposal:
 
 @dataclass(frozen=True, eq=False)
 class Reached:
-    """Reports the state after an iteration. A checkpoint stores it, as a generator cannot be saved."""
+    """Reports the state after an iteration. A checkpoint stores it, as a generator cannot be saved.
+
+    With the ``variables`` of the algorithm's loop, a late rank can enter it here. Neither may change afterwards. If
+    they are sliced, only a rank of the same team can use them.
+    """
 
     state: Any
+    variables: Any = None
+    is_sliced: bool = False
 
 
-Sums = Generator[Sum | Share | Proposal | Team | Reached, Any, T]
+class Entering:
+    """Asks for the variables with which a late rank enters a loop; the answer is None in all other cases.
+
+    The algorithm has begun at their state. It must report both as `Reached` before it needs other ranks.
+    """
+
+
+@dataclass(frozen=True, eq=False)
+class Entry:
+    """A moment from which a late rank takes the same steps as the others; see `Reached` and `Computation`.
+
+    At the end of a computation the ``variables`` are its outcome. The ``notes`` are those of a subclass.
+    """
+
+    state: tuple[Any, ...]
+    variables: Any
+    label: int
+    n_sums: int
+    notes: Any
+    is_sliced: bool = False
+    is_end: bool = False
+
+
+Sums = Generator[Sum | Share | Proposal | Team | Reached | Entering, Any, T]
 """An algorithm with a result of type T."""
 
 
@@ -157,6 +186,8 @@ class Computation(Generic[T]):
         Set by a driver for several ranks.
     state : tuple
         The arguments with which the algorithm would begin the iteration in progress.
+    entry : Entry or None
+        The newest one, until the end.
     outcome : object
         After the end: the result, or the `InputError` that the algorithm has raised.
     is_agreed : bool
@@ -172,6 +203,8 @@ class Computation(Generic[T]):
 
     request: Sum | Share | Proposal | None = None
     team = Team()
+    entry: Entry | None = None
+    _entering: Entry | None = None
     outcome: T | InputError | None = None
     is_agreed = is_alone = False
 
@@ -181,9 +214,28 @@ class Computation(Generic[T]):
 
     def start(self, asks_others: bool = False) -> None:
         """Begin at ``state``. Unless it ``asks_others``, each proposal is answered with its own value."""
-        self._generator, self._asks_others = self._algorithm(*self.state), asks_others
+        self._generator, self.asks_others = self._algorithm(*self.state), asks_others
         self.label, self.n_sums_of_iteration, self.request, self.outcome = zlib.crc32(self.name.encode()), 0, None, None
+        self.entry = None
         self.answer(None)
+
+    def enter(self, entry: Entry) -> None:
+        """Go on from the entry of another rank."""
+        self.state, self.n_sums, self.n_sums_of_iteration = entry.state, entry.n_sums, 0
+        if entry.is_end:
+            self.end(entry.variables)
+            return
+        self._entering = entry
+        self.start(self.asks_others)
+        if self._entering is not None:
+            raise RunError(f"A late rank cannot go on with the state of {self.name!r} that another one has sent.")
+
+    def last_entry(self) -> Entry:
+        """Return the entry after the end."""
+        return Entry(self.state, self.outcome, self.label, self.n_sums, self._notes(), is_end=True)
+
+    def _notes(self) -> Any:
+        return None
 
     def answer(self, value: Any) -> None:
         """Continue with a total or an agreed value, up to the next request."""
@@ -202,23 +254,32 @@ class Computation(Generic[T]):
         while True:
             request, value = self._generator.send(value), None
             if isinstance(request, Reached):
-                self.state, self.n_sums_of_iteration = (request.state,), 0
+                self._reach(request)
+            elif isinstance(request, Entering):
+                value = self._entering and self._entering.variables
             elif isinstance(request, Team):
-                value = replace(self.team, is_mixed=self._asks_others)
+                value = replace(self.team, is_mixed=self.asks_others)
             elif isinstance(request, Sum | Share):
                 self.label = zlib.crc32(request.name.encode(), self.label)
                 return request
             elif self.is_alone:
                 value = request.value
-            elif self._asks_others or request.is_own:
+            elif self.asks_others or request.is_own:
                 return request
             else:
                 self.label, value = checksum(request.value, self.label), request.value
 
+    def _reach(self, reached: Reached) -> None:
+        self.state, self.n_sums_of_iteration = (reached.state,), 0
+        if self._entering is not None:
+            self.label, self._entering = self._entering.label, None
+        if reached.variables is not None and not self.is_alone:
+            self.entry = Entry(self.state, reached.variables, self.label, self.n_sums, self._notes(), reached.is_sliced)
+
     def end(self, outcome: T | InputError, is_agreed: bool = False) -> None:
         """End with a result or an error, which may be that of another rank."""
         self._generator.close()
-        self.request, self.outcome, self.is_agreed = None, outcome, is_agreed
+        self.request, self.entry, self.outcome, self.is_agreed = None, None, outcome, is_agreed
 
     @property
     def next_sum(self) -> Sum:

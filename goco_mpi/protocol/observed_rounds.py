@@ -86,6 +86,8 @@ class Rounds(ABC):
         Whether the rank has nothing to compute, and waits for news from its neighbours.
     has_one_result : bool
         Whether all ranks end with the parameters of one of them.
+    has_exact_sums : bool
+        Whether all ranks have the same parameters after each round.
     set_up_bytes : int
         Bytes that this rank has sent for the set-up of its method, outside of the exchange.
     losses : dict of int to float
@@ -97,6 +99,7 @@ class Rounds(ABC):
     """
 
     has_one_result: bool
+    has_exact_sums = False
 
     def __init__(
         self,

@@ -42,6 +42,7 @@ class Snapshots(Observer):
 
     def __init__(self, every: int, keeps_params: bool = True) -> None:
         self.every, self.keeps_params = every, keeps_params
+        self._skipped = -1
         self.rounds: list[int] = []
         self.times_s: list[float] = []
         self.params: list[Array] = []
@@ -56,7 +57,9 @@ class Snapshots(Observer):
     def after_round(self, rank: Rounds) -> None:
         """Take a snapshot if this is the first time at or past the next multiple of ``every``."""
         due = rank.round - rank.round % self.every
-        if self.rounds[-1] >= due or (self.keeps_params and rank.lag):
+        if rank.has_exact_sums and rank.last.round < due < rank.round:
+            self._skipped = due  # other ranks have the parameters of that round
+        if max(self.rounds[-1], self._skipped) >= due or (self.keeps_params and rank.lag):
             return
         if self.keeps_params and len(self.params) >= max(16, SNAPSHOT_BYTES // rank.result.nbytes):
             self.thin(2 * self.every)

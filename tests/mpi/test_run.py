@@ -519,6 +519,7 @@ def rank_in(round_: int, bytes_sent: int, value: float) -> Any:
     return SimpleNamespace(
         round=round_,
         lag=0,
+        has_exact_sums=False,
         result=np.full(2, value),
         merit=lambda: (False, -np.inf),
         attendance=Attendance(round_),

@@ -96,11 +96,17 @@ class Solving(SumRun):
 class SolvingInRounds(Solving):
     """Ranks that fit one linear model in the rounds of ``goco run``."""
 
+    n_rounds = 1000
+
+    def observers(self, rank):
+        return ()
+
     def program(self, rank):
         (linear,) = self.problems
         problem = linear.problem(self.holders.n_pieces)
         run = Lbfgs(linear.tolerance).start(np.zeros(problem.objective.n_params), SimpleNamespace(terms=problem))
-        yield from self.take_rounds(rank, run, 1000, term=partial(_term, run, self.processors[rank.number]))
+        term = partial(_term, run, self.processors[rank.number])
+        yield from self.take_rounds(rank, run, self.n_rounds, self.observers(rank), term)
 
     def check_results(self):
         """Check that the result is the optimum."""

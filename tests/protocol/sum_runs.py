@@ -67,8 +67,9 @@ class SumRun:
 
         def noted(*arguments):
             choice = rules.agreement.number
-            rank.choices[choice] = yield from choose(*arguments)
-            return rank.choices[choice]
+            if (chosen := (yield from choose(*arguments))) is not None:
+                rank.choices[choice] = chosen
+            return chosen
 
         rules.agreement.choose = noted
         return rank
@@ -314,6 +315,9 @@ class ChoicesInRounds(Choices, Observer):
         assert has_stopped or is_complete or self._may_end()
         if not (self.stops_run or self.network.failed or is_complete):
             assert (newest.stop_reason, len(newest.params)) == ("tolerance", self.N_ITERATIONS)
+            if len(self.network.stopped) == 1 and self.holders.copies > 1:
+                others = [rank.rounds for rank in self.ranks if rank.number != self.network.stopped[0][0].rank]
+                assert any(rounds.stop_reason == "tolerance" for rounds in others), "only a frozen rank has the result"
 
 
 def _unit(length, point, piece):

@@ -1,6 +1,6 @@
 """L-BFGS on the slices of `goco_mpi.pieces.slices`: when it begins, and how its state becomes whole again.
 
-The algorithm is that of `LbfgsState`, on local vectors. Only a whole state is stored, or taken over by another rank.
+The algorithm is that of `LbfgsState`, on local vectors. Only a whole state is stored, or taken over by another team.
 
 Members of a team differ in the last bits if ranks round differently. They cannot agree on each step of a slice without
 waiting for each other. Such ranks therefore confirm their result with whole vectors, at a point on which they agree.
@@ -32,14 +32,17 @@ def in_slices(state: SolverState, problem: Problem, watch: Watch) -> Sums[Solver
     columns, heads = state.columns, [plan.head for plan in (state.course.plan, *state.course.later_plans)]
     if team.n_parts == 1 or 2 * max(map(len, heads)) > len(columns.used):
         return state
-    common = np.unique(np.concatenate(heads))
-    held = None if columns.is_dense else problem.held_columns(team.held, columns, common)
-    slices = Slices(team.part, team.n_parts, len(columns.used), state.n_outputs, common, held)
+    slices = _slices(state, problem, team, np.unique(np.concatenate(heads)))
     local = _converted(state, slices.local, slices.local(state.l2, filler=1.0), slices.places(heads[0]))
     period = None if watch.period is None else watch.period()
     return SlicedState(
         n_passes=state.n_passes, local=local, slices=slices, whole=state, l2=state.l2, watch=watch, period=period
     )
+
+
+def _slices(state: LbfgsState, problem: Problem, team: Team, common: NDArray[np.intp]) -> Slices:
+    held = None if state.columns.is_dense else problem.held_columns(team.held, state.columns, common)
+    return Slices(team.part, team.n_parts, len(state.columns.used), state.n_outputs, common, held)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -68,6 +71,14 @@ class SlicedState(SolverState):
     watch: Watch
     period: object = None
     has_moved: bool = False
+
+    def __getstate__(self) -> dict[str, object]:
+        """Leave out the fields that `on_this_rank` sets."""
+        return vars(self) | {"watch": None, "slices": replace(self.slices, held=None)}
+
+    def on_this_rank(self, problem: Problem, watch: Watch) -> Sums[SlicedState]:
+        """Return the state of another member of the team for this rank's pieces."""
+        return replace(self, slices=_slices(self.local, problem, (yield Team()), self.slices.common), watch=watch)
 
     def iterate(self, problem: Problem, tolerance: float) -> Sums[SolverState]:
         """See `SolverState`."""

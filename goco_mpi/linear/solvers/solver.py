@@ -6,9 +6,9 @@ import math
 from typing import cast
 
 from goco_mpi.linear.problem import CustomProblem, Problem
-from goco_mpi.linear.solvers.in_slices import in_slices
+from goco_mpi.linear.solvers.in_slices import SlicedState, in_slices
 from goco_mpi.linear.solvers.state import Solution, SolverState, Watch
-from goco_mpi.pieces.sums import Reached, Sum, Sums
+from goco_mpi.pieces.sums import Entering, Reached, Sum, Sums
 
 
 def minimize(
@@ -27,6 +27,18 @@ def minimize(
     """
     watch = watch or Watch()
     slices_begin = isinstance(problem, Problem) and not watch.needs_whole
+
+    def reached() -> Reached:
+        goes_on = state.ending is None and state.n_passes <= max_passes
+        return Reached(watch.observe(state), (state, slices_begin) if goes_on else None, isinstance(state, SlicedState))
+
+    if (variables := (yield Entering())) is not None:
+        if state.ending is not None or state.n_passes > max_passes:  # they belong to a later solver of the algorithm
+            return state.solution()
+        state, slices_begin = variables
+        if isinstance(state, SlicedState):
+            state = yield from state.on_this_rank(cast("Problem", problem), watch)
+        yield reached()
     while state.ending is None:
         if slices_begin and (sliced := (yield from in_slices(state, cast("Problem", problem), watch))) is not state:
             state, slices_begin = sliced, False
@@ -37,7 +49,7 @@ def minimize(
                 yield Reached(watch.observe(whole))
             return whole.solution()
         state = following
-        yield Reached(watch.observe(state))
+        yield reached()
     return state.solution()
 
 

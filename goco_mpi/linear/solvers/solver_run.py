@@ -12,7 +12,7 @@ import numpy as np
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError
 from goco_mpi.linear.solvers.state import InterimResult, Watch
-from goco_mpi.pieces.sums import Computation, Share, Sums
+from goco_mpi.pieces.sums import Computation, Entry, Share, Sums
 
 Moment = tuple[int, int]
 """The number of sums before a state, and the label of the next. Ranks that have both in common have the same state."""
@@ -36,6 +36,8 @@ class SolverRun(Computation[Any]):
         Its parameters; NaN if no model can be fitted.
     loss : float or None
         F after the last iteration.
+    losses : dict of int to float
+        F by round, as the caller notes it. A late rank gets that of the rounds which it skips.
     joined_at, lag : int
         Number of the sums after which ``params`` were last the best so far, and the rounds since then. There is no lag
         unless the solver is in slices.
@@ -50,7 +52,8 @@ class SolverRun(Computation[Any]):
     def __init__(self, algorithm: Callable[[Any, Watch], Sums[Any]], solver: InterimResult) -> None:
         self.period: Callable[[int], object] = lambda n_sums: n_sums
         self.unjoined: dict[Moment, InterimResult] = {}
-        self._observed, self.joined_at = (solver, solver), 0
+        self.losses: dict[int, float] = {}
+        self._observed, self.joined_at, self._entry_joined_at = (solver, solver), 0, 0
         run = weakref.proxy(self)  # a circle of references would keep the rows in memory after the run
         watch = Watch(lambda newest: run._observe(newest), period=lambda: run.period(run.n_sums))
         super().__init__("lbfgs", lambda state: algorithm(state, watch))
@@ -66,11 +69,21 @@ class SolverRun(Computation[Any]):
         self.start()
         self.end_round()
 
+    def _notes(self) -> tuple[int, dict[int, float]]:
+        return max(self.joined_at, self._entry_joined_at), self.losses
+
+    def enter(self, entry: Entry) -> None:
+        """See `Computation`."""
+        self._entry_joined_at, losses = entry.notes
+        self.losses.update(losses)
+        super().enter(entry)
+
     def end_round(self, total: Array | None = None) -> None:
         """Continue with the total of a sum, unless it has been answered already, and take over the last iteration."""
         if total is not None:
             self.answer(total)
         (solver,) = self.state
+        self.joined_at, self._entry_joined_at = max(self.joined_at, self._entry_joined_at), 0
         newest = self._observed[1] if self._observed[0] is solver else solver  # it may be the state of another rank
         if newest.has_params:
             self.joined_at, self.unjoined = self.n_sums, {}

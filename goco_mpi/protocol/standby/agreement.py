@@ -12,6 +12,8 @@ knows the first value then ends the job when it hears of the second. Until then,
 A choice may *end* a computation. Ranks that are behind then skip the choices before it. If all ranks are likely to have
 the long arrays of the chosen value, those that do not vote only get an *outline* with their checksums.
 
+Old choices within a computation may be dropped. A rank that knows of such a *gap* does not vote in it any more.
+
 Two ranks have no majority without each other. `PartnerWatch` lets one of them go on alone if the other is stopped.
 
 References
@@ -29,7 +31,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -54,6 +56,7 @@ REPORT_BYTES, BYTES_PER_CHOICE = 1 << 22, 1 << 16
 """A rank reports its progress when the voters keep so many bytes for it. Each choice counts at least so many."""
 MIN_OUTLINED_BYTES = 1 << 17
 """Size from which an array is left out of an outline."""
+PARTNER_KINDS = Kind.QUESTION, Kind.PRESENT
 LOST_CONTACT = (
     "The two ranks have lost contact for a second while both were running, and may have different models. "
     "Run again, or use three ranks or more."
@@ -74,6 +77,14 @@ def voters(n_ranks: int, copies: int) -> list[int]:
     """
     n_voters = min(n_ranks, 2 * max(copies, 2) + 1)
     return [n_ranks * place // n_voters for place in range(n_voters)]
+
+
+class Turn(NamedTuple):
+    """The number of a choice, the `Agreement.history` before it, and its leader."""
+
+    number: int
+    history: int
+    leader: int
 
 
 @dataclass
@@ -153,6 +164,8 @@ class Agreement:
         The choice in progress, or the next one.
     history : int
         A checksum of the ranks whose values were chosen so far.
+    past_bytes : int
+        The memory that all choices so far would take if they were kept.
     outboxes : dict of int to deque of Message
     partner : PartnerWatch or None
         With two ranks.
@@ -165,11 +178,12 @@ class Agreement:
         self._choices: dict[int, _Choice] = defaultdict(_Choice)
         self._number_of = dict.fromkeys(range(n_ranks) if rank in self._voters else [rank], 0)
         self._n_forgotten = self._n_known = self._unreported_bytes = 0
-        self._last_end = self._last_outline = -1
+        self._last_end = self._last_outline = self._last_gap_end = -1
         self._request = Message(Kind.PREPARE, -1)
         self._answers: dict[int, Message] = {}
         self._origins = array("i")  # for each choice the rank whose value was chosen, or -1
-        self.number = self.history = 0
+        self._gaps: dict[int, Turn] = {}  # by their first choice
+        self.number = self.history = self.past_bytes = 0
         self.outboxes: dict[int, deque[Message]] = defaultdict(deque)
         self.partner = PartnerWatch(clock, self._ask_partner) if n_ranks == 2 else None
 
@@ -183,6 +197,16 @@ class Agreement:
         """Whether other ranks have made the next choice already."""
         return self._choices[self.number].chosen is not None or self.number <= self._last_outline
 
+    @property
+    def turn(self) -> Turn:
+        """That of the choice in progress, or of the next one."""
+        return Turn(self.number, self.history, self._leader)
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the next choice has been dropped."""
+        return self._gap_of(self.number) is not None
+
     def has_end(self, is_behind: Callable[[], bool]) -> bool:
         """Return whether others have ended the computation. After an outline, a rank that is not behind finishes it."""
         return self.number <= self._last_end or (self.number <= self._last_outline and is_behind())
@@ -195,7 +219,7 @@ class Agreement:
     def choose(
         self, value: Any, own_s: float = 0.0, delay_s: float = 0.0, is_end: bool = False, is_common: bool = False
     ) -> Generator[Wait, None, Any]:
-        """Return the value of one rank, the same one on all ranks.
+        """Return the value of one rank, the same one on all ranks; None if the choice has been dropped.
 
         Parameters
         ----------
@@ -214,17 +238,53 @@ class Agreement:
             if choice.chosen is vars(own).get("packed", ()):
                 found = self._rank, value
         if found is None:
-            assert choice.chosen is not None
+            if choice.chosen is None:
+                return None
             found, n_bytes = pickle.loads(choice.chosen.data), choice.chosen.nbytes
-        self._leader, value = found
-        self.history = zlib.crc32(self._leader.to_bytes(4), self.history)
-        self.number = self._number_of[self._rank] = self.number + 1
+        leader, value = found
+        self.past_bytes += n_bytes
         self._unreported_bytes += max(n_bytes, BYTES_PER_CHOICE)
+        self.skip_to(Turn(self.number + 1, zlib.crc32(leader.to_bytes(4), self.history), leader))
+        return value
+
+    def skip_to(self, turn: Turn) -> None:
+        """Go on with a later choice."""
+        self.number, self.history, self._leader = turn
+        self._number_of[self._rank], self._n_known = self.number, max(self._n_known, self.number)
+        self._request, self._answers = Message(Kind.PREPARE, -1), {}
         if self._unreported_bytes >= REPORT_BYTES:
             self._unreported_bytes = 0
             self._send(Message(Kind.PASSED, self.number), self._voters)
         self._forget()
-        return value
+
+    def skip_gap(self) -> None:
+        """Go on after the dropped choices, if the next one is among them."""
+        if (first := self._gap_of(self.number)) is not None:
+            self.skip_to(self._gaps[first])
+
+    def drop(self, first: int, turn: Turn) -> None:
+        """Drop the choices from one up to a turn. A notice takes the place of their unsent messages."""
+        known = self._gaps[first].number if first in self._gaps else first
+        if turn.number <= known:
+            return
+        self._gaps[first] = turn
+        self._last_gap_end = max(self._last_gap_end, turn.number)
+        for number in range(max(known, self._n_forgotten), turn.number):
+            self._choices.pop(number, None)
+        for outbox in self.outboxes.values():
+            kept = [old for old in outbox if old.kind in PARTNER_KINDS or not first <= old.round < turn.number]
+            if len(kept) < len(outbox):
+                outbox.clear()
+                outbox.extend([self._notice(first), *kept])
+
+    def _gap_of(self, number: int) -> int | None:
+        """Return the first choice of the gap in which a choice is."""
+        if number >= self._last_gap_end:
+            return None
+        return next((first for first, turn in self._gaps.items() if first <= number < turn.number), None)
+
+    def _notice(self, first: int) -> Message:
+        return Message(Kind.GAP, first, value=np.array(self._gaps[first], np.float64))
 
     def _decide(
         self, choice: _Choice, own: _Proposal, own_s: float, delay_s: float
@@ -238,7 +298,7 @@ class Agreement:
         due_s = self._clock() + delay_s + n_before * (patience_s + PATIENCE * own_s)
         ballot = 0 if n_before == 0 else -1
         found = None
-        while choice.chosen is None:
+        while choice.chosen is None and not self.is_cut_off:
             if choice.outline is not None:
                 if found := own.completed(choice.outline):
                     break
@@ -280,6 +340,8 @@ class Agreement:
         if self.partner is not None and request.value is not None:
             self.partner.expect(request.value.nbytes)
         while choice.chosen is None and all(answer.kind != Kind.REFUSAL for answer in self._answers.values()):
+            if self.is_cut_off:
+                break
             if not self._quorum.remaining:
                 raise RunError(f"All ranks that decide for the others have failed: {self._voters}. Run again.")
             if self._quorum.is_met_by(self._answers):
@@ -308,8 +370,13 @@ class Agreement:
             self._send(Message(Kind.PRESENT, self._n_known, ballot), [sender])
         elif kind == Kind.PRESENT and self.partner is not None:
             self.partner.take_answer(ballot, number)
+        elif kind == Kind.GAP and message.value is not None:
+            self.drop(number, Turn(*map(int, message.value)))
         elif number < self._n_forgotten:
             return
+        elif (first := self._gap_of(number)) is not None:
+            if kind in (Kind.PREPARE, Kind.OFFER):
+                self._send(self._notice(first), [sender])
         elif kind in (Kind.PREPARE, Kind.OFFER):
             self._send(self._vote(sender, message), [sender])
         elif kind == Kind.CHOSEN:
@@ -355,6 +422,7 @@ class Agreement:
             self._quorum.ranks_failed([rank])
             self._number_of.pop(rank, None)
             self.outboxes.pop(rank, None)
+        self._forget()
 
     def _forget(self) -> None:
         """Drop the choices for which no rank will ask this one."""

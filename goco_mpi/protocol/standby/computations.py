@@ -13,6 +13,7 @@ Either agreement ends the sums so far, so that no term of theirs is taken for a 
 from __future__ import annotations
 
 import contextlib
+import math
 from collections import deque
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
@@ -28,15 +29,18 @@ from goco_mpi.protocol.actions import Call, ComputePiece, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.standby.agreement import LOST_QUORUM, Agreement
+from goco_mpi.protocol.standby.catching_up import Actions as Actions
+from goco_mpi.protocol.standby.catching_up import CatchingUp
 from goco_mpi.protocol.standby.shares import Shares
-from goco_mpi.protocol.standby.standby_sum import StandbySum
+from goco_mpi.protocol.standby.standby_sum import STATE_KINDS, StandbySum
 from goco_mpi.protocol.standby.sum_messages import Kind
 
 T = TypeVar("T")
-Actions = Generator[Call | ComputePiece | Wait, None, T]
 
 RESULT, STATE, VALUE = "result", "state", "value"
 """The things on which ranks agree."""
+DROPPED = "dropped"
+"""In place of these, for a choice of a value that no rank keeps any more."""
 BEHIND_S = 1.0
 """Time that a rank which is behind waits for the state of another one, before it offers its own."""
 
@@ -54,6 +58,7 @@ class Computations:
     sums : StandbySum
     shares : Shares
     agreement : Agreement
+    catching_up : CatchingUp
     is_mixed : bool
         Whether the ranks have found that they round differently.
     """
@@ -69,6 +74,7 @@ class Computations:
         self.sums = StandbySum(rank, holders, clock, latency_s, bytes_per_s)
         self.agreement = Agreement(rank, holders.n_ranks, holders.copies, clock, latency_s)
         self.shares = Shares(rank, holders, self.sums, clock)
+        self.catching_up = CatchingUp(rank, self.sums, self.shares, self.agreement, clock)
         self.is_mixed = False
         self._team = Team(holders.groups.part_of(rank, holders.n_teams), holders.n_teams, holders.held(rank))
         self._clock, self._waited_until_s = clock, clock()
@@ -76,7 +82,12 @@ class Computations:
     def run(self, computation: Computation[Any]) -> Actions[None]:
         """Take a computation to its end, which is the same on all ranks."""
         self._waited_until_s, computation.team = self._clock(), self._team
+        self.catching_up.begin_series()
         yield Call(partial(computation.start, self.is_mixed))
+        while not computation.is_agreed:
+            yield from self.catching_up.unless_skipped(computation, self._until_agreed(computation))
+
+    def _until_agreed(self, computation: Computation[Any]) -> Actions[None]:
         while not computation.is_agreed:
             total = yield from self.next_total(computation)
             if total is not None:
@@ -104,9 +115,16 @@ class Computations:
     def next_sum(self, computation: Computation[Any]) -> Actions[Sum | None]:
         """Answer the proposals and shares of a computation, and return its next sum; None if it ends before that."""
         computation.team = self._team
-        while isinstance(request := computation.request, Proposal | Share):
+        while True:
+            self.catching_up.note(computation.entry)
+            if not isinstance(request := computation.request, Proposal | Share):
+                return request
             if isinstance(request, Proposal):
                 kind, value = yield from self._choose(computation.name, VALUE, request.value)
+                if kind == DROPPED:  # until this rank gets a later state, or the series ends
+                    yield from self._unless_ended(_for_ever())
+                    yield from self._agree_on_result_or_state(computation)
+                    continue
                 if kind != VALUE:
                     yield from self._continue_with(computation, kind, value)
                     continue
@@ -117,7 +135,6 @@ class Computations:
                     yield from self._agree_on_result_or_state(computation)
                     continue
             yield Call(partial(computation.answer, value))
-        return request
 
     def agree(self, name: str, value: T) -> Actions[T]:
         """Return the value of one rank, between two computations."""
@@ -146,7 +163,8 @@ class Computations:
         name, has_ended, kind = computation.name, computation.request is None, VALUE
         if not (has_ended or self.agreement.is_decided):
             self.sums.report_conflict()
-        while kind == VALUE:  # these are the choices of ranks that were ahead
+        while kind in (VALUE, DROPPED):  # these are the choices of ranks that were ahead
+            self.agreement.skip_gap()
             if has_ended:
                 kind, value = yield from self._choose(name, RESULT, computation.outcome)
             else:
@@ -160,6 +178,7 @@ class Computations:
         """Leave the sums so far, and take over the result or the state on which the ranks have agreed."""
         self.sums.begin_series()
         self.shares.begin_series()
+        self.catching_up.begin_series()
         if kind == RESULT:
             computation.end(value, is_agreed=True)
         elif self.is_mixed and self.agreement.is_quorum_lost:
@@ -173,16 +192,19 @@ class Computations:
 
     def _choose(self, name: str, kind: str, value: Any, delay_s: float = 0.0) -> Actions[tuple[str, Any]]:
         own_s, is_common = self._clock() - self._waited_until_s, kind == RESULT and not self.is_mixed
+        turn = self.agreement.turn
         waits = self.agreement.choose((name, kind, value), own_s, delay_s, kind != VALUE, is_common)
         try:
             while True:
                 wait = next(waits)
                 yield from self.sums.compute_owed() if self.sums.owed else (wait,)
         except StopIteration as end:
-            other, kind, value = end.value
+            other, kind, value = end.value or (name, DROPPED, None)
         self._waited_until_s = self._clock()
         if other != name:
             raise RunError(f"Another rank is in {other!r}, and this one in {name!r}. All must make the same calls.")
+        if kind in (RESULT, STATE):
+            self.catching_up.mark(turn)
         return kind, value
 
     # --- for the transport ---
@@ -207,11 +229,15 @@ class Computations:
 
     def receive(self, sender: int, message: Message) -> None:
         """Take in a message."""
-        if message.kind < Kind.PREPARE:
+        if sender in self.sums.failed:
+            return
+        if message.kind in STATE_KINDS:
+            self.catching_up.receive(sender, message)
+        elif message.kind < Kind.PREPARE:
             self.sums.receive(sender, message)
-            if message.kind >= Kind.SHARE and sender not in self.sums.failed:
+            if message.kind >= Kind.SHARE:
                 self.shares.receive(sender, message)
-        elif sender not in self.sums.failed:
+        else:
             self.agreement.receive(sender, message)
 
     def looked(self, found: bool) -> None:
@@ -224,4 +250,10 @@ class Computations:
         """Continue without ranks that have failed."""
         ranks = list(ranks)
         self.sums.ranks_failed(ranks)
+        self.shares.forget()
         self.agreement.ranks_failed(ranks)
+
+
+def _for_ever() -> Generator[Wait, None, None]:
+    while True:
+        yield Wait(math.inf)

@@ -4,7 +4,7 @@ All members of a team compute the value. Each sends it to the ranks that have it
 of late members. A rank that misses a value for too long asks the whole team.
 
 Shares happen between two sums, and are numbered by the round of the next one. A rank keeps its values until all ranks
-of its group are past that round. No message is dropped, so that a rank that fell behind can repeat the steps.
+of its group are past that round. A rank that fell behind can repeat the steps, unless the sums have dropped that round.
 
 A rank may want only some columns of a value. It sends their mask once, and gets all columns until that has arrived.
 """
@@ -60,6 +60,7 @@ class Shares:
         self._teams = [self._groups.team(group, part, n_teams) for part in range(n_teams)]
         self._part = self._groups.part_of(rank, n_teams)
         self._next: Key = 0, 0
+        self._skipped_to = self._next
         self._offers: dict[Key, _Offer] = {}
         self._arrived: dict[Key, dict[int, Message]] = defaultdict(dict)
         self._askers: dict[Key, set[int]] = defaultdict(set)
@@ -67,12 +68,17 @@ class Shares:
         self._masks: dict[int, tuple[Key, Mask]] = {}
         self.silent: list[int] = []
 
+    @property
+    def key(self) -> Key:
+        """That of the share in progress, or of the next one."""
+        return max(self._next, (self._sums.round, 0))
+
     def share(self, request: Share, label: int, own_s: float) -> Generator[Wait, None, list[Array]]:
         """Return the value of each team. This rank took ``own_s`` seconds for its own.
 
         If labels may differ, the caller must leave the share as soon as the sums have a conflict.
         """
-        self._next = key = max(self._next, (self._sums.round, 0))
+        self._next = key = self.key
         own = self._offer(key, request, label)
         arrived = self._arrived[key]
         arrived[self._part], self.silent = own, []
@@ -102,6 +108,7 @@ class Shares:
                 self._send(Message(Kind.WANTED, *key, request.wanted[part].view(np.uint16)), team)
         whole = Message(Kind.SHARE, *key, read_only(request.value), label=label)
         offer = self._offers[key] = _Offer(whole, request.width, None if request.wanted is None else self._wanted[0])
+        self._sums.past_bytes += 2 * request.value.nbytes  # with its wanted columns in an outbox
         own = self._teams[self._part]
         places = served_places(self._rank, own, self._sums.late)
         served = [rank for _, team in others for place in places for rank in team[place :: len(own)]]
@@ -121,6 +128,10 @@ class Shares:
     def end_round(self) -> None:
         """Note that the shares before the next sum are over."""
         self._pass((self._sums.round, AFTER_ALL_SHARES))
+        self.forget()
+
+    def forget(self) -> None:
+        """Drop the values of the rounds that the sums do not keep."""
         for key in [key for key in self._offers if key[0] < self._sums.oldest_needed]:
             del self._offers[key]
 
@@ -128,6 +139,13 @@ class Shares:
         """Drop the values of the series that the sums have left."""
         self._pass((self._sums.round, 0))
         self._offers, self._wanted, self.silent = {}, (self._next, None), []
+
+    def skip_to(self, key: Key) -> None:
+        """Go on with a later share. The rest of the team has the values before it."""
+        for old in [old for old in self._askers if old < key]:
+            del self._askers[old]
+        self._pass(key)
+        self._skipped_to, self.silent = key, []
 
     def _pass(self, key: Key) -> None:
         """Go on to a later share. A rank that waits for one before it takes other steps than this one."""
@@ -149,7 +167,7 @@ class Shares:
             self._serve(self._offers[key], sender)
         elif key >= self._next:
             self._askers[key].add(sender)
-        elif key[0] >= self._sums.oldest_needed or not self._sums.is_in_series(key[0]):
+        elif key >= max((self._sums.oldest_needed, 0), self._skipped_to) or not self._sums.is_in_series(key[0]):
             self._send(Message(Kind.CONFLICT, key[0]), [sender])
 
     def _send(self, message: Message, ranks: Iterable[int]) -> None:

@@ -22,7 +22,8 @@ ranks can then leave their *series* of rounds, and begin the next one.
 
 A rank may be stopped when only some of the others have its message. Those without it ask the other ranks, which send
 what they have. Every rank keeps its totals until all ranks that it exchanges messages with are past their rounds. A
-rank that fell behind takes them and computes nothing for these rounds.
+rank that fell behind takes them and computes nothing for these rounds. `goco_mpi.protocol.standby.catching_up` limits
+these totals for solvers.
 """
 
 from __future__ import annotations
@@ -60,8 +61,12 @@ KEPT_TOTALS = 4
 """Number of totals that a rank of several groups keeps in any case: another rank may have asked in vain elsewhere."""
 SERIES_LENGTH = 1 << 26
 """Distance between the first rounds of two series."""
-KEPT_KINDS = frozenset({Kind.REQUEST, Kind.END, Kind.CONFLICT, Kind.SHARE, Kind.SHARE_REQUEST, Kind.WANTED})
+SHARE_KINDS = frozenset({Kind.SHARE, Kind.SHARE_REQUEST, Kind.WANTED})
+STATE_KINDS = frozenset({Kind.STATE_REQUEST, Kind.STATE})
+KEPT_KINDS = SHARE_KINDS | STATE_KINDS | {Kind.REQUEST, Kind.END, Kind.CONFLICT, Kind.SOLVED, Kind.DROPPED}
 """Messages that stay in an outbox when their round is over."""
+BYTES_PER_SUM = 1 << 14
+"""Memory that a kept sum counts beside its numbers."""
 
 
 @dataclass(eq=False)
@@ -94,7 +99,9 @@ class StandbySum:
     round : int
         The round in progress, or the next one.
     oldest_needed : int
-        The first round for which another rank may still ask.
+        The first round for which another rank may still ask, and which has not been dropped.
+    n_sums, past_bytes : int
+        Number of the sums so far, and the memory that all of them and their shares would take if they were kept.
     owed : deque of (round, piece, rank)
         Pieces of finished sliced sums that another rank lacks; see `compute_owed`.
     patience : Patience
@@ -108,6 +115,8 @@ class StandbySum:
         Ranks that have failed. The others compute their pieces, and expect no messages from them.
     left : set of int
         Ranks that begin no further round, and still answer. The driver adds this rank.
+    solved : set of int
+        Ranks whose solver has ended.
     computed : list of int
         The pieces that this rank has computed in the last round.
     compute_s : float
@@ -115,7 +124,8 @@ class StandbySum:
     n_standby : int
         Number of pieces that this rank has computed for others.
     ended : bool
-        Whether this rank must end its rounds: another rank has asked it to, or all holders of a piece have failed.
+        Whether this rank must end its rounds: another rank has asked it to, enough ranks have the result, or all
+        holders of a piece have failed.
     longest_bytes : int
         Length of the longest part so far.
     counts : ExchangeCounts
@@ -140,7 +150,8 @@ class StandbySum:
         self._other_owners = set(holders.owners.get(self._group, ())) - {rank}
         self._rounds: dict[int, RoundParts] = {}
         self._totals: dict[int, _Total] = {}
-        self._was_helped = self._has_slices = False
+        self._was_helped = self._has_slices = self._has_begun = False
+        self._dropped_before = self._others_dropped_before = 0
         self._series = range(SERIES_LENGTH)
         self._conflicts: set[int] = set()  # a round of each series that has one
         self._round_of = dict.fromkeys(holders.groups.partners(rank), 0)
@@ -148,12 +159,13 @@ class StandbySum:
         self.patience = Patience(latency_s, bytes_per_s)
         self._compute_action = ComputePiece(self.needs)
         self._wait_action = Wait()
-        self.round = self.oldest_needed = 0
+        self.round = self.oldest_needed = self.n_sums = self.past_bytes = 0
         self.owed: deque[tuple[int, int, int]] = deque()
         self.outboxes: dict[int, deque[Message]] = {other: deque() for other in self._round_of}
         self.late: set[int] = set()
         self.failed: set[int] = set()
         self.left: set[int] = set()
+        self.solved: set[int] = set()
         self._n_unanswered: Counter[int] = Counter()
         self.computed: list[int] = []
         self.compute_s = 0.0
@@ -180,6 +192,16 @@ class StandbySum:
     def is_behind(self) -> bool:
         """Whether another rank has completed more than the round in progress."""
         return max(self._round_of.values(), default=0) > self.round + 1
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether another rank has dropped the round in progress."""
+        return self.round < self._others_dropped_before
+
+    @property
+    def partners(self) -> list[int]:
+        """The ranks with which this one exchanges messages in each round."""
+        return list(self._round_of)
 
     def is_in_series(self, round_: int) -> bool:
         """Return whether a round belongs to the series in progress."""
@@ -208,13 +230,34 @@ class StandbySum:
             outbox.clear()
             outbox.extend(kept)
 
+    def drop_before(self, round_: int) -> None:
+        """Keep nothing of earlier rounds, and report that to the ranks that may still be in them."""
+        self._dropped_before = round_ = max(round_, self._dropped_before)
+        self._forget()
+        for rank in [rank for rank, reached in self._round_of.items() if reached < round_]:
+            outbox, notice = self.outboxes[rank], Message(Kind.DROPPED, round_)
+            kept = [old for old in outbox if old.kind not in SHARE_KINDS or old.round >= round_]
+            outbox.clear()
+            outbox.extend(notice if old.kind == Kind.DROPPED else old for old in kept)
+            if all(old.kind != Kind.DROPPED for old in kept):
+                outbox.append(notice)
+
+    def skip_to(self, round_: int) -> None:
+        """Go on with a later round of this series."""
+        self.round = self._dropped_before = round_
+        self._rounds = {later: parts for later, parts in self._rounds.items() if later >= round_}
+        self._forget()
+        self._send_to_all(Message(Kind.ROUND, round_))
+
     def ranks_failed(self, ranks: Iterable[int]) -> None:
         """Continue without ranks that have failed."""
         for rank in ranks:
             self.failed.add(rank)
             self.late.add(rank)
+            self.solved.discard(rank)
             for links in (self.outboxes, self._round_of, self._n_unanswered):
                 links.pop(rank, None)
+        self._forget()
         self.ended |= bool(self.lost())
 
     def lost(self) -> list[int]:
@@ -225,16 +268,38 @@ class StandbySum:
         """Ask all other ranks to end their rounds."""
         self._send_to_all(Message(Kind.END, self.round))
 
+    def report_solved(self) -> None:
+        """Report that this rank's solver has ended."""
+        self._send_to_all(Message(Kind.SOLVED, self.round))
+        self._note_solved(self._rank)
+
+    def _note_solved(self, rank: int) -> None:
+        """End when two holders of a piece have the result. They are on different nodes, of which one may freeze."""
+        solved, holders = self.solved, self._holders
+        solved.add(rank)
+        pieces = (piece for owner in solved for piece in holders.own(owner))
+        if any(len(solved.intersection(holders.holders(piece))) > 1 for piece in pieces):
+            self._end()
+        elif not self._has_begun and self._rank not in solved:  # it may still read its rows
+            self.ended = True
+
+    def _end(self) -> None:
+        if not self.ended and self._groups.n_groups > 1:
+            self.end_all()  # as no rank exchanges messages with all others
+        self.ended = True
+
     def receive(self, sender: int, message: Message) -> None:
         """Take in a message."""
         if sender in self.failed:
             return
         kind, round_, number, value, answers, *_ = message
         self._n_unanswered[sender] -= answers
-        if kind == Kind.END and not self.ended:
-            self.ended = True
-            if self._groups.n_groups > 1:
-                self.end_all()  # as the sender does not exchange messages with all ranks
+        if kind == Kind.END:
+            self._end()
+        if kind == Kind.SOLVED:
+            self._note_solved(sender)
+        if kind == Kind.DROPPED:
+            self._others_dropped_before = max(self._others_dropped_before, round_)
         if kind == Kind.NEVER and sender not in self.left:
             self.left.add(sender)
             self.ended |= bool(self.lost())
@@ -301,7 +366,7 @@ class StandbySum:
             self._conflicts.add(self.round)
             yield Wait(0.0)
         self.computed.clear()
-        self._has_slices = now.is_sliced
+        self._has_slices, self._has_begun = now.is_sliced, True
         patience, before_s = self.patience, self.compute_s
         own = sorted(self._own, key=lambda piece: (not self._all_late(piece), piece)) if self.late else self._own
         for place, piece in enumerate(own):
@@ -371,15 +436,22 @@ class StandbySum:
         if not now.is_sliced:
             self._shorten_outboxes(total)
         self.round += 1
+        self.n_sums += 1
+        # The term of a sliced sum holds its point, which may have all slices.
+        self.past_bytes += BYTES_PER_SUM + total.nbytes * (1 + now.is_sliced * self._holders.n_teams)
         if self.round - self._last_sent_round > MAX_SILENT_ROUNDS:
             self._send_to_all(Message(Kind.ROUND, self.round))
+        self._forget()
+        return total
+
+    def _forget(self) -> None:
+        """Drop the totals that no rank needs, or that are too old."""
         needed = min(self._round_of.values(), default=self.round)
         if self._groups.n_groups > 1:
             needed = min(needed, self.round - KEPT_TOTALS)
-        self.oldest_needed = needed
-        for round_ in [round_ for round_ in self._totals if round_ < needed]:
-            del self._totals[round_]
-        return total
+        self.oldest_needed = max(needed, self._dropped_before)
+        while self._totals and (oldest := next(iter(self._totals))) < self.oldest_needed:
+            del self._totals[oldest]
 
     def _late_in(self, now: RoundParts) -> set[int]:
         """Return the ranks of the group that have not sent their own sum yet, as far as this one knows."""
@@ -398,13 +470,14 @@ class StandbySum:
         """
         ahead = [rank for rank, round_ in self._round_of.items() if round_ > self.round]
         if ahead and now.is_sliced:
-            ahead = [rank for rank in self._round_of if self._is_teammate(rank)]
+            ahead = [rank for rank in self._round_of if self.is_teammate(rank)]
         ahead = [rank for rank in ahead if not self._n_unanswered[rank]]
         return sorted(
             ahead, key=lambda rank: (rank in self.late, (rank - self._rank - self.round) % self._holders.n_ranks)
         )
 
-    def _is_teammate(self, rank: int) -> bool:
+    def is_teammate(self, rank: int) -> bool:
+        """Return whether a rank adds up the same part of long vectors as this one."""
         n_teams = self._holders.n_teams
         return self._groups.part_of(rank, n_teams) == self._groups.part_of(self._rank, n_teams)
 
@@ -532,7 +605,7 @@ class StandbySum:
     def _owes(self, sender: int, round_: int, piece: int) -> bool:
         """Return whether to compute a piece of a finished sliced sum. The first request may have crossed it."""
         total = self._totals.get(round_)
-        if total is None or total.term is None or piece < 0 or self._is_teammate(sender) or self._rank in self.left:
+        if total is None or total.term is None or piece < 0 or self.is_teammate(sender) or self._rank in self.left:
             return False
         if self._rank not in self._holders.holders(piece) or self._groups.group_of(sender) != self._group:
             return False
@@ -552,7 +625,7 @@ class StandbySum:
         kept = self._totals[round_]
         total, label = kept.value, kept.label
         if kept.term is not None:
-            if not self._is_teammate(sender):
+            if not self.is_teammate(sender):
                 return Message(Kind.NOT_YET, round_)
             n_parts = self._holders.n_teams
             return message_with(

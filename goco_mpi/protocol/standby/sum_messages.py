@@ -49,35 +49,47 @@ class Kind(IntEnum):
     """The answer of a rank that has ended its sums before this round."""
     CONFLICT = 11
     """Reports that the sums of this round's series cannot go on: their labels differ, or the sender has ended them."""
+    SOLVED = 12
+    """Reports that the sender's solver has ended."""
+    DROPPED = 13
+    """Reports that the sender keeps no totals and shares of earlier rounds."""
+
+    # These two are the kinds of `goco_mpi.protocol.standby.catching_up`. The round is that of the late rank.
+    STATE_REQUEST = 14
+    """Asks for the newest state of the solver. It is always answered."""
+    STATE = 15
+    """Has that state, if it is of use. The number is 1 if it is in slices."""
 
     # These three are the kinds of `goco_mpi.protocol.standby.shares`. The number counts the shares before a sum.
-    SHARE = 12
+    SHARE = 16
     """The value of the sender's team."""
-    SHARE_REQUEST = 13
+    SHARE_REQUEST = 17
     """Asks for that, as soon as the receiver has it."""
-    WANTED = 14
+    WANTED = 18
     """The mask of the columns that the sender wants in this share and in later ones."""
 
     # The kinds from here on are those of `goco_mpi.protocol.standby.agreement`.
-    PREPARE = 15
+    PREPARE = 19
     """Asks a voter to accept no lower ballot."""
-    PROMISE = 16
+    PROMISE = 20
     """Agrees to that, with the value that the voter has accepted last. The label is that ballot plus 1."""
-    OFFER = 17
+    OFFER = 21
     """Asks a voter to accept a value."""
-    ACCEPTANCE = 18
-    REFUSAL = 19
+    ACCEPTANCE = 22
+    REFUSAL = 23
     """Has the higher ballot to which a voter has agreed."""
-    CHOSEN = 20
+    CHOSEN = 24
     """Has the chosen value; or for a voter only the ballot in which it was offered."""
-    PASSED = 21
+    PASSED = 25
     """Reports that a rank needs no earlier choice any more."""
-    QUESTION = 22
+    QUESTION = 26
     """Asks the other of two ranks whether it is running."""
-    PRESENT = 23
+    PRESENT = 27
     """Answers that, with the number of choices that it knows."""
-    OUTLINE = 24
+    OUTLINE = 28
     """Has the chosen value, with checksums in place of its long arrays."""
+    GAP = 29
+    """Reports that the choices from this one on were dropped. It has the `Turn` after them."""
 
 
 def n_parts_of(value: Term, holders: PieceHolders) -> int:

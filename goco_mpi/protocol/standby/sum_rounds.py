@@ -1,7 +1,9 @@
 """The rounds of one rank with the default method: each is one exact sum of a solver, whose pieces are the shards.
 
-A rank that ends the run reports that to all others. They end at once, also in the middle of a round, and the parameters
-of the newest round are the result. If they are in slices, `goco_mpi.mpi.run.last_point` joins them afterwards.
+A rank that stops the run reports that to all others. They end at once, also in the middle of a round, and the
+parameters of the newest round are the result. `goco_mpi.mpi.run.last_point` joins their slices afterwards.
+
+A rank whose solver has ended may still freeze. So the others go on until two holders of a piece have the result.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ class SumRounds(Rounds):
         The slices of the parameters are joined in the rounds that are multiples of these. The same on all ranks.
     """
 
-    has_one_result = True
+    has_one_result = has_exact_sums = True
 
     def __init__(
         self,
@@ -61,7 +63,7 @@ class SumRounds(Rounds):
         others = _OtherRanks(rules, computation)
         super().__init__(context, computation, others, GradientCounts(), n_rounds, observers, clock)
         self.computation, self.rules, self._stragglers = computation, rules, stragglers
-        self._intervals = intervals
+        self._intervals, self.losses = intervals, computation.losses
         # Observers that were written for earlier releases find these here.
         self.encoding, self.step_scale = None, 1.0
         self.worker = SimpleNamespace(context=context, gradients=SimpleNamespace(counts=self.gradient_counts))
@@ -81,6 +83,7 @@ class SumRounds(Rounds):
                 self.stop(reason)
             if self.params is not checked:
                 self.diverged, checked = has_diverged(self.params), self.params
+        self.rules.catching_up.finish()
         self._finish()
         self.counts.wall_s = self.elapsed_at(self.clock())
 
@@ -91,7 +94,7 @@ class SumRounds(Rounds):
         began_s, computed_s = self.clock(), sums.compute_s
         total, work = None, 0.0
         if computation.request is not None:  # otherwise it had ended in its checkpoint
-            if (found := (yield from self._unless_stopped(self._next_total()))) is None:
+            if (found := (yield from self._unless_stopped(self._total_or_state()))) is None:
                 return
             total, work = found
             yield Wait(0.0)  # so that this rank's last pieces leave at once
@@ -108,6 +111,13 @@ class SumRounds(Rounds):
         self.losses[self.round] = self.total_loss()
         self._notify("after_round")
 
+    def _total_or_state(self) -> Actions[tuple[Array | None, float]]:
+        """Return `_next_total`. A round in which the rank takes the state of another one has no total."""
+        actions = self._next_total()
+        while (found := (yield from self.rules.catching_up.unless_skipped(self.computation, actions))) is None:
+            actions = self._until_next_sum(0.0)
+        return found
+
     def _next_total(self) -> Actions[tuple[Array | None, float]]:
         """Return the total of a sum, and its work. A slice is answered here, as its iteration needs the other teams."""
         computation = self.computation
@@ -117,8 +127,11 @@ class SumRounds(Rounds):
         if not request.is_sliced:
             return read_only(total), request.work
         yield Call(partial(computation.answer, read_only(total)))
-        yield from self.rules.next_sum(computation)
-        return None, request.work
+        return (yield from self._until_next_sum(request.work))
+
+    def _until_next_sum(self, work: float) -> Actions[tuple[Array | None, float]]:
+        yield from self.rules.next_sum(self.computation)
+        return None, work
 
     def _unless_stopped(self, actions: Actions[Any]) -> Actions[Any]:
         """Return the result of actions; None as soon as any rank has stopped the run, or a piece is lost."""
@@ -198,7 +211,11 @@ class _OtherRanks(Exchange):
 
     def stop(self) -> None:
         self.stopped = True
-        self._sums.end_all()
+        if self._computation.end_reason() is None:
+            self._sums.end_all()
+        else:
+            self._rules.catching_up.note(self._computation.last_entry())
+            self._sums.report_solved()
 
     @property
     def is_mixed(self) -> bool:
