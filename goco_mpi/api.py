@@ -378,12 +378,9 @@ class _SharedResult:
         of_root: dict[str, Any] = {}
 
         def result() -> Result:
-            from goco_mpi.record.problems import find_problem  # the other ranks do not need it
-
             assert outcome is not None
             final, record = (outcome, None) if recorded is None else recorded()
             of_root.update(stacked_params=writable(final.stacked_params, out), record=record)
-            problem = None if record is None or out is None else find_problem(config, record, out)
-            return replace(result_of(config, final), problem=problem)
+            return replace(result_of(config, final), problem=None if record is None else record["problem"])
 
         self.result = replace(self._session.from_root(result), **of_root)

@@ -6,7 +6,7 @@ import contextlib
 import sys
 import time
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from types import TracebackType
 from typing import Any, TypeVar, cast
@@ -207,6 +207,12 @@ class Session(Ranks):
 
     def together(self, action: Callable[[], T], save: Callable[[], None] | None = None) -> T:
         """See `Ranks`."""
+        with self.saving_first(save):
+            return self.members.together(action)
+
+    @contextlib.contextmanager
+    def saving_first(self, save: Callable[[], None] | None) -> Iterator[None]:
+        """Let the lowest waiting rank call a function once, if a rank is silent at a meeting in this block."""
         members, before, unsaved = self.members, self.members.closing, [save] if save else []
 
         def save_on_first(silent: list[int]) -> None:
@@ -215,7 +221,7 @@ class Session(Ranks):
 
         members.closing = replace(before, save=save_on_first) if save else before
         try:
-            return members.together(action)
+            yield
         finally:
             members.closing = before
 

@@ -117,6 +117,7 @@ def write_run(
     outcome: Outcome,
     force: bool,
     check: Callable[[], None] = lambda: None,
+    find_problem: Callable[[dict[str, Any]], str | None] | None = None,
 ) -> dict[str, Any]:
     """Write a run directory. An earlier one is replaced when the new one is complete.
 
@@ -131,6 +132,8 @@ def write_run(
         Whether an earlier run directory may be replaced.
     check : callable
         Called right before that. If it raises an error, nothing is replaced.
+    find_problem : callable (result) -> str or None, optional
+        Gives the entry ``problem`` of a final result, by which job scripts judge it.
 
     Returns
     -------
@@ -191,6 +194,8 @@ def write_run(
         result["unscored_test_rows"] = outcome.unscored
     if outcome.is_provisional:
         result["provisional"] = True
+    elif find_problem is not None:
+        result["problem"] = find_problem(result)
     document = {
         "schema_version": SCHEMA_VERSION,
         "config": to_dict(config),

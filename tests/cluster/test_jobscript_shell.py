@@ -363,7 +363,6 @@ def test_a_series_ends_at_a_frozen_node(shell, scheduler, code):
     assert shell.requeued() == ["requeue 17"] * (scheduler == "slurm")  # although there is no checkpoint
 
 
-@pytest.mark.xfail(strict=True, reason="run.json has no key 'problem' yet")
 @pytest.mark.parametrize(("scale", "code"), [(1, 0), (30, 1)])
 def test_a_real_record_shows_its_exit_code(shell, scale, code):
     words = f"run small.toml --out real --set method.kind=dgd --set method.learning_rate_scale={scale}"

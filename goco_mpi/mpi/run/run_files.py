@@ -148,24 +148,26 @@ class RunDirectory(OutputDirectory):
     def _write_run(
         self, path: Path, config: RunConfig, environment: dict[str, Any], outcome: Outcome, check: Check
     ) -> dict[str, Any]:
+        from goco_mpi.record.problems import find_problem
         from goco_mpi.record.run_directory import write_run
 
         def check_all() -> None:
             look_all()  # which stops a rank that was left out meanwhile
             check()
 
+        def write(outcome: Outcome) -> dict[str, Any]:
+            of_job, judge = {**environment, "job": self.claim.token}, partial(find_problem, config, out=path)
+            replaces = self.force or self.resume or self._result_of_job() is not None
+            return write_run(path, config, of_job, outcome, replaces, check_all, judge)
+
         look_all()
-        replaces = self.force or self.resume or self._result_of_job() is not None
-        write = partial(
-            write_run, path, config, {**environment, "job": self.claim.token}, force=replaces, check=check_all
-        )
         try:
-            return write(outcome=outcome)
+            return write(outcome)
         except RunError:
             if outcome.resumed_from is None:
                 raise
         # Only a replay needs the copy of the first checkpoint, which may be deleted, or too large for the disk.
-        return write(outcome=replace(outcome, resumed_from=None, events=None, timeline=None))
+        return write(replace(outcome, resumed_from=None, events=None, timeline=None))
 
     def _result_of_job(self) -> dict[str, Any] | None:
         """Return the table ``result`` if a rank of this job has written the directory."""
