@@ -132,18 +132,23 @@ def sketch(rows: WeightedRows, piece: int) -> Array:
 
 def moments(rows: WeightedRows, of_rounding: bool = False) -> Array:
     """Return sums of products within each row, which no order of the rows changes; or their largest rounding errors."""
-    x, n_columns = rows.features, rows.features.shape[1]
-    size: Callable[[Any], Any] = abs if of_rounding else lambda values: values
-    factors = size(np.resize(_random_factors(np.dtype(np.float64)), n_columns))
-    length = max(rows.n_rows * max(BLOCK_BYTES, 32 * n_columns) // max(nbytes(x), 1), MIN_BLOCK_ROWS)
+    x, size = rows.features, cast("Callable[[Any], Any]", np.abs if of_rounding else np.asarray)
+    numbers, width = size(_random_factors(np.dtype(np.float64))), min(x.shape[1], MIN_SKETCH_LENGTH)
+    factors = np.resize(numbers, x.shape[1]) if isinstance(x, np.ndarray) else np.ones(width)
+    length = max(rows.n_rows * BLOCK_BYTES // max(nbytes(x), 1), 1)
 
     def of_block(start: int) -> Array:
         part = slice(start, min(start + length, rows.n_rows))
-        block = size(cast("Any", view_of(x, part)).astype(np.float64, copy=of_rounding))  # abs sorts sparse rows
+        block: Any = view_of(x, part)
+        if isinstance(block, np.ndarray):
+            block = size(block.astype(np.float64, copy=False))
+        else:  # folded at once, so that the work does not grow with the number of columns
+            values = size(block.data) * numbers[block.indices.astype(np.uint16)]
+            block = type(block)((values, block.indices % width, block.indptr), (block.shape[0], width))
         own = [size(values[part]) for values in checksums.per_row(rows)]
         own = [values if values.ndim == 1 else values @ np.sqrt(1.0 + np.arange(values.shape[1])) for values in own]
         table = np.array([block @ factors, *own])
-        places = np.arange(n_columns) % MIN_SKETCH_LENGTH
+        places = np.arange(len(factors)) % width
         return np.append(table @ table.T, [np.bincount(places, sums * factors) for sums in table @ block])
 
     with threads.single_blas(), np.errstate(all="ignore"):
