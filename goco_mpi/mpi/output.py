@@ -83,10 +83,13 @@ class OutputDirectory:
         If the claim is lost or ``write`` raises an InputError, the result goes into a new directory. The return value
         is then a message that says so, and that calls the result by its ``name``.
         """
+        if self._ranks.absent:
+            self.claim.leave_out(self._ranks.absent)
         with contextlib.suppress(InputError):
             self.claim.check()
             write(self.path, self.claim.check)
             return None
+        self._ranks.stop_if_left_out()
         spare = atomic_files.spare_name(self.path)
         write(spare, lambda: None)
         changed = f"{self._option} {str(self.path)!r} has changed during the run"

@@ -176,6 +176,10 @@ class Session(Ranks):
         message = process_failures.failure_message(self.members.presence.comm, error, process_failures.IN_PROGRAM)
         self.abort(f"{self.prefix} {message or f'{type(error).__name__}: {error}'}", error)
 
+    def stop_if_left_out(self) -> None:
+        """See `Ranks`."""
+        self.members.presence.look()
+
     def agreed(self, error: GocoError) -> GocoError:
         """See `Ranks`."""
         error.agreed = True

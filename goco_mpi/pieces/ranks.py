@@ -152,6 +152,9 @@ class Ranks:
         """The hosts of the ranks that `together` has left out for their silence."""
         return {}
 
+    def stop_if_left_out(self) -> None:
+        """Never return if the other ranks have gone on without this one."""
+
     def agreed(self, error: GocoError) -> GocoError:
         """Return an error that every rank raises, marked so that only the root prints it."""
         return error

@@ -152,16 +152,17 @@ def test_loading_names_the_host_and_obeys_limits_and_requests(start, cause, monk
 
 @pytest.mark.medium
 @pytest.mark.variants(1)
-@pytest.mark.parametrize("entry", ["lbfgs", "goco_exact", "goco"])
-def test_a_shard_without_a_holder_leaves_a_checkpoint_and_no_success(start, entry):
-    job = start(entry, 1, "early", n_ranks=3, keys=(keys := "placement = {replication = 1}"))
+@pytest.mark.parametrize("kind", ["lbfgs", "goco_exact", "goco"])
+def test_a_shard_without_a_holder_leaves_a_checkpoint_and_no_success(start, kind):
+    keys = f'placement = {{replication = 1}}\nmethod = {{kind = "{kind}"}}'
+    job = start("lbfgs", 1, "early", n_ranks=3, keys=keys)
     assert job.wait() == 1, job.log
     assert end_file(job) == ["1", f"1 {HOST}"]
-    job = start(entry, "none", "never", n_ranks=3, keys=keys)
+    job = start("lbfgs", "none", "never", n_ranks=3, keys=keys)
     assert job.wait() == 0, job.log
     assert job.result["resumed_from"] is not None
     assert not (job.directory / "out.ended").exists()
-    if entry != "goco":  # which has used up its rounds
+    if kind != "goco":  # which has used up its rounds
         job.check_model()
 
 

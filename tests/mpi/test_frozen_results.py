@@ -103,7 +103,7 @@ def test_the_check_of_the_tolerance_leaves_it_out(session, monkeypatch):
     while not all_have_it.Test():
         check.after_round(rank)
     for _ in range(2):
-        check.close(session, 60.0)
+        check.close(session)
     np.testing.assert_allclose(points[1], 5.0)
     assert check.state_dict()["checks"][0] == (6.0, 2.0) and check._link not in tolerance_check._open_links
 

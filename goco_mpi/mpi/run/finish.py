@@ -73,7 +73,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         ends = _ends(session, rank)
     if run.tolerance_check is not None:
         with answers.turn(False):
-            run.tolerance_check.close(session, config.stop.shutdown_s)
+            run.tolerance_check.close(session)
     _check_divergence(session, run, ends)
     equal = layout.method.has_standby_holders
     # A solver that has ended has the result, even if a rank that rounds differently has taken more rounds.

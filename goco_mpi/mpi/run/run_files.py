@@ -14,7 +14,6 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import GocoError, InputError, RunError, hosts_text
 from goco_mpi.mpi import ending, job_end
 from goco_mpi.mpi.output import Check, OutputDirectory
-from goco_mpi.mpi.presence import look_all
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.status_writer import StatusWriter
@@ -42,6 +41,7 @@ class RunDirectory(OutputDirectory):
         super().__init__(session, session.host, path, "--out")
         self._session, self.force, self.resume = session, force, resume
         self._record: dict[str, Any] | None = None
+        self._is_last_try = False
         self._message: str | None = None
 
     def prepare(self, config: RunConfig, verbose: bool) -> ResumePoint:
@@ -143,6 +143,7 @@ class RunDirectory(OutputDirectory):
             with contextlib.suppress(GocoError):
                 recorded()
         self._session.barrier()
+        self._is_last_try = True
         return recorded
 
     def _write_run(
@@ -152,19 +153,20 @@ class RunDirectory(OutputDirectory):
         from goco_mpi.record.run_directory import write_run
 
         def check_all() -> None:
-            look_all()  # which stops a rank that was left out meanwhile
+            self._session.stop_if_left_out()
             check()
 
         def write(outcome: Outcome) -> dict[str, Any]:
             of_job, judge = {**environment, "job": self.claim.token}, partial(find_problem, config, out=path)
-            replaces = self.force or self.resume or self._result_of_job() is not None
+            is_begun = bool(outcome.absent) and not (path / "run.json").exists()  # by a frozen rank
+            replaces = self.force or self.resume or is_begun or self._result_of_job() is not None
             return write_run(path, config, of_job, outcome, replaces, check_all, judge)
 
-        look_all()
+        self._session.stop_if_left_out()
         try:
             return write(outcome)
         except RunError:
-            if outcome.resumed_from is None:
+            if outcome.resumed_from is None or not self._is_last_try:
                 raise
         # Only a replay needs the copy of the first checkpoint, which may be deleted, or too large for the disk.
         return write(replace(outcome, resumed_from=None, events=None, timeline=None))

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
-import time
-from collections.abc import Iterator
 from functools import partial
 from typing import Any, cast
 
@@ -18,8 +15,9 @@ from goco_mpi.core.completion_rates import SILENT_ROUNDS
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.remaining_error import LossChecks
-from goco_mpi.mpi import polling
-from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
+from goco_mpi.mpi import process_failures
+from goco_mpi.mpi.polled_comm import PolledComm
+from goco_mpi.mpi.process_failures import FailedRanks
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.gossip.loss_at_mean import LossAtMean
@@ -72,10 +70,10 @@ class ToleranceCheck(Observer):
         if self._rules.has_settled:
             rank.stop("tolerance")
 
-    def close(self, session: Session, time_limit_s: float) -> None:
+    def close(self, session: Session) -> None:
         """Complete the messages that are on their way. Collective, unless ranks are missing. It may be repeated."""
         if session.comm.Get_size() == session.size:
-            self._link.close(session.comm, time.perf_counter() + time_limit_s)
+            self._link.close(session.comm)
 
     def state_dict(self) -> dict[str, Any]:
         """Return the checks so far."""
@@ -115,7 +113,7 @@ class NewestMessages:
         if (key := (receiver, message[0])) in self._sends:
             self._unsent[key] = message
         elif receiver not in self.failed:
-            with _unless_failed():
+            with process_failures.ignored():
                 self._sends[key] = self._comm.Issend(message, receiver)
                 self._n_sent[receiver] += 1
                 self._longest[receiver] = max(self._longest[receiver], len(message))
@@ -129,11 +127,11 @@ class NewestMessages:
         if self._failed_ranks is not None and (failed := self._failed_ranks.update()):
             self.failed.update(failed)
             self._comm.Ack_failed()  # otherwise each probe for any source would fail
-        with _unless_failed():
+        with process_failures.ignored():
             while self._comm.Iprobe(status=self._status):
                 self._receive(self._status.Get_source(), self._status.Get_count(MPI.DOUBLE))
         for key, request in list(self._sends.items()):
-            with _unless_failed():
+            with process_failures.ignored():
                 if key[0] not in self.failed and request.Test():
                     del self._sends[key]
                     if key in self._unsent:
@@ -141,7 +139,7 @@ class NewestMessages:
         arrived = []
         arriving, self._arriving = self._arriving, []
         for sender, request, message in arriving:
-            with _unless_failed():  # a broken message is dropped
+            with process_failures.ignored():  # a broken message is dropped
                 if request.Test():
                     arrived.append((sender, message))
                 else:
@@ -153,22 +151,13 @@ class NewestMessages:
         self._arriving.append((sender, self._comm.Irecv(message, sender), message))
         self._n_received[sender] += 1
 
-    def close(self, comm: MPI.Intracomm, end_s: float) -> None:
-        """Receive all messages that have left, and free the communicator if that ends in time. Collective."""
+    def close(self, comm: PolledComm) -> None:
+        """Receive all messages that have left, and free the communicator. Collective."""
         for sender, (n_sent, longest) in enumerate(comm.alltoall(list(zip(self._n_sent, self._longest, strict=True)))):
             while self._n_received[sender] < n_sent:
                 self._receive(sender, longest)
         requests = [*self._sends.values(), *(request for _, request, _ in self._arriving)]
-        if self in _open_links and all(polling.wait(request, end_s) for request in requests):
+        if self in _open_links:
+            comm.complete(requests)
             _open_links.remove(self)
             self._comm.Free()
-
-
-@contextlib.contextmanager
-def _unless_failed() -> Iterator[None]:
-    """Leave the block if MPI reports a failed rank."""
-    try:
-        yield
-    except MPI.Exception as error:
-        if not is_process_failure(error):
-            raise
