@@ -109,15 +109,15 @@ class FitInput:
 
         return self.run(Computation(name, one_sum))
 
-    def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
-        """Do as `Ranks.run` for a computation on these rows. Collective."""
+    def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None, meets: bool = True) -> T:
+        """Do as `Ranks.run` for a computation on these rows. It then ``meets`` late readers. Collective."""
         if self.loaded is None or not self.loaded.late:
             return self.ranks.run(computation, term)
         self.loaded.read_until(self.ranks.have_finished)
         try:
             return self.ranks.run(computation, term)
         finally:
-            if computation.is_agreed:
+            if computation.is_agreed and meets:
                 self.ranks.together(lambda: None)  # after a fit, a program may delete the file that a late rank reads
 
     def changed(self, change: Callable[[WeightedRows], WeightedRows]) -> FitInput:

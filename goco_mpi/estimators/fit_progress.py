@@ -118,6 +118,9 @@ class FitProgress:
         prefix = f"target {target}, " if target else ""
         self._print(f"{prefix}iteration {number}: loss {loss:.12g} after {seconds:.3g} s")
 
+    def save_first(self, table: Array) -> None:
+        """Note the parameters of this rank at the end of gossip, before a long wait for another rank."""
+
     def finish(self, table: Array, warnings: list[str], preparation: Preparation) -> None:
         """Note the parameters at the end, the doubts about them, and all else that a prediction needs."""
         self._print(f"{'ended with a warning' if warnings else 'converged'} after {self.seconds:.3g} s")

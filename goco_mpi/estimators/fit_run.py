@@ -39,6 +39,7 @@ from goco_mpi.record.flatten import flatten
 MIN_PERIOD_S = 1.0
 PERIOD_PER_WRITE = 20.0
 """Time between two checkpoints, relative to the time that writing one takes."""
+UNCONFIRMED = "One rank has saved its parameters during a wait for another. Run the fit again to confirm them."
 CHANGEABLE = ("max_iter", "out", "warm_start")
 """Parameters that may change before a fit continues."""
 
@@ -146,7 +147,7 @@ class FitRun(FitProgress):
             return value
 
         self._computation = computation
-        return self._data.run(computation, timed)
+        return self._data.run(computation, timed, meets=False)  # `finish` does, after it has saved
 
     def watch(self, target: int) -> Watch:
         """See `FitProgress`."""
@@ -185,12 +186,20 @@ class FitRun(FitProgress):
         """See `FitProgress`. The directory is complete when any rank returns."""
         self._await_writer()
         self._directory.status.finish(**self._numbers())
-        work = self._ranks.gather(self._work)
-        if self._ranks.rank == 0:
-            self.save_model(table, warnings, preparation, work)
-        self._directory.close()  # another rank may begin the next fit in this directory
-        self._ranks.gather(None)
+        ranks, save = self._ranks, partial(self.save_model, table, warnings, preparation)
+
+        def save_on_root() -> None:
+            work = ranks.gather(self._work)
+            if ranks.root:
+                save(work, ranks.absent)
+
+        ranks.together(save_on_root, save)
+        ranks.together(self._directory.close)  # another rank may begin the next fit in this directory
         super().finish(table, warnings, preparation)
+
+    def save_first(self, table: Array) -> None:
+        """See `FitProgress`."""
+        self.save_model(table, [UNCONFIRMED], self._data.preparation)
 
     def save_model(
         self,

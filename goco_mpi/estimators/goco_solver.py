@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, cast
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import EDITION
@@ -53,9 +54,18 @@ class _Report(Observer):
 
 
 def minimize_by_gossip(
-    ranks: Ranks, problem: Problem, start: Start, tolerance: float, max_rounds: int, progress: FitProgress, target: int
+    ranks: Ranks,
+    problem: Problem,
+    start: Start,
+    tolerance: float,
+    max_rounds: int,
+    progress: FitProgress,
+    target: int,
+    save: Callable[[Array], None],
 ) -> Solution:
     """Return the solution of the best rank, the same on all. Collective; it begins and ends on all ranks together.
+
+    One rank passes its parameters to ``save`` if another is silent at the end.
 
     Raises
     ------
@@ -84,7 +94,7 @@ def minimize_by_gossip(
         rank = (
             _alone(layout, context, rounds)
             if ranks.size == 1
-            else _on_ranks(cast("Session", ranks), layout, context, rounds)
+            else _on_ranks(cast("Session", ranks), layout, context, rounds, save)
         )
     except Exception as error:
         ranks.end_job(error)
@@ -137,7 +147,11 @@ def _alone(layout: Layout, context: WorkerContext, rounds: Callable[[VectorExcha
 
 
 def _on_ranks(
-    session: Session, layout: Layout, context: WorkerContext, rounds: Callable[[VectorExchange], RankRounds]
+    session: Session,
+    layout: Layout,
+    context: WorkerContext,
+    rounds: Callable[[VectorExchange], RankRounds],
+    save: Callable[[Array], None],
 ) -> RankRounds:
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
     from goco_mpi.mpi.run.driver import drive
@@ -146,7 +160,8 @@ def _on_ranks(
     rank = rounds(exchange)
     with session.members.in_rounds():
         drive(rank, transport)
-    transport.close(rank.round, rank.counts.rounds, rank.diverged, session.members)
+    with session.saving_first(None if rank.diverged else lambda: save(rank.params)):
+        transport.close(rank.round, rank.counts.rounds, rank.diverged, session.members)
     return rank
 
 

@@ -79,6 +79,10 @@ def solve(
         own = shared.piece(piece)
         return own if own.targets.ndim == 1 else own.changed(targets=as_floats(own.targets[:, target]))
 
+    def save_first(fits: list[TargetFit], params: Array) -> None:
+        if len(fits) == len(losses) - 1:
+            progress.save_first(np.hstack([*(fit.table for fit in fits), params.reshape(n_features + intercept, -1)]))
+
     def fit_targets(state: FitState) -> Sums[tuple[list[TargetFit], FitState]]:
         progress.continue_from(state)
         fits, hessian = [], None
@@ -111,7 +115,8 @@ def solve(
                 from goco_mpi.estimators.goco_solver import minimize_by_gossip
 
                 first = Start(solver.params(), n_passes=solver.n_passes)
-                solution = minimize_by_gossip(data.ranks, problem, first, tolerance, max_rounds, progress, target)
+                save = partial(save_first, fits)
+                solution = minimize_by_gossip(data.ranks, problem, first, tolerance, max_rounds, progress, target, save)
             else:
                 solution = yield from minimize(problem, solver, tolerance, max_rounds, watch)
             hessian = solution.hessian
