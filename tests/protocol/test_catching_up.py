@@ -180,7 +180,11 @@ def test_a_rank_that_skips_rounds_records_the_right_ones():
     ],
 )
 def test_the_first_rank_at_the_end_may_freeze(n_ranks, ranks, length, options):
-    calm = Schedule(n_ranks, slowness=dict.fromkeys(range(1, n_ranks), 3.0), withheld=0.5)
+    def delay(sender, receiver, message):
+        """Let rank 0 have each total first."""
+        return 0.02 * (0 not in (sender, receiver))
+
+    calm = Schedule(n_ranks, slowness=dict.fromkeys(range(1, n_ranks), 30.0), withheld=0.5, delay=delay)
     n_sent = ChoicesInRounds(calm, ranks, length, **options).run().ranks[0].transport.n_sent
     for n_sends in range(max(n_sent - 3 * n_ranks, 1), n_sent + 1):
         run = ChoicesInRounds(replace(calm, stops=(Stop(0, LONG_S, n_sends),)), ranks, length, **options).run().check()
