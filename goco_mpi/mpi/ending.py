@@ -103,6 +103,11 @@ def abort(message: str, code: int = 1, silent: Mapping[int, str] | None = None) 
     abort_job(MPI.COMM_WORLD, code, only_exits=not may_abort)
 
 
+def fail(error: SilenceError) -> NoReturn:
+    """End the job, as it cannot go on without some silent ranks."""
+    abort(f"goco: {error}", silent=error.hosts)
+
+
 @contextlib.contextmanager
 def watchdog(patience: Patience) -> Iterator[None]:
     """End this rank, and with it the job, if a rank freezes in a short call of MPI that blocks."""
@@ -129,10 +134,7 @@ def _meet(groups: list[Presence], code: int) -> int:
     flush_output()
     for group in groups:
         group.rules.notes = group.rules.notes | {"code": code}
-        try:
-            Waiting(group, replace(Job.patience, leaves_out=True)).meet(awaits_closed=False)
-        except SilenceError as error:
-            abort(f"goco: {error}", code or LEFT_OUT_CODE, error.hosts)
+        Waiting(group, replace(Job.patience, leaves_out=True), fail).meet(awaits_closed=False)
         code = max([code, *(one.notes.get("code", 0) for one in group.rules.reports.values())])
     return code
 

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from goco_mpi.errors import GocoError, SilenceError
+from goco_mpi.errors import GocoError
 from goco_mpi.mpi import rank_process
 
 if TYPE_CHECKING:
@@ -65,8 +65,6 @@ def watch() -> None:
                 print(f"{kind.__name__}: {error}", file=sys.stderr, flush=True)
             _Process.exit_code = 1
             return
-        if _is_watched() and isinstance(error, SilenceError):
-            abort(str(error))
         if _is_watched() and _is_from_package(trace) and (roll_call := _roll_call()):
             roll_call.abort_if_ranks_failed(error)
         show(kind, error, trace)

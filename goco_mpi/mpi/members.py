@@ -93,11 +93,7 @@ class Members:
         """Wait until all ranks are ready, and remove the missing ones from `comm`; return whether there are new ones.
 
         Collective. ``is_ready`` is called until the end, so that it can transfer messages for late ranks.
-
-        Raises
-        ------
-        SilenceError
-            If more than half of the ranks are silent.
+        The job ends if more than half of the ranks are silent.
         """
         if self.is_together:  # only the end of the action can remove ranks
             self.wait(is_ready)
@@ -117,7 +113,7 @@ class Members:
         Raises
         ------
         GocoError
-            That of the action, or of `meet`.
+            That of the action.
         """
         while True:
             result, agreed, self.is_together = None, None, True
@@ -155,7 +151,8 @@ class Members:
     def waiting(self, leaves_out: bool = False) -> Waiting:
         """Return a new wait."""
         is_closing = leaves_out or self.is_together
-        return Waiting(self.presence, replace(self.closing, leaves_out=True) if is_closing else self.patience)
+        patience = replace(self.closing, leaves_out=True) if is_closing else self.patience
+        return Waiting(self.presence, patience, ending.fail)
 
     def wait(self, condition: Callable[[], object]) -> None:
         """Wait without using the core for a condition that needs all ranks of `comm`."""
@@ -185,9 +182,9 @@ class Members:
             self.require_all()
 
     def require_all(self) -> None:
-        """Raise an error if any rank is missing."""
+        """End the job, or raise the error of MPI, if any rank is missing."""
         if self.missing.absent:
-            raise left_out_error(self.presence.hosts_of(self.missing.absent))
+            ending.fail(left_out_error(self.presence.hosts_of(self.missing.absent)))
         if self.missing.failed and process_failures.FailedRanks(self.presence.comm).update():
             raise MPI.Exception(MPI.ERR_PROC_FAILED)
 

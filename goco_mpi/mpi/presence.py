@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NoReturn, cast
 
-from goco_mpi.mpi import process_failures
+from goco_mpi.mpi import job_end, process_failures
 from goco_mpi.mpi.aborting import alarms
 from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.meetings import Meetings, Report
@@ -155,8 +155,11 @@ class _Answers:
 
     @property
     def are_possible(self) -> bool:
-        """Whether MPI allows the thread. Otherwise a busy rank cannot be told from a frozen one."""
-        return self._level >= MPI.THREAD_SERIALIZED
+        """Whether MPI allows the thread. Otherwise a busy rank cannot be told from a frozen one.
+
+        A program needs the highest level, as its own functions may call MPI at any time.
+        """
+        return self._level >= (MPI.THREAD_SERIALIZED if job_end.is_command() else MPI.THREAD_MULTIPLE)
 
     def start(self) -> None:
         """Start the thread, once."""

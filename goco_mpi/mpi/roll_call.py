@@ -9,7 +9,7 @@ from array import array
 from collections.abc import Callable
 from typing import NoReturn
 
-from goco_mpi.errors import InputError, SilenceError
+from goco_mpi.errors import InputError
 from goco_mpi.mpi import ending, launcher, process_failures
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.presence import Presence, absent, lock, presences
@@ -63,11 +63,8 @@ class RollCall:
         if self._presence is None:
             self._meet()
         elif waits:
-            try:
-                waiting = Waiting(self._presence, ending.Job.patience)
-                WaitNotice().wait_for_all(self._presence.comm.Ibarrier(), waiting.until)
-            except SilenceError as error:
-                self.abort(str(error))
+            waiting = Waiting(self._presence, ending.Job.patience, ending.fail)
+            WaitNotice().wait_for_all(self._presence.comm.Ibarrier(), waiting.until)
 
     def end(self, code: object, grace_s: float, last_actions: Callable[[], None]) -> None:
         """End this rank with the argument of ``sys.exit``; abort the job if other ranks would wait for it."""
@@ -101,7 +98,7 @@ class RollCall:
                 return wait(answer, time.perf_counter() + limit_s)
             return False
         assert self._presence is not None
-        rules, waiting = self._presence.rules, Waiting(self._presence, Patience(leaves_out=True))
+        rules, waiting = self._presence.rules, Waiting(self._presence, Patience(leaves_out=True), ending.fail)
         waiting.until(lambda: self._ended().keys() >= rules.reports.keys() or waiting.waited_s >= limit_s)
         return waiting.waited_s < limit_s
 

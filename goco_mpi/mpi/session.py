@@ -16,10 +16,10 @@ from goco_mpi.errors import GocoError, RunError, SilenceError, out_of_memory
 from goco_mpi.mpi import ending, job_end, large_messages, launcher, process_failures, rank_process, shared_tasks
 from goco_mpi.mpi.members import Members
 from goco_mpi.mpi.polled_comm import PolledComm
-from goco_mpi.mpi.presence import answers
+from goco_mpi.mpi.presence import absent, answers, hosts_of, job_ranks_of
 from goco_mpi.mpi.rank_places import RankPlaces
 from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
-from goco_mpi.mpi.waiting import user_patience
+from goco_mpi.mpi.waiting import left_out_error, user_patience
 from goco_mpi.pieces import rank_groups
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.memory import node_bytes
@@ -80,6 +80,8 @@ class Session(Ranks):
         if comm is None and check_size:
             check_job_size(parent.Get_size(), expected_ranks)
         job_end.register()
+        if absent and (needed := absent.intersection(job_ranks_of(parent))):
+            ending.fail(left_out_error(hosts_of(needed)))
         if parent == MPI.COMM_WORLD and not is_hurried:
             job_end.needs_all_ranks(waits=True)
         places = RankPlaces(parent)  # at the same time as the next call

@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import NoReturn
 
 from goco_mpi.errors import InputError, SilenceError, hosts_text
 from goco_mpi.mpi.polling import MAX_PAUSE_S, MIN_PAUSE_S
@@ -81,6 +82,13 @@ def user_patience(default_s: float = math.inf, option: str = VARIABLE) -> Patien
 class Waiting:
     """One wait of this rank. A short one sends no message.
 
+    Parameters
+    ----------
+    presence : Presence
+    patience : Patience
+    fail : callable (error)
+        Ends the job. A program that caught an exception instead would go on with half of a collective call.
+
     Attributes
     ----------
     waited_s : float
@@ -89,8 +97,8 @@ class Waiting:
 
     _n_notices = 0
 
-    def __init__(self, presence: Presence, patience: Patience) -> None:
-        self._presence, self._rules, self._patience = presence, presence.rules, patience
+    def __init__(self, presence: Presence, patience: Patience, fail: Callable[[SilenceError], NoReturn]) -> None:
+        self._presence, self._rules, self._patience, self._fail = presence, presence.rules, patience, fail
         self._period_s = max(ASK_S, presence.rules.size / MAX_QUESTIONS_PER_S)
         self._awaits_closed = True
         self.restart()
@@ -126,13 +134,7 @@ class Waiting:
         self.until(has_passed)
 
     def check(self, is_held_up_by: Callable[[set[int]], object] = bool) -> None:
-        """Count the time since the last call, and act if this wait ``is_held_up_by`` the silent and absent ranks.
-
-        Raises
-        ------
-        SilenceError
-            At the limit, unless these ranks can be left out.
-        """
+        """Count the time since the last call, and act if this wait ``is_held_up_by`` the silent and absent ranks."""
         attend()
         now, rules, patience = time.perf_counter(), self._rules, self._patience
         self.waited_s += min(now - self._checked_s, LONGEST_STEP_S)
@@ -148,7 +150,7 @@ class Waiting:
             self._counted_s, silent = self.waited_s, rules.silent(SUSPECT_S)
             self._presence.look()
         if not patience.leaves_out and is_held_up_by(set(rules.missing.absent)):
-            raise left_out_error(self._presence.hosts_of(rules.missing.absent))
+            self._fail(left_out_error(self._presence.hosts_of(rules.missing.absent)))
         if silent and is_held_up_by({*silent, *rules.missing.ranks}):
             if patience.save is not None:
                 with answers.turn(True):
@@ -157,7 +159,7 @@ class Waiting:
                 self._act()
 
     def _act(self) -> None:
-        """Name the silent ranks, and at the limit leave them out or raise an error."""
+        """Name the silent ranks, and at the limit leave them out or fail."""
         rules, patience, limit_s = self._rules, self._patience, self._patience.seconds()
         silent = rules.silent(SUSPECT_S)
         is_first = rules.is_first_waiting(SUSPECT_S + self._period_s)
@@ -169,7 +171,7 @@ class Waiting:
                 return
             remedy = f"Raise {patience.option} if that is expected."
             why = "Fewer than half of the ranks remain." if patience.leaves_out else "This step needs every rank."
-            raise SilenceError(f"{fact}. {why} {remedy if limit_s >= patience.limit_s else STOPPED}", hosts)
+            self._fail(SilenceError(f"{fact}. {why} {remedy if limit_s >= patience.limit_s else STOPPED}", hosts))
         notice_s = NOTICE_S * 2**Waiting._n_notices
         if is_first and not self._has_named and (named := rules.silent(notice_s)):
             self._has_named, Waiting._n_notices = True, Waiting._n_notices + 1

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar, cast
 
 from goco_mpi.compute import threads
-from goco_mpi.errors import ArgumentError, GocoError, SilenceError
+from goco_mpi.errors import ArgumentError, GocoError
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Computation, computed_alone
 from goco_mpi.pieces.terms import Term
@@ -111,7 +111,7 @@ class Ranks:
         try:
             result = action()
         except Exception as error:
-            if isinstance(error, SilenceError) or not (any_error or isinstance(error, GocoError)):
+            if not (any_error or isinstance(error, GocoError)):
                 raise
             own, failure = error, (ArgumentError if any_error else type(error), str(error))
         parts = self.gather((result, failure))

@@ -188,6 +188,30 @@ def test_a_method_that_needs_all_ranks_names_the_frozen_one(start):
     assert end_file(job) == ["1", f"1 {HOST}"]
 
 
+@pytest.mark.medium
+def test_a_group_that_ends_alone_lets_the_others_finish(start):
+    program = """
+import os, signal, time, goco_mpi
+from mpi4py import MPI
+rank = MPI.COMM_WORLD.rank
+group = MPI.COMM_WORLD.Split(rank > 0)
+if rank:
+    with goco_mpi.standby_sum(float, range(4), comm=group) as total:
+        if rank == 1:
+            os.kill(os.getpid(), signal.SIGSTOP)
+        assert total() == 6
+    open("summed", "w").close()
+else:
+    while not os.path.exists("summed"):
+        time.sleep(0.1)
+    time.sleep(1.5)
+    print("done")
+"""
+    job = start(program, n_ranks=3)
+    assert job.wait() == 75, job.log
+    assert job.log.index("done") < job.log.index(f"ends without rank 1 on {HOST}")
+
+
 @pytest.mark.mpi
 def test_the_result_is_saved_if_the_first_checkpoint_was_deleted(session, tmp_path):
     out, experiment = session.broadcast(tmp_path) / "out", {"checkpoint": {"every_s": 300}}
