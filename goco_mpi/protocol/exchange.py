@@ -66,6 +66,10 @@ class Exchange(ABC):
         """Return the number of rounds of which all neighbours have sent a vector; infinite if no rank can lag."""
         return math.inf
 
+    def oldest_round(self) -> float:
+        """Return the round of the neighbour that is furthest behind, by its messages; infinite if there is none."""
+        return math.inf
+
     def total_loss(self) -> float:
         """Return the sum of the newest parts of the loss of all ranks; NaN as long as one is missing."""
         return math.nan

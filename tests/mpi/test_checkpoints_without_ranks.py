@@ -20,7 +20,7 @@ from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
 WORLD = MPI.COMM_WORLD
-pytestmark = [pytest.mark.medium, pytest.mark.mpi(min_size=2), pytest.mark.ranks(2, 3)]
+pytestmark = [pytest.mark.medium, pytest.mark.variants(2), pytest.mark.mpi(min_size=2), pytest.mark.ranks(2, 3)]
 
 RNG = np.random.default_rng(0)
 FEATURES = RNG.normal(size=(600, 3))
@@ -151,6 +151,20 @@ def test_gossip_resumes_without_the_file_of_a_frozen_rank(folder, kind, frozen, 
     assert resumed.history[0]["loss"] < 0.2 * np.mean(TARGETS**2) / 2
     np.testing.assert_allclose(resumed.x, BEST, atol=error)
     assert WORLD.rank or replay(read_run(folder / "killed")).agrees
+
+
+@pytest.mark.parametrize(("kind", "period"), [("goco", {"every_s": 1e-3}), ("gradient_coding", {"every": 10})])
+def test_checkpoints_by_time_and_of_a_master_go_on(folder, kind, period):
+    tables, freeze = {**gossip(folder, kind), "checkpoint": period}, Freeze(folder, 1, 2, 45)
+    if kind == "gradient_coding":
+        tables |= {"method": {"kind": kind}, "placement": {"kind": "cyclic", "replication": 2}}
+        if WORLD.rank == 2:  # it only reaches a round after the master, and cannot wait with it
+            freeze.finish = lambda _: None
+        freeze.all, freeze.healthy = WORLD.Split(WORLD.rank < 2), MPI.COMM_SELF
+    train({**tables, "rounds": 50}, out=folder / "run", observers=[freeze])
+    resumed = train({**tables, "rounds": 200, "checkpoint": {}}, out=folder / "killed", resume=True)
+    assert resumed.history[0]["round"] >= 35
+    np.testing.assert_allclose(resumed.x, BEST, atol=3e-3)
 
 
 @pytest.mark.parametrize(

@@ -335,7 +335,11 @@ class GossipExchange(VectorExchange):
 
     def n_completed_rounds(self) -> float:
         """Return the number of rounds of which the slowest neighbour has sent a vector."""
-        return 1 + min((neighbor.receive.delivered_round for neighbor in self.neighbors), default=math.inf)
+        return 1 + self.oldest_round()
+
+    def oldest_round(self) -> float:
+        """See `Exchange`."""
+        return min((neighbor.receive.delivered_round for neighbor in self.neighbors), default=math.inf)
 
     # The end of the run.
 

@@ -158,7 +158,7 @@ class VectorCheckpoints(CheckpointWriter):
         if part is None:
             return
         n_ranks = self._layout.n_workers - rank.exchange.n_failed
-        is_silent = rank.exchange.n_failed or rank.exchange.n_completed_rounds() + MIN_GAP < round_
+        is_silent = rank.exchange.n_failed or rank.exchange.oldest_round() + MIN_GAP < round_
 
         def write() -> None:
             for number in ids:
