@@ -22,6 +22,7 @@ from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment, Ended
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
 from goco_mpi.mpi.presence import answers
 from goco_mpi.mpi.run import evaluate
+from goco_mpi.mpi.run.checkpoint.checkpoint_writer import SOLVER_ENDS
 from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.run.stacked_params import stack
 from goco_mpi.mpi.session import Session
@@ -32,8 +33,6 @@ from goco_mpi.record.memory import peak_mib
 from goco_mpi.record.outcome import Outcome, RankFailure, stores_one_row
 
 Array = NDArray[np.float64]
-
-SOLVER_ENDS = ("tolerance", "no_progress")
 
 
 class _End(NamedTuple):
@@ -111,8 +110,6 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
     gathered = session.comm.gather(
         (rank_counts(session, run), recorders.failures.noticed if recorders.failures else {})
     )
-    if recorders.checkpoints is not None and session.root:
-        recorders.checkpoints.clean_up()  # all ranks have written their parts
     loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(problem.start))
     events = [] if recorders.events is None else list(one_by_one(session.comm, recorders.events.table()))
     found = overfits = None

@@ -134,6 +134,8 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
             found = evaluate_run(session, run, scratch, n_test_rows)
             outcome = None if found is None else dataclasses.replace(found, **facts)
         control.publish(None if outcome is None else dataclasses.replace(outcome, absent=session.absent))
+        if run.recorders.checkpoints is not None and session.root:
+            run.recorders.checkpoints.clean_up()  # all ranks have written their parts, and the result is safe
 
     with answers.turn(True):
         session.together(conclude)
