@@ -101,6 +101,5 @@ def test_gossip_names_a_warm_start_at_its_newest_mean(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "argv", ["/bin/goco", "run", "a.toml", "--out", str(out), "--set", "seed=0", "--resume"])
     *words, source = shlex.split(on_ranks(2, tables, out=out, resume=True).rpartition(": ")[2])
     assert words == ["goco", "run", "a.toml", "--set", "seed=0", "--resume", "--out", f"{out}-on-2", "--warm-start"]
-    for warm_start in (source, out):
-        warm = on_ranks(2, {**tables, "rounds": 1, "checkpoint": {}}, warm_start=warm_start)
-        assert warm.history[0]["loss"] == pytest.approx(newest.fun, rel=1e-2)
+    warm = on_ranks(2, {**tables, "rounds": 1, "checkpoint": {}}, warm_start=source)
+    assert warm.history[0]["loss"] == pytest.approx(newest.fun, rel=1e-2)

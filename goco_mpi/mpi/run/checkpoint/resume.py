@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import shlex
 import sys
@@ -239,7 +238,7 @@ def warm_start(session: Session, source: Path, n_params: int) -> Array:
         from goco_mpi.record.run_directory import read_result_params
 
         params: Array | None
-        if (source / "params.npy").exists() and not _has_gone_on(source):
+        if (source / "params.npy").exists():
             params = read_result_params(source)
         else:
             try:
@@ -264,25 +263,15 @@ def warm_start(session: Session, source: Path, n_params: int) -> Array:
     return session.from_root(mean)
 
 
-def _has_gone_on(out: Path) -> bool:
-    """Return whether the run of a result was resumed, and has a checkpoint of a later round."""
-    from goco_mpi.config.reading import recorded_config
-    from goco_mpi.record.run_directory import read_run
-
-    with contextlib.suppress(InputError, DamagedError):
-        if found := checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out)):
-            record = read_run(out)
-            config, n_ranks = recorded_config(record.run["config"]), found[0].document.get("n_ranks", 0)
-            checkpoint_files.check_same_run(found[0], config, n_ranks)
-            return bool(found[0].newest_round > max(record.history["round"], default=-1))
-    return False
-
-
 def _new_run(error: OtherRanksError, out: Path, n_ranks: int) -> InputError:
     """Return the error with the command that starts a new run at the newest parameters."""
     directory, new, result = checkpoint_files.directory_of(out), f"{out}-on-{n_ranks}", out / "params.npy"
     newest = checkpoint_files.complete_checkpoints(directory)[:1]
     has_newest = result.exists() and all(one.path.stat().st_mtime <= result.stat().st_mtime for one in newest)
+    if has_newest and newest:
+        from goco_mpi.record.run_directory import read_run
+
+        has_newest = not read_run(out).run["result"].get("provisional")  # which has the parameters of one rank
     source = str(out if has_newest else directory)
     command = f"train(..., out={new!r}, warm_start={source!r})"
     if sys.argv[1:2] == ["run"]:
