@@ -243,10 +243,12 @@ def _run_session(
     comm: MPI.Intracomm | None, ranks: int | None = None, ends_process: bool = False
 ) -> Iterator[tuple[Session, StopSignals]]:
     """Yield the session of a run, in which a thread answers for a busy rank, and the signals that stop it."""
-    from goco_mpi.mpi.presence import answers  # first: it sets BLAS threads before numpy loads
+    from goco_mpi.mpi import job_end
+    from goco_mpi.mpi.presence import answers  # it sets BLAS threads before numpy loads
     from goco_mpi.mpi.session import Session
     from goco_mpi.mpi.stop.signals import StopSignals
 
+    answers.is_command = job_end.is_command()
     with StopSignals(ignore_afterwards=ends_process) as signals, Session(comm, expected_ranks=ranks) as session:
         if answers.are_possible:
             session.members.patience = replace(session.members.patience, is_stopped=lambda: signals.received)

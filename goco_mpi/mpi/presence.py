@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NoReturn, cast
 
-from goco_mpi.mpi import job_end, process_failures
+from goco_mpi.mpi import process_failures
 from goco_mpi.mpi.aborting import alarms
 from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.meetings import Meetings, Report
@@ -145,12 +145,14 @@ class _Answers:
 
     Attributes
     ----------
+    is_command : bool
+        Whether only the package calls MPI in this process.
     has_turn : bool
         Whether no other thread calls MPI now. Only then may this one do so at the thread level serialized.
     """
 
     def __init__(self) -> None:
-        self.has_turn = self._has_begun = self._has_ended = False
+        self.is_command = self.has_turn = self._has_begun = self._has_ended = False
         self._level = MPI.Query_thread()
 
     @property
@@ -159,7 +161,7 @@ class _Answers:
 
         A program needs the highest level, as its own functions may call MPI at any time.
         """
-        return self._level >= (MPI.THREAD_SERIALIZED if job_end.is_command() else MPI.THREAD_MULTIPLE)
+        return self._level >= (MPI.THREAD_SERIALIZED if self.is_command else MPI.THREAD_MULTIPLE)
 
     def start(self) -> None:
         """Start the thread, once."""

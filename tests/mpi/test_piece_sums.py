@@ -135,9 +135,9 @@ def test_a_rank_that_finds_all_sums_does_not_wait(session: Session, monkeypatch:
     sums = PieceSums(session, slowly_on_rank_0, pieces(session.size), LIMIT_S)
     stages, wait = [], sums._wait
 
-    def recorded_wait(until: float) -> None:
+    def recorded_wait(*arguments) -> None:
         stages.append(sums.rules.sums.stage)
-        wait(until)
+        wait(*arguments)
 
     monkeypatch.setattr(sums, "_wait", recorded_wait)
     for power in range(5):
