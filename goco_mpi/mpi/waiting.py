@@ -156,28 +156,31 @@ class Waiting:
                 with answers.turn(True):
                     patience.save(silent)
             with lock:
-                self._act()
+                self._act(is_held_up_by)
 
-    def _act(self) -> None:
+    def _act(self, is_held_up_by: Callable[[set[int]], object]) -> None:
         """Name the silent ranks, and at the limit leave them out or fail."""
         rules, patience, limit_s = self._rules, self._patience, self._patience.seconds()
         silent = rules.silent(SUSPECT_S)
         is_first = rules.is_first_waiting(SUSPECT_S + self._period_s)
-        if overdue := rules.silent(limit_s + ERROR_DELAY_S * (not is_first)):
-            hosts = self._presence.hosts_of(overdue)
-            fact = f"{hosts_text(hosts)} did not answer for {limit_s:g} s"
-            if patience.leaves_out and rules.can_spare(silent):
-                leave_out(self._presence, overdue, f"{fact} ({patience.option})")
-                return
-            remedy = f"Raise {patience.option} if that is expected."
-            why = "Fewer than half of the ranks remain." if patience.leaves_out else "This step needs every rank."
-            self._fail(SilenceError(f"{fact}. {why} {remedy if limit_s >= patience.limit_s else STOPPED}", hosts))
+        overdue = rules.silent(limit_s + ERROR_DELAY_S * (not is_first))
+        if overdue and patience.leaves_out and rules.can_spare(silent):
+            named = hosts_text(self._presence.hosts_of(overdue))
+            leave_out(self._presence, overdue, f"{named} did not answer for {limit_s:g} s ({patience.option})")
+            return
+        if overdue and (
+            not rules.can_spare(overdue) if patience.leaves_out else is_held_up_by({*overdue, *rules.missing.ranks})
+        ):
+            hosts = self._presence.hosts_of(rules.silent(limit_s - SUSPECT_S))  # the ranks of a node freeze together
+            why = "Fewer than half of the ranks remain." if patience.leaves_out else "The others cannot go on alone."
+            remedy = f"Raise {patience.option} if that is expected." if limit_s >= patience.limit_s else STOPPED
+            self._fail(SilenceError(f"{hosts_text(hosts)} did not answer for {limit_s:g} s. {why} {remedy}", hosts))
         notice_s = NOTICE_S * 2**Waiting._n_notices
-        if is_first and not self._has_named and (named := rules.silent(notice_s)):
+        if is_first and not self._has_named and (late := rules.silent(notice_s)):
             self._has_named, Waiting._n_notices = True, Waiting._n_notices + 1
             limit = "without a limit" if limit_s == math.inf else f"for at most {limit_s:g} s"
             sys.stderr.write(
-                f"goco: {hosts_text(self._presence.hosts_of(named))} did not answer for {notice_s:g} s, and may be "
+                f"goco: {hosts_text(self._presence.hosts_of(late))} did not answer for {notice_s:g} s, and may be "
                 f"frozen or busy. The others wait {limit}. Set {patience.option} to change that.\n"
             )
 

@@ -189,6 +189,16 @@ def test_a_method_that_needs_all_ranks_names_the_frozen_one(start):
 
 
 @pytest.mark.medium
+@pytest.mark.variants(1)
+@pytest.mark.parametrize("moment", ["early", "end"])
+def test_one_of_three_ranks_names_both_others(start, moment):
+    job = start("lbfgs", "0,2", moment, n_ranks=3)
+    assert job.wait() == 1
+    assert end_file(job) == ["1", f"0 {HOST}", f"2 {HOST}"]
+    assert list(job.directory.glob("out.checkpoints/*/complete.json"))
+
+
+@pytest.mark.medium
 def test_a_group_that_ends_alone_lets_the_others_finish(start):
     program = """
 import os, signal, time, goco_mpi
