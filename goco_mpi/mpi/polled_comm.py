@@ -101,7 +101,7 @@ class PolledComm(MPI.Intracomm):
         return _objects(joined, sizes)
 
     def allreduce(self, sendobj: Any, op: Any = MPI.SUM) -> Any:
-        if not getattr(sendobj, "ndim", 0):
+        if not (hasattr(sendobj, "__array_interface__") and sendobj.ndim):  # only arrays of numpy may be long
             return functools.reduce(op, self.allgather(sendobj))
         self.Allreduce(MPI.IN_PLACE, total := sendobj.copy(), op)
         return total
