@@ -205,12 +205,13 @@ class SumDriver:
             self._waited_s = 0.0
         elif self._waited_s >= self._time_limit_s * (1.0 - ROUNDING):
             advice = f"Raise {self._option} if that is expected." if self._option else "Check their nodes."
-            raise SilenceError(f"{self._delay(self._time_limit_s)} {advice}", self._awaited_hosts())
+            text, hosts = self._delay(self._time_limit_s)
+            raise SilenceError(f"{text} {advice}", hosts)
         elif self._waited_s >= LONG_WAIT_S and not self._has_named_ranks:
             self._has_named_ranks = True
             limit = "without a limit" if self._time_limit_s == math.inf else f"for at most {self._time_limit_s:g} s"
             advice = f" Set {self._option} to change that." if self._option else ""
-            sys.stderr.write(f"goco: {self._delay(LONG_WAIT_S)} Rank {self._session.rank} waits {limit}.{advice}\n")
+            sys.stderr.write(f"goco: {self._delay(LONG_WAIT_S)[0]} Rank {self._session.rank} waits {limit}.{advice}\n")
         if self.notice is not None:
             self.notice.waited(self._waited_s)
         if self._session.members.is_together:
@@ -225,22 +226,17 @@ class SumDriver:
         voters = self.rules.agreement.silent_voters
         return bool(ranks) and bool(self._holders.lost(ranks) or (len(voters) > 1 and ranks.issuperset(voters)))
 
-    def _awaited(self) -> tuple[list[int], str]:
-        """Return the ranks for which this one waits, and what they have to do."""
-        if silent := self.rules.agreement.silent_voters or self.rules.shares.silent:
-            return silent, "answer"
-        piece = min(self.rules.sums.missing(), default=0)
-        return sorted(self._holders.holders(piece)), f"compute piece {piece}"
-
-    def _awaited_hosts(self) -> dict[int, str]:
-        """Return the hosts of the ranks that are silent altogether, or else of those for which this one waits."""
+    def _delay(self, seconds: float) -> tuple[str, dict[int, str]]:
+        """Return the sentences that name the ranks for which this one has waited so long, and the suspect hosts."""
+        if ranks := self.rules.agreement.silent_voters or self.rules.shares.silent:
+            fact = f"Ranks {ranks} did not answer within {seconds:g} s."
+        else:
+            piece = min(self.rules.sums.missing(), default=0)
+            ranks = sorted(self._holders.holders(piece))
+            fact = f"Ranks {ranks} did not compute piece {piece} within {seconds:g} s."
         presence = self._session.members.presence
-        return presence.hosts_of(presence.rules.silent(SUSPECT_S) or self._awaited()[0])
-
-    def _delay(self, seconds: float) -> str:
-        """Return the sentences that name the ranks for which this one has waited so long."""
-        (ranks, task), hosts = self._awaited(), hosts_text(self._awaited_hosts())
-        return f"Ranks {ranks} did not {task} within {seconds:g} s. Look at {hosts}. {FROZEN}"
+        hosts = presence.hosts_of(presence.rules.silent(SUSPECT_S) or ranks)
+        return f"{fact} Look at {hosts_text(hosts)}. {FROZEN}", hosts
 
     def _loss(self, piece: int) -> RunError:
         """Return the error for a piece that no remaining rank can add."""
