@@ -91,6 +91,23 @@ class LossChecks:
         losses = [value for earlier, value in self.checks if first is not None and earlier >= first]
         return bool(losses) and MARGIN * (max(losses) - min(losses)) <= allowed_error(self.tolerance, loss, first_loss)
 
+    def only_wavers(self, first_loss: float | None) -> bool:
+        """Return whether the lowest loss no longer falls, and the last one is a low point within the tolerance of it.
+
+        Examples
+        --------
+        >>> def wavers(*errors):
+        ...     return LossChecks(0.1, [(1.22**k, 1.0 + e / 100) for k, e in enumerate(errors)]).only_wavers(None)
+        >>> wavers(0.5, 2.0, 1.5, 0.7), wavers(2.0, 2.0, 1.5, 0.7), wavers(0.5, 2.0, 0.7, 1.4), wavers(0.5, 5, 4, 3)
+        (True, False, False, False)
+        """
+        round_, loss = self.checks[-1]
+        first = round_ / (WINDOW * CHECK_GROWTH)
+        before = min((value for earlier, value in self.checks if earlier <= first), default=math.inf)
+        lately = min(value for earlier, value in self.checks if earlier > first)
+        allowed = allowed_error(self.tolerance, loss, first_loss)
+        return MARGIN * (max(before, loss) - lately) <= allowed and loss - before <= allowed
+
 
 class Found(NamedTuple):
     """The end of the exact solver: its parameters, its estimate of F*, and the error that it expects in that."""

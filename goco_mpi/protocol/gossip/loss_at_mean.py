@@ -33,6 +33,8 @@ RADIX = 4
 """So many successive ranks form a branch of the tree, and so many branches a larger one. A node has few branches."""
 MIN_PATIENCE, PATIENCE_PER_ROUND = 8, 0.02
 """Steps for which a rank waits for another one: at least, and relative to the rounds so far."""
+WAVERING_ROUNDS = 700
+"""Rounds beside a frozen rank after which a wavering loss ends the run. Until then the learning rate may calm it."""
 STOP_ROUNDS = 4
 """Rounds from the leader's decision to the end. Ranks in step must end together: the last vector of one that has ended
 has no step, and would move the mean."""
@@ -104,6 +106,7 @@ class LossAtMean:
         self._mean: Array | None = None  # its losses are yet to be computed
         self._led: dict[int, tuple[float, bool, dict[float, Array]]] = {}
         self._n_steps = self._round = 0
+        self._lacks_since = math.inf  # the round from which all means of this leader have lacked a rank
         self._silent_from: dict[int, int] = {}  # a step, unless that rank takes its messages
         self._last_round = self._last_step = math.inf
 
@@ -182,6 +185,7 @@ class LossAtMean:
         mean = total / total[2]
         round_ = float(mean[3])
         mean[:3] = MEAN, (due := next_check(round_)), self._rank
+        self._lacks_since = math.inf if has_all else min(self._lacks_since, round_)
         self._led[due] = round_, has_all or round_ - round_ / WINDOW > self._recovery_rounds, {}
         self.receive(self._rank, mean)
         self._inform(set(self._superiors))  # one of them may be slow, and the only holder of a shard
@@ -212,7 +216,11 @@ class LossAtMean:
         if self._checks.checks and round_ <= self._checks.checks[-1][0]:
             return  # another leader was faster
         loss, first = np.sum([shards[shard] for shard in sorted(shards)], axis=0).tolist()
-        if self._checks.has_settled(round_, loss, None if math.isnan(first) else first) and may_end:
+        first = None if math.isnan(first) else first
+        # Beside a frozen rank some shards have one holder, whose changing speed keeps the loss from coming to rest.
+        is_frozen = round_ > self._lacks_since + self._recovery_rounds + WAVERING_ROUNDS
+        has_settled = self._checks.has_settled(round_, loss, first) or (is_frozen and self._checks.only_wavers(first))
+        if has_settled and may_end:
             # To all ranks, as frozen ones may have cut the graph of the gossip.
             self._send(range(self._n_ranks), _message(STOP, due, self._round + STOP_ROUNDS))
         self._send(self._check.informed, _message(CHECKS, due, np.ravel(self._checks.checks)))
