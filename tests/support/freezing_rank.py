@@ -144,6 +144,8 @@ ENTRIES = {
 
 if __name__ == "__main__":
     entry, ranks, moment, n_calls, pause_s = [*sys.argv[1:], "0", "0"][:5]
+    if entry.startswith("fit"):
+        assert goco_mpi.LogisticRegressionCV  # its imports would be slow while calls are counted
     if (os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"]) in ranks.split(","):
         freeze_at(moment, int(n_calls), float(pause_s))
     ENTRIES[entry]()
