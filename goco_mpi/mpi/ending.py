@@ -30,6 +30,8 @@ LAST_REPORTS_S = 2.0
 """Longest wait for the last reports of other ranks. Some MPIs warn of messages that no rank has received."""
 SPARE_S = 4.0
 """Time beyond the limit for a blocking call of MPI, and for the first rank's abort."""
+EXIT_S = 9.0
+"""Time beyond the limit in which all ranks must shut Python down and finalize MPI."""
 WRITE_LIMIT_S, WATCH_S = 2.0, 0.25
 
 
@@ -83,7 +85,7 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_ot
         return
     if has_whole_job and Job.patience.limit_s < math.inf:  # no thread of Python runs during the finalize
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
-        signal.alarm(math.ceil(min(Job.patience.seconds() + SPARE_S, 1e9)))
+        signal.alarm(math.ceil(min(Job.patience.seconds() + EXIT_S, 1e9)))
     # With ULFM, mpi4py does not finalize. Open MPI 5.0 may wait there for failed ranks forever (its issue 11404). If a
     # process ends without it, mpiexec counts it as failed, too, and returns the exit code of the others.
     is_ours = REQUESTED_LEVEL is not None and launcher.requests_fault_tolerance()
