@@ -35,7 +35,7 @@ LONG_WAIT_S, LONG_PAUSE_S = 10.0, 1e-2
 
 @dataclass(frozen=True)
 class Patience:
-    """How long a wait tolerates a silent rank, and what it does meanwhile.
+    """The time limit of a wait for a silent rank, and the actions before and at that limit.
 
     Attributes
     ----------
@@ -104,7 +104,7 @@ class Waiting:
         self.restart()
 
     def restart(self) -> None:
-        """Begin anew, after some progress."""
+        """Set the time of this wait to 0."""
         self._checked_s, self._has_named = time.perf_counter(), False
         self.waited_s = self._counted_s = 0.0
 

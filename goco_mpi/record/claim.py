@@ -269,7 +269,7 @@ class Claim:
         if self._kept_until_s is not None:
             time.sleep(max(self._kept_until_s - time.monotonic(), 0.0))
         with contextlib.suppress(OSError):
-            needless = atomic_files.needless_writes(self._out)  # before the check, so that none is of a later job
+            needless = atomic_files.needless_writes(self._out)  # listed first, to spare the files of a later job
             if self._ticket is not None and not self.is_lost():
                 for path in needless:
                     shutil.rmtree(path, ignore_errors=True)

@@ -5,7 +5,7 @@ from frozen_jobs import HOST, Job
 
 from goco_mpi.cli.main import main
 
-pytest.importorskip("torch")
+pytest.importorskip("torch", reason="needs PyTorch: make test-torch")
 
 LIGHTNING = """
 import os, signal, lightning, torch
@@ -39,7 +39,7 @@ def test_the_next_rank_leads_after_the_end(mpiexec, tmp_path, capsys):
 def test_lightning_saves_on_the_next_rank(mpiexec, tmp_path):
     import torch
 
-    pytest.importorskip("lightning")
+    pytest.importorskip("lightning", reason="needs Lightning: make test-torch")
     job = Job(mpiexec, tmp_path, LIGHTNING, n_ranks=3)
     assert job.wait() == 75, job.log
     assert torch.load(tmp_path / "last.ckpt")["state_dict"]["weight"].item() == pytest.approx(2.0, abs=1e-3)

@@ -1,4 +1,4 @@
-"""How long each phase of a run waits for a silent rank, by ``[stop]`` and the environment."""
+"""Choose the time limit for a silent rank in each phase of a run, from ``[stop]`` and the environment."""
 
 from __future__ import annotations
 
