@@ -5,11 +5,17 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 
+import numpy as np
+
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import table
+from goco_mpi.core.codes import Code
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
+from goco_mpi.core.placement import Placement
 from goco_mpi.core.stragglers import Injection, StragglerModel
+from goco_mpi.core.survivors import ranks_text
+from goco_mpi.errors import InputError
 
 
 def injection(config: RunConfig, n_ranks: int) -> Injection:
@@ -45,3 +51,35 @@ def with_deadlines(stragglers: StragglerModel, config: RunConfig) -> StragglerMo
         if stragglers.n_workers > 1 and wait_s < math.inf:
             spare_s = min(spare_s, inject.work_s + wait_s)
     return replace(stragglers, abandons=is_cut, keeps_pace=keeps_pace, delays_are_late=inject.delay_s >= spare_s)
+
+
+def check_freezes(config: RunConfig, holders: Placement, code: Code | None) -> None:
+    """Raise an InputError for a wrong freeze, or for one in which the other ranks would wait for ever."""
+    inject, ranks = config.inject, range(holders.n_workers)
+    for one in inject.freezes:
+        if len(one) not in (2, 3) or one[0] not in ranks or not 0 <= one[1] < min(one[2:], default=math.inf):
+            raise InputError(
+                "Each of inject.freezes must be [rank, first round] or [rank, first round, a later round], with a rank "
+                f"from 0 to {ranks[-1]} and rounds from 0. Got {list(one)}."
+            )
+    for round_ in sorted({first for _, first, _ in inject.frozen_spans}):
+        frozen = [rank for rank in ranks if inject.first_awake(rank, round_) > round_]
+        if obstacle := _obstacle(config, holders, code, frozen, round_):
+            raise InputError(f"inject.freezes would stop the run in round {round_}: {obstacle}")
+
+
+def _obstacle(config: RunConfig, holders: Placement, code: Code | None, frozen: list[int], round_: int) -> str | None:
+    """Return why the rounds cannot go on without some ranks, and a way out; None if they can."""
+    options, method = config.method, method_class(config.method.kind)
+    awake, kind = ~np.isin(np.arange(holders.n_workers), frozen), f"method.kind = '{options.kind}'"
+    waits, is_enough = method.exchange != "standby" and options.message_deadline_s == math.inf, bool(awake.any())
+    if method.exchange == "central":
+        if round_ == 0 and options.gradient_deadline_s is None:
+            return f"{kind} learns its deadline from all ranks in that round. Freeze them later."
+        waits = options.late_gradients == "wait" or (code is None and options.gradient_deadline_s == math.inf)
+        is_enough = awake[0] and (2 * len(frozen) <= len(awake) if code is None else code.decodable(awake))
+    elif method.has_standby_holders:  # more ranks than copies may be a whole team of a sum
+        is_enough = bool(holders.held[awake].any(axis=0).all() and len(frozen) <= holders.replication.max())
+    if waits:
+        return f"{kind} waits for every rank with these options. Use 'lbfgs', or 'goco' with deadlines."
+    return None if is_enough else f"{kind} cannot go on without {ranks_text(frozen)}. Freeze fewer or other ranks."

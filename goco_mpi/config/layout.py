@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.compatibility import has_own_steps, with_ranks
-from goco_mpi.config.late_ranks import injection, with_deadlines
+from goco_mpi.config.late_ranks import check_freezes, injection, with_deadlines
 from goco_mpi.config.schema import FIRST_EDITION, RunConfig
 from goco_mpi.core import codes, encoding, mixing, mixing_matrix, placement, step_size, topology
 from goco_mpi.core.attendance import LONG_GAP
@@ -261,6 +261,7 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
     layout = Layout(config, graph, holders, stragglers, chosen, code, grid, rates_version)
     if code is None:
         encoding.check_all_used(holders, layout.completion_rates)
+    check_freezes(config, holders, code)
     return layout
 
 

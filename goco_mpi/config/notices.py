@@ -8,6 +8,7 @@ from goco_mpi.config.penalty_search import AUTO, LIMITS
 from goco_mpi.config.schema import RecordConfig, RunConfig
 from goco_mpi.config.store_manifest import is_store
 from goco_mpi.core.stragglers import Injection
+from goco_mpi.core.survivors import ranks_text
 
 
 def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]:
@@ -56,9 +57,8 @@ def records_without_effect(record: RecordConfig) -> list[str]:
 
 
 def _injected(inject: Injection) -> list[str]:
-    if inject.kind == "none":
-        return []
-    effects = []
+    frozen = sorted({rank for one in inject.freezes for rank in one[:1]})
+    effects = [f"freezes {ranks_text(frozen)}"] if frozen else []
     if inject.kind in ("slow", "persistent") and inject.ranks and inject.factor > 1.0:
         ranks = ", ".join(map(str, inject.ranks))
         effects.append(f"makes rank{'s' * (len(inject.ranks) > 1)} {ranks} {inject.factor:g} times slower")

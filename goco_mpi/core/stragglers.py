@@ -39,7 +39,7 @@ class Injection(Table, frozen=True):
     """``slow``: the gradients of some ranks take longer. ``delays``: gradients of all ranks are delayed at random. The
     others take no time, and drop gradients instead, so that simulations and MPI give the same result: ``bernoulli``: at
     random. ``persistent``: some ranks finish a gradient only in every ``factor``-th round. ``none``: nothing is
-    injected."""
+    injected but ``freezes``."""
     ranks: Annotated[tuple[int, ...], only_with("inject.kind", "slow", "persistent")] = ()
     """The slow ranks, numbered from 0."""
     factor: Annotated[Number, msgspec.Meta(ge=1.0, le=FINITE), only_with("inject.kind", "slow", "persistent")] = 10.0
@@ -58,6 +58,22 @@ class Injection(Table, frozen=True):
     per_copy: Annotated[bool, only_with("inject.kind", *KINDS[1:])] = False
     """Whether ``work_s`` is the time for one copy of a rank's share of the rows. A gradient over d copies, as in
     ``goco``, then takes d times as long. Set it to compare methods, or numbers of copies."""
+    freezes: tuple[tuple[int, ...], ...] = ()
+    """Ranks that neither compute nor send nor answer for some rounds, with any ``kind``. With [[2, 10, 50], [0, 90]],
+    rank 2 is frozen from round 10 until the others have reached round 50, and rank 0 from round 90 until they have
+    ended. The weights do not assume it. A simulation needs ``--time``."""
+
+    @property
+    def frozen_spans(self) -> list[tuple[int, int, float]]:
+        """The sorted freezes: rank, first round, and the round of waking, which may be infinite."""
+        return sorted((rank, first, min(end, default=math.inf)) for rank, first, *end in self.freezes)
+
+    def first_awake(self, rank: int, round_: float) -> float:
+        """Return the first round from this one on in which a rank is not frozen."""
+        for frozen, first, end in self.frozen_spans:
+            if frozen == rank and first <= round_ < end:
+                round_ = end
+        return round_
 
     @property
     def makes_late(self) -> bool:
@@ -207,8 +223,8 @@ class StragglerModel:
         return self._with(**changes)
 
     def for_one_copy(self, n_copies: float) -> StragglerModel:
-        """Return the model for work on one copy of the data, if a gradient is one of so many copies."""
-        return self._with(work_s=self.injection.work_s / n_copies)
+        """Return the model for the set-up on one copy of the data, if a gradient is one of so many copies."""
+        return self._with(work_s=self.injection.work_s / n_copies, freezes=())
 
     def _with(self, **changes: Any) -> StragglerModel:
         return replace(self, injection=table.replace(self.injection, **changes))

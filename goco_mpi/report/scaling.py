@@ -226,6 +226,8 @@ def slowness_of(inject: Mapping[str, Any]) -> str:
         for key in ("probability", "delay_s", "message_loss"):
             if np.any(inject.get(key, 0.0)):
                 parts.append(f"{key}={json.dumps(inject[key])}")
+    if inject.get("freezes"):
+        parts.append(f"freezes={json.dumps(inject['freezes'])}")
     return ", ".join(parts)
 
 

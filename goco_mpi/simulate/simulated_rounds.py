@@ -267,6 +267,8 @@ def simulate_experiment(
     RunError
         If the run diverged.
     """
+    if config.inject.freezes:
+        raise InputError("inject.freezes needs simulated time or real ranks. Add --time, or mode = 'time' in a sweep.")
     simulation = Simulation(config, n_workers)
     history: list[dict[str, Any]] = []
     shard_gradients = last_round = 0

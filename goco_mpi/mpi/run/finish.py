@@ -73,6 +73,8 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
     if run.tolerance_check is not None:
         with answers.turn(False):
             run.tolerance_check.close(session)
+    if run.freezer is not None:
+        run.freezer.close(session)
     _check_divergence(session, run, ends)
     equal = layout.method.has_standby_holders
     # A solver that has ended has the result, even if a rank that rounds differently has taken more rounds.

@@ -39,6 +39,7 @@ from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.checkpoint.sum_checkpoints import join_intervals
 from goco_mpi.mpi.run.driver import TimedGradientWork, Transport
+from goco_mpi.mpi.run.freezer import Freezer
 from goco_mpi.mpi.run.loading import Loading
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
@@ -150,6 +151,7 @@ class Run:
     clock_offset_s : float
         Time of this rank's clock minus that of rank 0's, for the timeline.
     tolerance_check : ToleranceCheck or None
+    freezer : Freezer or None
     """
 
     problem: RankInput
@@ -160,6 +162,7 @@ class Run:
     resumed_from: CompleteCheckpoint | None
     clock_offset_s: float = 0.0
     tolerance_check: ToleranceCheck | None = None
+    freezer: Freezer | None = None
 
 
 def set_up(session: Session, problem: RankInput, control: Control) -> Run:
@@ -186,6 +189,8 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
     answers.set_turn(False)  # the transports call MPI from now on
     recorders = _recorders(session, problem, beginning.writer, isinstance(state, SolverRun))
     observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
+    if freezer := Freezer(session, config.inject) if config.inject.freezes else None:
+        observers.insert(0, freezer)
     if isinstance(state, SolverRun):
         driver = SumDriver(session, layout.piece_holders, config.stop.sum_wait_s)
         intervals = _join_intervals(session, config, control.observers)
@@ -200,7 +205,7 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
         )
         run = Run(problem, rounds, transport, rounds.worker.step_size, recorders, resumed_from, tolerance_check=check)
     beginning.load(run.rank)
-    return dataclasses.replace(run, clock_offset_s=session.clock_offset()) if recorders.timeline else run
+    return dataclasses.replace(run, freezer=freezer, clock_offset_s=session.clock_offset() if recorders.timeline else 0)
 
 
 def _join_intervals(session: Session, config: RunConfig, observers: Sequence[Observer]) -> list[int]:

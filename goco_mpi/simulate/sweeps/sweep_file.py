@@ -44,7 +44,7 @@ from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.errors import InputError, check_one_of, check_range
 from goco_mpi.simulate.sweeps.sweep_identity import identities
 
-MODES = ("simulate", "mpi")
+MODES = ("simulate", "mpi", "time")
 KEYS = ("base", "ranks", "mode", "variant", "grid")
 RESULTS = "results.csv"
 """File name of the table of a sweep."""
@@ -98,7 +98,7 @@ class Sweep:
 
     Attributes
     ----------
-    mode : {'simulate', 'mpi'}
+    mode : {'simulate', 'mpi', 'time'}
     keys : tuple of str
         The grid's keys.
     members : tuple of Member

@@ -29,6 +29,7 @@ from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.problems import find_problem
 from goco_mpi.record.run_directory import ASKED_TO_STOP, HISTORY, RunRecord, read_run, write_run
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
+from goco_mpi.simulate.simulated_seconds import simulate_in_time
 from goco_mpi.simulate.sweeps.sweep_directory import run_directory, scaling_sizes
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, MISSING, OWN_COLUMNS, RESULTS, Member, Sweep, text
 from goco_mpi.simulate.sweeps.sweep_member import write_experiment
@@ -97,7 +98,7 @@ def run_sweep(
         if sweep.mode == "mpi":
             _train_all(list(pending.values()), out, mpiexec, ended)
         elif pending:
-            _simulate_all(list(pending.values()), out, jobs, ended)
+            _simulate_all(list(pending.values()), out, jobs, ended, sweep.mode)
     finally:  # an interrupted sweep also writes a table
         rows = [row for number in range(n_members) for row in _rows(out, sweep, number, reasons)]
         _write_table(out / RESULTS, rows)
@@ -160,7 +161,7 @@ def _summary(out: Path, member: Member) -> str:
     return _failure(member, record) or f"loss {result['loss']:.6g}{gap}"
 
 
-def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended) -> None:
+def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended, mode: str) -> None:
     """Simulate ``jobs`` members at a time in other processes, and write their records in this one."""
     others = set(multiprocessing.active_children())
     with _single_threaded():
@@ -168,7 +169,7 @@ def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended)
             min(jobs, len(members)), multiprocessing.get_context("spawn"), initializer=_start_worker
         )
         try:
-            futures = {pool.submit(_simulate, member): member for member in members}
+            futures = {pool.submit(_simulate, member, mode): member for member in members}
             while futures:
                 for future in wait(futures, return_when=FIRST_COMPLETED).done:
                     member = futures.pop(future)
@@ -212,11 +213,13 @@ def _start_worker() -> None:
     threading.Thread(target=watch, daemon=True).start()
 
 
-def _simulate(member: Member) -> Outcome | str:
+def _simulate(member: Member, mode: str) -> Outcome | str:
     """Return the outcome, or an error message."""
     assert member.config is not None
     try:
         with advice_for(member.config.method):
+            if mode == "time":
+                return simulate_in_time(member.config, member.workers).outcome
             return simulate_experiment(member.config, member.workers)
     except GocoError as error:
         return str(error)

@@ -154,6 +154,8 @@ class Network:
         self._every = n_rounds
         self._n_passed: list[int] = []
         self._due: list[int] = []
+        self._reached = [0.0] * len(contexts)  # for a frozen worker, the round in which it wakes
+        self._frozen: dict[int, Callable[[], None]] = {}
         self._reducing: list[tuple[Array, Array]] = []
         self._exchanges: list[Any] = []
         self._ranks: list[TimedRank] = []
@@ -274,6 +276,16 @@ class Network:
             if self._n_passed[row] == (len(self._ranks) + 1) // 2:
                 self._due.append(row * self._every)
 
+    def _is_frozen(self, worker: int, round_: float, wake: Callable[[], None]) -> bool:
+        """Return whether a worker freezes in its round, and wake those whose round all others have reached."""
+        round_ = max(round_, self._reached[worker])
+        self._reached[worker] = self._stragglers.injection.first_awake(worker, round_)
+        if freezes := self._reached[worker] > round_:
+            self._frozen[worker] = wake
+        for other in [one for one in self._frozen if self._reached[one] == min(self._reached)]:
+            self._queue.add(self._queue.now, Kind.FINISH, self._frozen.pop(other))
+        return freezes
+
     @rare_garbage_collection()
     def run(self, observe: Observe = lambda *_: True, every: int | None = None) -> TimedRun:
         """Simulate all rounds.
@@ -293,7 +305,8 @@ class Network:
         """
         self._every = every or self._n_rounds
         stopped = not observe(0, 0.0, self._stacked(), CumulativeCost(0.0, 0.0))
-        for rank in self._ranks:
+        for worker, rank in enumerate(self._ranks):
+            rank.is_frozen = partial(self._is_frozen, worker) if self._stragglers.injection.freezes else None
             rank.begin()
         while not stopped:
             if self._due and self._queue.next_s > self._queue.now:  # after all events of this time

@@ -170,6 +170,8 @@ class TimedRank:
     ----------
     done : bool
         Whether the rank has sent its last message.
+    is_frozen : callable (round, function that wakes the rank) -> bool, or None
+        Called before each action. After the last one the round is infinite.
     """
 
     def __init__(
@@ -193,6 +195,7 @@ class TimedRank:
         self._late_s = math.inf
         self._piece: ComputePiece | None = None  # the piece that the rank is computing now
         self.done = False
+        self.is_frozen: Callable[[float, Callable[[], None]], bool] | None = None
 
     def begin(self) -> None:
         """Begin the first round."""
@@ -233,6 +236,8 @@ class TimedRank:
         if self.rounds.round != self._round:
             before, self._round = self._round, self.rounds.round
             self._round_changed(self, before)
+        if self.is_frozen and self.is_frozen(self._round if action else math.inf, partial(self._perform, action)):
+            return
         if action is None:
             self.done = True
             self._exchange.send_last(self.rounds.round, self.rounds.counts.rounds, diverged=False)
