@@ -172,7 +172,7 @@ def _add_shard(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("out", metavar="OUT", type=Path, help="new directory, for data.source of an experiment")
     parser.add_argument("--shards", type=int, required=True, metavar="M", help="number of shards")
     parser.add_argument(
-        "--partition", metavar="KIND", help="iid (default), by_label, in_order, dirichlet:NUMBER or column:NAME"
+        "--partition", metavar="KIND", help="iid (default), by_label, in_order, dirichlet[_equal]:NUMBER or column:NAME"
     )
     parser.add_argument(
         "--test-fraction", type=float, metavar="F", help="fraction of the rows for testing (default 0.2)"

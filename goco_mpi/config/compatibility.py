@@ -159,7 +159,8 @@ def _check_data(config: RunConfig) -> None:
         valid = False
     if not valid:
         raise InputError(
-            f"data.partition = 'dirichlet:NUMBER' must have a number above 0, such as 0.5. Got {data.partition!r}."
+            f"data.partition = '{data.partition_kind}:NUMBER' must have a number above 0, such as 0.5. "
+            f"Got {data.partition!r}."
         )
     if data.groups is not None and data.time is not None:
         raise InputError(

@@ -70,14 +70,15 @@ class DataConfig(Table, frozen=True):
     partition: Annotated[
         str,
         one_of(
-            *("iid", "by_label", "in_order", "dirichlet", "dirichlet:NUMBER", "column:NAME"),
-            pattern="iid|by_label|in_order|dirichlet(:.+)?|column:.+",
+            *("iid", "by_label", "in_order", "dirichlet", "dirichlet:NUMBER", "dirichlet_equal:NUMBER", "column:NAME"),
+            pattern="iid|by_label|in_order|dirichlet(_equal)?(:.+)?|column:.+",
         ),
     ] = "iid"
     """Division of the samples into shards: at random (``iid``), sorted by target (``by_label``), in the order of the
     source (``in_order``), with random proportions of the labels (``dirichlet:0.5``; smaller numbers make the shards
-    more different), or by the values of a column, such as a site or user (``column:NAME``). With ``method.kind =
-    'lbfgs'``, whose result does not depend on it, the default is ``in_order``, which is the fastest to read."""
+    more different), the same in shards of equal size (``dirichlet_equal:0.5``), or by the values of a column, such as a
+    site or user (``column:NAME``). With ``method.kind = 'lbfgs'``, whose result does not depend on it, the
+    default is ``in_order``, which is the fastest to read."""
     shards: Annotated[Shards, msgspec.Meta(ge=1, le=2**31)] | None = None
     """Number of shards. A shard is the unit that ranks hold, replicate and encode. Default: 2 for each rank,
     at least 16; with ``method.kind = 'lbfgs'`` up to 7 for each rank."""
@@ -166,9 +167,9 @@ class DataConfig(Table, frozen=True):
 
     @property
     def concentration(self) -> float:
-        """The number of ``dirichlet:NUMBER``; 0.5 if it is left out."""
+        """The number of ``dirichlet:NUMBER`` or ``dirichlet_equal:NUMBER``; 0.5 if it is left out."""
         kind, _, number = self.partition.partition(":")
-        return float(number) if kind == "dirichlet" and number else 0.5
+        return float(number) if kind.startswith("dirichlet") and number else 0.5
 
     @property
     def partition_column(self) -> str | None:

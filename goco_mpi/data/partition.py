@@ -28,15 +28,15 @@ def partition(
 
     Parameters
     ----------
-    kind : {'iid', 'by_label', 'in_order', 'dirichlet', 'column'}
+    kind : {'iid', 'by_label', 'in_order', 'dirichlet', 'dirichlet_equal', 'column'}
         ``iid``: at random. ``by_label``: sorted by target, equal targets in random order. ``in_order``: in the order
-        of the source. The sizes of these shards differ by at most one. ``dirichlet`` and ``column``: see
-        `dirichlet` and `by_column`.
+        of the source. The sizes of these shards differ by at most one. For the others see `dirichlet`,
+        `dirichlet_equal` and `by_column`.
     targets : ndarray of shape (n_samples,)
     n_shards : int
     seed : int
     concentration : float
-        For ``dirichlet``.
+        For ``dirichlet`` and ``dirichlet_equal``.
     groups : ndarray of shape (n_samples,), optional
         For ``column``: the group of each sample.
 
@@ -59,6 +59,8 @@ def partition(
     check_shards(n_shards, n_samples)
     if kind == "dirichlet":
         return dirichlet(targets, n_shards, seed, concentration)
+    if kind == "dirichlet_equal":
+        return dirichlet_equal(targets, n_shards, seed, concentration)
     if kind == "column":
         assert groups is not None
         return by_column(groups, n_shards)
@@ -121,6 +123,26 @@ def dirichlet(targets: NDArray[np.float64], n_shards: int, seed: int, concentrat
         owner[np.flatnonzero(owner == largest)[-1]] = empty
         sizes[largest] -= 1
         sizes[empty] = 1
+    return _group_by_owner(owner, n_shards)
+
+
+def dirichlet_equal(targets: NDArray[np.float64], n_shards: int, seed: int, concentration: float) -> Shards:
+    """Fill shards of equal size, each with its own proportions of the labels from a Dirichlet distribution.
+
+    It follows Acar et al., arXiv 2111.04263, but all free places draw their labels at once. If a label has too few
+    samples, random places get them, and the others draw again among the remaining labels.
+    """
+    rng, stratum = stream(seed, Purpose.PARTITION), strata(targets)
+    left = [rng.permutation(rows) for rows in _group_by_owner(stratum, 1) if len(rows)]
+    proportions = rng.dirichlet(np.full(len(left), concentration), n_shards) + 1e-300  # any label may be the last
+    owner, free = np.empty_like(stratum), np.bincount(np.arange(len(targets)) % n_shards)
+    while free.any():
+        chances = proportions * [len(rows) > 0 for rows in left]
+        for label, counts in enumerate(rng.multinomial(free, chances / chances.sum(axis=1, keepdims=True)).T):
+            takers = rng.permutation(np.repeat(np.arange(n_shards), counts))[: len(left[label])]
+            taken, left[label] = np.split(left[label], [len(takers)])
+            owner[taken] = takers
+            free -= np.bincount(takers, minlength=n_shards)
     return _group_by_owner(owner, n_shards)
 
 

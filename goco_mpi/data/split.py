@@ -24,7 +24,7 @@ from goco_mpi.pieces.sums import Computation, computed_alone
 if TYPE_CHECKING:
     from goco_mpi.data.source import Source
 
-PARTITIONS_BY_TARGET = ("by_label", "dirichlet")
+PARTITIONS_BY_TARGET = ("by_label", "dirichlet", "dirichlet_equal")
 """Values of ``data.partition`` for which `split` needs the targets."""
 SPAN_ROWS = 1 << 16
 """From edition 2 on, each span of so many rows draws its own test rows. A smaller source has those of edition 1."""

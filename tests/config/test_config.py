@@ -86,6 +86,7 @@ WRONG = [
     ("data", 3, "must be a table", "Got 3"),
     ("data.partition", "random", "must be one of iid, by_label, in_order, dirichlet", "Got 'random'"),
     ("data.partition", "dirichlet:0", "must have a number above 0", "Got 'dirichlet:0'"),
+    ("data.partition", "dirichlet_equal:0", "must have a number above 0", "Got 'dirichlet_equal:0'"),
     ("data.partition", "dirichlet:much", "must have a number above 0", "Got 'dirichlet:much'"),
     ("data.partition", "column:", "must be one of", "Got 'column:'"),
     ("data.dtype", "float16", "must be one of float64, float32", "Got 'float16'"),

@@ -50,7 +50,7 @@ def test_in_order_keeps_the_order(case):
 
 
 @settings(max_examples=30, deadline=None)
-@given(st.sampled_from([*EVEN, "dirichlet"]), cases())
+@given(st.sampled_from([*EVEN, "dirichlet", "dirichlet_equal"]), cases())
 def test_the_same_seed_gives_the_same_shards(kind, case):
     first, second = (partition(kind, *case) for _ in range(2))
     assert [shard.tolist() for shard in first] == [shard.tolist() for shard in second]
@@ -95,6 +95,22 @@ def test_dirichlet_proportions_have_the_right_variance():
     # The variance of a proportion is (1/M)(1 - 1/M) / (M concentration + 1).
     expected = (1 / n_shards) * (1 - 1 / n_shards) / (n_shards * concentration + 1)
     assert proportions.var() == pytest.approx(expected, rel=0.25)
+
+
+@given(cases(), st.sampled_from([1e-300, 1e-3, 0.5, 1e300]))
+def test_equal_dirichlet_shards_share_all_samples_evenly(case, concentration):
+    shards = partition("dirichlet_equal", *case, concentration)
+    assert sorted(np.concatenate(shards)) == list(range(len(case[0])))
+    assert len(shards) == case[1]
+    assert np.ptp([len(shard) for shard in shards]) <= 1
+
+
+@pytest.mark.parametrize("concentration", [0.1, 1.0])
+def test_labels_of_equal_shards_have_the_dirichlet_variance(concentration):
+    targets = np.repeat(np.arange(4.0), 50_000)
+    shards = partition("dirichlet_equal", targets, 1000, 0, concentration)
+    proportions = [np.bincount(targets[shard].astype(int), minlength=4) / len(shard) for shard in shards]
+    assert np.var(proportions) == pytest.approx(0.25 * 0.75 / (4 * concentration + 1), rel=0.1)
 
 
 def test_a_small_concentration_gives_each_label_to_few_shards():

@@ -85,7 +85,7 @@ def assert_same(local, expected):
 
 @pytest.mark.parametrize("sparse", [False, True])
 @pytest.mark.parametrize("kind", ["softmax", "logistic"])
-@pytest.mark.parametrize("partition", ["iid", "by_label", "in_order", "dirichlet", "column:site"])
+@pytest.mark.parametrize("partition", ["iid", "by_label", "in_order", "dirichlet", "dirichlet_equal", "column:site"])
 def test_workers_read_the_same_shares_as_one_process(partition, kind, sparse):
     config = configure(kind, partition=partition)
     layout = lay_out(config, N_WORKERS)

@@ -75,7 +75,7 @@ def refusal(action):
     return str(refused.value)
 
 
-@pytest.mark.parametrize("partition", ["iid", "by_label", "in_order", "dirichlet"])
+@pytest.mark.parametrize("partition", ["iid", "by_label", "in_order", "dirichlet", "dirichlet_equal:0.2"])
 def test_a_store_has_the_shards_of_a_run(data, tmp_path, partition):
     made(data, tmp_path / "store", seed=4, partition=partition)
     config = parse_config({"seed": 4, "data": {**data, "shards": 5, "partition": partition}}).data
