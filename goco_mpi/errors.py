@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Protocol
+from typing import Any, Protocol
 
 
 class GocoError(Exception):
@@ -51,19 +51,19 @@ class DivergenceError(RunError):
     step_size: float | None
 
 
-class LearningRate(Protocol):
-    """The keys of ``[method]`` that set the learning rate."""
+class Experiment(Protocol):
+    """The parts of an experiment that explain a divergence."""
 
     @property
-    def learning_rate(self) -> float | None:
-        """The given learning rate; None for an automatic one."""
+    def method(self) -> Any:
+        """The table ``[method]``."""
 
     @property
-    def learning_rate_scale(self) -> float:
-        """The factor on it."""
+    def lacks_scaling(self) -> bool:
+        """Whether the method needs ``data.standardize``, which is not set."""
 
 
-def divergence(round_: int, step_size: float | None, keys: LearningRate | None = None) -> DivergenceError:
+def divergence(round_: int, step_size: float | None, keys: Experiment | None = None) -> DivergenceError:
     """Return the error for a run whose parameters grow without bound; see `divergence_advice` for the arguments."""
     advice = divergence_advice(step_size, keys)
     error = DivergenceError(f"The run diverged in round {round_}: the parameters grow without bound. {advice}")
@@ -72,7 +72,7 @@ def divergence(round_: int, step_size: float | None, keys: LearningRate | None =
 
 
 @contextmanager
-def advice_for(keys: LearningRate) -> Iterator[None]:
+def advice_for(keys: Experiment) -> Iterator[None]:
     """Name the keys of this experiment in a `DivergenceError` of code that only knows the learning rate."""
     try:
         yield
@@ -80,17 +80,19 @@ def advice_for(keys: LearningRate) -> Iterator[None]:
         raise divergence(error.round_, error.step_size, keys) from None
 
 
-def divergence_advice(step_size: float | None, keys: LearningRate | None = None) -> str:
+def divergence_advice(step_size: float | None, keys: Experiment | None = None) -> str:
     """Return why the loss has increased, and which key to change.
 
     ``step_size`` is None for methods without a learning rate. Without ``keys`` it counts as given by the user.
     """
     if step_size is None:
         return "The steps do not settle. Check the features for outliers, raise model.l2, or use another method.kind."
-    if keys is not None and keys.learning_rate is None:
-        way = f"learning_rate_scale = {min(keys.learning_rate_scale / 10.0, 1.0):g} or less"
+    if keys is not None and keys.lacks_scaling:
+        return "Compressed messages need features of similar size. Set data.standardize = true."
+    if keys is not None and keys.method.learning_rate is None:
+        way = f"learning_rate_scale = {min(keys.method.learning_rate_scale / 10.0, 1.0):g} or less"
     else:
-        given = (keys and keys.learning_rate) or step_size
+        given = (keys and keys.method.learning_rate) or step_size
         way = f"learning_rate = {given / 10.0:g} or less, or leave it out for an automatic one"
     return f"The learning rate {step_size:g} is too large. Set method.{way}. The default method, lbfgs, needs none."
 

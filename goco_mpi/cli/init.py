@@ -43,6 +43,7 @@ REASONS = {
 }
 GOSSIP_REASONS = REASONS | {"tolerance": "end at a remaining error of about 0.1 %"}
 EXACT = ("lbfgs", "goco_exact")
+PLACEMENTS = {"gradient_coding": {"kind": "cyclic"}}
 CHOSEN = ("source", "target", "ignore", "skip_unlabelled", "test_fraction")
 MOMENTUM = 0.7
 TRY_MOMENTUM = f"# momentum = {MOMENTUM}  # try it if the run takes many rounds; our addition to the paper's method"
@@ -70,7 +71,7 @@ def run(options: argparse.Namespace) -> int:
         method |= _tolerance(found.n_samples / (1.0 - found.left_out))
     if method.get("kind") == "goco" and _needs_momentum(found, method):
         method["momentum"] = MOMENTUM
-    parse_config({"model": {"kind": found.model}, "method": method})
+    parse_config({"model": {"kind": found.model}, "method": method, "placement": PLACEMENTS.get(options.method, {})})
     if method.get("kind") == "goco_exact":
         from goco_mpi.core.share_models.held_shares import check_size
 
@@ -157,7 +158,7 @@ def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> I
     chosen = {key: value for key in CHOSEN if (value := getattr(found.config, key))}
     if found.has_test:
         chosen.pop("test_fraction", None)
-    if method.get("kind", "lbfgs") not in EXACT and "preconditioned" not in method:
+    if method.get("kind", "lbfgs") not in EXACT and ("preconditioned" not in method or method["kind"] == "choco"):
         chosen["standardize"] = given.get("standardize", True)
     yield from _keys(chosen | given | chosen)
     if found.model == "poisson" and found.encoding and not found.encoding.has_offsets:
@@ -170,6 +171,8 @@ def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> I
     yield from ("", "[method]", *_keys(method)) if method else ()
     if method.get("kind") == "goco" and "momentum" not in method and not is_regression(found.model):
         yield TRY_MOMENTUM
+    if method.get("kind") in PLACEMENTS:
+        yield from ("", "[placement]", *_keys(PLACEMENTS[method["kind"]]))
     if method.get("kind", "lbfgs") == "lbfgs":
         yield from ("", "[stop]", "sum_wait_s = 3600  # abort if frozen ranks hold up a sum for so long")
     yield from ("", "[checkpoint]", "every_s = 300  # seconds; after a failure continue with goco run --resume")

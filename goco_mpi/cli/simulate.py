@@ -34,7 +34,7 @@ def run(options: argparse.Namespace) -> int:
         run_directory.check_output(out, options.force)
         with Progress(options.quiet, lambda n_ranks: experiment_commands.first_lines(options, n_ranks)) as progress:
             progress.begin(config.rounds, options.ranks)
-            with advice_for(config.method):
+            with advice_for(config):
                 if options.time:
                     outcome, environment["simulator"] = _simulate_in_time(config, options.ranks, progress.show)
                 else:

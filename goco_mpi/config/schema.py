@@ -214,6 +214,11 @@ class RunConfig(Table, frozen=True):
         return self.model.search is True
 
     @property
+    def lacks_scaling(self) -> bool:
+        """Whether messages are compressed in the units of raw features, which a preconditioner does not change."""
+        return hasattr(self.method, "compression") and self.method.preconditioned and not self.data.standardize
+
+    @property
     def chosen_penalty(self) -> str | None:
         """The key of [model] that a search or a path chooses."""
         return "l2" if self.searches else self.path.penalty

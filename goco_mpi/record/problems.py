@@ -45,7 +45,7 @@ def find_problem(config: RunConfig, result: dict[str, Any], out: Path) -> str | 
         return None
     loss, first = result["loss"], result["loss_start"]
     if has_diverged(config, loss, first, reference := result.get("loss_reference", first)):
-        advice = divergence_advice(None if has_own_steps(config) else result["step_size"], config.method)
+        advice = divergence_advice(None if has_own_steps(config) else result["step_size"], config)
         first = first if loss > first else reference
         rise = f"the loss went from {first:.4g} to {loss:.4g}"
         return f"The run did not converge: {rise}. It has diverged. {advice} {record}"

@@ -240,7 +240,7 @@ def _check_divergence(session: Session, run: Run, ends: Sequence[_End]) -> None:
         if reason := next((end.warning for end in ends if end.warning), None):
             raise session.agreed(RunError(reason))
         step_size = None if has_own_steps(run.problem.layout.config) else run.step_size(rank.round)
-        raise session.agreed(divergence(min(rounds), step_size, run.problem.layout.config.method))
+        raise session.agreed(divergence(min(rounds), step_size, run.problem.layout.config))
 
 
 def _first_reason(ends: Sequence[_End], n_rounds: int, n_ranks: int) -> tuple[str, int]:

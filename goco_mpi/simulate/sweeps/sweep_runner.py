@@ -217,7 +217,7 @@ def _simulate(member: Member, mode: str) -> Outcome | str:
     """Return the outcome, or an error message."""
     assert member.config is not None
     try:
-        with advice_for(member.config.method):
+        with advice_for(member.config):
             if mode == "time":
                 return simulate_in_time(member.config, member.workers).outcome
             return simulate_experiment(member.config, member.workers)
