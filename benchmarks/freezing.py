@@ -7,14 +7,13 @@ import os
 import signal
 import threading
 import time
+from itertools import accumulate
 from typing import TYPE_CHECKING, Self
 
 from benchmarks.measuring import light_experiment
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.schema import replace
 from goco_mpi.core.topology import Topology
-from goco_mpi.errors import InputError, RunError
-from goco_mpi.protocol.observer import CallAfterRound
 from goco_mpi.record.events import Events
 
 if TYPE_CHECKING:
@@ -77,31 +76,19 @@ class Freeze:
 def train_with_frozen_rank(
     session: Session, rank: int, frozen_s: float, before_s: float, after_s: float
 ) -> tuple[Outcome | None, Window]:
-    """Train while a rank is stopped for ``frozen_s``; return the outcome and when that was, on rank 0's clock."""
+    """Train while a rank is frozen for about ``frozen_s``; return the outcome and when that was, on rank 0's clock."""
     from goco_mpi.mpi.run.setup import Control
     from goco_mpi.mpi.run.training import train_experiment
 
-    pids = session.comm.allgather(os.getpid())
-
-    def check() -> None:
-        if session.ranks_on_node < session.size:
-            raise InputError("This benchmark stops a process of its own node. Start all ranks on one node.")
-        if not 0 < rank < session.size:
-            raise InputError(f"The frozen rank must be between 1 and {session.size - 1}. Got {rank}.")
-
-    session.on_all_ranks(check)
-    config = light_experiment(10**6)
-    config = replace(
-        config,
-        stop=replace(config.stop, time_limit_s=before_s + frozen_s + after_s),
-        record=replace(config.record, timeline=True),
-    )
-    with Freeze(pids[rank], before_s, frozen_s) as freeze:
-        observers = [CallAfterRound(lambda round_, params: freeze.start())] if session.rank == 0 else []
-        outcome = train_experiment(session, config, Control(observers))
-    if session.rank == 0 and freeze.window is None:
-        raise RunError("The run ended before the frozen rank continued.")
-    return outcome, freeze.window or (math.nan, math.nan)
+    work_s = light_experiment(1).inject.work_s
+    first, end, last = (round(seconds / work_s) for seconds in accumulate((before_s, frozen_s, after_s)))
+    config = light_experiment(last, freezes=[[rank, first, end]])
+    outcome = train_experiment(session, replace(config, record=replace(config.record, timeline=True)), Control())
+    if outcome is None or outcome.timeline is None:
+        return None, (math.nan, math.nan)
+    sent_s = outcome.timeline[rank][:, 0]
+    n_before = int((events(session, outcome)[rank].rounds < first).sum())
+    return outcome, (sent_s[n_before - 1], sent_s[n_before])
 
 
 def graph(session: Session) -> Topology:

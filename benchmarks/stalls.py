@@ -1,4 +1,7 @@
-"""Simulate a run whose ranks stand still from time to time, as a node does that swaps or is shared."""
+"""Simulate a run whose ranks stand still from time to time, as a node does that swaps or is shared.
+
+These stalls last seconds, and also hold up methods that wait. For freezes from round to round use ``inject.freezes``.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +69,7 @@ class _StallingRank(TimedRank):
         since, now = self._counted_s, self._queue.now
         if self._task is not None:  # the gradient has not advanced in a stall
             overlaps = (min(end, now) - max(start, since) for start, end in self._later_stalls(since))
-            self._task.postpone(sum(max(overlap, 0.0) for overlap in overlaps))
+            self._task._resumed_s += sum(max(overlap, 0.0) for overlap in overlaps)
         self._counted_s = now
         super()._continue()
 

@@ -68,10 +68,6 @@ class Task:
         self._computed_s = min(self._computed_s + now - self._resumed_s, self._compute_s)
         self._resumed_s = now
 
-    def postpone(self, seconds: float) -> None:
-        """Leave out a time in which the worker has stood still without a `pause`."""
-        self._resumed_s += seconds
-
     def part(self, now: float) -> float:
         """Return the finished fraction of a gradient that is being computed, or was paused just now."""
         parts = [1.0]
