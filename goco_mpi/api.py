@@ -111,6 +111,7 @@ def train(
     (True, 50)
     """
     with _run_session(comm, ranks, ends_process) as (session, signals):
+        from goco_mpi.config.notices import graph_notices
         from goco_mpi.mpi.run.checkpoint.job_experiment import experiment_of_job
         from goco_mpi.mpi.run.run_files import RunDirectory
         from goco_mpi.mpi.run.setup import Control
@@ -125,6 +126,9 @@ def train(
             resumed = Path(out) if out is not None and resume else None
             resolved = experiment_of_job(given, session.size, ranks_per_node, memory, resumed, verbose)
             _check_out_given(resolved, out, resume)
+            table = config.get("topology") if isinstance(config, Mapping) else None
+            for notice in graph_notices(resolved, session.size, table) if verbose or not ends_process else ():
+                print(f"goco: {notice}", file=sys.stderr, flush=True)
             return resolved
 
         # One rank reads the experiment, as other nodes may not have access to the file.
@@ -218,7 +222,7 @@ def minimize(
     with _run_session(comm) as (session, signals):
         from goco_mpi.config.compatibility import with_ranks
         from goco_mpi.config.layout import lay_out
-        from goco_mpi.config.notices import records_without_effect
+        from goco_mpi.config.notices import graph_notices, records_without_effect
         from goco_mpi.mpi.run.setup import Control, RankInput
         from goco_mpi.mpi.run.training import minimize_problem
         from goco_mpi.protocol.observer import CallAfterRound
@@ -227,7 +231,8 @@ def minimize(
             lambda: _check_arguments(objective, x0, shards, placement, topology, tables)
         )
         requests = _obey_limits(session, config, signals, None)
-        for notice in records_without_effect(config.record) if session.root else ():
+        notices = records_without_effect(config.record) + graph_notices(config, session.size, topology)
+        for notice in notices if session.root else ():
             print(f"goco: {notice}", file=sys.stderr, flush=True)
         ranks_per_node = session.ranks_per_node()
         layout = session.on_all_ranks(lambda: lay_out(with_ranks(config, session.size, ranks_per_node), session.size))

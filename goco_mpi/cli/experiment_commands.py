@@ -18,7 +18,7 @@ def run_directory_of(options: argparse.Namespace) -> Path:
 
 def first_lines(options: argparse.Namespace, n_ranks: int) -> list[str]:
     """Return the method that goco chose, and why, and facts about the experiment that may have been overlooked."""
-    from goco_mpi.config.notices import notices
+    from goco_mpi.config.notices import notices, simulation_notices
     from goco_mpi.config.reading import default_method_of, read_config
 
     chosen = default_method_of(options.experiment, options.set)
@@ -28,7 +28,7 @@ def first_lines(options: argparse.Namespace, n_ranks: int) -> list[str]:
         from goco_mpi.mpi.run.checkpoint.job_experiment import with_recorded_rules
 
         config = with_recorded_rules(config, run_directory_of(options))
-    lines += notices(config, n_ranks, is_real)
+    lines += notices(config, n_ranks, is_real) + ([] if is_real else simulation_notices(config, options.time))
     if config.searches and not is_real:
         lines.append("model.search needs goco run. The simulation has the default of model.l2.")
     return [f"goco: {line}" for line in lines]
@@ -66,10 +66,9 @@ def print_result(out: Path) -> None:
     print(f"{_ending(config, result, round_).format(rounds=f'{round_} rounds{seconds}')}: {', '.join(facts)}")
     if "left_out" in result:
         print(left_out_text(result["left_out"]))
-    if absence := absence_text(absent_ranks(result), result.get("unscored_test_rows")):
-        print(absence)
-    if advice := _advice(config, result):
-        print(advice)
+    absence = absence_text(absent_ranks(result), result.get("unscored_test_rows"))
+    for line in filter(None, (run.rank_error_text, absence, _advice(config, result))):
+        print(line)
     if "overfitting" in result:
         from goco_mpi.report.findings.overfitting import overfitting, sentence
 

@@ -11,6 +11,7 @@ from goco_mpi.errors import RunError, check_range, shell_word
 
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
+    from goco_mpi.config.notices import graph_notices, simulation_notices
     from goco_mpi.simulate.sweeps.sweep_directory import as_stored, default_directory, scaling_sizes
     from goco_mpi.simulate.sweeps.sweep_file import RESULTS, read_sweep
     from goco_mpi.simulate.sweeps.sweep_member import write_member
@@ -31,6 +32,13 @@ def run(options: argparse.Namespace) -> int:
         if not options.quiet:
             print(line, flush=True)
 
+    notices = []
+    for member in sweep.members:
+        if member.config is not None:
+            notices += graph_notices(member.config, member.workers)
+            notices += [] if sweep.mode == "mpi" else simulation_notices(member.config, sweep.mode == "time")
+    for notice in dict.fromkeys(notices):
+        report(f"goco: {notice}")
     n_runs = len(sweep.members)
     if options.collect:
         n_failed, n_runs = collect_sweep(sweep, out, report)

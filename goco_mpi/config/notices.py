@@ -1,9 +1,12 @@
-"""Facts about an experiment that its user may have overlooked: injected slowness, and ranks without data."""
+"""Facts about an experiment that its user may have overlooked: injected slowness, idle ranks, ignored keys."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import numpy as np
 
+from goco_mpi.config.keys import value_of
 from goco_mpi.config.penalty_search import AUTO, LIMITS
 from goco_mpi.config.schema import RecordConfig, RunConfig
 from goco_mpi.config.store_manifest import is_store
@@ -25,8 +28,8 @@ def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]
     found = []
     if effects := _injected(config.inject):
         found.append(f"[inject] {' and '.join(effects)}. Remove the table for real training.")
-    if is_real:
-        found += slowness_without_effect(config.inject)
+    # A real run prints the notices about its graph in `train`.
+    found += slowness_without_effect(config.inject) if is_real else graph_notices(config, n_ranks)
     if config.model.search == AUTO:
         way = "" if config.stop.target_loss is not None else " To search all the same, set model.search = true."
         found.append(f"model.search chooses no penalty, as the experiment has one of {', '.join(LIMITS)}.{way}")
@@ -38,6 +41,27 @@ def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]
             way = "Make a shard store with more shards."
         found.append(f"{idle} of {n_ranks} ranks have no data and compute nothing. {way}")
     return found
+
+
+def graph_notices(config: RunConfig, n_ranks: int, table: object = None) -> list[str]:
+    """Return a sentence if the graph is not what it seems. ``table`` is ``[topology]`` as a program has given it."""
+    if config.topology.kind in ("torus", "grid") and n_ranks > 2 and all(n_ranks % k for k in range(2, n_ranks)):
+        shape = "ring" if config.topology.kind == "torus" else "line"
+        return [f"A {config.topology.kind} of {n_ranks} ranks is a {shape}. Use a number of ranks that is not prime."]
+    # The edges of networkx are a mapping, which has both directions of an undirected edge.
+    edges = table.get("edges") if isinstance(table, Mapping) else None
+    if isinstance(edges, Mapping) and any(edge[::-1] not in edges for edge in config.topology.edges):
+        return ["topology.edges are those of a directed graph, but each edge works in both directions."]
+    return []
+
+
+def simulation_notices(config: RunConfig, has_time: bool) -> list[str]:
+    """Return a sentence for each key that is set, and that a simulation ignores."""
+    needs = dict.fromkeys(["stop.gradient_norm", "record.timeline"], "real ranks")
+    if not has_time:
+        needs |= dict.fromkeys(["stop.target_loss", "stop.time_limit_s"], "--time, or mode = 'time' in a sweep")
+    given = [key for key in needs if value_of(config, key) != value_of(RunConfig(), key)]
+    return [f"The simulation ignores {key}, which needs {needs[key]}." for key in given]
 
 
 def slowness_without_effect(inject: Injection) -> list[str]:

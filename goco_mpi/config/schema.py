@@ -173,6 +173,8 @@ class RecordConfig(Table, frozen=True):
     """Also compute the optimum, and report how far the run ended from it."""
     timeline: bool = False
     """Also record the times of all steps, for ``goco report`` with ``--html``, ``--timeline`` or ``--round``."""
+    rank_loss: bool = False
+    """Also record the median loss of the ranks' own parameters. Each row takes a pass over the data for each rank."""
 
 
 class CheckpointConfig(Table, frozen=True):

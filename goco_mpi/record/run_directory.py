@@ -89,6 +89,16 @@ class RunRecord:
     ranks: list[dict[str, Any]]
 
     @property
+    def rank_error_text(self) -> str:
+        """A sentence about the last ``rank_loss``; empty if the history has none."""
+        if "rank_loss" not in self.history:
+            return ""
+        loss, result = float(self.history["rank_loss"][-1]), self.run["result"]
+        error = _suboptimality(loss, result.get("loss_reference", result["loss_start"]), result["loss_optimum"])
+        left = "" if error is None else f", with {100 * error:.3g} % of the initial error left"
+        return f"The median rank of {self.name} alone has the loss {loss:.6g}{left}."
+
+    @property
     def name(self) -> str:
         """Name of the directory, with spaces for underscores."""
         return self.path.resolve().name.replace("_", " ")
@@ -206,7 +216,7 @@ def write_run(
     try:
         with atomic_files.atomic_directory(out) as directory:
             (directory / "run.json").write_text(json.dumps(document, indent=2) + "\n")
-            _write_csv(directory / "history.csv", HISTORY, history)
+            _write_csv(directory / "history.csv", _columns(history[0]), history)
             ranks = _with_failed_ranks(outcome)
             _write_csv(directory / "ranks.csv", tuple(ranks[0]), ranks)
             np.save(directory / "params.npy", outcome.stacked_params[: 1 if stores_one_row(config) else None])
@@ -262,6 +272,10 @@ def _with_failed_ranks(outcome: Outcome) -> TableRows:
     return sorted(rows, key=lambda row: int(row["rank"]))
 
 
+def _columns(row: Mapping[str, Any]) -> tuple[str, ...]:
+    return (*HISTORY, "rank_loss") if "rank_loss" in row else HISTORY
+
+
 def _write_csv(path: Path, columns: Sequence[str], rows: TableRows) -> None:
     with path.open("w", newline="") as file:
         writer = csv.DictWriter(file, columns)
@@ -292,7 +306,7 @@ def read_run(path: Path) -> RunRecord:
             rows = list(csv.DictReader(file))
         if not rows or not set(HISTORY) <= set(rows[0]) or any(None in row.values() for row in rows):
             raise ValueError("history.csv is incomplete")
-        history = {name: np.array([float(row[name] or "nan") for row in rows]) for name in HISTORY}
+        history = {name: np.array([float(row[name] or "nan") for row in rows]) for name in _columns(rows[0])}
         with (path / "ranks.csv").open(newline="") as file:
             ranks = [
                 {key: _number(value) for key, value in row.items()}

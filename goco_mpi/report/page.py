@@ -140,7 +140,7 @@ def _description(run: RunReport) -> str:
     ranks = f"{run.n_ranks} {'simulated workers' if run.simulated else 'ranks'}"
     rounds = f"{run.record.history['round'][-1]:.0f} rounds"
     time = f" in {result['wall_s']:.3g}{' simulated' if run.simulated else ''} s" if run.timed else ""
-    return f"{method} on {source}, {ranks}, {rounds}{time}; {_end(run)}."
+    return f"{method} on {source}, {ranks}, {rounds}{time}; {_end(run)}. {run.record.rank_error_text}".strip()
 
 
 def _end(run: RunReport) -> str:

@@ -72,6 +72,8 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
         )
     console = table_console(140)
     console.print(table)
+    for sentence in filter(None, (run.rank_error_text for run in runs)):
+        console.print(sentence, soft_wrap=True)
     if any(run.run["result"]["suboptimality"] is None for run in runs):
         console.print(
             "The remaining error is unknown if a run has not computed the optimum. Start it with "

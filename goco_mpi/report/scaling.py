@@ -222,12 +222,9 @@ def slowness_of(inject: Mapping[str, Any]) -> str:
     parts = []
     if inject["kind"] in ("slow", "persistent") and inject["ranks"]:
         parts.append(f"{len(inject['ranks'])} slow ({inject['factor']:g} x)")
-    if inject["kind"] != "none":
-        for key in ("probability", "delay_s", "message_loss"):
-            if np.any(inject.get(key, 0.0)):
-                parts.append(f"{key}={json.dumps(inject[key])}")
-    if inject.get("freezes"):
-        parts.append(f"freezes={json.dumps(inject['freezes'])}")
+    for key in ("probability", "delay_s", "message_loss", "freezes"):
+        if inject.get(key) and (key == "freezes" or np.any(inject[key])):
+            parts.append(f"{key}={json.dumps(inject[key])}")
     return ", ".join(parts)
 
 

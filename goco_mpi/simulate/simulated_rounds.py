@@ -126,10 +126,12 @@ class Simulation:
         problem, mean = self.problem, stacked_params.mean(axis=0)
         final = problem.preparation.final_params(mean)
         scores, weight = problem.objective.score_sums(final, problem.test) or (0.0, 0.0)
+        own = [problem.objective.loss(x, self._pooled) for x in stacked_params] if self.config.record.rank_loss else []
         return {
             "loss": problem.objective.loss(mean, self._pooled),
             "consensus_distance": metrics.consensus_distance(stacked_params),
             "test_score": scores / weight if weight else None,
+            **({"rank_loss": float(np.median(own))} if own else {}),
         }
 
     def has_settled(self, round_: int, stacked_params: Array) -> bool:

@@ -47,3 +47,35 @@ def test_choco_on_raw_features_names_the_scaling(capsys, rounds):
     message = capsys.readouterr().err
     assert "data.standardize = true" in message
     assert "learning rate" not in message
+
+
+@pytest.mark.parametrize("options", [[], ["--time"]], ids=["lockstep", "time"])
+def test_a_simulation_names_ignored_keys_and_a_thin_torus(capsys, options):
+    init(capsys, "dgd")
+    assert simulate("rounds=2", "stop.target_loss=0", "topology.kind=torus", options=options) == 0
+    text = "".join(capsys.readouterr())
+    assert text.count("torus of 7 ranks is a ring") == 1
+    assert text.count("ignores") == text.count("ignores stop.target_loss") == (not options)
+    assert "rank_loss" not in read_run(Path("out")).history
+
+
+def test_history_and_reports_have_the_median_rank(rows, capsys):
+    init(capsys, "dgd")
+    keys = "rounds=5", "topology.kind=ring", "data.partition=by_label", "record.rank_loss=true", "record.optimum=true"
+    assert simulate(*keys, options=["--time"]) == 0
+    median = np.median(np.mean((np.load("out/params.npy") @ rows[0].T - rows[1]) ** 2, axis=1) / 2)
+    assert read_run(Path("out")).history["rank_loss"][-1] == pytest.approx(median)
+    lowest = np.linalg.lstsq(*rows, rcond=None)[1][0] / 280 / 2
+    text = f"loss {median:.6g}, with {100 * (median - lowest) / (rows[1].var() / 2 - lowest):.3g} %"
+    assert text in capsys.readouterr().out
+    assert main(["report", "out"]) == 0
+    assert text in capsys.readouterr().out
+
+
+def test_a_sweep_in_simulated_time_freezes_ranks(capsys):
+    init(capsys, "dgd")
+    grid = 'rounds = [6]\ntopology.kind = ["torus"]\ninject.freezes = [[], [[1, 0]]]'
+    Path("s.toml").write_text(f'mode = "time"\nranks = 3\nbase = "e.toml"\n[grid]\n{grid}')
+    main(["sweep", "s.toml", "--jobs", "1"])
+    assert capsys.readouterr().out.count("is a ring") == 1
+    assert sorted(read_run(run).ranks[1]["gradients"] for run in Path("runs/s/runs").iterdir()) == [0, 6]

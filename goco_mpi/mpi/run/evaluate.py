@@ -10,6 +10,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.core import attendance, metrics
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
+from goco_mpi.mpi.large_messages import broadcast
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
 from goco_mpi.record.recorders import Snapshots
@@ -27,6 +28,7 @@ def history(
     losses: dict[int, float] | None = None,
     equal: bool = False,
     recomputes: bool = False,
+    with_rank_loss: bool = False,
 ) -> list[dict[str, Any]]:
     """Evaluate the mean of the parameters at every recorded round. Collective.
 
@@ -71,6 +73,10 @@ def history(
         loss = local.loss(mean) if recomputes or np.isnan(known[row]) else known[row]
         totals[row, :4] = loss, squares, *(local.test_scores(mean) or (0.0, 0.0))
     comm.Allreduce(MPI.IN_PLACE, totals)
+    medians = {}
+    for row in range(len(rounds)) if with_rank_loss and not equal else ():
+        parts = [local.loss(broadcast(comm, params[row], rank)) for rank in np.flatnonzero(counted[:, row]).tolist()]
+        medians[rounds[row]] = np.median(comm.allreduce(np.array(parts)))
     return [
         {
             "round": int(round_),
@@ -80,6 +86,7 @@ def history(
             "test_score": float(scores / n_test) if n_test else None,
             "bytes_sent": float(n_bytes / size),
             "shard_gradients": float(n_gradients / size),
+            **({"rank_loss": float(medians.get(round_, loss))} if with_rank_loss else {}),
         }
         for round_, time_s, n_ranks, (loss, squares, scores, n_test, n_bytes, n_gradients) in zip(
             rounds, median_times, n_counted, totals, strict=True

@@ -70,11 +70,9 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
 
         join_last_point(session, cast("SumRounds", rank).computation)
         ends = _ends(session, rank)
-    if run.tolerance_check is not None:
+    for observer in [one for one in (run.tolerance_check, run.freezer) if one is not None]:
         with answers.turn(False):
-            run.tolerance_check.close(session)
-    if run.freezer is not None:
-        run.freezer.close(session)
+            observer.close(session)
     _check_divergence(session, run, ends)
     equal = layout.method.has_standby_holders
     # A solver that has ended has the result, even if a rank that rounds differently has taken more rounds.
@@ -107,7 +105,9 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         from goco_mpi.mpi.run.rank_failures import with_new_owners
 
         local = with_new_owners(layout, local, session.rank, survivors)
-    history = evaluate.history(session, local, recorders.snapshots, losses, equal, recomputes=bool(failed))
+    history = evaluate.history(
+        session, local, recorders.snapshots, losses, equal, bool(failed), config.record.rank_loss
+    )
     stacked_params = stack(session, rank.result, equal, scratch, stores_one_row(config))
     gathered = session.comm.gather(
         (rank_counts(session, run), recorders.failures.noticed if recorders.failures else {})
