@@ -8,7 +8,7 @@ from goco_mpi import minimize, train
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
-pytestmark = pytest.mark.ranks(3)
+pytestmark = [pytest.mark.mpi(min_size=2), pytest.mark.ranks(3)]
 
 
 class Distance:
