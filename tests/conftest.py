@@ -1,11 +1,14 @@
 """Choose the tests of a run by their markers, run them under mpiexec, and give them common fixtures.
 
-The short suite of ``make test`` has all tests but those marked ``medium`` or ``long``. CI also runs the former. Of a
-parametrized test, both have some variants:
+The short suite of ``make test`` has all tests but those marked ``medium`` or ``release``. The medium suite has the
+former, and CI runs both suites. Of a parametrized test, they have some variants:
 
 - of stacked parametrizations, those that bring a new value of some parameter;
 - of these at most n, if the test is marked ``variants(n)``; `_most_variants` has the defaults;
 - only the first, if the test is marked ``slow``.
+
+The medium suite also has all other variants of ``tests/released``. On another number of ranks than 3, it consists of
+the tests that cannot run on 3. With ``--goco-ledger``, a run notes what CI must run, and what has run.
 
 Under mpiexec, rank 0 reports. A rank that fails prints its traceback and aborts the job, since the other ranks would
 wait for it for ever.
@@ -21,7 +24,7 @@ import sys
 import tempfile
 import time
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import pytest
@@ -43,6 +46,7 @@ os.environ.setdefault("OMPI_MCA_mpi_yield_when_idle", "1")
 
 FOLDER_VARIANTS = {"core": 2, "simulate": 2, "protocol": 4}
 """Most variants of a test in the short suite, in the folders whose tests simulate many rounds."""
+USUAL_RANKS = 3
 PAUSE_S = 2e-3
 """Between two looks for the others at the beginning of a test."""
 SHORT_EXAMPLES = 10
@@ -59,12 +63,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="the launcher that tests of the command line start ranks with",
     )
     parser.addoption("--goco-failures", type=Path, help="note failed tests in this file, and begin after its last")
+    parser.addoption("--goco-ledger", type=Path, help="note tests in this directory, for tests/checks/never_run.py")
     parser.addoption("--goco-large", action="store_true", help="run job scripts with all schedulers and MPIs")
     parser.addoption(
         "--goco-combinations",
         default="all",
         metavar="all|short|medium|K/N",
-        help="all tests, the short suite, the tests marked medium, or part K of N of the other tests",
+        help="all tests, the short suite, the medium suite, or part K of N of the other tests",
     )
 
 
@@ -103,7 +108,8 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Keep the tests that fit the number of ranks and ``--goco-combinations``."""
     n_ranks = _world().size if _under_mpi(config) else 0
-    chosen = _choose([item for item in items if _runs_on(item, n_ranks)], config.getoption("--goco-combinations"))
+    _note(config, "wanted", {_ledger_name(item) for item in items if not item.get_closest_marker("release")})
+    chosen = _choose(items, config.getoption("--goco-combinations"), n_ranks)
     if (failures := config.getoption("--goco-failures")) and (failed := failures.read_text().splitlines()):
         chosen = chosen[[item.nodeid for item in chosen].index(failed[-1]) + 1 :]
     kept = set(chosen)
@@ -124,26 +130,47 @@ def _runs_on(item: pytest.Item, n_ranks: int) -> bool:
     return n_ranks >= mpi.kwargs.get("min_size", 1) and (ranks is None or n_ranks in ranks.args)
 
 
-def _choose(items: list[pytest.Item], which: str) -> list[pytest.Item]:
-    """Return the tests that a value of ``--goco-combinations`` names."""
+def _choose(items: list[pytest.Item], which: str, n_ranks: int) -> list[pytest.Item]:
+    """Return the tests that a value of ``--goco-combinations`` names on this number of ranks."""
+    items = [item for item in items if _runs_on(item, n_ranks)]
     if which == "all":
         return items
+    if which == "medium" and n_ranks not in (0, USUAL_RANKS):
+        return [item for item in items if not _runs_on(item, USUAL_RANKS)]
     tests: dict[str, list[pytest.Item]] = {}
     for item in items:
-        if not item.get_closest_marker("long"):
-            tests.setdefault(item.nodeid.partition("[")[0], []).append(item)
-    short = {item for variants in tests.values() for item in _short_variants(variants)}
+        if not item.get_closest_marker("release"):
+            tests.setdefault(_function_name(item), []).append(item)
+    few = {item for variants in tests.values() for item in _short_variants(variants)}
+    short = {item for item in few if not item.get_closest_marker("medium")}
+    in_ci = few.union(filter(_is_of_released_files, items))
     if which in ("short", "medium"):
-        chosen = [item for item in items if item in short and _is_medium(item) == (which == "medium")]
+        chosen = [item for item in items if item in in_ci and (item in short) == (which == "short")]
         for item in chosen:
             _use_few_examples(getattr(item, "function", None))
         return chosen
     part, n_parts = map(int, which.split("/"))
-    return [item for item in items if item not in short and _checksum(item) % n_parts == part % n_parts]
+    return [item for item in items if item not in in_ci and _checksum(item) % n_parts == part % n_parts]
 
 
-def _is_medium(item: pytest.Item) -> bool:
-    return item.get_closest_marker("medium") is not None
+def _function_name(item: pytest.Item) -> str:
+    return item.nodeid.partition("[")[0]
+
+
+def _is_of_released_files(item: pytest.Item) -> bool:
+    return item.path.parent.name == "released"
+
+
+def _ledger_name(item: pytest.Item) -> str:
+    """Return the name of a test, with its variant if CI must run each."""
+    return item.nodeid if _is_of_released_files(item) else _function_name(item)
+
+
+def _note(config: pytest.Config, kind: str, names: Iterable[str]) -> None:
+    """Add names to this process's file in the ledger, if there is a ledger."""
+    if ledger := config.getoption("--goco-ledger"):
+        with (ledger / f"{os.getpid()}.{kind}").open("a") as file:
+            file.writelines(f"{name}\n" for name in names)
 
 
 def _short_variants(variants: list[pytest.Item]) -> list[pytest.Item]:
@@ -201,6 +228,8 @@ def _end_all(config: pytest.Config, what: str, trace: str) -> None:
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]):
     report = (yield).get_result()
+    if report.when == "call" and (not report.skipped or hasattr(report, "wasxfail")):
+        _note(item.config, "ran", [_ledger_name(item), item.nodeid.partition("::")[0]])
     if report.failed and _under_mpi(item.config):
         if failures := item.config.getoption("--goco-failures"):
             with failures.open("a") as file:
@@ -211,6 +240,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]):
 @pytest.hookimpl(hookwrapper=True)
 def pytest_make_collect_report(collector: pytest.Collector):
     report = (yield).get_result()
+    if report.skipped and collector.path.name.startswith("test_"):
+        _note(collector.config, "wanted", [collector.nodeid])
     if report.failed and _under_mpi(collector.config):
         _end_all(collector.config, f"import of {collector.nodeid}", str(report.longrepr))
 

@@ -10,7 +10,7 @@ import pytest
 COMMAND = [sys.executable, "-m", "goco_mpi", "bench"]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_bench_prints_ratio_and_rates(mpiexec: list[str]) -> None:
     printed = subprocess.run([*mpiexec, "-n", "3", *COMMAND], capture_output=True, text=True, check=True).stdout
     title, _, *rows = printed.splitlines()

@@ -150,7 +150,7 @@ def test_run_writes_a_run_directory(experiment: Path, mpiexec: list[str], n_rank
     assert ended.stderr == ""
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_simulate_writes_a_run_directory(experiment: Path) -> None:
     ended = run(*GOCO, "simulate", experiment, "--ranks", "5", "--out", "sim", cwd=experiment.parent)
     assert ended.returncode == 0, ended.stderr
@@ -168,7 +168,7 @@ def test_run_and_simulate_are_reproducible(experiment: Path, capsys: pytest.Capt
     assert capsys.readouterr() == ("", "")
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_run_equals_simulate_on_the_quickstart(mpiexec: list[str], tmp_path: Path) -> None:
     settings = []
     for setting in (
@@ -326,7 +326,7 @@ def test_bad_setting_prints_one_line(experiment: Path, capsys: pytest.CaptureFix
     assert not out.exists()
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_diverging_run_fails_and_names_the_step_size(experiment: Path, mpiexec: list[str]) -> None:
     out = experiment.parent / "out"
     first = run(*mpiexec, "-n", "3", *GOCO, "run", experiment, "--out", out, "--quiet", cwd=experiment.parent)
@@ -343,7 +343,7 @@ def test_diverging_run_fails_and_names_the_step_size(experiment: Path, mpiexec: 
     assert {path.name for path in experiment.parent.iterdir()} == {"small.toml", "out"}
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_run_with_higher_loss_fails_and_is_recorded(experiment: Path) -> None:
     # The step size is too large, but there are too few rounds to detect the divergence.
     settings = ["--set", "method.learning_rate=10", "--set", "rounds=5"]
@@ -369,7 +369,7 @@ def test_only_force_replaces_earlier_run(experiment: Path, capsys: pytest.Captur
     assert {path.name for path in experiment.parent.iterdir()} == {"small.toml", "out"}
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_earlier_run_is_detected_before_training(experiment: Path, mpiexec: list[str]) -> None:
     out = experiment.parent / "out"
     out.mkdir()
@@ -381,7 +381,7 @@ def test_earlier_run_is_detected_before_training(experiment: Path, mpiexec: list
     assert content(out) == {"run.json": b"an earlier run"}
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_resume_refuses_finished_run_of_another_experiment(
     experiment: Path, mpiexec: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -465,7 +465,7 @@ def test_unwritable_directory_is_refused_before_training(experiment: Path, place
     assert "--out" in one_error_line(ended, 2)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_unexpected_number_of_ranks_is_refused(experiment: Path, mpiexec: list[str]) -> None:
     ended = run(*mpiexec, "-n", "3", *GOCO, "run", experiment, "--ranks", "4", cwd=experiment.parent)
     line = one_error_line(ended, 2)
@@ -612,7 +612,7 @@ def two_runs(experiment: Path) -> list[Path]:
     return outs
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_report_prints_table_and_draws_figure(two_runs: list[Path], tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     options = ["--reference", two_runs[1], "--gap", "0.5"]

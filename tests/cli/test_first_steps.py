@@ -45,7 +45,7 @@ def test_init_writes_an_experiment_that_runs(
     assert "converged after" in capsys.readouterr().out
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_check_says_how_many_ranks_can_fail(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

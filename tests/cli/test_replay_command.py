@@ -144,7 +144,8 @@ def test_original_run_was_asynchronous(original: Path) -> None:
     assert of_other_rounds > 5
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(
     "settings",
     [
@@ -394,7 +395,7 @@ def test_truncated_events_are_refused(copy: Path, capsys: pytest.CaptureFixture[
         assert "damaged" in refusal(copy, 2, capsys)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_every_damaged_byte_of_events_is_detected(copy: Path, capsys: pytest.CaptureFixture[str]) -> None:
     # A changed byte damages the archive, or changes the checksum, or is in an unused field such as a date.
     whole = (copy / "events.npz").read_bytes()

@@ -43,7 +43,7 @@ def recorded(run_experiment: Callable[..., Path]) -> Path:
     return run_experiment("finished", "rounds=20")
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_watch_follows_a_job_to_its_end(
     recorded: Path, mpiexec: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

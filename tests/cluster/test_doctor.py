@@ -180,7 +180,7 @@ def test_check_options_need_check(capsys: pytest.CaptureFixture[str]) -> None:
         assert "--check" in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_problem_gives_exit_code_one(mpiexec: list[str], tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     ended = check(mpiexec, tmp_path, "--ranks", "4", "--out", "file/out")

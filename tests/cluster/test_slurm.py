@@ -136,7 +136,6 @@ def test_a_wrong_srun_protocol_is_rejected_with_advice(cluster: Slurm, place: Pa
     assert not (place / "runs" / "train").exists()
 
 
-@pytest.mark.long
 def test_two_ranks_per_node_get_the_requested_memory(cluster, place):
     options = "--nodes 2 --ranks-per-node 2 --memory 1G --mpi pmi2 --set rounds=10 --prologue site.sh"
     cluster.run("bash", "-c", f". ./site.sh; goco jobscript slurm experiments/train.toml {options} >job.sh", cwd=place)

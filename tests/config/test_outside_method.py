@@ -117,7 +117,7 @@ def test_a_method_has_its_own_options(own: str) -> None:
         parse_config({"method": {"kind": f"{own}:Own", "momentum": 0.5}})
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_a_method_is_simulated_in_time_and_planned(
     own: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -135,7 +135,7 @@ def test_simulation_has_the_default_penalty(init, capsys, options):
     assert wide["config"] == plain["config"] and wide["result"]["loss"] == plain["result"]["loss"]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_plan_is_that_without_the_search(init, capsys):
     Path("plain.toml").write_text(without_key(init()))
     plans = []

@@ -138,7 +138,8 @@ def best_of(problem, solver):
 # Rates and rounds ------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(("solver", "most"), [("descent", (65, 240, 500)), ("lbfgs", (18, 40, 62))])
 def test_rounds_on_a_condition_number_of_100_with_nothing_tuned(solver, most, seed):

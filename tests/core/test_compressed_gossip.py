@@ -78,7 +78,8 @@ def test_larger_consensus_steps_diverge(kind, graph):
     assert spread(seen[-1]) > 10 * spread(vectors)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("name", COMPRESSIONS)
 def test_lost_messages_delay_consensus_and_move_the_mean_little(name):
     for seed in range(2):
@@ -118,7 +119,8 @@ def message_bytes(config, n_workers):
     return 8 * (4 + lay_out(config, n_workers).method.message_size(60))
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("n_workers", [8, 16])
 @pytest.mark.parametrize("seed", range(3))
 def test_eight_bits_are_as_accurate_as_whole_messages(n_workers, seed):
@@ -130,7 +132,7 @@ def test_eight_bits_are_as_accurate_as_whole_messages(n_workers, seed):
         assert gap(short, n_workers) < 1.3 * gap(whole, n_workers) < 1e-2
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_eight_bits_tolerate_lost_messages():
     late = {"kind": "bernoulli", "probability": 0.3, "message_loss": 0.3}
     # Single runs differ by factors of 2 to 8, so means over seeds are compared.
@@ -140,7 +142,8 @@ def test_eight_bits_tolerate_lost_messages():
     assert short < 5 * whole < 2e-2
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(("kind", "factor"), [("top_k", 1.5), ("random_k", 2.5)])
 @pytest.mark.parametrize("n_workers", [8, 16])
 @pytest.mark.parametrize("seed", range(2))
@@ -159,7 +162,8 @@ def test_sparse_messages_suffice_for_small_steps(kind, factor, n_workers, seed):
     assert found < 0.1 * gap(fewer, n_workers)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(
     "method",
@@ -192,7 +196,8 @@ def test_compressed_gossip_has_the_fixed_point_of_lazy_mixing(method, seed):
     np.testing.assert_allclose(x, expected, rtol=0, atol=1e-7 * np.abs(expected).max())
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(
     ("kind", "size"), [("random_k", {"compression_ratio": 0.25}), ("quantize", {"compression_bits": 4})]
 )
@@ -247,7 +252,8 @@ def test_diverging_runs_raise_an_error_without_warnings(method):
 RING_OF_3 = [(0, 1, 2), (1, 0, 2), (2, 0, 1)]
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("name", COMPRESSIONS)
 @pytest.mark.parametrize("seed", range(3))
 def test_asynchronous_messages_of_any_age_reach_consensus(name, seed):

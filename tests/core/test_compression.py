@@ -170,7 +170,8 @@ def test_slice_without_its_reference_is_skipped():
         np.testing.assert_array_equal(heard.value[~missing], public.value[~missing])
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("every", [2, 3, 5])
 @pytest.mark.parametrize("name", COMPRESSIONS)
 def test_receiver_of_some_messages_converges_to_the_vector(name, every):

@@ -118,7 +118,7 @@ def test_mean_and_variance_of_the_update_follow_the_formulas(seed):
     assert second - mean @ mean == pytest.approx(bernoulli @ np.sum(coded**2, axis=1), rel=1e-11)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_mean_variance_over_placements_follows_the_formula():
     # The published formula p / ((1-p) N^2) [ |sum g_k|^2 / N + sum_k (1/d - 1/N) |g_k|^2 ] is for g_i = sum_k a_ik g_k.
     # Here it is larger by (N/M)^2. It assumes that two shards have d^2/N common holders on average. With balanced loads

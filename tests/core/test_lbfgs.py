@@ -163,7 +163,7 @@ def test_one_slow_rank_costs_at_most_a_quarter_gradient() -> None:
     assert seconds[1000.0] <= 1.25 * seconds[1.0]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_two_endless_holders_of_a_piece_are_an_error(tmp_path: Path) -> None:
     for n_failed in (1, 2):
         trace = tmp_path / f"{n_failed}.txt"

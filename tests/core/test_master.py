@@ -166,7 +166,8 @@ def test_gradients_of_an_older_round_are_ignored():
     assert (star.x != x).any()
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("weights", ["mean_rate", "coverage"])
 def test_stochastic_coded_gradient_is_unbiased(weights):
     # Some workers are persistent stragglers. Only coverage weights correct for unequal completion rates.

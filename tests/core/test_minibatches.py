@@ -53,7 +53,7 @@ def test_batch_gradient_and_its_shard_terms_are_unbiased(case, size):
     assert error.max() < 0.2 * np.abs(expected).max()  # wrong weights would cause a larger error
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_coded_batch_gradients_average_to_the_full_gradient(case):
     means = np.mean(
         [
@@ -119,7 +119,8 @@ def run(method):
     return last / first, outcome.stacked_params
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("kind", ["goco", "push_pull", "exact_diffusion", "allreduce"])
 def test_batches_with_decreasing_steps_reach_the_optimum(kind):
     method = {"kind": kind} if kind == "allreduce" else {"kind": kind, "late_gradients": "wait"}

@@ -58,7 +58,8 @@ def under_way(states, neighbors):
     return total
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("rule", ["skip", "use_older"])
 @pytest.mark.parametrize("name", GRAPHS)
 @pytest.mark.parametrize("seed", [0, 1])
@@ -163,7 +164,8 @@ class Heterogeneous:
 STEP = 0.1
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("link_p", [0.0, 0.3])
 def test_push_pull_converges_linearly_where_goco_stalls(link_p):
     problem = Heterogeneous(link_p)

@@ -39,7 +39,8 @@ def test_lost_messages_lose_no_mass(name):
     np.testing.assert_allclose(step.x, np.tile(x.mean(axis=0), (8, 1)), rtol=0, atol=1e-10)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("name", GRAPHS)
 def test_parameters_stay_accurate_beside_a_silent_worker(name):
     # Worker 0 receives mass but its own messages are lost, as if it were frozen.
@@ -66,7 +67,8 @@ def test_mass_changes_only_by_the_gradients():
         np.testing.assert_allclose(total_mass(step) - before, change, rtol=0, atol=1e-12)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", range(5))
 def test_asynchronous_late_messages_lose_no_mass(seed):
     # The next worker and the age of the received messages are random.
@@ -100,7 +102,8 @@ def test_asynchronous_late_messages_lose_no_mass(seed):
         np.testing.assert_allclose(state.params, x.mean(axis=0), rtol=0, atol=1e-3)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", range(5))
 def test_lost_late_and_reordered_messages_keep_the_average(seed):
     # Messages are lost or take up to nine rounds. A message is ignored if a newer one has arrived before it.

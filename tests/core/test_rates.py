@@ -72,7 +72,7 @@ def test_a_rate_estimates_the_probability_to_finish(kind, spread, q):
         assert abs(feed(kind, enumerate(done.astype(float))) - q) < 4.5 * deviation + 1.0 / 3000
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @settings(max_examples=100, deadline=None)
 @given(spells=st.lists(st.tuples(st.sampled_from([0.0, 1.0, 0.5]), st.integers(1, 40)), min_size=1, max_size=6))
 def test_the_stacked_arrays_forget_in_the_same_rounds(spells):
@@ -106,7 +106,8 @@ def test_worker_slow_from_the_start_keeps_its_rate(period):
     assert feed("recent", slow[: 2990 // period * period]) == pytest.approx(1.0 / period, rel=0.7)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("late", [(2, 3, 4, 5), tuple(range(8))], ids=["half of all", "all"])
 def test_ranks_that_come_back_do_not_blow_the_parameters_up(monkeypatch, late):
     # Nobody finishes anything for 700 rounds, and then everybody all: weights of 100 on every gradient would be steps
@@ -310,7 +311,8 @@ def test_equal_weights_are_the_same_object():
     assert method.encoding(state) is method.encoding(state)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("kind", ["counted", "recent"])
 def test_coverage_by_observed_rates_comes_near_coverage_by_true_ones(kind):
     # Holders that are not neighbours (a ring), unequal rates, lost messages.

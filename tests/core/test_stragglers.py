@@ -115,7 +115,7 @@ def test_finished_shards_of_all_workers_equal_those_of_each(kind):
         assert model.shards_in_time(worker, place, t).tolist() == one_by_one
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_pair_of_links_loses_both_messages_or_neither():
     model = StragglerModel(Injection(message_loss=(0.0, 0.6)), 2, seed=4, paired_links=True)
     there, back = (np.array([model.arrives(j, 1 - j, t) for t in range(ROUNDS)]) for j in range(2))
@@ -349,7 +349,7 @@ def test_other_seeds_workers_and_rounds_take_shards_in_another_order():
     assert len({order(0, 0, 0), order(1, 0, 0), order(0, 1, 0), order(0, 0, 1)}) == 4
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_every_shard_is_first_equally_often():
     # Else some shards would count more often than others, and coded gradients would be biased.
     model = StragglerModel(Injection(kind="bernoulli", probability=0.9), 1, seed=9)
@@ -362,7 +362,8 @@ def test_every_shard_is_first_equally_often():
             assert abs(np.mean(orders[chosen, 0] == shard) - 0.25) < five_sigma(0.25, n)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("kind", KINDS)
 def test_completion_rates_of_shards_are_the_scripted_frequencies(kind):
     n_held = np.array([1, 5, 8, 2])
@@ -379,7 +380,7 @@ def test_completion_rates_of_shards_are_the_scripted_frequencies(kind):
         assert abs(np.mean(done) - rates[worker]) <= five_sigma(rates[worker])
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_completion_rates_of_shards_by_hand():
     # Missed with p = 0.4; of 5 shards 0, 1, 2, 3 or 4 are done then, 2 on average: a shard in 2 of 5 cases.
     rates = StragglerModel(Injection(kind="bernoulli", probability=0.4), 3).completion_rates(np.array([5, 1, 0]))

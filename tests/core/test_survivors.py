@@ -198,7 +198,7 @@ def test_exact_methods_reach_the_optimum_after_three_failures(method, latest):
     assert problem.gap(x[alive]).max() < 1e-16
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_push_pull_without_a_restart_misses_the_optimum(monkeypatch):
     problem = Quadratic(seed=2, method={"kind": "push_pull"}, placement={"replication": 4})
     failures = script(16, {3: 20})
@@ -208,7 +208,7 @@ def test_push_pull_without_a_restart_misses_the_optimum(monkeypatch):
     assert problem.gap(x[[i for i in range(16) if i != 3]]).min() > 1e-6
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_lost_shards_change_the_optimum_to_that_of_the_others():
     problem = Quadratic(seed=2, n_workers=8, method={"kind": "push_pull"}, placement={"replication": 1})
     failures = script(8, {5: 30})

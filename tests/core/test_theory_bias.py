@@ -54,7 +54,8 @@ def test_mean_of_late_rounds_agrees_with_theory(name, seed, one_never):
     assert (np.abs(found - expected) < 4 * deviation + 1e-5).all()
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("one_never", [False, True], ids=["all finish", "one never finishes"])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_coverage_weights_and_memory_reduce_the_bias(seed, one_never):
@@ -94,7 +95,8 @@ def under_unequal_links(rule, max_age, seed):
     return problem, expected, problem.late_mean(STEP, 2500, 1000)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_fold_has_the_fixed_point_of_the_mean_matrix(seed):
     problem, expected, found = under_unequal_links("skip", 0, seed)
@@ -103,7 +105,8 @@ def test_fold_has_the_fixed_point_of_the_mean_matrix(seed):
     assert np.linalg.norm(found - expected) < 0.03 * np.linalg.norm(expected - problem.best)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_bias_of_stale_comes_from_messages_beyond_the_limit(seed):
     fold, _, folded = under_unequal_links("skip", 0, seed)
@@ -116,7 +119,8 @@ def test_bias_of_stale_comes_from_messages_beyond_the_limit(seed):
     assert 0.5 < ratio / LATE**-40 < 2.1
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_stale_is_less_biased_than_fold(seed):
     fold, _, folded = under_unequal_links("skip", 0, seed)

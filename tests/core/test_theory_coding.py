@@ -78,7 +78,8 @@ def test_variance_of_the_update_follows_the_formula(seed):
     assert not within(squares, (N / M) ** 2 * P / (1 - P) / N**2 * (total / N + np.sum((1 - 1 / N) * each)))
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_heterogeneity_of_coded_gradients_follows_the_formula(seed):
     gradients, copies = shards(seed)
@@ -91,7 +92,8 @@ def test_heterogeneity_of_coded_gradients_follows_the_formula(seed):
     assert not within(found, expected * 1.1)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_balanced_loads_reduce_the_overlap_of_shards(seed):
     gradients, d = shards(seed)[0], 3

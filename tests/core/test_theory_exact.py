@@ -22,7 +22,8 @@ def late_links(seed, n):
     return link_p.tolist()
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_push_pull_converges_linearly_with_late_gradients_and_links(seed):
     stragglers = {"kind": "bernoulli", "probability": 0.5, "message_loss": late_links(seed, 32)}
@@ -76,7 +77,8 @@ def test_distance_of_goco_from_the_optimum_follows_the_step_size(seed):
     assert remainders[1] == pytest.approx(remainders[0] / 2, rel=0.1)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_error_of_goco_with_stragglers_follows_the_step_size(seed):
     # To first order in eta, the stationary covariance C of x <- x - eta (H x + noise) solves H C + C H = eta S. The

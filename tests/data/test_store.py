@@ -231,7 +231,7 @@ def test_a_large_csr_shard_needs_no_more_memory(tmp_path, monkeypatch):
     assert peak < 8e6 + 12 * n  # the shard of each sample, and the targets, which the source keeps
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_an_svmlight_file_is_never_completely_in_memory(tmp_path, monkeypatch):
     monkeypatch.setattr(text_files, "BLOCK_BYTES", 1 << 13)
     monkeypatch.setattr(store_writer, "BLOCK_BYTES", 1 << 13)

@@ -218,7 +218,7 @@ def follow(page: str, reader: Reader) -> Iterator[tuple[Block, str]]:
                 assert block.language in ("", "text"), f"{where}: nobody tests blocks of {block.language!r}"
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.parametrize("page", WITH_BLOCKS)
 def test_what_a_page_tells_its_readers_to_do_works(page: str, mpiexec: list[str], tmp_path: Path) -> None:
     for block, printed in follow(page, Reader(tmp_path, " ".join(mpiexec))):

@@ -47,7 +47,7 @@ def score_of_scikit_learn(capsys: pytest.CaptureFixture[str]) -> str:
     return line
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_a_script_needs_only_another_import(tmp_path: Path, mpiexec: list[str], score_of_scikit_learn: str) -> None:
     found = run(tmp_path, [*mpiexec, "-n", "3"], SCRIPT)
     assert found.returncode == 0, found.stderr
@@ -61,7 +61,7 @@ def test_a_script_without_a_launcher_needs_no_mpi(tmp_path: Path, score_of_sciki
     assert found.stdout.count(score_of_scikit_learn) == 1
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_a_split_without_random_state_is_refused(tmp_path: Path, mpiexec: list[str]) -> None:
     found = run(tmp_path, [*mpiexec, "-n", "3"], SCRIPT.replace(", random_state=0", ""))
     assert found.returncode != 0
@@ -69,7 +69,7 @@ def test_a_split_without_random_state_is_refused(tmp_path: Path, mpiexec: list[s
     assert "Split and shuffle with a fixed random_state" in found.stderr
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_a_rank_that_leaves_early_does_not_stop_the_others(tmp_path: Path, mpiexec: list[str]) -> None:
     leaving = SCRIPT.replace(
         "model = ", "from mpi4py import MPI\nif MPI.COMM_WORLD.rank == 2:\n    raise SystemExit(0)\nmodel = "
@@ -80,7 +80,7 @@ def test_a_rank_that_leaves_early_does_not_stop_the_others(tmp_path: Path, mpiex
     assert found.stdout.count("score") == 2
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_a_program_may_finalize_mpi_itself(tmp_path: Path, mpiexec: list[str]) -> None:
     found = run(tmp_path, [*mpiexec, "-n", "3"], SCRIPT + "from mpi4py import MPI\nMPI.Finalize()\n")
     assert found.returncode == 0, found.stderr
@@ -101,7 +101,8 @@ print("fitted", flush=True)
 """
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(
     ("change", "message"),
     [
@@ -155,7 +156,7 @@ if world.rank == 0:
 """
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_the_children_of_a_rank_run_alone(tmp_path: Path, mpiexec: list[str]) -> None:
     found = run(tmp_path, [*mpiexec, "-n", "2"], PARENT)
@@ -188,7 +189,8 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("options", [("-m", "mpi4py.futures"), ()], ids=["job", "block"])
 def test_the_processes_of_a_pool_fit_alone(tmp_path: Path, mpiexec: list[str], options: tuple[str, ...]) -> None:
     found = run(tmp_path, [*mpiexec, "-n", "2"], POOL, options)
@@ -212,7 +214,7 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_spawned_workers_fit_their_rows_together(tmp_path: Path, mpiexec: list[str]) -> None:
     found = run(tmp_path, [*mpiexec, "-n", "1"], SPAWNED)
     assert found.stdout == "5.0 5.0\n", found.stderr

@@ -97,7 +97,7 @@ def test_every_topology_and_mixing_rule(kind: str, mixing: str) -> None:
     assert_equals_simulation(experiment(size, topology={"kind": kind, **OPTIONS.get(kind, {})}, method=method))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("kind", ["pairwise_balanced", "cyclic", "uncoded"])
 @pytest.mark.parametrize("weights", ["mean_rate", "own_rate", "coverage", "equal"])
@@ -152,7 +152,7 @@ PROBLEMS = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("problem", PROBLEMS)
 @pytest.mark.parametrize("solver", SOLVERS)
@@ -173,7 +173,7 @@ RULES = [
 ]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("late", ["drop", "reuse"])
 @pytest.mark.parametrize("kind", ["ring", "star"])
@@ -192,7 +192,7 @@ def test_methods_and_mixing_rules_with_conserved_sums(method: str, mixing: str |
     assert_equals_simulation(experiment(size, topology={"kind": kind}, method=options))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize(
     ("late", "rates", "weights"),
@@ -238,7 +238,7 @@ def test_every_late_policy_under_lost_links(late: str, mixing: str, stragglers: 
     )
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("weights", ["own_rate", "coverage"])
 @pytest.mark.parametrize("late", ["drop", "partial", "reuse"])
@@ -262,7 +262,7 @@ COMPRESSIONS = [
 ]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("late", ["drop", "reuse", "wait"])
 @pytest.mark.parametrize("method", COMPRESSIONS, ids=lambda method: " ".join(map(str, method.values())))
@@ -277,7 +277,7 @@ def test_compressed_messages_under_lost_links(method: dict, late: str) -> None:
     )
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("late", ["drop", "partial", "reuse", "wait"])
 @pytest.mark.parametrize(
@@ -303,7 +303,7 @@ def test_minibatches_of_any_method_and_policy(method: dict, late: str) -> None:
     assert_equals_simulation(changed(experiment(size, topology={"kind": "ring"}), method=options))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("kind", ["ring", "exponential"])
 def test_several_gossip_rounds_to_a_gradient(kind: str) -> None:
@@ -312,7 +312,7 @@ def test_several_gossip_rounds_to_a_gradient(kind: str) -> None:
     assert_equals_simulation(raw)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("mixing", ["use_older", "skip", "pairwise"])
 @pytest.mark.parametrize("late", ["drop", "partial", "reuse", "wait"])
@@ -339,7 +339,7 @@ def test_bytes_are_those_of_the_compressed_messages() -> None:
         assert sent[1] == [8 * (HEADER_SIZE + 1 + 3 + 1 + 2)] * session.size
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_late_policies_lead_to_different_parameters() -> None:
     # Otherwise the comparison with the simulator would not test the policies.
@@ -357,7 +357,7 @@ def test_late_policies_lead_to_different_parameters() -> None:
             assert np.abs(one - other).max() > 1e-6
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("late", ["partial", "reuse"])
 @pytest.mark.parametrize(
@@ -375,7 +375,7 @@ def test_late_policies_with_other_objectives_and_placements(late: str, tables: d
     assert_equals_simulation(raw)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize(
     "tables",

@@ -133,7 +133,7 @@ def test_some_of_the_ranks_can_train_alone() -> None:
     half.Free()
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_train_writes_a_record_that_replays(tmp_path: Path) -> None:
     out = Path(MPI.COMM_WORLD.bcast(str(tmp_path / "run")))
@@ -303,7 +303,7 @@ def test_different_first_parameters_are_rejected() -> None:
         minimize(objective, np.full(3, float(MPI.COMM_WORLD.rank)), shards=objective.shards, topology="ring")
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_train_resumes_from_its_checkpoint() -> None:
     # Synchronous, so that all ranks write the last checkpoint in the same round.

@@ -62,7 +62,7 @@ def assert_replays(session: Session, config: RunConfig, outcome: Outcome | None,
         np.testing.assert_array_equal(outcome.stacked_params, master)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize(
     "stragglers",
@@ -109,7 +109,7 @@ def test_a_run_with_real_stragglers_ends_in_its_replay(
     assert_replays(session, config, train_experiment(session, config, Control()), tmp_path)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("slow", [0, 1])
 @pytest.mark.parametrize("kind", ["gradient_coding", "sgc"])
@@ -147,7 +147,7 @@ def counted(outcome: Outcome, worker: int) -> np.ndarray:
     return arrived & (theirs[steps, 0] == master[:, 0]) & (theirs[steps, 1] != NONE)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("stop", [{"target_loss": 0.3}, {"time_limit_s": 1.0}], ids=lambda stop: next(iter(stop)))
 @pytest.mark.parametrize("kind", ["gradient_coding", "sgc"])
@@ -186,7 +186,7 @@ def test_the_master_and_workers_can_stop_the_run(session: Session, kind: str, as
         assert outcome.ranks[0]["rounds"] >= 10
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 def test_a_frozen_worker_does_not_delay_exact_gradients(session: Session, tmp_path: Path) -> None:
     config = experiment(

@@ -94,11 +94,10 @@ METHODS: dict[str, dict[str, Any]] = {
 pytestmark = pytest.mark.ranks(1, 3)
 
 
+@pytest.mark.ranks(3)
 @pytest.mark.mpi(min_size=3)
 @pytest.mark.parametrize("name", METHODS)
 def test_a_resumed_scripted_run_is_bitwise_identical(session: Session, name: str) -> None:
-    if session.size != 3:
-        pytest.skip("other numbers of ranks teach nothing more")
     assert_resumes_bit_for_bit(scripted(3, **METHODS[name]))
 
 
@@ -112,7 +111,7 @@ def stop_in_round(session: Session, round_: int) -> CallAfterRound:
     return CallAfterRound(callback)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("kind", ["exact_diffusion", "chebyshev", "lbfgs"])
 def test_synchronized_methods_stop_in_one_round_and_resume(session: Session, kind: str) -> None:
@@ -242,7 +241,7 @@ def _parts(session: Session, config: RunConfig, out: Path) -> list[dict[str, Any
     ]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("name", ["running sums", "allreduce", "gradient_coding"])
 def test_a_run_with_timed_checkpoints_resumes_where_it_stopped(session: Session, name: str) -> None:
@@ -319,7 +318,7 @@ def test_a_damaged_file_makes_all_ranks_use_an_older_checkpoint(
             run_with_checkpoints(session, out, config, resume=True)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_ranks_that_write_slowly_write_the_same_checkpoints(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
     written: set[int] = set()
@@ -352,7 +351,7 @@ def test_checkpoints_of_an_earlier_run_are_protected(session: Session) -> None:
         assert len(checkpoint_files.complete_checkpoints(checkpoint_files.directory_of(out))) == 2
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_warm_start_from_a_run_with_another_layout(session: Session) -> None:
     other = real(session.size, checkpoint={"every": 40})

@@ -24,7 +24,7 @@ PROCESSORS = ("Haswell", "Prescott", "Nehalem")
 """Linear algebra for these processors rounds differently."""
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_ranks_with_different_processors_reach_the_optimum(mpiexec: list[str], tmp_path: Path) -> None:
     experiment, out = tmp_path / "digits.toml", tmp_path / "run"
     experiment.write_text(EXPERIMENT)
@@ -46,7 +46,7 @@ def test_many_fits_on_mixed_processors_have_equal_bits(mpiexec):
     assert "15 fits on 2 ranks have equal bits" in ended.stdout, ended.stderr
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_the_allreduce_baseline_has_equal_bits_on_mixed_processors(mpiexec):
     program = """
 import goco_mpi

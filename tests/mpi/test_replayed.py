@@ -134,7 +134,7 @@ def test_short_deadlines_under_every_policy(session: Session, late: str, deadlin
         assert sum(row["gradients"] for row in outcome.ranks) > 0
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("stragglers", [SLOW, {**DELAYS, "message_loss": 0.7}], ids=["slow", "delays and lost links"])
 @pytest.mark.parametrize(
@@ -178,7 +178,7 @@ class Watched(PushPull):
         self.under_way = max(self.under_way, float(np.abs(under_way).max() / scale))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("stragglers", [SLOW, {**DELAYS, "message_loss": 0.3}], ids=["slow", "delays and lost links"])
 def test_push_pull_conserves_its_tracked_sum_in_every_step(session: Session, stragglers: dict[str, Any]) -> None:
@@ -202,7 +202,7 @@ def test_push_pull_conserves_its_tracked_sum_in_every_step(session: Session, str
     assert watched.under_way > 1e-3
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_several_gossip_rounds_to_a_gradient(session: Session) -> None:
     config = experiment(
@@ -213,7 +213,7 @@ def test_several_gossip_rounds_to_a_gradient(session: Session) -> None:
     run_and_replay(session, config)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("method", [{"late_gradients": "wait"}, {"kind": "dgd"}, {"kind": "allreduce"}], ids=str)
 def test_other_methods(session: Session, method: dict[str, Any]) -> None:
@@ -223,7 +223,7 @@ def test_other_methods(session: Session, method: dict[str, Any]) -> None:
 LEAST_SQUARES = {"data": {"source": "diabetes", "partition": "in_order"}, "model": {"kind": "least_squares"}}
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("problem", [{}, LEAST_SQUARES], ids=["logistic", "least squares"])
 def test_an_allreduce_with_lbfgs(session: Session, problem: dict[str, Any]) -> None:
@@ -235,7 +235,7 @@ def test_an_allreduce_with_lbfgs(session: Session, problem: dict[str, Any]) -> N
             assert row["gradients"] == row["messages_sent"] == 60
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_the_tolerance_of_a_replay_includes_grown_rounding_errors(session: Session) -> None:
     config = experiment(
@@ -294,7 +294,7 @@ def test_compressed_messages(session: Session, method: dict[str, Any], late: str
     run_and_replay(session, experiment(session.size, method={**method, "late_gradients": late}, inject=stragglers))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("late", ["drop", "partial", "reuse"])
 @pytest.mark.parametrize(
@@ -316,7 +316,7 @@ def test_minibatches(session: Session, method: dict[str, Any], late: str) -> Non
     run_and_replay(session, experiment(session.size, method={**method, "batch_size": 7}, inject=SLOW))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("method", [{"kind": "push_pull"}, {"kind": "push_sum"}], ids=["push_pull", "running"])
 def test_methods_with_conserved_sums_and_any_deadline(session: Session, method: dict[str, Any]) -> None:
@@ -334,7 +334,7 @@ def test_methods_with_conserved_sums_and_any_deadline(session: Session, method: 
         )
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize(
     "method",
@@ -352,7 +352,7 @@ def test_methods_that_wait_for_messages_but_not_for_gradients(session: Session, 
     )
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("mixing", ["use_older", "skip"])
 @pytest.mark.parametrize("kind", ["star", "complete", "exponential"])
@@ -371,7 +371,7 @@ def test_lost_links_other_graphs_and_a_short_memory(session: Session, kind: str,
     )
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_more_shards_than_bits_in_a_word(session: Session) -> None:
     config = experiment(
@@ -446,7 +446,7 @@ def run_with_a_freeze(session: Session, config: RunConfig) -> tuple[Outcome | No
             os.kill(pids[victim], signal.SIGCONT)  # no process stays frozen after an error
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("late", ["drop", "partial", "reuse"])
 def test_a_rank_that_is_frozen_for_many_rounds(session: Session, late: str) -> None:
@@ -470,7 +470,7 @@ def test_a_rank_that_is_frozen_for_many_rounds(session: Session, late: str) -> N
     assert outcome.ranks[0]["missed"] >= FROZEN_FOR - 25
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 def test_a_rank_skips_the_rounds_in_which_it_was_frozen(session: Session) -> None:
     # MPI queues short messages that arrive meanwhile, the oldest first.
@@ -538,7 +538,7 @@ ALONE = [no_gradient, an_earlier_gradient, a_gradient_of_the_future, another_rou
 TOGETHER = [no_vector, an_older_vector, a_vector_never_sent, a_vector_after_the_last]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_altered_events_are_detected(session: Session) -> None:
     config, outcome = small_run(session)
@@ -561,7 +561,7 @@ def test_altered_events_are_detected(session: Session) -> None:
                 assert found.max() > TOLERANCE, (alter.__name__, rank)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_events_of_another_run_are_rejected(session: Session) -> None:
     config, outcome = small_run(session)
@@ -576,7 +576,7 @@ def test_events_of_another_run_are_rejected(session: Session) -> None:
             replay(read_run(out))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_altered_parameters_are_detected(session: Session) -> None:
     config, outcome = small_run(session)
@@ -591,7 +591,7 @@ def test_altered_parameters_are_detected(session: Session) -> None:
     assert (found.differences > TOLERANCE).tolist() == [rank == culprit for rank in range(session.size)]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_the_events_have_one_row_per_step(session: Session) -> None:
     config, outcome = small_run(session)

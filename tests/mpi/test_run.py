@@ -226,7 +226,7 @@ def test_a_slow_rank_reuses_its_last_gradient(session: Session, compute_s: float
     assert outcome.history[-1]["loss"] < 0.5 * outcome.history[0]["loss"]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_finished_shards_of_a_late_gradient_are_used(session: Session) -> None:
     # The gradient has at least 4 shards and lasts 400 ms. The deadline is after 240 ms, so that some shards are

@@ -21,7 +21,7 @@ print("converged")
 """
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_the_message_names_the_silent_holders(mpiexec):
     ended = subprocess.run(
         [*mpiexec, "-n", "3", sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=60

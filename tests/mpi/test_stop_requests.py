@@ -176,14 +176,14 @@ def test_a_signal_to_one_rank_stops_all_in_good_order(
         check_ended_well(running, "signal")
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_a_stop_file_stops_all_and_is_removed(mpiexec: list[str], tmp_path: Path) -> None:
     with job(mpiexec, tmp_path) as running:
         (tmp_path / "out.stop").touch()
         check_ended_well(running, "stop_file")
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_existing_stop_file_keeps_the_run_from_starting(mpiexec: list[str], tmp_path: Path) -> None:
     (tmp_path / "out.stop").touch()
     with job(mpiexec, tmp_path) as running:
@@ -195,14 +195,15 @@ def test_existing_stop_file_keeps_the_run_from_starting(mpiexec: list[str], tmp_
     assert not (tmp_path / "out").exists()
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_a_run_ends_before_its_job_does(mpiexec: list[str], tmp_path: Path) -> None:
     # Rank 0 alone is told, when it has started; it stops half of the time that is left before that end.
     with job(mpiexec, tmp_path, program=ENDING_SOON + TELLING) as running:
         check_ended_well(running, "scheduler")
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("kind", ["goco", "allreduce", "gradient_coding"])
 def test_signal_during_setup_ends_the_run_before_its_first_round(mpiexec: list[str], tmp_path: Path, kind: str) -> None:
     placement = ["placement.kind=cyclic", "placement.replication=2"] if kind == "gradient_coding" else []

@@ -319,7 +319,7 @@ def test_all_ranks_stop_and_the_outcome_has_the_reason(session: Session, reason:
         assert outcome.wall_s >= 0.2
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("kind", KINDS)
 def test_unreachable_targets_do_not_stop_the_run(session: Session, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -334,7 +334,7 @@ def test_unreachable_targets_do_not_stop_the_run(session: Session, kind: str, mo
         assert outcome.history[-1]["loss"] > 0.1
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("late", ["partial", "reuse"])
 def test_other_policies_stop_as_well(session: Session, late: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -378,7 +378,7 @@ def test_a_rank_can_stop_during_a_long_gradient(session: Session, kind: str, cul
             assert outcome.history[-1]["loss"] <= 1.1 * TARGET
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("method", ["goco", "allreduce"])
 @pytest.mark.parametrize("reason", CONDITIONS)
@@ -494,7 +494,7 @@ def test_all_ranks_leave_an_allreduce_together(session: Session) -> None:
     assert not exchange.start_leaving()  # all ranks have left already: another reduction would hang
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("kind", ["ring", "exponential", "allreduce"])
 def test_the_estimated_gradient_norm_is_that_at_the_mean(

@@ -36,7 +36,7 @@ of_all_releases = pytest.mark.parametrize("release", RELEASES, indirect=True)
 def for_each(argument: str, values: Callable[[Release], Iterable[str]]) -> pytest.MarkDecorator:
     """Run a test with each release, and each of its values of an argument."""
     cases = [
-        pytest.param(name, value, marks=[pytest.mark.long] * (value == "lasso_cv" and argument == "call"))
+        pytest.param(name, value, marks=[pytest.mark.medium] * (value == "lasso_cv" and argument == "call"))
         for name, release in RELEASES.items()
         for value in values(release)
     ]

@@ -39,7 +39,7 @@ def test_an_old_simulation_is_compared_by_rounds(capsys):
     assert "rounds" in capsys.readouterr().out
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_old_runs_give_a_page_and_a_timeline():
     assert main(["report", "slow_rank", "lbfgs_standardized", "--html", "page.html", "--timeline", "times.json"]) == 0
     assert "lbfgs standardized" in Path("page.html").read_text()

@@ -152,7 +152,7 @@ def sweep(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory / "out"
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_sweep_is_grouped_by_variant(sweep: Path) -> None:
     variants = read_variants([sweep])
     assert [variant.label for variant in variants] == [
@@ -170,7 +170,7 @@ def test_runs_with_different_seeds_are_one_variant(sweep: Path) -> None:
     assert [(v.label, len(v.histories)) for v in variants] == [(names[0], 3), (names[3], 3)]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_report_compares_variants_of_a_sweep(sweep: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("matplotlib")
     picture = tmp_path / "new" / "sweep.svg"
@@ -249,7 +249,8 @@ def test_curves_are_positive_for_a_logarithmic_axis() -> None:
     np.testing.assert_array_equal(curves([at_optimum], "round", "consensus_distance")[1], [[NAN, 1.0, 0.5]])
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("suffix", [".svg", ".png", ".pdf"])
 def test_figure_has_a_panel_for_each_recorded_cost(tmp_path: Path, suffix: str) -> None:
     pytest.importorskip("matplotlib")

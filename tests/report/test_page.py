@@ -246,7 +246,7 @@ def test_unreadable_config_is_reported_and_the_rest_shown(recorded: Path, tmp_pa
     assert len(found.figures()) == 7  # without activity, message ages, graph, placement and coverage
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_single_worker_has_a_graph_without_edges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "experiment.toml").write_text(EXPERIMENT)
     words = ["simulate", str(tmp_path / "experiment.toml"), "--out", str(tmp_path / "alone"), "--quiet"]

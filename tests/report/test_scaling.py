@@ -140,7 +140,7 @@ def test_runs_of_different_studies_are_refused(tmp_path: Path, name: str) -> Non
         read_study([tmp_path], 0.01)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_report_prints_and_draws_a_scaling_study(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("matplotlib")
     for n_ranks, time_s in ((1, 8.0), (2, 5.0), (4, 2.5)):

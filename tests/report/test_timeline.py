@@ -164,7 +164,7 @@ def test_every_mixed_vector_has_one_arrow(recorded: Path, events: list[Event]) -
         assert end["bp"] == "e"  # the arrow ends in the enclosing slice, not at the next one
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_resumed_run_continues_numbers_of_steps(run_experiment: Runner) -> None:
     waiting = ["method.gradient_deadline_s=inf", "method.message_deadline_s=inf", "inject.kind=none"]
     run_experiment("resumed", f"rounds={ROUNDS // 2}", "checkpoint.every=10", *waiting)
@@ -238,7 +238,7 @@ def test_round_table_says_who_was_not_waited_for(recorded: Path, capsys: pytest.
     assert "Run goco report twice" in capsys.readouterr().err
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_allreduce_has_slices_but_no_arrows(run_experiment: Runner, tmp_path: Path) -> None:
     out = run_experiment("allreduce", "method.kind=allreduce", "inject.work_s=0", "rounds=10")
     assert main(["report", str(out), "--timeline", str(tmp_path / "t.json")]) == 0
@@ -247,7 +247,7 @@ def test_allreduce_has_slices_but_no_arrows(run_experiment: Runner, tmp_path: Pa
     assert flows(events) == []
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_missing_events_or_times_are_reported(
     run_experiment: Runner, recorded: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

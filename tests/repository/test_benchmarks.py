@@ -38,7 +38,7 @@ from goco_mpi.record.events import NONE, Events
 from goco_mpi.simulate.matrix import stacked_method
 from goco_mpi.simulate.matrix_rounds import simulate
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.medium
 
 
 @pytest.fixture
@@ -64,6 +64,7 @@ def test_a_hanging_launcher_is_ended_by_sigterm(setup: Setup, tmp_path: Path) ->
     assert ended.exists()
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("function", "options", "least", "most"),
@@ -88,6 +89,7 @@ def test_a_reduced_measurement_gives_a_plausible_figure(
 # --- comparing two checkouts ---
 
 
+@pytest.mark.release
 def test_the_other_checkout_runs_its_own_code(setup: Setup, tmp_path: Path) -> None:
     (tmp_path / "goco_mpi").mkdir()
     (tmp_path / "goco_mpi" / "__init__.py").write_text(
@@ -107,6 +109,7 @@ def test_the_other_checkout_runs_its_own_code(setup: Setup, tmp_path: Path) -> N
 # --- loading ---
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("kind", load.WRITERS)
 def test_every_format_is_loaded_whole(kind: str) -> None:
     assert 0.0 < min(load.load(1, kind, n_rows=300, n_features=20)) < math.inf
@@ -150,6 +153,7 @@ def test_gaps_are_those_of_the_objective(kind: str) -> None:
     np.testing.assert_allclose(gaps(points), expected, rtol=0, atol=1e-12)
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.parametrize(("method", "n_gradients"), [("allreduce, L-BFGS", 5), ("allreduce, same preconditioner", 1)])
 def test_an_allreduce_waits_for_the_slow_rank_in_every_round(
@@ -168,6 +172,7 @@ def test_an_allreduce_waits_for_the_slow_rank_in_every_round(
 # --- a first fit with a slowed rank ---
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("way", slowed_fit.FITS)
 def test_both_slowed_fits_reach_the_loss_of_scikit_learn(setup, tmp_path, monkeypatch, way):
     rng = np.random.default_rng(0)
@@ -207,6 +212,7 @@ def test_the_peak_is_that_of_the_measured_process(setup: Setup, tmp_path: Path) 
     assert (tmp_path / "out").read_text() == "1\n"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("ending", ["csv", "parquet"])
 def test_goco_is_scored_on_rows_that_it_has_not_seen(setup: Setup, tmp_path: Path, ending: str) -> None:
     polars = pytest.importorskip("polars")
@@ -296,6 +302,7 @@ def test_rounds_to_trust_count_from_catching_up(rounds: str, expected: int | Non
     assert rounds_to_trust(in_time, suspect) == expected
 
 
+@pytest.mark.release
 def test_ranks_read_about_twice_the_bytes_of_bare_mpi4py(setup: Setup) -> None:
     # The first run may compile modules, and then opens them twice.
     run = min(startup.needs_of_run(setup) for _ in range(2))

@@ -34,7 +34,7 @@ optimum = true
 """
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_the_demo_runs_and_compares(mpiexec: list[str], tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     (tmp_path / "small.toml").write_text(EXPERIMENT)

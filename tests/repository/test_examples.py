@@ -51,7 +51,7 @@ def test_an_own_objective_finds_the_truth_beneath_gross_errors(mpiexec: list[str
     assert [float(x) for x in found[1].split()] == pytest.approx([1.0, -2.0, 3.0], abs=0.05)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_kmeans_with_a_sleeping_rank_agrees_with_scikit_learn(mpiexec: list[str]) -> None:
     printed = run(mpiexec, 4, "kmeans.py")
     assert "same centres on all ranks: True" in printed
@@ -74,7 +74,7 @@ def test_no_member_of_a_sweep_is_refused(name: str) -> None:
     assert {member.config_error for member in sweep.members} == {""}
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_the_map_says_where_coding_pays(tmp_path: Path) -> None:
     # Rounds that one, two and four copies need at their best step.
     needed = {
@@ -123,7 +123,7 @@ def test_the_map_says_where_coding_pays(tmp_path: Path) -> None:
     assert "<svg" in picture.read_text()
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_an_observer_writes_the_loss_to_a_socket(mpiexec: list[str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         run(mpiexec, 3, "loss_to_socket.py", "127.0.0.1", str(server.getsockname()[1]))

@@ -86,7 +86,8 @@ def test_inner():
 
 
 @pytest.mark.parametrize("where", FAILURES)
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 def test_a_failure_on_one_rank_is_told_and_ends_all(mpiexec: list[str], tmp_path: Path, where: str) -> None:
     ended = pytest_on_two_ranks(mpiexec, tmp_path, FAILURES[where])
     assert ended.returncode != 0
@@ -119,7 +120,7 @@ def test_serial():
 """
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_one_rank_reports_what_these_ranks_can_run(mpiexec: list[str], tmp_path: Path) -> None:
     ended = pytest_on_two_ranks(mpiexec, tmp_path, PASSING)
     assert ended.returncode == 0, ended.stdout + ended.stderr
@@ -127,7 +128,7 @@ def test_one_rank_reports_what_these_ranks_can_run(mpiexec: list[str], tmp_path:
     assert "FAILED" not in ended.stdout + ended.stderr
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_keep_going_reports_every_failed_test(mpiexec: list[str], tmp_path: Path) -> None:
     body = "@pytest.mark.mpi\n@pytest.mark.parametrize('n', range(4))\ndef test_odd(n): assert n % 2 or world.rank"
     ended = pytest_on_two_ranks([str(CONFTEST.parent / "support" / "keep_going.sh"), *mpiexec], tmp_path, body)
@@ -153,12 +154,12 @@ def test_slow(a): ...
 @mark.medium
 def test_medium(): ...
 
-@mark.long
-def test_long(): ...
+@mark.release
+def test_release(): ...
 """
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_short_suite_and_parts_run_every_variant_once(tmp_path: Path) -> None:
     shutil.copy(CONFTEST, tmp_path)
     (tmp_path / "test_inner.py").write_text(MARKED)
@@ -176,7 +177,7 @@ def test_short_suite_and_parts_run_every_variant_once(tmp_path: Path) -> None:
     assert len(every) == len(set(every)) == 49 + 7 + 7 + 2
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_mpi_tests_stay_out_of_a_serial_run(tmp_path: Path) -> None:
     shutil.copy(CONFTEST, tmp_path)
     (tmp_path / "test_inner.py").write_text(HEAD + PASSING.replace("assert False", "assert True"))
@@ -190,3 +191,25 @@ def test_mpi_tests_stay_out_of_a_serial_run(tmp_path: Path) -> None:
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "1 passed, 4 deselected" in ended.stdout
+
+
+@pytest.mark.medium
+def test_the_ledger_names_tests_that_have_not_run(tmp_path: Path) -> None:
+    shutil.copy(CONFTEST, tmp_path)
+    (tmp_path / "released").mkdir()
+    (tmp_path / "released" / "test_old.py").write_text(
+        "from pytest import mark\n@mark.slow\n@mark.parametrize('a', range(2))\ndef test_file(a): ..."
+    )
+    (tmp_path / "test_inner.py").write_text(f"{MARKED}\nimport pytest\ndef test_skipped(): pytest.skip()")
+    (tmp_path / "test_module.py").write_text("import pytest\npytest.skip(allow_module_level=True)")
+
+    def missing_after(which: str) -> set[str]:
+        command = [sys.executable, "-m", "pytest", f"--goco-combinations={which}", f"--goco-ledger={tmp_path}"]
+        subprocess.run(command, cwd=tmp_path, check=True, timeout=TIMEOUT_S)
+        check = [sys.executable, CONFTEST.parent / "checks" / "never_run.py", tmp_path]
+        ended = subprocess.run(check, capture_output=True, text=True, timeout=TIMEOUT_S)
+        assert ended.returncode == 1
+        return set(re.findall(r"NEVER RUN: .*test_(.*)", ended.stdout))
+
+    assert missing_after("short") == {"skipped", "module.py", "medium", "file[1]"}
+    assert missing_after("medium") == {"skipped", "module.py"}

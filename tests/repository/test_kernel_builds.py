@@ -50,13 +50,13 @@ def test_failed_build_replaces_old_kernels_by_its_reason(tmp_path, script, reaso
 
 # The last -O1 only shortens the build.
 @needs_compiler
-@pytest.mark.long
+@pytest.mark.medium
 def test_fast_math_in_cflags_changes_no_number(tmp_path):
     assert built(tmp_path, 'exec cc "$@" -O1', "-Ofast -funsafe-math-optimizations") == ["None", "None", "True"]
 
 
 @needs_compiler
-@pytest.mark.long
+@pytest.mark.medium
 def test_kernels_with_forced_fast_math_are_not_used(tmp_path):
     reason, _, has_subnormals = built(tmp_path, 'exec cc "$@" -O1 -ffast-math')
     assert "failed the comparison with numpy" in reason

@@ -133,7 +133,7 @@ def test_lbfgs_on_exact_gradients_reaches_the_optimum(tables):
     assert max(spreads) == 0.0  # all workers have equal parameters in every round
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_stochastic_gradient_coding_is_gradient_descent_on_average():
     # On a quadratic loss the parameters are linear in the previous ones, and stragglers are independent over rounds.
     n_rounds, n_draws, eta = 8, 600, 0.1

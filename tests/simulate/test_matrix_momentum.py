@@ -25,7 +25,8 @@ def constant_steps(net, beta, eta, n_rounds):
     return simulate(step, net.local_objectives, lambda t: eta, NO_STRAGGLERS, n_rounds)
 
 
-@pytest.mark.long
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("beta", [0.5, 0.9])
 def test_quasi_global_momentum_has_the_fixed_point_of_goco(beta, seed):

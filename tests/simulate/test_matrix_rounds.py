@@ -294,7 +294,7 @@ def test_partial_gradients_are_unbiased(options):
     assert (np.abs(found.mean(axis=0) - expected) < 5 * error).all()
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_partial_gradients_with_weights_of_whole_ones_are_biased():
     # The weights must include finished parts, which come in addition to whole gradients.
     def stragglers_of(seed):

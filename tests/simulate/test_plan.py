@@ -94,7 +94,7 @@ def with_an_unfinished_rank(tmp_path_factory):
     return planned(recorded(tmp_path_factory.mktemp("runs") / "dead", SORTED, 2e-2, 1e-5, never=3, factor=1e9))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_slow_messages_and_different_shards_favour_replication(communication_bound):
     plan = communication_bound
     assert plan.verdict == "code"
@@ -108,7 +108,7 @@ def test_slow_messages_and_different_shards_favour_replication(communication_bou
     assert "not compute-bound" in said
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_slow_gradients_and_similar_shards_favour_no_replication(compute_bound):
     plan = compute_bound
     assert plan.verdict == "uncoded"
@@ -124,7 +124,7 @@ def test_slow_gradients_and_similar_shards_favour_no_replication(compute_bound):
     assert "failure of one rank can lose a shard" in said
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_a_rank_that_never_finishes_needs_replication(with_an_unfinished_rank):
     plan = with_an_unfinished_rank
     assert plan.never_finish == [3]
@@ -137,7 +137,7 @@ def test_a_rank_that_never_finishes_needs_replication(with_an_unfinished_rank):
 
 
 @pytest.mark.parametrize("name", ["compute_bound", "communication_bound"])
-@pytest.mark.long
+@pytest.mark.medium
 def test_the_best_candidate_is_among_the_fastest(request, name):
     plan = request.getfixturevalue(name)
     reached = [c.seconds for c in plan.candidates if c.seconds is not None and c is not plan.lbfgs]
@@ -152,7 +152,7 @@ def test_the_best_candidate_is_among_the_fastest(request, name):
     assert plan.uncoded.seconds == min((seconds for seconds in slower if seconds is not None), default=None)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_an_experiment_without_gossip_gets_the_fastest_of_all_methods() -> None:
     data = {"source": "breast_cancer", "standardize": True, "shards": 16}
     raw = {"data": data, "model": {"kind": "logistic", "l2": 1e-2}, "inject": {"kind": "slow", "ranks": [3]}}
@@ -166,14 +166,14 @@ def test_an_experiment_without_gossip_gets_the_fastest_of_all_methods() -> None:
     assert not any("default method" in sentence for sentence in sentences(plan))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_a_plan_for_gossip_gives_the_time_of_lbfgs(compute_bound: Plan) -> None:
     assert compute_bound.lbfgs.seconds is not None
     assert compute_bound.allreduce.seconds is not None
     assert any("The default method, lbfgs, takes" in sentence for sentence in sentences(compute_bound))
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_the_settings_of_a_plan_reproduce_its_simulation(communication_bound, tmp_path):
     best = communication_bound.best
     found = read_costs(read_run(recorded(tmp_path / "run", SORTED, 1e-3, 2e-2, slow=3, factor=50.0)))
@@ -187,7 +187,7 @@ def test_the_settings_of_a_plan_reproduce_its_simulation(communication_bound, tm
     assert reached[0] == best.rounds
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_tolerated_failures_are_those_of_the_best_placement(communication_bound):
     best = communication_bound.best
     config = parse_config({"data": {"shards": 16}, **{k: v for k, v in best.settings().items() if k != "step"}})
@@ -217,7 +217,7 @@ def test_a_plan_reports_that_no_candidate_reaches_the_gap(tmp_path):
     assert (document["best"], document["gain_over_allreduce"]) == (None, None)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_json_contains_the_same_plan(with_an_unfinished_rank):
     plan = with_an_unfinished_rank
     document = json.loads(to_json(plan))
@@ -243,7 +243,7 @@ kind = "least_squares"
 """
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_the_command_prints_settings_that_can_be_used(tmp_path, capsys):
     (tmp_path / "e.toml").write_text(EXPERIMENT)
     options = ["--ranks", "4", "--gap", "1e-6", "--set", "simulate.gradient_s=0.001"]
@@ -342,7 +342,7 @@ def test_an_invalid_candidate_has_the_error_as_reason():
     assert "would never be used" in reasons["dgd"]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_slow_comparisons_are_stopped_on_many_ranks(monkeypatch):
     monkeypatch.setattr(candidates, "MAX_WORKERS_ALL_STEPS", N - 1)
     data = {"source": "breast_cancer", "standardize": True}

@@ -30,7 +30,7 @@ def final_suboptimality(outcome):
     return metrics.suboptimality(outcome.history[-1]["loss"], outcome.history[0]["loss"], outcome.loss_optimum)
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_standardized_digits_are_learned():
     raw = {"rounds": 150, "data": {"standardize": True}, "record": {"every": 150, "optimum": True}}
     outcome = simulate_experiment(parse_config(raw), 8)

@@ -197,7 +197,7 @@ def test_the_table_has_a_row_per_run_and_round(tmp_path: Path) -> None:
     assert record.run["environment"]["simulated"] is True
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_the_grids_keys_are_columns(tmp_path: Path) -> None:
     content = f"ranks = 4\n[base]\n{BASE}[grid]\nmethod.learning_rate_scale = [0.5, 1.0]\nmethod.kind = ['goco']\n"
     assert run(sweep_of(tmp_path, content), tmp_path / "out")[0] == 0
@@ -209,7 +209,7 @@ def test_the_grids_keys_are_columns(tmp_path: Path) -> None:
     }
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_only_missing_damaged_or_new_members_are_run(tmp_path: Path) -> None:
     out = tmp_path / "out"
     sweep = sweep_of(tmp_path)
@@ -234,7 +234,7 @@ def test_only_missing_damaged_or_new_members_are_run(tmp_path: Path) -> None:
     assert members(out, "done") == [("coded", "4"), ("coded", "5"), ("uncoded", "4"), ("uncoded", "5")]
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_an_interrupted_member_is_run_again(tmp_path: Path) -> None:
     out = tmp_path / "out"
     sweep = sweep_of(tmp_path)
@@ -249,7 +249,7 @@ def test_an_interrupted_member_is_run_again(tmp_path: Path) -> None:
     assert (out / "results.csv").read_bytes() == first
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_members_with_the_same_experiment_are_run_once(tmp_path: Path) -> None:
     # Without replication the key placement.replication has no effect.
     content = f"ranks = 4\n[base]\n{BASE}placement.kind = 'uncoded'\n[grid]\nplacement.replication = [1, 2]\n"
@@ -277,7 +277,7 @@ rounds = 5
 """
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_a_failed_member_has_a_row_with_the_reason(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path, out = tmp_path / "failing.toml", tmp_path / "out"
     path.write_text(FAILING.replace("[3, 4]", "[3]"))
@@ -296,7 +296,7 @@ def test_a_failed_member_has_a_row_with_the_reason(tmp_path: Path, capsys: pytes
         assert {empty[name] for name in HISTORY} == {""}
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_results_do_not_depend_on_the_number_of_jobs(tmp_path: Path) -> None:
     for jobs in (1, 3):
         assert run(sweep_of(tmp_path), tmp_path / str(jobs), jobs)[0] == 0
@@ -376,7 +376,7 @@ def test_an_interrupted_sweep_can_be_continued(tmp_path: Path, how: signal.Signa
     assert (failed, lines) == (0, ["1 of 1 members are finished or invalid, and will not be run"])
 
 
-@pytest.mark.long
+@pytest.mark.medium
 @pytest.mark.skipif(not shutil.which("ps"), reason="needs ps")
 def test_a_killed_process_is_reported_and_finished_members_stay(tmp_path: Path) -> None:
     path, out = tmp_path / "long.toml", tmp_path / "out"
@@ -393,7 +393,7 @@ def test_a_killed_process_is_reported_and_finished_members_stay(tmp_path: Path) 
     assert [row["status"] for row in table(out)] == ["done"] * 2 + ["missing"] * 2
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_members_on_mpi_agree_with_the_simulation(tmp_path: Path, mpiexec: list[str]) -> None:
     content = SMALL.replace("ranks = 4", 'mode = "mpi"\nranks = 2') + "method.late_gradients = ['wait']\n"
     content += '[[variant]]\nname = "diverges"\nmethod.learning_rate_scale = 30.0\nrounds = 3000\n'
@@ -423,7 +423,7 @@ def test_an_unknown_launcher_is_named(tmp_path: Path) -> None:
         run_sweep(sweep, tmp_path / "out", 1, ["no-such-launcher"])
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_an_unwritable_table_is_an_error(tmp_path: Path) -> None:
     out = tmp_path / "out"
     (out / "runs").mkdir(parents=True)

@@ -16,7 +16,7 @@ import soak
 from goco_mpi.core.methods import method_kinds
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.medium,
     pytest.mark.skipif(not Path("/proc/self/environ").exists(), reason="finds processes in /proc"),
 ]
 
@@ -25,6 +25,7 @@ HANG_S = 30
 """What a hanging test is ended by."""
 
 
+@pytest.mark.release
 def test_random_runs_end_in_time_leave_nothing_behind_and_replay(mpiexec: list[str]) -> None:
     plans = few_plans_of_all_kinds()
     ended, n_failed = soak.soak(plans, mpiexec)
@@ -119,6 +120,7 @@ def assert_gone(directory: Path) -> None:
         assert state(int(pid)) in ("", "Z")
 
 
+@pytest.mark.release
 def test_a_sound_run_is_found_sound(tmp_path: Path) -> None:
     ended = soak.run_once(ONE_RANK, launcher(tmp_path, "sys.exit(subprocess.run(words).returncode)"))
     assert (ended.n_steps, ended.stopped_by) == (3, "rounds")
@@ -136,6 +138,7 @@ TAMPERING = {
 }
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("what", TAMPERING)
 def test_unsound_run_is_reported_with_its_configuration(tmp_path: Path, what: str) -> None:
     with pytest.raises(soak.SoakError) as error:
@@ -147,6 +150,7 @@ def test_unsound_run_is_reported_with_its_configuration(tmp_path: Path, what: st
     assert ("the reason" in text) == ("exit code" in what)
 
 
+@pytest.mark.release
 def test_hanging_run_is_ended_and_its_ranks_print_tracebacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(soak, "LEFT_LIMIT_S", 1.0)  # what the launcher, which waits on, is given then
     rank = "[sys.executable, '-S', '-c', 'import time\\ndef hang(): time.sleep(600)\\nhang()']"
@@ -162,6 +166,7 @@ def test_hanging_run_is_ended_and_its_ranks_print_tracebacks(tmp_path: Path, mon
     assert_gone(tmp_path)
 
 
+@pytest.mark.release
 def test_a_process_left_behind_is_found_and_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(soak, "LEFT_LIMIT_S", 1.0)
     body = "subprocess.run(words, check=True); child = subprocess.Popen(['sleep', '600'], start_new_session=True)"

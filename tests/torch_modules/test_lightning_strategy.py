@@ -80,7 +80,6 @@ def test_a_trainer_does_not_wait_for_a_slow_rank(tmp_path: Path, mpiexec: list[s
     assert len(list(tmp_path.glob("checkpoints/*.ckpt"))) == 1  # of rank 0
 
 
-@pytest.mark.long
 def test_a_slow_rank_0_saves_the_final_parameters(tmp_path: Path, mpiexec: list[str]) -> None:
     found, _ = train(tmp_path, mpiexec, slow=0)
     (checkpoint,) = tmp_path.glob("checkpoints/*.ckpt")
