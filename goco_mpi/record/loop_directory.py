@@ -15,6 +15,13 @@ from goco_mpi.record.software import software
 FILE = "loop.json"
 SCHEMA_VERSION = 1
 
+MIN_COUNTED, MIN_JUDGED_STEPS = 0.5, 20
+"""A rank has hardly counted if it has done so in less than this part of the steps, of at least so many."""
+OWN_DATA_ADVICE = (
+    "If other ranks do not draw the same data, its data have too little weight in the result. Then let several ranks "
+    "draw each sample, give all ranks equal work, or leave out a slow node."
+)
+
 
 @dataclass(frozen=True)
 class RankSummary:
@@ -63,6 +70,12 @@ class LoopRecord:
     wall_s: float
     ranks: list[RankSummary]
     environment: dict[str, Any] = field(default_factory=dict)
+
+
+def low_count_text(rank: int, n_gradients: int, n_steps: int) -> str:
+    """Return the words for a rank that has hardly counted, and none for another rank."""
+    is_low = n_steps >= MIN_JUDGED_STEPS and n_gradients < MIN_COUNTED * n_steps
+    return f"rank {rank} was late, and counted in only {n_gradients} of {n_steps} steps" if is_low else ""
 
 
 def check_output(out: Path, force: bool) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from statistics import median
 
-from goco_mpi.record.loop_directory import LoopRecord
+from goco_mpi.record.loop_directory import OWN_DATA_ADVICE, LoopRecord, low_count_text
 from goco_mpi.record.problems import absence_text
 from goco_mpi.record.run_directory import absent_ranks
 from goco_mpi.report.console import table_console
@@ -45,6 +45,9 @@ def print_loop(loop: LoopRecord) -> None:
         soft_wrap=True,
     )
     console.print(table)
+    for rank in loop.ranks:
+        if text := low_count_text(rank.rank, rank.gradients, loop.steps):
+            console.print(f"Warning: {text}. {OWN_DATA_ADVICE}", soft_wrap=True)
 
 
 def _cost(loop: LoopRecord, rank: int) -> tuple[int, float]:

@@ -27,6 +27,10 @@ if TYPE_CHECKING:
     from goco_mpi.mpi.mean.partial_means import PartialMeans
     from goco_mpi.mpi.session import Session
 
+EVEN_SHARDS = "Other ranks have drawn its samples, so the result lacks no data. Check its node to save time."
+UNEVEN_SHARDS = "Some samples have too little weight in the result. Raise replicas of the Sampler, or pass wait=True."
+NO_SAMPLER = "Data that only this rank draws have too little weight. For such data, use goco's Sampler or wait=True."
+
 
 class ParallelSteps:
     """Averages the gradients at the end of each backward pass, and keeps the state of all ranks equal.
@@ -301,6 +305,9 @@ class ParallelSteps:
         if self._is_settled:
             return
         self._is_settled = True
+        self.means.advice = NO_SAMPLER
+        if self._samplers:
+            self.means.advice = EVEN_SHARDS if all(sampler.is_even for sampler in self._samplers) else UNEVEN_SHARDS
         self.means.finish(lets_others_end=any(sampler.has_run_out for sampler in self._samplers))
         self._statistics.average(self.means.step, self.means.final_mean)
         claim = self._protocol.version, not self.n_void

@@ -29,6 +29,8 @@ SamplerReport = tuple[list[float], list[Place]]
 
 MAX_EXTENSION = 0.5
 """Part of the dataset by which an epoch may be longer, to complete shards that an earlier run has left uneven."""
+MIN_EVEN_USE = 0.8
+"""The shards are used evenly if each has had at least this part of the average number of passes."""
 
 
 @dataclass
@@ -139,6 +141,12 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
         """Number of epochs that are over. An epoch that the loader has prefetched whole lacks a slow rank's samples."""
         is_complete = self._training is not None and self._training.is_complete
         return max(int(self.seen.sum()) // self._size, self._n_ended, self._epoch + 1 if is_complete else 0)
+
+    @property
+    def is_even(self) -> bool:
+        """Whether the samples of all shards have counted about equally often."""
+        passes = self.seen / self._division.lengths
+        return bool(passes.min() >= MIN_EVEN_USE * passes.mean())
 
     def end(self) -> None:
         """End the present pass and `epochs`, as the other ranks have finished."""

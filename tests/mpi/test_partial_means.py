@@ -52,9 +52,9 @@ def test_a_slow_rank_takes_part_when_it_is_ready(session: Session) -> None:
 
 
 @pytest.mark.mpi(min_size=3)
-def test_the_others_end_their_steps_without_a_stopped_rank(session: Session, tmp_path: Path) -> None:
+def test_the_others_end_their_steps_without_a_stopped_rank(session, tmp_path, capsys):
     directory = Path(session.comm.bcast(str(tmp_path)))
-    state = np.zeros(3)
+    state, n_counted = np.zeros(3), 0
     with partial_mean(state, comm=session.comm) as means:
         while means.step < 40:
             if session.rank == 0 and means.step >= 10:  # the first coordinator
@@ -66,8 +66,12 @@ def test_the_others_end_their_steps_without_a_stopped_rank(session: Session, tmp
             time.sleep(0.005)
             if means.average(gradient := np.ones(3)):
                 state += gradient
+                n_counted += 1
         (directory / str(session.rank)).touch()
     assert state.tolist() == [40.0] * 3
+    warnings = [line.partition(". ")[0] for line in capsys.readouterr().err.splitlines()]
+    own = f"goco: rank {session.rank} was late, and counted in only {n_counted} of 40 steps"
+    assert warnings == [own] * (session.rank == 0 or n_counted < 20)
 
 
 @pytest.mark.mpi(min_size=1)

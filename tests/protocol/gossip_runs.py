@@ -22,6 +22,10 @@ from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
 
 BLOCK_S, N_BLOCKS = 0.05, 2
+OWN_WEIGHT, LONG_PAUSE_S, MUTED_ROUNDS = 1 / 3, 2.5, 13
+"""After a long pause a rank only listens, until its old parameters have a weight below 1e-6: that is 3**-13."""
+MAX_AGE = 2
+"""A rank counts for a neighbour that mixes a vector with a gradient, and of at most this age."""
 LENGTH = 4
 """Of a vector: the sender, its round, the number of its vectors so far, and that of the failures that it knows."""
 
@@ -102,6 +106,7 @@ class Rank(Method, Observer):
     def __init__(self, run, number):
         self.run, self.number, self.sent, self.mixed, self.ended_s = run, number, [], {}, math.inf
         n_ranks, clock = run.network.schedule.n_ranks, run.network.clock
+        self.has_gradient, self.absent = [], []  # for each vector that it has sent, and each time that it has mixed
         self.neighbors = sorted({(number - 1) % n_ranks, (number + 1) % n_ranks} - {number})
         self.transport = Channels(run.network, self.neighbors)
         options = GossipOptions(
@@ -114,8 +119,13 @@ class Rank(Method, Observer):
         context = WorkerContext(number, n_ranks, tuple(self.neighbors), NoWork(), np.ones((n_ranks, 1), bool), 1)
         self.gradients = GradientWork(number, context.local, StragglerModel(Injection(), n_ranks), run.late_gradients)
         deadline = Deadline(math.inf if run.is_synchronous else None, 2.0)
-        worker = Worker(self, context, Mixing(np.zeros(len(self.neighbors)), 20), self.gradients, float, deadline)
+        mixing = Mixing(np.full(len(self.neighbors), (1.0 - OWN_WEIGHT) / len(self.neighbors)), 20)
+        worker = Worker(self, context, mixing, self.gradients, float, deadline)
         self.rounds = RankRounds(worker, State(np.zeros(1)), self.exchange, run.n_rounds, [self], clock)
+
+    @property
+    def computes(self):
+        return self.ended_s == math.inf and self.rounds.stop_reason is None
 
     def start(self, *arguments):
         """Do nothing, as a method and as an observer."""
@@ -131,9 +141,12 @@ class Rank(Method, Observer):
         assert not self.sent or round_ >= self.sent[-1][1], f"rank {self.number} goes back to round {round_}"
         out[:] = self.number, round_, len(self.sent), self.exchange.n_failed
         self.sent.append(out.tolist())
+        self.has_gradient.append(gradient is not None)
 
     def receive(self, state, own, inbox, mixing, step_size):
         assert own.tolist() == self.sent[-1], "the own vector was overwritten"
+        absent = {neighbor for neighbor in self.neighbors if self.run.ranks[neighbor].computes}
+        self.absent.append((self.run.network.now, absent))
         for neighbor, received in zip(self.neighbors, inbox, strict=True):
             vector, age = received.value, received.age
             if vector is None:
@@ -146,6 +159,8 @@ class Rank(Method, Observer):
             assert age == 0 or not self.run.is_synchronous or self.run.network.failed, "it is of another round"
             assert n_failed == own[3] or not self.run.restarts, "a vector is from before a restart"
             self.mixed[neighbor] = count
+            if age <= MAX_AGE and self.run.ranks[neighbor].has_gradient[int(count)]:
+                absent.discard(neighbor)
 
     def program(self):
         transport, exchange, network = self.transport, self.exchange, self.run.network
@@ -155,7 +170,7 @@ class Rank(Method, Observer):
                 continue
             action.done = not self.gradients.compute_block()
             if not action.done:
-                yield network.now + transport.duration_s(BLOCK_S)
+                yield network.now + network.work(self.number, transport.duration_s(BLOCK_S))
                 while (yield from transport.transfer()):
                     pass
                 action.late = network.now >= action.until
@@ -178,10 +193,13 @@ class GossipRun:
         The ranks that ask all to stop, with the round.
     """
 
+    RETURN_STEPS = 3
+
     def __init__(self, schedule, n_rounds, late_gradients="drop", restarts=False, stops_run=None):
         self.network, self.n_rounds, self.late_gradients = Network(schedule), n_rounds, late_gradients
         self.is_synchronous, self.restarts, self.stops_run = late_gradients == "wait", restarts, stops_run or {}
         self.ranks, self.error = list(map(partial(Rank, self), range(schedule.n_ranks))), None
+        self.n_steps = n_rounds
 
     def run(self):
         self.network.run([rank.program() for rank in self.ranks])
@@ -200,4 +218,7 @@ class GossipRun:
                 ((stop, at_s),) = network.stopped
                 waiting = [rank.number for rank in living if rank.ended_s >= at_s + LONG_S]
                 assert set(waiting) <= {stop.rank}, f"ranks {waiting} wait for the frozen rank"
+            is_muted = any(LONG_PAUSE_S <= stop.seconds < math.inf for stop, _ in network.stopped)
+            for rank in living:
+                network.check_return(rank.absent, self.RETURN_STEPS + MUTED_ROUNDS * is_muted)
         return self

@@ -42,6 +42,8 @@ class MeanRun:
         The message with which the job has ended.
     """
 
+    RETURN_STEPS = 7
+
     def __init__(self, schedule, n_steps, waiting=None, leaves=None):
         self.network, self.n_steps = Network(schedule), n_steps
         self.waiting, self.leaves = waiting or {}, leaves or {}
@@ -50,6 +52,7 @@ class MeanRun:
         self.means = [PartialMean(rank, len(ranks), self.states[rank], self.network.clock) for rank in ranks]
         self.transports = [Broadcast(self.network, mean, describe) for mean in self.means]
         self.steps, self.n_computed, self.error = defaultdict(dict), [0] * len(ranks), None
+        self._absent = {}
 
     def gradient_s(self, rank):
         return self.transports[rank].duration_s(GRADIENT_S)
@@ -68,7 +71,7 @@ class MeanRun:
     def _loop(self, rank):
         mean, state, transport, network = self.means[rank], self.states[rank], self.transports[rank], self.network
         while mean.step < self.leaves.get(rank, self.n_steps):
-            seconds, gradient, before = self.gradient_s(rank), np.eye(len(state))[rank], mean.step
+            seconds, gradient, before = network.work(rank, self.gradient_s(rank)), np.eye(len(state))[rank], mean.step
             yield network.now + 0.5 * seconds
             mean.begin(gradient, len(gradient) // 2)
             if len(gradient) > 2 and rank % 2:  # other loops do not call `begin`
@@ -81,6 +84,7 @@ class MeanRun:
             assert mean.step > before, f"rank {rank} goes back from step {before} to {mean.step}"
             state += np.round(gradient * mean.n_counted)
             self.steps[mean.step][rank] = state.tobytes(), mean.members, network.now
+            self._absent.setdefault(mean.step, (network.now, set(np.flatnonzero(gradient == 0.0).tolist())))
             network.note(rank, f"ends step {mean.step} with {state.tolist()}")
             yield from self._send_rest(transport, mean)
         before = mean.step
@@ -119,6 +123,7 @@ class MeanRun:
             if self.error is None:
                 self._check_result()
                 self._check_progress()
+                self.network.check_return(list(self._absent.values()), self.RETURN_STEPS)
             else:
                 assert 2 * len(self.network.failed) > len(self.means), f"the job has ended: {self.error}"
         return self

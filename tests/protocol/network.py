@@ -24,6 +24,8 @@ from goco_mpi.protocol.array_messages import decode, encode, n_bytes
 FOR_EVER = math.inf
 LONG_S = 100.0
 """A freeze of this length outlasts all that the other ranks can do without the frozen one."""
+SLOW = 1.15
+"""Work is slow if it takes more than this factor of the shortest work of the run."""
 MAX_EVENTS_PER_RANK = 400_000
 N_PRINTED = 300
 """Number of the last events that a failed check prints."""
@@ -104,7 +106,7 @@ class Network:
         self.transports, self.stopped, self.failed = [], [], set()
         self.running = None
         self._events, self._order, self._log = [], itertools.count(), deque(maxlen=N_PRINTED)
-        self._last_parcel = {}
+        self._last_parcel, self._work, self._disturbances = {}, [], []
 
     def clock(self):
         return self.now
@@ -162,6 +164,8 @@ class Network:
         arrives_s = max(leaves_s + seconds, before.arrives_s if before else 0.0)
         parcel = self._last_parcel[sender, receiver] = Parcel(sender, receiver, message, is_synchronous, arrives_s)
         self._log.append((self.now, sender, parcel))
+        if arrives_s > self.now + 2.0 * schedule.latency_s:
+            self._disturbances.append((self.now, arrives_s))
         self.post(receiver, arrives_s, parcel)
 
     def stop(self, stop):
@@ -171,6 +175,7 @@ class Network:
         transport, end_s = self.transports[stop.rank], self.now + stop.seconds
         transport.frozen_until_s = max(transport.frozen_until_s, end_s)
         self.stopped.append((stop, self.now))
+        self._disturbances += [(self.now, self.now), (end_s, end_s)]
         self.note(stop.rank, "fails" if end_s == math.inf else f"freezes for {stop.seconds:g} s")
         for (sender, _), parcel in self._last_parcel.items() if self.schedule.withheld else ():
             if sender == stop.rank and parcel.arrives_s > self.now and self.random.random() < self.schedule.withheld:
@@ -181,6 +186,36 @@ class Network:
             for rank in self.living:
                 seconds = self.random.choice(self.schedule.notice_s) * self.random.uniform(1.0, 2.0)
                 self.post(rank, self.now + seconds, stop.rank)
+                self._disturbances.append((self.now, self.now + seconds))
+
+    def work(self, rank, seconds):
+        """Note that a rank begins a gradient, or a part of one, and return its seconds."""
+        self._work.append((rank, self.now, seconds))
+        return seconds
+
+    def check_return(self, steps, n_steps, repeats_steps=False):
+        """Check that a rank which runs again misses at most ``n_steps`` more steps, and then counts in every step.
+
+        ``steps`` has the end of each step, and the ranks that have not counted in it. A rank runs unless it is stopped
+        or its work is slow. The count begins again when a message is late, or another rank stops or wakes up.
+        While another rank does not run, it may miss further steps, but never more than ``n_steps`` in a row.
+        A rank that ``repeats_steps`` may miss one more for each step that has ended during a pause.
+        """
+        usual_s = min((seconds for *_, seconds in self._work), default=0.0)
+        pauses = [(stop.rank, at_s, stop.seconds) for stop, at_s in self.stopped]
+        pauses += [(rank, at_s, seconds) for rank, at_s, seconds in self._work if seconds > SLOW * usual_s]
+        if repeats_steps:
+            finite = [(at_s, at_s + seconds) for _, at_s, seconds in pauses if seconds < FOR_EVER] + self._disturbances
+            n_steps += sum(any(at_s <= time_s <= end_s for at_s, end_s in finite) for time_s, _ in steps)
+        for first, (ended_s, absent) in enumerate(steps[n_steps:]):
+            since_s = steps[first][0]
+            if not absent or any(at_s <= ended_s and since_s <= end_s for at_s, end_s in self._disturbances):
+                continue
+            paused = {rank for rank, at_s, seconds in pauses if at_s <= ended_s and since_s <= at_s + seconds}
+            out = absent - paused
+            if paused - self.failed:
+                out.intersection_update(*(earlier for _, earlier in steps[first : first + n_steps]))
+            assert not out, f"ranks {sorted(out)} have run for {n_steps} steps, and do not count at {ended_s:.4f}"
 
     def note(self, rank, text):
         """Add a line to the events that a failed check prints."""

@@ -1,5 +1,6 @@
-"""Schedules for all three protocols: a sweep over the moments at which a rank may stop, and random ones."""
+"""Schedules for all three protocols: sweeps over the moments at which a rank may stop or pause, and random ones."""
 
+import itertools
 import random
 from dataclasses import replace
 from functools import partial
@@ -38,6 +39,31 @@ def sweep(make_run, n_ranks, slow_ranks):
             for n_sends in range(1, transport.n_sent + 1):
                 for seconds in (LONG_S, FOR_EVER):
                     yield make_run(replace(calm, stops=(Stop(transport.rank, seconds, n_sends),))).run().check()
+
+
+PAUSED = {
+    "mean": lambda schedule, n_paused: MeanRun(schedule, n_paused + 13),
+    "sums": lambda schedule, n_paused: Choices(schedule, "equal", "short", n_steps=2 * n_paused + 9),
+    "rounds in slices": lambda schedule, n_paused: ChoicesInRounds(schedule, "own", "sliced", n_steps=2 * n_paused + 9),
+    "gossip": lambda schedule, n_paused: GossipRun(schedule, n_paused + (9 if n_paused < 25 else 22)),
+}
+"""Runs that are long enough to show whether a rank counts again after pauses of so many steps in all."""
+
+
+def sweep_pauses(make_run, n_ranks, n_moments, lengths):
+    """Yield the checked runs in which ranks pause in their third step: one rank, two ranks, or one rank twice.
+
+    A pause begins at one of ``n_moments`` times, or after one of as many sends. Its length is given in steps.
+    """
+    calm, last = make_run(Schedule(n_ranks), 0).run().check(), n_ranks - 1
+    step_s, n_steps = calm.network.now / calm.n_steps, calm.n_steps
+    for ranks, moment, length in itertools.product([(0,), (last,), (0, 1), (last, last)], range(n_moments), lengths):
+        begin, seconds = 2.0 + (moment + 0.3) / n_moments, length * step_s
+        n_sends = round(begin * calm.network.transports[ranks[0]].n_sent / n_steps)
+        delay = length + 1.5 if ranks == (last, last) else 0.5 * length
+        second = [Stop(rank, seconds, at_s=(begin + delay) * step_s) for rank in ranks[1:]]
+        for first in (Stop(ranks[0], seconds, at_s=begin * step_s), Stop(ranks[0], seconds, n_sends)):
+            yield make_run(Schedule(n_ranks, (first, *second)), round(length + delay * len(second))).run().check()
 
 
 def random_schedule(rng, n_ranks, n_sends, work_s):

@@ -55,7 +55,10 @@ class SumRun:
     Messages only move while a rank computes if it has a ``thread``.
     """
 
+    RETURN_STEPS = 3
+
     def __init__(self, schedule, holders, thread=True):
+        self._first = defaultdict(dict)  # for each sum and piece: when it was first computed, and by which rank
         self.network, self.holders, self.thread, self.error = Network(schedule), holders, thread, None
         self.ranks = [self._rank(number) for number in range(schedule.n_ranks)]
 
@@ -131,10 +134,12 @@ class SumRun:
             if isinstance(action, ComputePiece):
                 yield from transport.progress()
                 if action.is_needed:
-                    yield from self._work(rank, self.piece_s(rank), partial(action.needs, action.piece))
+                    seconds = self.network.work(rank.number, self.piece_s(rank))
+                    yield from self._work(rank, seconds, partial(action.needs, action.piece))
                 if action.is_needed or not self.thread:
                     action.value = term(action.piece)
                     rank.computed.append(action.piece)
+                    self._first[sums.round].setdefault(action.piece, (self.network.now, rank.number))
             elif isinstance(action, Call):
                 yield from transport.progress()
                 yield from self._work(rank, transport.duration_s(CALL_S), lambda: True)
@@ -164,6 +169,7 @@ class SumRun:
                 self.check_results()
             if self.error is None:
                 self._check_progress()
+                self._check_return()
             else:
                 assert self._may_end(), f"the job has ended: {self.error}"
         return self
@@ -173,6 +179,15 @@ class SumRun:
 
     def check_results(self):
         raise NotImplementedError
+
+    def _check_return(self):
+        """A rank counts in a sum if no standby holder has computed one of its pieces before it."""
+        owners = [self.holders.holders(piece)[0] for piece in range(self.holders.n_pieces)]
+        steps = [
+            (max(first.values())[0], {owners[piece] for piece, (_, rank) in first.items() if rank != owners[piece]})
+            for first in self._first.values()
+        ]
+        self.network.check_return(steps, self.RETURN_STEPS, repeats_steps=True)
 
     def _may_end(self):
         """Return whether the job may end with an error: data are lost, or most voters, or the link of two ranks."""
@@ -236,8 +251,8 @@ class Choices(SumRun):
 
     N_ITERATIONS = 2
 
-    def __init__(self, schedule, ranks, length, copies=2, n_computations=1, thread=True, n_groups=0):
-        n_ranks = schedule.n_ranks
+    def __init__(self, schedule, ranks, length, copies=2, n_computations=1, thread=True, n_groups=0, n_steps=None):
+        n_ranks, self.n_steps = schedule.n_ranks, n_steps or self.N_ITERATIONS
         super().__init__(schedule, PieceHolders(2 * n_ranks, n_ranks, copies, n_groups), thread)
         self.kind, self.length, self.n_computations = ranks, length, n_computations
 
@@ -249,7 +264,7 @@ class Choices(SumRun):
         is_sliced = self.length == "sliced" and (yield Team()).n_parts > 1
         n_pieces = self.holders.n_pieces
         length = n_pieces if self.length == "short" else MAX_WHOLE_SIZE + 1
-        while len(found) < self.N_ITERATIONS:
+        while len(found) < self.n_steps:
             point = 1.0 + len(found) + 10.0 * number * (self.kind != "equal")
             point = yield from agreed(point, is_own=self.kind == "own")
             total = yield Sum("point", partial(_unit, length, point), is_sliced=is_sliced)
@@ -267,7 +282,7 @@ class Choices(SumRun):
         """Each piece has counted once, as the algorithm has checked. All ranks have the same results."""
         longest = max((rank.results for rank in self.living), key=len)
         assert all(rank.results == longest[: len(rank.results)] for rank in self.living), "the results differ"
-        assert all(len(result) == self.N_ITERATIONS for result in longest)
+        assert all(len(result) == self.n_steps for result in longest)
         assert self.error is not None or len(longest) == self.n_computations
 
 
@@ -285,7 +300,7 @@ class ChoicesInRounds(Choices, Observer):
         yield from self.take_rounds(rank, run, self.n_rounds, [self])
 
     def _state(self, found):
-        ending = Ending(converged=True) if len(found) == self.N_ITERATIONS else None
+        ending = Ending(converged=True) if len(found) == self.n_steps else None
         return Start(np.array(found), value=-float(len(found)), ending=ending)
 
     def poll(self, rank):
@@ -314,7 +329,7 @@ class ChoicesInRounds(Choices, Observer):
         is_complete = any(rank.rounds.round >= self.n_rounds for rank in self.ranks if rank.rounds)
         assert has_stopped or is_complete or self._may_end()
         if not (self.stops_run or self.network.failed or is_complete):
-            assert (newest.stop_reason, len(newest.params)) == ("tolerance", self.N_ITERATIONS)
+            assert (newest.stop_reason, len(newest.params)) == ("tolerance", self.n_steps)
             if len(self.network.stopped) == 1 and self.holders.copies > 1:
                 others = [rank.rounds for rank in self.ranks if rank.number != self.network.stopped[0][0].rank]
                 assert any(rounds.stop_reason == "tolerance" for rounds in others), "only a frozen rank has the result"

@@ -4,7 +4,7 @@ import itertools
 
 import numpy as np
 import pytest
-from network import FOR_EVER, Schedule, Stop
+from network import FOR_EVER, LONG_S, Schedule, Stop
 from sum_runs import Choices
 
 from goco_mpi.pieces.piece_holders import PieceHolders
@@ -84,6 +84,15 @@ def test_messages_of_any_delay_never_split_the_ranks(n_ranks):
 def test_two_ranks_with_a_cut_link_raise_an_error():
     run = Choices(Schedule(2, delay=lambda *_: 5.0), "own", "short").run()
     assert "lost contact" in str(run.error)
+
+
+@pytest.mark.parametrize("first", [0, 1])
+def test_two_ranks_that_pause_in_turn_choose_the_same(first):
+    """One rank chooses alone, and freezes before its partner has woken up, or has received all of these choices."""
+    pause = Stop(first, 3.0, at_s=0.0)
+    for at_s in [2.0, *np.linspace(3.0, 3.003, 16).tolist()]:
+        run = Choices(Schedule(2, (pause, Stop(1 - first, LONG_S, at_s=at_s))), "own", "short").run().check()
+        assert run.ranks[1 - first].ended_s[0] < 2.0
 
 
 def test_a_choice_that_only_failed_voters_have_accepted_ends_the_job():

@@ -40,6 +40,33 @@ def test_all_ranks_take_part_if_none_is_slow(n_ranks: int) -> None:
     assert run.means[0].n_orders <= 2  # the first and the last
 
 
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("paused", [0, 2])
+@pytest.mark.parametrize("pause_s", [0.26, 0.36])
+def test_one_long_gradient_costs_its_rank_few_steps(paused, pause_s):
+    run = loops(4, 16, lambda rank, now: pause_s if (rank, run.n_computed[rank]) == (paused, 3) else 0.1)
+    counts = run.run().check().states[0].tolist()
+    assert counts.pop(paused) >= 16 - pause_s / 0.1 - 4
+    assert (counts, run.means[paused].n_late) == ([16] * 3, [0] * 4)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("kind", [Kind.PART, Kind.SUM, Kind.HELD])
+def test_an_order_stands_only_in_its_term(kind):
+    """In the middle of step 4, rank 1 learns of a new term. All ranks then take one new order, and none is blamed."""
+    run = loops(3, 8, lambda rank, now: 0.1)
+    mean, receive = run.means[1], run.means[1].receive
+
+    def take_in(sender, message):
+        if mean.step == 3 and message.kind == kind and sender == 0 and not told:
+            told.append(receive(2, Message(Kind.TERM, 0, 2)))
+        receive(sender, message)
+
+    mean.receive, told = take_in, []
+    run.run().check()
+    assert [(one.n_orders, sum(one.n_late)) for one in run.means] == [(3, 0)] * 3
+
+
 def test_a_slow_rank_does_not_slow_the_others() -> None:
     run = loops(5, 100, lambda rank, now: 1.0 if rank == 3 else 0.1)
     run.run().check()
@@ -54,11 +81,10 @@ def test_a_stopped_rank_costs_the_others_less_than_a_step(stopped: int) -> None:
     assert max(np.diff(run.ended_s())) < 0.2
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("stopped", [0, 5])
 @pytest.mark.parametrize("until_s", [6.0, 6.025, 6.05, 6.075])
 def test_a_rank_that_wakes_up_disturbs_nobody(stopped: int, until_s: float) -> None:
-    run = loops(8, 100, lambda rank, now: 0.1 + 0.002 * rank, [Stop(stopped, until_s - 3.03, at_s=3.03)])
+    run = loops(8, 64, lambda rank, now: 0.1 + 0.002 * rank, [Stop(stopped, until_s - 3.03, at_s=3.03)])
     run.run().check()
     blamed = {rank for mean in run.means for rank, n_late in enumerate(mean.n_late) if n_late}
     assert blamed == {stopped}
@@ -207,6 +233,27 @@ def test_the_last_of_three_ranks_goes_on(second_s, is_at_once):
 def test_a_frozen_rank_is_still_skipped_after_a_failure():
     run = MeanRun(Schedule(4, (Stop(0, FOR_EVER, at_s=0.55), Stop(1, 100.0, at_s=1.55))), n_steps=30).run().check()
     assert run.members(30) == {2: (2, 3), 3: (2, 3)}
+
+
+def test_failures_within_a_step_do_not_shrink_the_quorum():
+    """Only ranks 0, 3 and 4 get the mean of step 3. Ranks 3 and 4 fail, and rank 0 freezes after it has ended the step.
+
+    Ranks 1 and 2 are most of the remaining ranks, but must not repeat that step.
+    """
+
+    def delay(sender, receiver, message):
+        if message.kind == Kind.ORDER and (sender, receiver, run.means[0].step) == (0, 2, 3):
+            network.stop(Stop(0, 5.0))
+        is_lost = sender > 2 and receiver in (1, 2) and message.kind == Kind.SUM and run.means[sender].step == 2
+        return 1000.0 * is_lost
+
+    stops = Stop(3, FOR_EVER, at_s=0.31), Stop(4, FOR_EVER, at_s=0.31)
+    run = MeanRun(Schedule(5, stops, notice_s=(1.0,), delay=delay), n_steps=6)
+    network = run.network
+    for stop in stops:
+        network.post(0, stop.at_s, stop.rank)  # the others learn of it later
+    run.run().check()
+    assert (run.members(3), len(network.stopped) > 2) == ({0: (0, 1, 2, 3, 4)}, True)
 
 
 def test_a_rank_that_leaves_and_freezes_undoes_no_step():

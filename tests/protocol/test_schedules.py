@@ -3,8 +3,8 @@
 import pytest
 from gossip_runs import GossipRun
 from mean_runs import MeanRun
-from network import Schedule
-from schedules import SAMPLED, SWEPT, sample, sweep
+from network import Network, Schedule, Stop
+from schedules import PAUSED, SAMPLED, SWEPT, sample, sweep, sweep_pauses
 
 pytestmark = pytest.mark.variants("all")
 
@@ -13,6 +13,22 @@ pytestmark = pytest.mark.variants("all")
 def test_a_rank_may_stop_after_any_send(name):
     n_stops = [len(run.network.stopped) for run in sweep(SWEPT[name], 3, slow_ranks=[0])]
     assert set(n_stops) == {1}
+
+
+@pytest.mark.parametrize("name", PAUSED)
+def test_a_rank_counts_again_after_a_pause(name):
+    lengths = [1.6, 40.0] if name == "gossip" else [1.6, 2.3]
+    assert {len(run.network.stopped) for run in sweep_pauses(PAUSED[name], 3, 1, lengths)} == {1, 2}
+
+
+def test_a_rank_that_stays_out_is_a_violation():
+    network = Network(Schedule(3))
+    network.stopped.append((Stop(2, 2.0), 0.5))
+    steps = [(float(step), {2} if step <= 6 else set()) for step in range(1, 10)]
+    network.check_return(steps, 4)
+    network.check_return(steps, 2, repeats_steps=True)
+    with pytest.raises(AssertionError, match=r"ranks \[2\] have run for 3 steps"):
+        network.check_return(steps, 3)
 
 
 @pytest.mark.parametrize("protocol", SAMPLED)

@@ -54,6 +54,17 @@ def test_the_report_names_the_late_rank(recorded: tuple[Path, list[str]], capsys
     assert loop.ranks[2].gradient_s > 0.15
 
 
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("n_gradients", "n_steps", "warns"), [(5, 24, True), (12, 24, False), (1, 19, False)])
+def test_the_report_warns_of_a_rank_that_hardly_counted(tmp_path, capsys, n_gradients, n_steps, warns):
+    counts = enumerate([n_steps, n_gradients, n_steps])
+    ranks = [loop_directory.RankSummary(rank, "node", count, 0.1, 0.0, [0] * 3, [0.0] * 3) for rank, count in counts]
+    loop_directory.write(tmp_path / "loop", n_steps, 3.0, ranks, {}, lambda: None)
+    assert main(["report", str(tmp_path / "loop")]) == 0
+    warned = re.findall(r"Warning: (.*?)\. ", capsys.readouterr().out)
+    assert warned == ["rank 1 was late, and counted in only 5 of 24 steps"] * warns
+
+
 def test_the_end_of_the_watch_shows_the_report(
     recorded: tuple[Path, list[str]], capsys: pytest.CaptureFixture[str]
 ) -> None:

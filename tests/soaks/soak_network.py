@@ -12,14 +12,22 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "protocol"))
-from schedules import SAMPLED, SWEPT, sample, sweep
+from schedules import PAUSED, SAMPLED, SWEPT, sample, sweep, sweep_pauses
+
+RUNS = {
+    "sweep": lambda name, n_ranks: sweep(SWEPT[name], n_ranks, [None, 0]),
+    "pauses": lambda name, n_ranks: sweep_pauses(PAUSED[name], n_ranks, 3, [0.4, 1.6, 3.9]),
+    "long pauses": lambda name, n_ranks: sweep_pauses(PAUSED[name], n_ranks, 1, [35.3]),
+    "many ranks": lambda name, n_ranks: sweep_pauses(PAUSED[name], n_ranks, 1, [1.6]),
+    "sample": lambda name, seed: [sample(name, seed)],
+}
 
 
 def outcomes(task):
     """Return how the runs of a task have ended, and print a violation."""
-    name, number = task
+    (kind, name), number = task
     try:
-        runs = sweep(SWEPT[name[1]], number, [None, 0]) if name[0] == "sweep" else [sample(name[1], number)]
+        runs = RUNS[kind](name, number)
         return Counter("result" if run.error is None else "message" for run in runs)
     except Exception as error:
         print(repr(error), *getattr(error, "__notes__", ()), sep="\n", flush=True)
@@ -28,11 +36,13 @@ def outcomes(task):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--sweep", action="store_true", help="stop each of 2 to 5 ranks after each of its sends")
+    parser.add_argument("--sweep", action="store_true", help="stop each rank after each send, and let ranks pause")
     parser.add_argument("--runs", type=int, default=20_000, help="random schedules on up to 12 ranks")
     options = parser.parse_args()
     if options.sweep:
         tasks = [(("sweep", name), n_ranks) for n_ranks in (5, 4, 3, 2) for name in SWEPT]
+        sizes = [("many ranks", 8), ("long pauses", 3), ("pauses", 4), ("pauses", 3), ("pauses", 2)]
+        tasks += [((kind, name), n_ranks) for kind, n_ranks in sizes for name in PAUSED]
     else:
         tasks = [(("sample", name), seed) for seed, name in zip(range(options.runs), itertools.cycle(SAMPLED))]
     with ProcessPoolExecutor() as pool:

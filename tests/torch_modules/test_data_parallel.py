@@ -73,6 +73,30 @@ def test_all_ranks_end_with_the_same_good_module(session: Session, is_slow: bool
         assert batches[slow] < 0.5 * batches[0]
 
 
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    ("replicas", "advice"), [(0, "use goco's Sampler"), (1, "Raise replicas"), (8, "lacks no data")]
+)
+def test_the_warning_says_whether_samples_were_left_out(session, tmp_path, capsys, replicas, advice):
+    module, ended = torch.nn.Linear(6, 1), session.comm.bcast(tmp_path) / "ended"
+    samplers = [Sampler(range(100 * SIZE), replicas, comm=session.comm)] if replicas else []
+    optimizer = torch.optim.SGD(module.parameters(), 0.1)
+    parallel = DataParallel(module, optimizer, *samplers, comm=session.comm)
+    for _ in samplers[0] if samplers else range(SIZE):
+        module(torch.ones(6)).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+        while session.rank == 1 and parallel.step >= 5 and not ended.exists():
+            time.sleep(0.01)
+        if parallel.step >= 60 or ended.exists():
+            break
+    ended.touch()
+    parallel.finish()
+    printed = session.comm.bcast(capsys.readouterr().err, root=1)
+    assert (printed.count("rank 1 was late, and counted in only"), advice in printed) == (1, True)
+
+
 def network(seed: int, n_hidden: int = 8) -> torch.nn.Module:
     torch.manual_seed(seed)
     return torch.nn.Sequential(torch.nn.Linear(6, n_hidden), torch.nn.Tanh(), torch.nn.Linear(n_hidden, 3))

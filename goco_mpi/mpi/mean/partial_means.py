@@ -21,6 +21,7 @@ from goco_mpi.protocol.mean.partial_mean import PartialMean, Review
 from goco_mpi.protocol.mean.state_transfer import State
 from goco_mpi.protocol.mean.step_orders import Waiting
 from goco_mpi.protocol.mean.step_sum import Gradient
+from goco_mpi.record.loop_directory import OWN_DATA_ADVICE, low_count_text
 
 SEND_LIMIT_S = 0.05
 """Time after a step, beside that of a usual exchange, for which a rank waits until its last messages are taken."""
@@ -57,6 +58,8 @@ class PartialMeans:
     protocol : PartialMean
     siblings : list of PartialMeans
         Other means of the same ranks in the same loop. Their messages move while this one waits.
+    advice : str
+        Ends the warning that `finish` prints if this rank has hardly counted.
     """
 
     def __init__(
@@ -74,6 +77,7 @@ class PartialMeans:
         self.siblings: list[PartialMeans] = []
         self._waiting = session.members.waiting(leaves_out=True)
         self._next_transfer_s = 0.0
+        self._n_counted, self.advice = 0, OWN_DATA_ADVICE
         self._is_over = self._is_closed = self._has_said_alone = False
         self._files = None if out is None else LoopFiles(session, self.protocol, Path(out), force)
 
@@ -150,6 +154,7 @@ class PartialMeans:
         is_mean = self._drive(self.protocol.average(gradient, note, review))
         self._is_over = not is_mean
         if is_mean:
+            self._n_counted += 1
             self._send_rest()
         if self._files is not None:
             self._files.average_ended(is_mean)
@@ -182,6 +187,8 @@ class PartialMeans:
         self.siblings = []
         self._drive(self.protocol.finish(lets_others_end))
         self._transport.close(self._session.members)
+        if text := low_count_text(self._session.rank, self._n_counted, self.step):
+            sys.stderr.write(f"goco: {text}. {self.advice}\n")
         if self._files is not None:
             self._files.finish()
 

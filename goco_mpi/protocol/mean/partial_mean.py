@@ -360,7 +360,7 @@ class PartialMean:
         self.counted, self.behind, self.leader, self.notes, self._counted = outcome
         self.version, self.members, self._sum, self._held = order.version, order.members, None, None
         self._times.end_step()
-        self._agreement.end_step(order, n_remaining, step_sum.is_asked)
+        self._agreement.end_step(n_remaining, step_sum.is_asked)
         return True
 
     def _add_up(self, step_sum: StepSum, order: Order, margin_s: float) -> Actions:
@@ -405,12 +405,17 @@ class PartialMean:
         late = lacking() if self._clock() >= deadline_s or self.failed else []
         deadline_s += self._times.grace_s(self._agreement.waiting)
         has_all = yield from self._until(lacking, order, order.members, deadline_s)
-        if not self._others_went_on:  # otherwise this rank is late, and must not turn away from a working coordinator
-            if self._clock() >= deadline_s:
-                self._agreement.ranks_missed(lacking())
-            for rank in late:
-                self.n_late[rank] += 1
-                self.waited_s[rank] += self._clock() - since_s
+        if self._others_went_on:
+            return has_all  # this rank is late, and must not turn away from a working coordinator
+        if self._clock() >= deadline_s and not has_all:
+            # The order that leaves out a rank only reaches it when the others next look for messages.
+            if self._clock() > deadline_s + self._times.slack_s() or self._agreement.quorum.is_met_by(lacking()):
+                self._agreement.ranks_missed([self._rank])
+                return False
+            self._agreement.ranks_missed(lacking())
+        for rank in late:
+            self.n_late[rank] += 1
+            self.waited_s[rank] += self._clock() - since_s
         return has_all
 
     def _catch_up(self, order: Order, donors: Sequence[int]) -> Actions:

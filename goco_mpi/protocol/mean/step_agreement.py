@@ -57,8 +57,6 @@ class StepAgreement:
     failed : set of int
     regulars : tuple of int
         The members of the next steps if the last order stands.
-    stands : bool
-        Whether the next step needs no new order, as far as this rank knows.
     waiting : Waiting
         That of the last order.
     newest_order, newest_base : int
@@ -82,6 +80,7 @@ class StepAgreement:
         self._rank, self._n_ranks, self._clock, self._times = rank, n_ranks, clock, times
         self._outboxes = outboxes
         self._term = 0
+        self._order_term, self._is_given_up = 0, True  # of the last order that this rank has taken
         self._seen = 0  # the newest version of the state that this rank knows of
         self._reports: dict[int, Report] = {}
         self._quorum_s: float | None = None
@@ -97,15 +96,21 @@ class StepAgreement:
         self._wait = Wait()
         self.quorum, self.failed = Quorum(range(n_ranks)), set[int]()
         self.regulars = tuple(range(n_ranks))
-        self.stands = self.has_gone_on_alone = False
+        self.has_gone_on_alone = False
         self.waiting = Waiting.USUAL
         self.finishers: set[int] = set()
         self.newest_order = self.newest_base = self.n_orders = 0
 
     @property
+    def stands(self) -> bool:
+        """Whether the next step needs no new order, as far as this rank knows. An order stands only in its term."""
+        is_current = self._order_term == self._term and not self._is_given_up
+        return is_current and self._rank in self.regulars and self.quorum.is_met_by(self.regulars)
+
+    @property
     def is_asked(self) -> bool:
-        """Whether a rank has reported to this one, and waits for an order."""
-        return bool(self._reports)
+        """Whether a rank waits for an order: it has reported to this one, or has begun a new term."""
+        return bool(self._reports) or self._order_term != self._term
 
     @property
     def left_s(self) -> float:
@@ -122,8 +127,8 @@ class StepAgreement:
         return (number, term) > self._answered[rank] and (reached < version or has_skipped)
 
     def is_deserted(self, members: Iterable[int], lacking: Collection[int], version: int) -> bool:
-        """Return whether a member has left a step for another reason than a usual deadline."""
-        watched = (rank for rank in members if self.waiting or rank in self._unusual)
+        """Return whether a member has left a step without its message, or not because of a usual deadline."""
+        watched = (rank for rank in members if rank in lacking or self.waiting or rank in self._unusual)
         return any(self.has_left(rank, version, rank in lacking) for rank in watched)
 
     # --- what happens to this rank ---
@@ -135,22 +140,18 @@ class StepAgreement:
 
     def give_up_order(self) -> None:
         """Note that the next step needs a new order."""
-        self.stands = False
+        self._is_given_up = True
 
     def ranks_missed(self, ranks: Iterable[int]) -> None:
-        """Note that members have missed the deadline of a step."""
+        """Note that members have missed the deadline of a step. This rank may be one of them."""
         self._missing.update(ranks)
 
-    def end_step(self, order: Order, n_remaining: int, is_asked: bool) -> None:
+    def end_step(self, n_remaining: int, is_asked: bool) -> None:
         """Note that a step has ended, at whose beginning so many ranks remained. A rank may have asked for an order."""
         self._left_s = self._clock()
         self.quorum.shrink(n_remaining)
-        self.stands = (
-            order.regulars == self.regulars  # no other order has left this rank out in the meantime
-            and self._rank in order.regulars
-            and self.quorum.is_met_by(order.regulars)
-            and not is_asked
-        )
+        if is_asked:
+            self.give_up_order()
 
     def finish(self, let_finish: Callable[[int, int], None]) -> None:
         """Answer all further reports with ``let_finish(rank, number of the report)``."""
@@ -179,7 +180,8 @@ class StepAgreement:
 
         The arguments are those of a `Report`, and whether others may have ended a step whose mean this rank lacks.
         """
-        self.stands = False
+        is_new_term = self._order_term != self._term  # other members may not know that yet
+        self.give_up_order()
         self._n_reports += 1
         own = version, step, seconds, finishing, counted, waiting, n_numbers, held
         needs_all = finishing or waiting == Waiting.ALWAYS or bool(self.finishers - self.failed)
@@ -191,11 +193,10 @@ class StepAgreement:
             self._turn_to_next()
         else:
             self._report_to(self._coordinator)
-        if finishing or waiting or self.waiting:  # the others must not wait for this rank's gradient
+        if finishing or waiting or self.waiting or is_new_term:  # the others must not wait for this rank's gradient
             self._report_to(*self._outboxes.keys() - {self._coordinator})
-        # If this rank was left out, the others first end their step.
-        others_s = 0.0 if self._rank in self.regulars else 3.0 * self._times.gradient_s
-        give_up_s = max(self._clock(), self._left_s + self._times.gradient_s) + patience_s + others_s
+        give_up_s = max(self._clock(), self._left_s + self._times.gradient_s) + patience_s
+        others_s = 3.0 * self._times.gradient_s  # if this rank is left out, the others first end their steps
         n_failed = len(self.failed)
         while True:
             if self._report is not None and not needs_all and self.finishers - self.failed:
@@ -208,6 +209,8 @@ class StepAgreement:
                 self.n_orders += 1
                 return order
             now = self._clock()
+            if self._rank in self._missing or self._rank not in self.regulars:
+                give_up_s, others_s = give_up_s + others_s, 0.0
             if needs_all and len(self.failed) > n_failed:  # the failed rank may have given the last order to only some
                 n_failed, give_up_s = len(self.failed), now
             if self._coordinator in self.failed or now >= give_up_s:
@@ -240,7 +243,7 @@ class StepAgreement:
         if term > self._term:
             self._change_term(term)
         if order is not None:
-            self._take_in_order(sender, order)
+            self._take_in_order(order)
         if self._term > term_before and self._report is not None:
             self._report_to(self._coordinator)
         if report is not None:
@@ -250,31 +253,33 @@ class StepAgreement:
             elif self._coordinator == self._rank and (report.number, term) > self._answered[sender]:
                 self._reports[sender] = report
 
-    def _take_in_order(self, sender: int, order: Order) -> None:
+    def _take_in_order(self, order: Order) -> None:
         """Take an order that answers this rank's last report. A slow coordinator ends its term with its order."""
         self._seen = max(self._seen, order.version)
         if order.version // STEPS > self.newest_order:
             self.newest_order, self.newest_base = order.version // STEPS, order.base
+        term = self._term if self._coordinator in order.regulars or order.finishing else self._next_term(order.regulars)
         if self._rank not in order.members:
-            self.stands, self.regulars = False, order.regulars
+            self.regulars, self._missing = order.regulars, set()
         elif self._report is not None and order.answers[self._rank] == self._report.number:
-            if sender in order.behind:  # that coordinator does not know which ranks wait in the last steps
-                for rank in set(self.regulars).difference(order.members):
-                    self.send(rank, Kind.ORDER, order.encoded())
             self._order, self._report, self._times.gradient_s = order, None, order.seconds
             self.regulars, self.waiting = order.regulars, order.waiting
+            self._order_term, self._is_given_up = term, order.finishing
             self.quorum.shrink(order.n_voters or self._n_ranks)
             for rank in order.members:
                 self._answered[rank] = order.answers[rank], self._term
-        if self._coordinator not in order.regulars and not order.finishing:
-            self._change_term(self._next_term(order.regulars))
+        if term > self._term:
+            self._change_term(term)
 
     def send(self, rank: int, kind: Kind, value: Vector | None = None) -> None:
-        """Send a message with the present term."""
+        """Send a message with the present term. It replaces older ones, which would delay a rank that wakes up."""
         if rank == self._rank:
             self.take_in(rank, kind, self._term, value)
         elif rank in self._outboxes:
-            self._outboxes[rank].append(Message(kind, 0, self._term, value))
+            outbox = self._outboxes[rank]
+            kept = [old for old in outbox if old.kind not in (kind, Kind.TERM)]
+            outbox.clear()
+            outbox.extend([*kept, Message(kind, 0, self._term, value)])
 
     # --- the coordinator ---
 
@@ -309,8 +314,10 @@ class StepAgreement:
             return math.inf
         seconds = median(report.seconds for report in reports.values())
         due_s = self._quorum_s + self._times.slack_s() + self._times.grace_s(waiting)
-        expected = range(self._n_ranks) if waiting > self.waiting else self.regulars
-        if set(expected) - self._missing - self.failed - reports.keys() and now < due_s:
+        expected = set(range(self._n_ranks) if waiting > self.waiting else self.regulars) - self._missing
+        if any(report.version > self._report.version for report in reports.values()):
+            expected = self.quorum.remaining  # this rank has missed steps, and does not know which ranks are on time
+        if expected - self.failed - reports.keys() and now < due_s:
             return due_s
         if self.quorum.is_lost and not finishing:
             if lacks_mean or not self._was_in_time(self._report.seconds):
@@ -319,9 +326,9 @@ class StepAgreement:
         seen = max(self._seen, *(report.seen for report in reports.values()))
         limit_s = seconds + self._times.slack_s(seconds)
         order = Order.answering(reports, self._rank, self._n_ranks, seen, seconds, limit_s, finishing)
-        others = (reports.keys() | set(self.regulars)) - self.failed - {self._rank}
         self._reports, self._quorum_s = {}, None
-        for rank in (*sorted(others), self._rank):  # this rank is last, as the order may end its term
+        # Any rank may still wait in an earlier step. This rank is last, as the order may end its term.
+        for rank in (*self._outboxes, self._rank):
             self.send(rank, Kind.ORDER, order.encoded())
         return math.inf
 
@@ -351,6 +358,6 @@ class StepAgreement:
 
     def _change_term(self, term: int) -> None:
         waiting, self._reports, self._quorum_s = self._reports, {}, None
-        self._term, self.stands = term, False
+        self._term = term
         for rank in waiting.keys() - {self._rank}:
             self.send(rank, Kind.TERM)
