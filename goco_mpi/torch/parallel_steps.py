@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 EVEN_SHARDS = "Other ranks have drawn its samples, so the result lacks no data. Check its node to save time."
 UNEVEN_SHARDS = "Some samples have too little weight in the result. Raise replicas of the Sampler, or pass wait=True."
-NO_SAMPLER = "Data that only this rank draws have too little weight. For such data, use goco's Sampler or wait=True."
+NO_SAMPLER = "Any data that only this rank draws have too little weight. Use goco_mpi.torch.Sampler, or wait=True."
 
 
 class ParallelSteps:
@@ -305,15 +305,15 @@ class ParallelSteps:
         if self._is_settled:
             return
         self._is_settled = True
-        self.means.advice = NO_SAMPLER
-        if self._samplers:
-            self.means.advice = EVEN_SHARDS if all(sampler.is_even for sampler in self._samplers) else UNEVEN_SHARDS
-        self.means.finish(lets_others_end=any(sampler.has_run_out for sampler in self._samplers))
+        self.means.finish(lets_others_end=any(sampler.has_run_out for sampler in self._samplers), warns=False)
         self._statistics.average(self.means.step, self.means.final_mean)
         claim = self._protocol.version, not self.n_void
         preference = has_ended_loop, self._session.rank not in self._protocol.behind
         self._any_went_on = any_went_on = bool(self.means.final_mean(np.array([float(not has_ended_loop)]))[0])
         self.means.together(lambda: make_equal(self._session, self._state, claim, preference, keeps_epoch=any_went_on))
+        # The samplers of a late rank only know now what the others have drawn.
+        advice = EVEN_SHARDS if all(sampler.is_even for sampler in self._samplers) else UNEVEN_SHARDS
+        self.means.warn_of_low_count(advice if self._samplers else NO_SAMPLER)
 
     def abandon(self) -> None:
         """Make no more steps, without waiting for other ranks."""

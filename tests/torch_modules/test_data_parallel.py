@@ -75,9 +75,7 @@ def test_all_ranks_end_with_the_same_good_module(session: Session, is_slow: bool
 
 @pytest.mark.mpi(min_size=3)
 @pytest.mark.variants("all")
-@pytest.mark.parametrize(
-    ("replicas", "advice"), [(0, "use goco's Sampler"), (1, "Raise replicas"), (8, "lacks no data")]
-)
+@pytest.mark.parametrize(("replicas", "advice"), [(0, "Any data"), (1, "Raise replicas"), (8, "lacks no data")])
 def test_the_warning_says_whether_samples_were_left_out(session, tmp_path, capsys, replicas, advice):
     module, ended = torch.nn.Linear(6, 1), session.comm.bcast(tmp_path) / "ended"
     samplers = [Sampler(range(100 * SIZE), replicas, comm=session.comm)] if replicas else []

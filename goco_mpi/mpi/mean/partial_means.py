@@ -58,8 +58,6 @@ class PartialMeans:
     protocol : PartialMean
     siblings : list of PartialMeans
         Other means of the same ranks in the same loop. Their messages move while this one waits.
-    advice : str
-        Ends the warning that `finish` prints if this rank has hardly counted.
     """
 
     def __init__(
@@ -77,7 +75,7 @@ class PartialMeans:
         self.siblings: list[PartialMeans] = []
         self._waiting = session.members.waiting(leaves_out=True)
         self._next_transfer_s = 0.0
-        self._n_counted, self.advice = 0, OWN_DATA_ADVICE
+        self._n_counted = 0
         self._is_over = self._is_closed = self._has_said_alone = False
         self._files = None if out is None else LoopFiles(session, self.protocol, Path(out), force)
 
@@ -177,7 +175,7 @@ class PartialMeans:
     def _has_unsent(self) -> bool:
         return bool(set(self._transport.receivers()).intersection(self.members))
 
-    def finish(self, lets_others_end: bool = False) -> None:
+    def finish(self, lets_others_end: bool = False, warns: bool = True) -> None:
         """Wait for all remaining ranks, which then have the same state. Another call has no effect."""
         if self._is_closed:
             return
@@ -187,10 +185,15 @@ class PartialMeans:
         self.siblings = []
         self._drive(self.protocol.finish(lets_others_end))
         self._transport.close(self._session.members)
-        if text := low_count_text(self._session.rank, self._n_counted, self.step):
-            sys.stderr.write(f"goco: {text}. {self.advice}\n")
+        if warns:
+            self.warn_of_low_count(OWN_DATA_ADVICE)
         if self._files is not None:
             self._files.finish()
+
+    def warn_of_low_count(self, advice: str) -> None:
+        """Print a warning if this rank has hardly counted."""
+        if text := low_count_text(self._session.rank, self._n_counted, self.step):
+            sys.stderr.write(f"goco: {text}. {advice}\n")
 
     def final_mean(self, values: NDArray[np.float64]) -> NDArray[np.float64]:
         """Return the mean over all ranks, after `finish`. Collective."""
