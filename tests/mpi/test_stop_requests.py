@@ -55,12 +55,13 @@ sys.exit(main())
 # What is told of a job that has six seconds left when the run begins.
 ENDING_SOON = """\
 import os, time
-from goco_mpi.mpi.run.run_files import RunDirectory
-prepare = RunDirectory.prepare
-def late(*given):
-    os.environ["SLURM_JOB_END_TIME"] = str(time.time() + 6)
-    return prepare(*given)
-RunDirectory.prepare = late
+from goco_mpi.mpi.stop.stop_requests import StopRequests
+begin = StopRequests.__init__
+def late(self, rank=0, *given):
+    if rank == 0:
+        os.environ["SLURM_JOB_END_TIME"] = str(time.time() + 6)
+    begin(self, rank, *given)
+StopRequests.__init__ = late
 """
 EXPERIMENT = """\
 rounds = 1_000_000_000

@@ -128,8 +128,11 @@ def solve(problems, n_ranks, mixed=False, stops=(), n_groups=0, kind=Solving, **
     return kind(Schedule(n_ranks, tuple(stops), **options), holders, problems, processors.tolist()).run().check().living
 
 
-def judge(seed, max_ranks=40):
-    """Run a random schedule of two problems, and return whether its ranks have found that they are mixed."""
+def judge(seed, names, max_ranks=40):
+    """Run a random schedule, and return whether its ranks have found that they are mixed.
+
+    They solve the first of the named problems, and then those that have the same limits.
+    """
     rng = np.random.default_rng(seed)
     n_ranks = int(rng.integers(*[(2, 4), (4, 9), (9, 20), (20, 41)][rng.choice(4, p=[0.5, 0.35, 0.1, 0.05])]))
     n_ranks = min(n_ranks, max_ranks)
@@ -149,8 +152,7 @@ def judge(seed, max_ranks=40):
     for rank in rng.choice(n_ranks, rng.integers(5)).tolist():
         begin_s = float(rng.choice([0.02, 0.3, 2.0]) * rng.random())
         stops.append(Stop(rank, float(rng.choice([0.003, 0.05, 0.4, 1.1, 30.0])), at_s=begin_s))
-    kinds = list(PROBLEMS.values())
-    problems = [kinds[seed % len(kinds)](seed), kinds[rng.integers(len(kinds))](seed + 1)]
+    problems = [PROBLEMS[name](seed + bool(place)) for place, name in enumerate(names)]
     problems = [problem for problem in problems if problem.limits == problems[0].limits]
     with mock.patch.object(sum_messages, "MAX_WHOLE_SIZE", int(rng.choice([8, 2000]))):
         schedule = Schedule(n_ranks, tuple(stops), slowness, seed, late_work=float(rng.choice([0.0, 0.0, 0.1])))
@@ -161,10 +163,11 @@ def judge(seed, max_ranks=40):
 if __name__ == "__main__":
     counts = Counter()
     for seed in range(int(sys.argv[1]), int(sys.argv[2])):
+        names = [list(PROBLEMS)[number % len(PROBLEMS)] for number in (seed, seed // len(PROBLEMS))]
         try:
-            counts["right, as mixed ranks" if judge(seed) else "right, as equal ranks"] += 1
+            counts["right, as mixed ranks" if judge(seed, names) else "right, as equal ranks"] += 1
         except Exception as error:
             counts["wrong"] += 1
-            print(seed, list(PROBLEMS)[seed % len(PROBLEMS)], repr(error)[:300], flush=True)
+            print(seed, names, repr(error)[:300], flush=True)
     print(dict(counts))
     sys.exit(counts["wrong"] > 0)

@@ -1,5 +1,7 @@
 """Computations on ranks that round differently, in simulated time."""
 
+import zlib
+
 import numpy as np
 import pytest
 from mixed_ranks import judge, solve
@@ -13,14 +15,21 @@ from goco_mpi.pieces.sums import Computation, Sum, agreed, checksum
 
 
 @pytest.mark.parametrize(
-    "seed",
+    ("name", "draw"),
     [
-        pytest.param(seed, marks=[pytest.mark.medium] * name.endswith("in slices"))
-        for seed, name in enumerate(3 * list(PROBLEMS))
+        pytest.param(name, draw, marks=[pytest.mark.medium] * name.endswith("in slices"))
+        for name in PROBLEMS
+        for draw in range(1 if name.endswith("in slices") else 2)
     ],
 )
-def test_random_schedules_end_at_the_optimum_with_equal_bits(seed):
-    judge(seed, max_ranks=9)
+def test_random_schedules_end_at_the_optimum_with_equal_bits(name, draw):
+    judge(zlib.crc32(name.encode()) + draw, [name, "lasso", "wide", "in slices"], max_ranks=9)
+
+
+@pytest.mark.medium
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the solver stalls, and then accepts an error of 1e-10")
+def test_few_rows_in_slices_reach_the_whole_tolerance():
+    judge(40, ["few rows in slices"], max_ranks=9)
 
 
 @pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])

@@ -1,6 +1,7 @@
 """Plans for three machines with known answers, and the content of a plan."""
 
 import json
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -70,16 +71,18 @@ def recorded(path, data, gradient_s, latency_s, slow=None, never=None, factor=10
     return path
 
 
-def planned(path, gap=GAP):
+def planned(path, scale=1.0):
+    """Return the plan for a recorded run, with only one learning rate."""
     found = read_costs(read_run(path))
-    return Planner(found.config, found.n_workers, found.cost, gap).plan()
+    with mock.patch.object(candidates, "SCALES", (scale,)):
+        return Planner(found.config, found.n_workers, found.cost, GAP).plan()
 
 
 @pytest.fixture(scope="module")
 def communication_bound(tmp_path_factory):
     """Plan for shards of one class each, messages that take as long as twenty gradients, and a slow rank."""
     path = tmp_path_factory.mktemp("runs") / "messages"
-    return planned(recorded(path, SORTED, gradient_s=1e-3, latency_s=2e-2, slow=3, factor=50.0))
+    return planned(recorded(path, SORTED, gradient_s=1e-3, latency_s=2e-2, slow=3, factor=50.0), scale=1.8)
 
 
 @pytest.fixture(scope="module")
@@ -156,7 +159,7 @@ def test_the_best_candidate_is_among_the_fastest(request, name):
 def test_an_experiment_without_gossip_gets_the_fastest_of_all_methods() -> None:
     data = {"source": "breast_cancer", "standardize": True, "shards": 16}
     raw = {"data": data, "model": {"kind": "logistic", "l2": 1e-2}, "inject": {"kind": "slow", "ranks": [3]}}
-    plan = Planner(parse_config(raw), N, gap=1e-3).plan()
+    plan = Planner(parse_config({**raw, "rounds": 100}), N, gap=1e-3).plan()
     assert plan.verdict == "lbfgs"
     assert plan.best == plan.lbfgs
     assert plan.allreduce.seconds is not None
@@ -252,9 +255,10 @@ def test_the_command_prints_settings_that_can_be_used(tmp_path, capsys):
     assert "allreduce" in out
     settings = next(line for line in out.splitlines() if line.startswith("settings: ")).split()[2::2]
     config = read_config(tmp_path / "e.toml", settings)
-    assert lay_out(config, 4).config.method.kind == "lbfgs"
-    assert main(["plan", str(tmp_path / "e.toml"), "--ranks", "4", "--json"]) == 0
-    assert json.loads(capsys.readouterr().out)["ranks"] == 4
+    assert main(["plan", str(tmp_path / "e.toml"), *options, "--json"]) == 0
+    document = json.loads(capsys.readouterr().out)
+    assert document["ranks"] == 4
+    assert lay_out(config, 4).config.method.kind == document["verdict"] == "goco_exact"
 
 
 @pytest.mark.parametrize(
