@@ -24,6 +24,7 @@ from released_files import (
     check_predictions,
 )
 from sklearn.base import clone
+from waiting_ranks import wait_for_all_ranks
 
 from goco_mpi import load_model, train
 
@@ -70,7 +71,7 @@ def rank() -> Iterator[int]:
     world = MPI.COMM_WORLD
     with contextlib.chdir(world.bcast(Path.cwd())):
         yield world.rank
-        world.Barrier()
+        wait_for_all_ranks()
 
 
 def accuracy_of(name: str) -> float:

@@ -12,6 +12,7 @@ from released_files import WITH_TABLES as RELEASE
 from released_files import assert_same, assert_same_model, check_predictions
 from sklearn.base import clone
 from table_calls import CALLS, ESTIMATORS, FITS, fitted, frame, predictions
+from waiting_ranks import wait_for_all_ranks
 
 from goco_mpi import load_model, train
 from goco_mpi.cli.main import main
@@ -85,4 +86,4 @@ def test_a_checkpoint_of_a_table_resumes_to_its_model(checkpoint):
             assert first_round == stored_rounds - (checkpoint in IN_FIRST_ITERATION)
             assert_same_model(RELEASE, checkpoint, run)
             assert main(["replay", checkpoint]) == 0
-        world.Barrier()
+        wait_for_all_ranks()

@@ -9,6 +9,7 @@ import pytest
 from changing_tables import TABLES, fit
 from goco_command import goco
 from released_files import Release
+from waiting_ranks import wait_for_all_ranks
 from write_table_rules import printed
 
 from goco_mpi import load_model, train
@@ -50,7 +51,7 @@ def test_a_killed_run_and_a_fit_keep_their_rules(folders, rules, name):
             np.testing.assert_allclose(fit(name, f"{name}.fit").coef_, expected["fit"], rtol=1e-4, atol=1e-5)
         if world.rank == 0:
             assert "within" in goco("replay", out)
-        world.Barrier()
+        wait_for_all_ranks()
 
 
 @pytest.mark.parametrize("rules", range(len(RELEASES)))
