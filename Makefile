@@ -59,15 +59,20 @@ WORKERS ?= $(shell $(PYTHON) -c 'import os; n = os.cpu_count(); print(min(n, 8) 
 # The tests to run: short, medium, all, or a part such as 0/20 (tests/conftest.py).
 COMBINATIONS ?= short
 test-cluster test-torch: COMBINATIONS = all
-CHOICE = --goco-combinations=$(COMBINATIONS:few=short) --goco-mpiexec='$(MPIEXEC)' $(ARGS)
+CHOICE = --goco-combinations=$(COMBINATIONS:few=short) --goco-mpiexec='$(MPIEXEC)' $(GOCO_LEDGER:%=--goco-ledger=%) $(ARGS)
 
 # The tests on 3 ranks mostly wait, so they run beside the others. Their output comes last.
 test: $(READY)  ## the short suite, serially and on 3 ranks
 	@$(MAKE) test-3 > $(VENV)/test-3.log 2>&1 & $(MAKE) test-serial; serial=$$?; \
 	  wait $$!; ranks=$$?; cat $(VENV)/test-3.log; test $$serial$$ranks = 00
 
-test-all:  ## all variants of all tests, serially and on 1, 2, 3 and 8 ranks
-	$(MAKE) --keep-going COMBINATIONS=all WORKERS=auto test-serial test-1 test-2 test-3 test-8
+# Graphs, codes and trees of sums have other shapes on 8 ranks.
+ON_8_RANKS := against_simulator or central_runs or piece_sums or surviving
+test-all:  ## all variants of the tests, serially and on 3 ranks; some on 1, 2, 4 and 8 ranks
+	code=0; $(MAKE) COMBINATIONS=all test || code=1; \
+	  $(MAKE) --keep-going COMBINATIONS=short test-1 test-2 || code=1; \
+	  $(MAKE) COMBINATIONS=medium test-4 || code=1; \
+	  $(MAKE) COMBINATIONS=short ARGS="-k '$(ON_8_RANKS)' $(ARGS)" test-8 && exit $$code
 
 test-serial: $(READY)
 	$(PYTEST) -q -n $(WORKERS) --dist loadfile -m "not mpi" $(CHOICE)

@@ -165,6 +165,7 @@ def check(mpiexec: list[str], directory: Path, *arguments: str) -> subprocess.Co
     )
 
 
+@pytest.mark.medium
 def test_check_of_real_job_leaves_no_files(mpiexec: list[str], tmp_path: Path) -> None:
     ended = check(mpiexec, tmp_path, "--ranks", "3")
     assert (ended.returncode, ended.stderr) == (0, "")

@@ -164,6 +164,7 @@ def test_descent_on_a_quadratic_converges_at_the_theoretical_rate(cond):
     assert step_size * problem.largest > 1.5
 
 
+@pytest.mark.medium
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", BUNDLED)
 def test_lbfgs_finds_scipys_optimum_of_bundled_data_and_beats_descent(kind):

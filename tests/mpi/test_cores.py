@@ -55,6 +55,7 @@ def test_ranks_divide_the_cores_of_the_job(threads, variables, limits, expected)
     assert threads(variables, limits) == expected
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("mpiexec", "expected"), [(8, 1), (64, 8), (1, 8)], ids=["shared", "bound", "bound elsewhere"])
 def test_unbound_ranks_share_the_cores_of_mpiexec(threads, mpiexec, expected):
     assert threads(EIGHT, own=8, mpiexec=mpiexec) == expected

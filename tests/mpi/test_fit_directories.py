@@ -148,6 +148,7 @@ def test_only_the_same_rows_continue_on_other_ranks(session, world, fewer, out, 
     assert fit_directory.read(out).history == ended or form.startswith(("rounded", "dealt"))
 
 
+@pytest.mark.medium
 @pytest.mark.variants(2)
 @pytest.mark.parametrize("form", ["arrays", "file", "uneven", "dealt", "dealt groups"])
 def test_a_path_on_other_ranks_never_mixes_folds(session, world, fewer, out, monkeypatch, capfd, form):

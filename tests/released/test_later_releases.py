@@ -209,6 +209,7 @@ class TestOnThreeRanks:
     def test_a_stopped_path_continues_with_its_folds(self, release: Release, rank: int) -> None:
         self.check_resumed(release, "stopped", "path_l2", rank)
 
+    @pytest.mark.medium
     @pytest.mark.variants("all")
     @pytest.mark.parametrize("out", UNFINISHED)
     def test_an_unfinished_run_gets_more_rounds(self, release: Release, out: str, rank: int) -> None:

@@ -30,6 +30,7 @@ def among_the_files(tmp_path_factory):
         yield
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("run", RELEASE.expected["runs"])
 def test_a_run_on_a_table_predicts_and_replays(run, capsys):
     check_predictions(RELEASE, run, capsys)
@@ -54,6 +55,7 @@ def test_a_pickled_model_of_a_table_predicts_the_same(name):
     assert_same(predictions(fitted(*ESTIMATORS[name]), columns), RELEASE.expected["estimators"][name], 1e-6)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", CALLS)
 def test_calls_on_frames_and_files_give_the_same_results(name):
     assert_same(CALLS[name](), RELEASE.expected["calls"][name], 1e-6)

@@ -34,6 +34,7 @@ def rank(tmp_path_factory):
         world.Barrier()
 
 
+@pytest.mark.medium
 @pytest.mark.variants(5)
 @pytest.mark.parametrize("checkpoint", FIRST.checkpoints)
 def test_an_old_checkpoint_resumes_to_the_same_model(checkpoint, rank):

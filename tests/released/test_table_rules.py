@@ -34,6 +34,7 @@ def test_gossip_on_a_table_predicts_and_replays(folders, rules, name, monkeypatc
     assert "within" in goco("replay", f"{name}.gossip")
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=3)
 @pytest.mark.ranks(3)
 @pytest.mark.variants(4)

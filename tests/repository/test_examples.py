@@ -30,6 +30,7 @@ def run(mpiexec: list[str], n_ranks: int, name: str, *arguments: str) -> str:
     return done.stdout
 
 
+@pytest.mark.medium
 @pytest.mark.slow
 @pytest.mark.parametrize("n_ranks", [1, 4])
 def test_an_experiment_from_python_ends_by_its_callback(mpiexec: list[str], n_ranks: int) -> None:
@@ -40,6 +41,7 @@ def test_an_experiment_from_python_ends_by_its_callback(mpiexec: list[str], n_ra
     assert float(accuracy[1]) > 90.0
 
 
+@pytest.mark.medium
 @pytest.mark.variants(1)
 @pytest.mark.parametrize("n_ranks", [1, 4])
 def test_an_own_objective_finds_the_truth_beneath_gross_errors(mpiexec: list[str], n_ranks: int) -> None:
