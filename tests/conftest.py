@@ -109,7 +109,8 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Keep the tests that fit the number of ranks and ``--goco-combinations``."""
     n_ranks = _world().size if _under_mpi(config) else 0
-    _note(config, "wanted", {_ledger_name(item) for item in items if not item.get_closest_marker("release")})
+    functions = [item for item in items if isinstance(item, pytest.Function)]
+    _note(config, "wanted", {_ledger_name(item) for item in functions if not item.get_closest_marker("release")})
     chosen = _choose(items, config.getoption("--goco-combinations"), n_ranks)
     if (failures := config.getoption("--goco-failures")) and (failed := failures.read_text().splitlines()):
         chosen = chosen[[item.nodeid for item in chosen].index(failed[-1]) + 1 :]

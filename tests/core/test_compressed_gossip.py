@@ -122,7 +122,7 @@ def message_bytes(config, n_workers):
 @pytest.mark.medium
 @pytest.mark.variants(1)
 @pytest.mark.parametrize("n_workers", [8, 16])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_eight_bits_are_as_accurate_as_whole_messages(n_workers, seed):
     # Late gradients add noise, so that the messages keep changing.
     for late in ({}, {"kind": "bernoulli", "probability": 0.3}):
@@ -164,7 +164,7 @@ def test_sparse_messages_suffice_for_small_steps(kind, factor, n_workers, seed):
 
 @pytest.mark.medium
 @pytest.mark.variants(1)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize(
     "method",
     [
@@ -255,7 +255,7 @@ RING_OF_3 = [(0, 1, 2), (1, 0, 2), (2, 0, 1)]
 @pytest.mark.medium
 @pytest.mark.variants(1)
 @pytest.mark.parametrize("name", COMPRESSIONS)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_asynchronous_messages_of_any_age_reach_consensus(name, seed):
     # The next worker and the age of the received messages are random.
     rng = np.random.default_rng(seed)

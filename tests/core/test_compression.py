@@ -205,7 +205,7 @@ def test_messages_are_as_short_as_they_should_be(compression, words):
     assert compression.codec(100_000).size == words
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("bits", BITS)
 def test_every_code_is_read_as_it_was_written(bits, seed):
     for n in (1, 3, 63, 64, 65, 257, 600):

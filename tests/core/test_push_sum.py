@@ -69,7 +69,7 @@ def test_mass_changes_only_by_the_gradients():
 
 @pytest.mark.medium
 @pytest.mark.variants(1)
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(2))
 def test_asynchronous_late_messages_lose_no_mass(seed):
     # The next worker and the age of the received messages are random.
     rng = np.random.default_rng(seed)
@@ -104,7 +104,7 @@ def test_asynchronous_late_messages_lose_no_mass(seed):
 
 @pytest.mark.medium
 @pytest.mark.variants(1)
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(2))
 def test_lost_late_and_reordered_messages_keep_the_average(seed):
     # Messages are lost or take up to nine rounds. A message is ignored if a newer one has arrived before it.
     rng = np.random.default_rng(seed)

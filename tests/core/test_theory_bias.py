@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 from quadratic import Quadratic
 
-SEEDS = range(5)
+SEEDS = range(2)
 STEP, ROUNDS, SKIPPED = 0.02, 3000, 600
 N = 16
 

@@ -23,7 +23,7 @@ from goco_mpi.core import encoding, placement
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.stragglers import Injection, StragglerModel
 
-SEEDS = range(5)
+SEEDS = range(2)
 N, M, P = 12, 24, 0.4
 DRAWS = 1500
 

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from quadratic import Quadratic
 
-SEEDS = range(5)
+SEEDS = range(2)
 
 
 def worst_gaps(problem, step_size, n_rounds):

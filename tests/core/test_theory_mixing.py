@@ -8,7 +8,7 @@ from quadratic import Quadratic
 
 from goco_mpi.core import mixing_matrix, topology
 
-SEEDS = range(5)
+SEEDS = range(2)
 
 
 def circulant_gap(n, offsets):

@@ -185,6 +185,14 @@ class Reader:
             parse_config(tables)
 
 
+def is_repeated(block: Block, found: list[Block]) -> bool:
+    """Return whether the next code of a page continues the program of a block, and so runs it anyway."""
+    later = [other for other in found if other.line > block.line and other.language != "toml"]
+    if not later or any(other.is_output for other in later[:2]):  # outputs come from one rank
+        return False
+    return later[0].language == "python" and not later[0].title and not later[0].text.startswith("#")
+
+
 def follow(page: str, reader: Reader) -> Iterator[tuple[Block, str]]:
     """Run the blocks of a page in order, and yield each output block with the present output."""
     if page in RECORDED:
@@ -213,7 +221,8 @@ def follow(page: str, reader: Reader) -> Iterator[tuple[Block, str]]:
                 earlier, printed = output, output.removeprefix(earlier)
             case "python":
                 program += block.text
-                reader.python(program)
+                if not is_repeated(block, found):
+                    reader.python(program)
             case _:
                 assert block.language in ("", "text"), f"{where}: nobody tests blocks of {block.language!r}"
 
