@@ -105,6 +105,12 @@ def test_teams_of_one_group_go_on_whoever_is_disturbed(seed, monkeypatch):
     random_totals(seed, 2 + seed % 9, 8)
 
 
+def test_a_long_pause_causes_no_long_wait_after_it(monkeypatch):
+    """Rank 5 freezes in its own pieces, and lacks a part of that sum when it wakes up."""
+    monkeypatch.setattr(sum_messages, "MAX_WHOLE_SIZE", 2)
+    assert random_totals(16, 9, 8).ranks[5].ended_s[-1] < 1.01 * LONG_S
+
+
 def vectors_sent(script):
     """Return the most that a rank has sent per round, in vectors."""
     return max(rank.rules.sums.counts.bytes_sent for rank in script.ranks) / script.values[:, 0].nbytes

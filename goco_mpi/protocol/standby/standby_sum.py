@@ -376,6 +376,7 @@ class StandbySum:
         patience.begin_wait(self._clock(), self.compute_s - before_s, now.part_bytes * len(self._other_owners))
         answer_s, n_requests, stage, asked = patience.answer_s, 0, now.stage, Counter[tuple[int, int]]()
         request_s = patience.end_of_own_s + answer_s
+        has_paused = patience.work_s > 2.0 * patience.total_s  # in its own pieces, which makes it far too patient
         while not self._pass_on(now):
             due_s, piece = self._next_due(now)
             time_s = self._clock()
@@ -385,6 +386,9 @@ class StandbySum:
             if due_s <= time_s:
                 yield from self._compute(now, piece)
                 request_s = max(request_s, self._clock() + patience.latency_s + 2.0 * patience.transfer_s)
+            elif has_paused and self.is_behind:
+                has_paused = False
+                yield from self._take_total(now)
             elif request_s <= time_s and due_s == math.inf:
                 self._request_missing(now, n_requests, asked)
                 n_requests += 1
