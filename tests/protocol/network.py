@@ -14,7 +14,8 @@ import heapq
 import itertools
 import math
 import random
-from collections import deque
+from bisect import bisect_left, bisect_right
+from collections import defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -25,7 +26,7 @@ FOR_EVER = math.inf
 LONG_S = 100.0
 """A freeze of this length outlasts all that the other ranks can do without the frozen one."""
 SLOW = 1.15
-"""Work is slow if it takes more than this factor of the shortest work of the run."""
+"""Work is slow if it takes more than this factor of the shortest work of its kind."""
 MAX_EVENTS_PER_RANK = 400_000
 N_PRINTED = 300
 """Number of the last events that a failed check prints."""
@@ -106,7 +107,7 @@ class Network:
         self.transports, self.stopped, self.failed = [], [], set()
         self.running = None
         self._events, self._order, self._log = [], itertools.count(), deque(maxlen=N_PRINTED)
-        self._last_parcel, self._work, self._disturbances = {}, [], []
+        self._last_parcel, self._work, self._disturbances = {}, defaultdict(list), []
 
     def clock(self):
         return self.now
@@ -188,9 +189,9 @@ class Network:
                 self.post(rank, self.now + seconds, stop.rank)
                 self._disturbances.append((self.now, self.now + seconds))
 
-    def work(self, rank, seconds):
-        """Note that a rank begins a gradient, or a part of one, and return its seconds."""
-        self._work.append((rank, self.now, seconds))
+    def work(self, rank, seconds, kind="gradient"):
+        """Note that a rank begins a piece of work, and return its seconds."""
+        self._work[kind].append((rank, self.now, seconds))
         return seconds
 
     def check_return(self, steps, n_steps, repeats_steps=False):
@@ -201,12 +202,14 @@ class Network:
         While another rank does not run, it may miss further steps, but never more than ``n_steps`` in a row.
         A rank that ``repeats_steps`` may miss one more for each step that has ended during a pause.
         """
-        usual_s = min((seconds for *_, seconds in self._work), default=0.0)
         pauses = [(stop.rank, at_s, stop.seconds) for stop, at_s in self.stopped]
-        pauses += [(rank, at_s, seconds) for rank, at_s, seconds in self._work if seconds > SLOW * usual_s]
+        for work in self._work.values():
+            usual_s = min(seconds for *_, seconds in work)
+            pauses += [(rank, at_s, seconds) for rank, at_s, seconds in work if seconds > SLOW * usual_s]
         if repeats_steps:
             finite = [(at_s, at_s + seconds) for _, at_s, seconds in pauses if seconds < FOR_EVER] + self._disturbances
-            n_steps += sum(any(at_s <= time_s <= end_s for at_s, end_s in finite) for time_s, _ in steps)
+            begins_s, ends_s = sorted(at_s for at_s, _ in finite), sorted(end_s for _, end_s in finite)
+            n_steps += sum(bisect_right(begins_s, time_s) > bisect_left(ends_s, time_s) for time_s, _ in steps)
         for first, (ended_s, absent) in enumerate(steps[n_steps:]):
             since_s = steps[first][0]
             if not absent or any(at_s <= ended_s and since_s <= end_s for at_s, end_s in self._disturbances):

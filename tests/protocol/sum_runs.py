@@ -142,7 +142,8 @@ class SumRun:
                     self._first[sums.round].setdefault(action.piece, (self.network.now, rank.number))
             elif isinstance(action, Call):
                 yield from transport.progress()
-                yield from self._work(rank, transport.duration_s(CALL_S), lambda: True)
+                seconds = self.network.work(rank.number, transport.duration_s(CALL_S), "call")
+                yield from self._work(rank, seconds, lambda: True)
                 action.function()
             else:
                 yield from transport.progress(action.until)
