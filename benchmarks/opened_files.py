@@ -43,7 +43,7 @@ def file_sizes() -> list[int]:
     mapped = {line.split(maxsplit=5)[5] for line in lines if "/" in line}
     files = {Path(name).resolve() for name in OPENED | mapped}
     memory = ("proc", "sys", "dev")
-    return [file.stat().st_size for file in files if file.parts[1] not in memory and file.is_file()]
+    return [file.stat().st_size for file in files if file.is_file() and file.parts[1] not in memory]
 
 
 if __name__ == "__main__":

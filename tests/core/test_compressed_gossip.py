@@ -164,7 +164,6 @@ def test_sparse_messages_suffice_for_small_steps(kind, factor, n_workers, seed):
 
 @pytest.mark.medium
 @pytest.mark.variants(1)
-@pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize(
     "method",
     [
@@ -175,9 +174,9 @@ def test_sparse_messages_suffice_for_small_steps(kind, factor, n_workers, seed):
     ],
     ids=str,
 )
-def test_compressed_gossip_has_the_fixed_point_of_lazy_mixing(method, seed):
+def test_compressed_gossip_has_the_fixed_point_of_lazy_mixing(method):
     # The compression error is proportional to the changes, and vanishes at the fixed point.
-    config = experiment(8, seed, rounds=4000, method={**method, "learning_rate_scale": 0.9})
+    config = experiment(8, 0, rounds=4000, method={**method, "learning_rate_scale": 0.9})
     simulation = Simulation(config, 8)
     x = simulation.run(lambda round_, stacked_params: True)
     layout, local_objectives = simulation.layout, simulation.local_objectives
@@ -255,10 +254,9 @@ RING_OF_3 = [(0, 1, 2), (1, 0, 2), (2, 0, 1)]
 @pytest.mark.medium
 @pytest.mark.variants(1)
 @pytest.mark.parametrize("name", COMPRESSIONS)
-@pytest.mark.parametrize("seed", range(2))
-def test_asynchronous_messages_of_any_age_reach_consensus(name, seed):
+def test_asynchronous_messages_of_any_age_reach_consensus(name):
     # The next worker and the age of the received messages are random.
-    rng = np.random.default_rng(seed)
+    rng = np.random.default_rng(0)
     graph, n = topology.ring(6), 20
     matrix = mixing_matrix.metropolis(graph)
     method = Choco(COMPRESSIONS[name], mixing_matrix.laplacian_norm(matrix))

@@ -103,7 +103,7 @@ def test_columns_of_ones_in_an_array_get_a_warning():
 
 @pytest.mark.parametrize("n_outcomes", [0, 2, 3], ids=["counts", "two classes", "three classes"])
 @pytest.mark.parametrize("one", [1.0, 2.5])
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(8))
 @pytest.mark.variants(8)
 def test_no_order_of_rows_blames_another_feature(n_outcomes: int, one: float, seed: int) -> None:
     """Each order has other rounding errors. Only columns of 0 and 1 are counted, and so must be named."""

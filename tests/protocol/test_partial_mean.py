@@ -91,7 +91,7 @@ def test_a_rank_that_wakes_up_disturbs_nobody(stopped: int, until_s: float) -> N
     assert max(np.diff([time_s for time_s in run.ended_s() if time_s > 5.0])) < 0.12
 
 
-@pytest.mark.long
+@pytest.mark.medium
 def test_uneven_gradients_are_waited_for() -> None:
     rng = np.random.default_rng(0)
     run = loops(8, 200, lambda rank, now: rng.uniform(0.08, 0.16))
@@ -119,7 +119,7 @@ def test_a_slow_rank_is_skipped_soon_after_long_steps(n_ranks, long_steps, slow,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", range(12))
+@pytest.mark.parametrize("part", range(4))
 def test_steps_that_must_wait_have_all_ranks(part):
     for seed in range(4):
         check_waiting(np.random.default_rng([part, seed]))

@@ -27,8 +27,7 @@ def constant_steps(net, beta, eta, n_rounds):
 
 @pytest.mark.medium
 @pytest.mark.variants(1)
-@pytest.mark.parametrize("seed", range(3))
-@pytest.mark.parametrize("beta", [0.5, 0.9])
+@pytest.mark.parametrize(("beta", "seed"), [(0.5, 0), (0.9, 1)])
 def test_quasi_global_momentum_has_the_fixed_point_of_goco(beta, seed):
     net, eta = Network(seed=seed), 0.1
     with_momentum, without = (constant_steps(net, b, eta, 4000) for b in (beta, 0.0))

@@ -84,7 +84,7 @@ ONE_RANK = soak.Plan(
     tables={
         "rounds": 3,
         "data": {"source": soak.DATA, "standardize": True, "shards": 2},
-        "model": {"kind": "logistic"},
+        "model": {"kind": "logistic", "l2": soak.L2},
         "topology": {"kind": "ring"},
         "placement": {"replication": 1},
         "method": {"kind": "goco", "late_gradients": "drop"},
