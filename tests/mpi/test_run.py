@@ -297,7 +297,7 @@ def test_every_gradient_is_late_with_a_deadline_of_zero(session: Session, late: 
         assert outcome.history[-1]["loss"] == outcome.history[0]["loss"]
 
 
-@pytest.mark.mpi(min_size=1)
+@pytest.mark.mpi(min_size=2)
 def test_a_rank_with_only_late_gradients_follows_the_others(session: Session) -> None:
     # Rank 0 never finishes in time, but gossips with the others.
     outcome = run(
@@ -313,8 +313,7 @@ def test_a_rank_with_only_late_gradients_follows_the_others(session: Session) ->
         return
     assert outcome.ranks[0]["gradients"] == 0
     assert outcome.ranks[0]["late_gradients"] > 0
-    moved = np.abs(outcome.stacked_params[0]).max()
-    assert moved > 1e-3 if session.size > 1 else moved == 0.0
+    assert np.abs(outcome.stacked_params[0]).max() > 1e-3
 
 
 @pytest.mark.mpi(min_size=1)
