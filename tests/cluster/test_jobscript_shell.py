@@ -337,6 +337,7 @@ ENDINGS = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ENDINGS)
 def test_the_files_of_a_run_decide_its_ending(shell, name):
     behaviour, code, is_requeued = ENDINGS[name]
@@ -345,6 +346,7 @@ def test_the_files_of_a_run_decide_its_ending(shell, name):
     assert shell.requeued() == ["requeue 17"] * is_requeued
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "written", ["", record(provisional=True), STATUS + record(loss=1)], ids=["old", "provisional", "status"]
 )
@@ -363,6 +365,7 @@ def test_a_series_ends_at_a_frozen_node(shell, scheduler, code):
     assert shell.requeued() == ["requeue 17"] * (scheduler == "slurm")  # although there is no checkpoint
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("scale", "code"), [(1, 0), (30, 1)])
 def test_a_real_record_shows_its_exit_code(shell, scale, code):
     words = f"run small.toml --out real --set method.kind=dgd --set method.learning_rate_scale={scale}"

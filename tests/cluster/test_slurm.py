@@ -137,6 +137,9 @@ def test_a_wrong_srun_protocol_is_rejected_with_advice(cluster: Slurm, place: Pa
 
 
 def test_two_ranks_per_node_get_the_requested_memory(cluster, place):
+    # These nodes have one /dev/shm, so that MPICH must do without shared memory.
+    with (place / "site.sh").open("a") as site:
+        site.write("export MPIR_CVAR_NOLOCAL=1\n")
     options = "--nodes 2 --ranks-per-node 2 --memory 1G --mpi pmi2 --set rounds=10 --prologue site.sh"
     cluster.run("bash", "-c", f". ./site.sh; goco jobscript slurm experiments/train.toml {options} >job.sh", cwd=place)
     job = cluster.submit("job.sh", cwd=place)

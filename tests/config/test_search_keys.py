@@ -46,6 +46,7 @@ def without_key(text):
     return re.sub(r"(?m)^search = .*\n", "", text)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", TARGETS)
 def test_init_only_adds_one_line_for_wide_tables(init, kind):
     def keys(text):

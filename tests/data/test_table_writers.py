@@ -78,6 +78,7 @@ def check_predictions(goco, source, wanted=Y):
     np.testing.assert_allclose(np.array(goco(f"predict fit {source}").split()[1:], float), wanted, atol=1e-3)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "partitions"), [*((name, None) for name in TYPED), *((name, ["c"]) for name in list(TYPED)[:8])]
 )
@@ -197,6 +198,7 @@ OF_SPARK = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("small_blocks")
 @pytest.mark.parametrize("word", list(OF_SPARK)[:5])
 @pytest.mark.parametrize("rows", [range(0, 120, 2), [60], [119]], ids=["many", "middle", "last"])

@@ -51,7 +51,7 @@ def few_plans_of_all_kinds() -> list[soak.Plan]:
     """Return some of the first 200 plans that have all kinds of everything which those 200 have."""
     chosen, seen = [], set()
     free = ("ranks", "method.message_deadline_s", "method.gradient_deadline_s")
-    for plan in map(draw, range(200)):
+    for plan in sorted(map(draw, range(200)), key=lambda plan: abs(plan.n_ranks - 3)):  # many ranks take long
         values = {(key, value) for key, found in kinds([plan]).items() if key not in free for value in found}
         if not values <= seen:
             chosen.append(plan)
