@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
@@ -14,6 +15,9 @@ from goco_mpi.errors import InputError
 
 Array = NDArray[np.float64]
 
+MAX_SAMPLE = 30
+"""Items of a container from which its size is estimated."""
+
 
 class ShardObjective(Protocol):
     """Interface of a custom objective: the loss f_k of a shard, and its gradient. A shard may be any object."""
@@ -23,6 +27,28 @@ class ShardObjective(Protocol):
 
     def gradient(self, x: Array, shard: Any, out: Array) -> object:
         """Write grad f_k(x) into ``out``, or return it."""
+
+
+def _n_entries(value: object, depth: int = 3) -> int:
+    """Return the entries of an array, a frame or a tensor, or of those in a container or in an object's attributes.
+
+    Examples
+    --------
+    >>> _n_entries({"rows": (np.ones((5, 2)), [0.0] * 5), "name": "north"})
+    16
+    """
+    if isinstance(n_stored := getattr(value, "nnz", None) if hasattr(type(value), "nnz") else None, int):
+        return n_stored
+    if hasattr(type(value), "shape") and isinstance(shape := getattr(value, "shape", None), tuple):
+        return int(math.prod(n for n in shape if isinstance(n, int)))
+    if isinstance(value, slice) and all(isinstance(end, int | np.integer) for end in (value.start or 0, value.stop)):
+        value = range(value.start or 0, value.stop)
+    if not isinstance(value, list | tuple | range):
+        value = list((value if isinstance(value, dict) else getattr(value, "__dict__", {})).values())
+    if not (value and depth):
+        return 1
+    sample = value[:: 1 + len(value) // MAX_SAMPLE]
+    return sum(_n_entries(part, depth - 1) for part in sample) * len(value) // len(sample)
 
 
 class CustomObjective(LocalObjective):
@@ -56,6 +82,11 @@ class CustomObjective(LocalObjective):
         self._owned = owned
         self._term = np.full(n_params, np.nan)
         self._called = False
+
+    @property
+    def load(self) -> int:
+        """The entries of the arrays in the shards. Shards without arrays count as equally large."""
+        return sum(max(_n_entries(shard), 1) for shard in self._shards)
 
     def reweighted(self, weights: Array) -> CustomObjective:
         """Return the same shards with other weights."""

@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 from goco_mpi.core.step_size import difference_step
 from goco_mpi.errors import InputError
 from goco_mpi.linear.objectives import Objective, WeightedRows
+from goco_mpi.linear.objectives.features import nbytes
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.problem import CustomProblem, Problem
 
@@ -45,6 +46,11 @@ class LocalObjective(ABC):
     weights: Array
     quadratic: bool = False
     preparation: Preparation | None = None
+
+    @property
+    def load(self) -> int:
+        """The size of the data in a gradient, for a comparison with other workers."""
+        return self.n_rows or self.n_shards
 
     @abstractmethod
     def reweighted(self, weights: Array) -> Self:
@@ -244,6 +250,11 @@ class ModelObjective(RowObjective):
         self.weights = weights
         self.sizes = sizes
         self._ends = np.cumsum(sizes, dtype=np.int64)
+
+    @property
+    def load(self) -> int:
+        """The bytes of the features, as sparse rows differ in their length."""
+        return nbytes(self.coded.features) if self.n_rows else 0
 
     def reweighted(self, weights: Array) -> ModelObjective:
         """Return the same rows with other weights.

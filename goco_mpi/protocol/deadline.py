@@ -11,8 +11,10 @@ from goco_mpi.core.methods.options import MESSAGE_DEADLINE
 
 FIRST_GOSSIP_S = 0.05
 """Automatic deadline for messages in the first round, before any duration was measured."""
-PATIENT_FACTOR, PATIENT_FIRST_S, PATIENT_LEAST_S = 0.5, 0.5, 0.03
-"""Factor, first and shortest deadline of a patient method. The last is a few time slices of a shared core."""
+TIME_SLICES_S, INTERRUPT_S = 0.03, 0.002
+"""Time for which a healthy rank may not run: on a machine that it shares, and on a node of its own."""
+PATIENT_FACTOR, PATIENT_FIRST_S, PATIENT_LEAST_S = 0.5, 0.5, TIME_SLICES_S
+"""Factor, first and shortest deadline of a patient method."""
 WINDOW = 31
 """Number of durations in the running median."""
 N_RECENT, RECENT_MARGIN = 3, 2.0
@@ -67,6 +69,10 @@ class Deadline:
     def times(self, factor: float) -> Deadline:
         """Return a new deadline that is so many times as long if it is automatic."""
         return Deadline(None if self.learns else self.seconds, factor * self._factor, self.seconds, self.least_s)
+
+    def restore(self, stored: Deadline) -> None:
+        """Go on from the durations that the deadline of a checkpoint has observed."""
+        self._observed, self.seconds = stored._observed, stored.seconds
 
     def observe(self, seconds: float) -> None:
         """Update an automatic deadline with one duration.

@@ -162,7 +162,7 @@ class RankRounds(Rounds):
         if self._comeback is not None:
             self._comeback.attendance = Attendance(*state.get("attendance", [self.round]))
         self.worker.gradients.load_state_dict(state["gradients"])
-        vars(self.worker.deadline).update(vars(state["deadline"]))
+        self.worker.deadline.restore(state["deadline"])
         self.exchange.load_state_dict(self.exchange.state_dict() | state["exchange"])  # it may only have the counts
 
     def run(self) -> Iterator[Action]:

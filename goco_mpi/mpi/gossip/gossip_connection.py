@@ -4,26 +4,34 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from statistics import median_low
 
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.layout import Layout
+from goco_mpi.config.layout import Layout, batch
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
+from goco_mpi.core.minibatches import n_rows
 from goco_mpi.mpi.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.deadline import Deadline, message_deadline
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
+from goco_mpi.protocol.gossip.grace import Unevenness
 from goco_mpi.protocol.gossip.master_exchange import MasterExchange
 
 
 def connect_gossip(
-    session: Session, layout: Layout, context: WorkerContext, with_loss: bool
+    session: Session, layout: Layout, context: WorkerContext, with_loss: bool, pause_s: float = 0.0
 ) -> tuple[GossipExchange, GossipTransport]:
-    """Return the exchange with the neighbours or the master, with its transport. Collective."""
+    """Return the exchange with the neighbours or the master, with its transport. Collective.
+
+    See `Unevenness` for ``pause_s``.
+    """
     config, kind = layout.config, layout.method.exchange
+    load = context.local.load if (drawn := batch(config)) is None else n_rows(context.local, drawn)
+    uneven = Unevenness(session.comm.allgather(load), pause_s)
     message_size = layout.method.message_size_in(context)
     exchange: GossipExchange
     losses = LatestValues(session.size) if with_loss else None
@@ -42,12 +50,13 @@ def connect_gossip(
         acknowledged=kind == "central",  # there is no failure detector then, and any rank may be frozen
     )
     if kind == "central":
+        factor = GRADIENT_DEADLINE * max(uneven.loads) / median_low(filter(None, uneven.loads))
         exchange = MasterExchange(
             session.rank,
             transport.neighbors,
             message_size,
             _all if layout.code is None or config.method.late_gradients == "wait" else layout.code.decodable,
-            Deadline(config.method.gradient_deadline_s, GRADIENT_DEADLINE),
+            Deadline(config.method.gradient_deadline_s, factor, least_s=pause_s),
             losses,
             time.perf_counter,
         )
@@ -58,6 +67,7 @@ def connect_gossip(
             layout.topology.diameter if layout.method.in_step else None,
             restarts=fault_tolerant and layout.method.restarts,
             hops=layout.method.hops(context),
+            uneven=None if layout.method.is_patient else uneven,
         )
         exchange = GossipExchange(session.rank, transport.neighbors, message_size, options, time.perf_counter)
     transport.attach(exchange)

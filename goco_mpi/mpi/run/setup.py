@@ -46,7 +46,7 @@ from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI, thread_advice
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.mpi.stop.stop_requests import StopRequests
-from goco_mpi.protocol.deadline import Deadline
+from goco_mpi.protocol.deadline import INTERRUPT_S, TIME_SLICES_S, Deadline
 from goco_mpi.protocol.exchange import VectorExchange
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
@@ -236,7 +236,7 @@ def _vector_rounds(
         layout.mixing(session.rank),
         TimedGradientWork(session.rank, local, layout.stragglers, config.method.late_gradients, batch(config)),
         schedule,
-        _gradient_deadline(layout),
+        _gradient_deadline(session, layout),
     )
     check = None
     if (tolerance := gossip_tolerance(config)) is not None:
@@ -342,10 +342,17 @@ def _recorders(session: Session, problem: RankInput, writer: CheckpointWriter | 
     )
 
 
-def _gradient_deadline(layout: Layout) -> Deadline:
+def _pause_s(session: Session, layout: Layout) -> float:
+    """Return the time for which a healthy rank may not run; 0 if ``[inject]`` sets the times, and the rates with them."""
+    if layout.config.inject.kind in ("slow", "delays") and layout.config.inject.makes_late:
+        return 0.0
+    return TIME_SLICES_S if session.share_cores or session.ranks_on_node == session.size else INTERRUPT_S
+
+
+def _gradient_deadline(session: Session, layout: Layout) -> Deadline:
     """Return the deadline of a rank's own gradient; it is infinite if a master decides when the round ends."""
-    central = layout.method.exchange == "central"
-    return Deadline(math.inf if central else layout.config.method.gradient_deadline_s, GRADIENT_DEADLINE)
+    setting = math.inf if layout.method.exchange == "central" else layout.config.method.gradient_deadline_s
+    return Deadline(setting, GRADIENT_DEADLINE, least_s=_pause_s(session, layout))
 
 
 def _connect(
@@ -359,4 +366,4 @@ def _connect(
         return reductions.exchange, reductions
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip  # the default method needs none of its modules
 
-    return connect_gossip(session, layout, context, with_loss)
+    return connect_gossip(session, layout, context, with_loss, _pause_s(session, layout))

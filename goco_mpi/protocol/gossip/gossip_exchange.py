@@ -19,6 +19,7 @@ from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.exchange import VectorExchange
 from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
 from goco_mpi.protocol.gossip.failure_detector import FailureDetector
+from goco_mpi.protocol.gossip.grace import Grace, Unevenness
 from goco_mpi.protocol.gossip.messages import RUNNING, SendBufferPool, SenderStatus
 from goco_mpi.protocol.gossip.wait_policy import WaitPolicy
 
@@ -80,6 +81,8 @@ class GossipOptions:
         Whether ranks mix only vectors of ranks that have removed the same number of failed ranks.
     hops : sequence of sequence of int
         The neighbours of each hop of a round, by their positions. Default: one hop with all.
+    uneven : Unevenness, optional
+        A learned deadline allows for it (`goco_mpi.protocol.gossip.grace`).
     """
 
     deadline: Deadline
@@ -87,6 +90,7 @@ class GossipOptions:
     stop_within: int | None = None
     restarts: bool = False
     hops: Sequence[Sequence[int]] = ()
+    uneven: Unevenness | None = None
 
 
 class GossipExchange(VectorExchange):
@@ -131,7 +135,7 @@ class GossipExchange(VectorExchange):
         # The partners of a later hop may have waited in all hops before.
         deadlines = [options.deadline, *(options.deadline.times(1 + hop) for hop in range(1, len(self._hops)))]
         self._policies = [
-            WaitPolicy([neighbors[place] for place in places], deadline, clock())
+            self._policy([neighbors[place] for place in places], deadline)
             for places, deadline in zip(self._hops, deadlines, strict=True)
         ]
         self._hop, self.wait_policy = 0, self._policies[0]
@@ -140,6 +144,12 @@ class GossipExchange(VectorExchange):
         self._pause_s = MIN_PAUSE_S
         self._postpones = self.wait_policy.synchronous
         self._counts_before = ExchangeCounts()
+
+    def _policy(self, partners: Sequence[Neighbor], deadline: Deadline) -> WaitPolicy:
+        uneven, grace = self._options.uneven, None
+        if deadline.learns and uneven is not None and (uneven.pause_s > 0.0 or not uneven.has_equal_loads):
+            grace = Grace(uneven, self._rank, {partner.rank: partner.receive for partner in partners})
+        return WaitPolicy(partners, deadline, self._clock(), grace)
 
     @property
     def gradient_obsolete(self) -> bool:
@@ -434,7 +444,7 @@ class GossipExchange(VectorExchange):
             if channel is not None and np.shape(channel["vector"]) in ((), self._message.params.shape):
                 neighbor.receive.load_state_dict(channel)
                 self.newest_round = max(self.newest_round, neighbor.receive.newest_round)
-        vars(self._options.deadline).update(vars(state["deadline"]))
+        self._options.deadline.restore(state["deadline"])
         if self._losses is not None and state["losses"] is not None:
             self._losses.merge(state["losses"].ravel())
         self._counts_before = state["counts"]

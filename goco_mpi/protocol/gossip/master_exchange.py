@@ -172,6 +172,6 @@ class MasterExchange(GossipExchange):
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore what `state_dict` returned."""
         super().load_state_dict(state)
-        vars(self._answer_deadline).update(vars(state["answer_deadline"]))
+        self._answer_deadline.restore(state["answer_deadline"])
         if self._is_master:
             self.newest_round = -1

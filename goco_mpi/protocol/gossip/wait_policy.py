@@ -9,6 +9,7 @@ from typing import Protocol
 from goco_mpi.protocol.deadline import PATIENT_FACTOR, Deadline
 from goco_mpi.protocol.gossip.channels import ReceiveChannel
 from goco_mpi.protocol.gossip.failure_detector import FailureDetector
+from goco_mpi.protocol.gossip.grace import Grace
 
 NETWORK_WEIGHT = 30.0
 """Weight of a second in the network relative to a second of work, for an automatic deadline.
@@ -43,6 +44,8 @@ class WaitPolicy:
         Longest wait in a round. If it is infinite the exchange is synchronous.
     now : float
         Time at which the work of the first round begins.
+    grace : Grace, optional
+        The longer wait for healthy neighbours.
 
     Attributes
     ----------
@@ -54,13 +57,16 @@ class WaitPolicy:
         Number of times that a neighbour became a suspect.
     """
 
-    def __init__(self, neighbors: Sequence[Neighbor], deadline: Deadline, now: float) -> None:
+    def __init__(
+        self, neighbors: Sequence[Neighbor], deadline: Deadline, now: float, grace: Grace | None = None
+    ) -> None:
         self._neighbors = neighbors
         self._deadline = deadline
+        self._grace = grace
         self._is_patient = deadline.learns and deadline.least_s > 0.0
         self._network_weight = PATIENT_NETWORK_WEIGHT if self._is_patient else NETWORK_WEIGHT
         self._work_began_s = now
-        self._work_s = self._longest_work_s = 0.0
+        self._work_s = self._longest_work_s = self._grace_s = 0.0
         self._round = 0
         self._wait_began_s = self._until = now
         self._prompt_s: float | None = None
@@ -74,9 +80,12 @@ class WaitPolicy:
         self._work_began_s = now
 
     def end_work(self, now: float) -> float:
-        """End the work of a round; return its duration in seconds since the last wait."""
+        """End the work of a round; return its seconds since the last wait, for the neighbours.
+
+        With a grace they are at least the usual ones, as the rank may be in the middle of its gradient.
+        """
         self._work_s = now - self._work_began_s
-        return self._work_s
+        return self._work_s if self._grace is None else max(self._work_s, self._grace.usual_s)
 
     def begin(self, round_: int, now: float) -> float:
         """Begin to wait for the vectors of a round; return the end of the wait."""
@@ -92,6 +101,8 @@ class WaitPolicy:
         elif self._deadline.guesses:
             # A neighbour that takes more than twice as long is slow. Waiting for it would delay the first rounds.
             wait_s = min(wait_s, max(self._work_s, MAX_START_SKEW_S))
+        if self._grace is not None:
+            self._grace.begin(round_, self._work_s)
         self._until = now + wait_s
         return self._until
 
@@ -102,29 +113,34 @@ class WaitPolicy:
         must not delay the first rounds, as some methods need few rounds. A patient method does this in every round.
         """
         is_early = self._deadline.guesses or self._is_patient
-        if self._prompt_s is None and is_early and 2 * len(self._missing) <= len(self._trusted):
+        if self._prompt_s is None and is_early and 0 < 2 * len(self._missing) <= len(self._trusted):
             self._prompt_s = self._network_s(now)
             learned_s = self._deadline.after(
                 max(self._work_s, self._longest_work_s) + self._network_weight * self._prompt_s
             )
             self._until = min(self._until, now + learned_s)
-        return self._until
+        return self._until + self._grace_s
 
     def _network_s(self, now: float) -> float:
         """Return the time that messages have taken: the wait, without the time that neighbours worked longer."""
         longer_work_s = max(max(channel.work_s for channel in self._trusted) - self._work_s, 0.0)
+        if self._grace is not None:  # the neighbours may have waited for a rank with more rows
+            longer_work_s = max(longer_work_s, self._grace.rows_s)
         return max(now - self._wait_began_s - longer_work_s, 0.0)
 
     def is_missing_any(self) -> bool:
-        """Return whether the vector of a trusted neighbour for this round is still missing."""
+        """Return whether the vector of a trusted or excused neighbour for this round is still missing."""
         round_ = self._round
         self._missing = [channel for channel in self._missing if channel.delivered_round < round_]
-        return bool(self._missing)
+        self._grace_s = 0.0 if self._grace is None else self._grace.seconds()
+        return bool(self._missing) or self._grace_s > 0.0
 
     def end(self, now: float) -> None:
         """End the wait, and update the automatic deadline and the failure detectors."""
         self._work_began_s = now
         round_ = self._round
+        if self._grace is not None:
+            self._grace.end()
         if self._trusted and self._deadline.learns:
             # If a neighbour is late in the first wait, only the time until half of the neighbours had sent counts.
             prompt_s = self._prompt_s if any(c.delivered_round < round_ for c in self._trusted) else None

@@ -16,7 +16,7 @@ from goco_mpi.core.attendance import Attendance, counted
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
-from goco_mpi.core.minibatches import Batch
+from goco_mpi.core.minibatches import Batch, n_rows
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.linear.solvers.solver_run import SolverRun
@@ -27,6 +27,7 @@ from goco_mpi.protocol.deadline import Deadline, message_deadline
 from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
 from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 from goco_mpi.protocol.gossip.gossip_exchange import GossipOptions, Neighbor
+from goco_mpi.protocol.gossip.grace import Unevenness
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE, SendBuffer
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.rounds import RankRounds, Worker
@@ -164,6 +165,7 @@ class Network:
             self._add_sums(method if isinstance(method, SolverRun) else method.start(start, contexts[0]), contexts)
             return
         message_size = method.message_size_in(contexts[0])
+        uneven = None if method.is_patient else Unevenness([n_rows(context.local, batch) for context in contexts])
         for context, mixing in zip(contexts, mixings, strict=True):
             clock = partial(self._clock, context.worker)
             if method.exchange == "allreduce":
@@ -174,7 +176,7 @@ class Network:
                     self._connect(context.worker, index, neighbor, message_size)
                     for index, neighbor in enumerate(context.neighbors)
                 ]
-                options = GossipOptions(deadline, hops=method.hops(context))
+                options = GossipOptions(deadline, hops=method.hops(context), uneven=uneven)
                 exchange = TimedGossipExchange(context.worker, neighbors, message_size, options, clock, cost.overhead_s)
             self._exchanges.append(exchange)
             local = context.local
