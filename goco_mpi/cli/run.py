@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import sys
 from pathlib import Path
 
 from goco_mpi.cli import experiment_commands
@@ -37,7 +36,6 @@ def run(options: argparse.Namespace) -> int:
     if result.record is not None and not options.quiet:
         print(_job_size(out))
         experiment_commands.print_result(out)
-        _warn_of_wrong_rates(out)
     if result.problem is not None:
         error = RunError(result.problem)
         error.silent = result.record is None  # only the rank that wrote the record prints the error
@@ -45,14 +43,6 @@ def run(options: argparse.Namespace) -> int:
     if options.ends_process:
         job_end.note_command(0)
     return 0
-
-
-def _warn_of_wrong_rates(out: Path) -> None:
-    from goco_mpi.record.run_directory import read_run
-    from goco_mpi.report.stated_rates import wrong_rates
-
-    if warning := wrong_rates(read_run(out)):
-        print(f"goco: {warning}", file=sys.stderr)
 
 
 def _job_size(out: Path) -> str:

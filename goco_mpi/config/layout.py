@@ -16,9 +16,7 @@ from goco_mpi.config.compatibility import has_own_steps, with_ranks
 from goco_mpi.config.late_ranks import check_freezes, injection, with_deadlines
 from goco_mpi.config.schema import FIRST_EDITION, RunConfig
 from goco_mpi.core import codes, encoding, mixing, mixing_matrix, placement, step_size, topology
-from goco_mpi.core.attendance import LONG_GAP
 from goco_mpi.core.codes import Code
-from goco_mpi.core.completion_rates import SILENT_ROUNDS
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import Method, WorkerContext, method_class
 from goco_mpi.core.methods.lbfgs import Lbfgs
@@ -92,9 +90,16 @@ class Layout:
     @functools.cached_property
     def completion_rates(self) -> Array:
         """Completion rates for which the encoding weights compensate, shape (n_workers,)."""
+        if self.config.method.rates != "stated":  # the workers observe the rates
+            return np.ones(self.n_workers)
+        return self.injected_rates
+
+    @property
+    def injected_rates(self) -> Array:
+        """Part of the rounds in which ``[inject]`` lets each worker's gradient count, shape (n_workers,)."""
         late = self.config.method.late_gradients
         rates = self.stragglers.completion_rates(self.placement.load if late == "partial" else None)
-        if late == "wait" or self.config.method.rates != "stated":  # the workers observe the rates
+        if late == "wait":
             return np.ones(self.n_workers)
         if late == "reuse" or self.method.remembers:
             # A late worker's previous gradient is used instead. Only a worker that never finishes one is missing.
@@ -123,17 +128,10 @@ class Layout:
         graph = topology.complete(self.n_workers) if self.method.exchange == "standby" else self.topology
         return survivors(self._weights, self.placement, self.completion_rates, self.encoding_weights, graph, failed)
 
-    def makes_up_for(self, silent: Collection[int], n_rounds: int) -> bool:
-        """Return whether the other workers minimise the whole loss for most of a run in which these stand still."""
-        soon, rates = LONG_GAP + self.n_workers, self.config.method.rates
-        if self.method.restarts:  # a silent worker swallows a part of the sum that such a method conserves
-            delay = soon if _takes_over(self.config, self.placement, self.stragglers) else math.inf
-        else:
-            delay = {"recent": soon, "live": SILENT_ROUNDS}.get(str(rates), math.inf)
-        if n_rounds < 2 * delay:
-            return False
-        rest = self.without(silent)
-        return rest.connected and not rest.lost_shards
+    @property
+    def takes_over(self) -> bool:
+        """Whether this is ``push_pull`` that takes a silent worker out of its sum."""
+        return _takes_over(self.config, self.placement, self.stragglers)
 
     def context(self, worker: int, local: LocalObjective, n_samples: int = 0) -> WorkerContext:
         """Return what the method of a worker knows of it, of its neighbours and of the number of training samples."""

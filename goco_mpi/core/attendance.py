@@ -72,10 +72,9 @@ def counted(ranks: Sequence[Attendance]) -> NDArray[np.bool_]:
     return found if found.any() else ~found
 
 
-def absent(ranks: Sequence[Attendance]) -> NDArray[np.bool_]:
-    """Return which ranks are absent at the end of a run."""
-    newest = max(one.reached for one in ranks)
-    return np.array([newest < one.at(newest).absent_until for one in ranks])
+def left_out(numbers: Sequence[int], ranks: Sequence[Attendance]) -> list[int]:
+    """Return the numbers of the ranks that do not count in a result."""
+    return [number for number, counts in zip(numbers, counted(ranks), strict=True) if not counts]
 
 
 def mean_of(stacked_params: Array, counts: NDArray[np.bool_]) -> Array:

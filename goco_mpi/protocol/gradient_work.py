@@ -172,6 +172,11 @@ class GradientWork:
         part = len(self._finished) / self._local.n_shards
         return FinishedGradient(Gradient(self._vector, self._params, part), self._step, self._finished)
 
+    def weights_in(self, gradient: FinishedGradient) -> Array:
+        """Return the weight of each shard in the newest gradient, shape (n_held,)."""
+        weights = self._local.weights
+        return weights if gradient.gradient.part == 1.0 else weights * np.bincount(gradient.shards, None, len(weights))
+
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint, without a gradient in progress: a resumed run starts that again."""
         return {"last": self.last, "counts": list(astuple(self.counts))}

@@ -13,6 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core.attendance import Attendance
+from goco_mpi.core.received_weights import Given, Tally
 from goco_mpi.protocol.counters import CumulativeCost, GradientCounts, RunCounts
 from goco_mpi.protocol.observer import Observer
 
@@ -114,6 +115,7 @@ class Rounds(ABC):
         self.context = context
         self.exchange = exchange
         self.n_rounds = n_rounds
+        self.tally: Tally | None = None
         self.clock = clock
         self.round = 0
         self.last = LastRound()
@@ -152,6 +154,10 @@ class Rounds(ABC):
     def attendance(self) -> Attendance:
         """The rounds that this rank has skipped, as far as they affect its parameters."""
         return Attendance()
+
+    def given(self, last_round: int) -> Given | None:
+        """Return the weights that this rank has given its shards; None if every step has all shards."""
+        return None if self.tally is None else self.tally.given(last_round)
 
     @abstractmethod
     def known_loss(self) -> float | None:

@@ -18,7 +18,9 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.attendance import Attendance, Comeback
 from goco_mpi.core.methods import Encoding, Method, State, WorkerContext
-from goco_mpi.core.mixing import Mixing
+from goco_mpi.core.methods.base import skips_shards, unwrapped
+from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.received_weights import Tally
 from goco_mpi.protocol.actions import Action, Compute, Wait
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.exchange import VectorExchange
@@ -96,6 +98,12 @@ class RankRounds(Rounds):
         self._wait_action = Wait()
         averages = worker.method.exchange == "gossip" and not worker.method.has_standby_holders
         self._comeback = Comeback(1.0 - float(worker.mixing.weights.sum())) if averages else None
+        self._remembers = unwrapped(worker.method).remembers
+        self._weights: Array | None = None
+        if skips_shards(worker.method):
+            # A method that conserves a sum applies a gradient to all that has arrived since its last step.
+            max_age = math.inf if worker.method.restarts else worker.mixing.max_age
+            self.tally = Tally(worker.context.local.n_shards, exchange.degree, max_age)
 
     @property
     def result(self) -> Array:
@@ -148,6 +156,7 @@ class RankRounds(Rounds):
         state["counts"].rounds += after_sending and self.worker.method.exchange == "gossip"
         return state | {
             "attendance": tuple(self.attendance),
+            "tally": None if self.tally is None else self.tally.state_dict(),
             "state": self._state,
             "gradients": self.worker.gradients.state_dict(),
             "deadline": self.worker.deadline,
@@ -161,6 +170,8 @@ class RankRounds(Rounds):
         self.round -= self.worker.method.repeated_rounds(state["state"])
         if self._comeback is not None:
             self._comeback.attendance = Attendance(*state.get("attendance", [self.round]))
+        if self.tally is not None:
+            self.tally.load_state_dict(state.get("tally"), self.round)
         self.worker.gradients.load_state_dict(state["gradients"])
         self.worker.deadline.restore(state["deadline"])
         self.exchange.load_state_dict(self.exchange.state_dict() | state["exchange"])  # it may only have the counts
@@ -274,8 +285,19 @@ class RankRounds(Rounds):
         if gradient is not None:
             self.counts.repeated += gradient.uses > 0
             gradient.uses += 1
+        self._count_weights(gradient, inbox)
         self._count_round(max(self.round + 1, exchange.newest_round) if wait else self.round)
         self._notify("after_round")
+
+    def _count_weights(self, gradient: FinishedGradient | None, inbox: Sequence[Received]) -> None:
+        if self.tally is None:
+            return
+        if gradient is not None:
+            self._weights = self.worker.gradients.weights_in(gradient)
+        elif not self._remembers:
+            self._weights = None
+        ages = [one.age for one in inbox] if len(inbox) == self.exchange.degree else [0] * self.exchange.degree
+        self.tally.add(self.round, None if self.exchange.is_muted else self._weights, ages)
 
     def _hop(self, wait: bool) -> Generator[Action, None, float]:
         """Send the vector that the method has written, and take in the answers; return the time of sending."""

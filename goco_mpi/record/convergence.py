@@ -1,18 +1,13 @@
-"""Judge a run by the ranks that took part in it and by its remaining error, and name the remedy."""
+"""Judge a run by its remaining error, and name the remedy."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from itertools import compress
 
-from goco_mpi.config.layout import Layout, gossip_tolerance
+from goco_mpi.config.layout import gossip_tolerance
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core import attendance
 from goco_mpi.core.methods import method_class
-from goco_mpi.core.survivors import ranks_text
 from goco_mpi.linear.remaining_error import Assessment, is_below
-from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.outcome import Outcome
 
 NO_OPTIMUM = "record.optimum is unknown: the exact solver did not reach it. Run method.kind = 'lbfgs' for the cause."
@@ -20,30 +15,6 @@ NO_ESTIMATE = (
     "The remaining error is unknown: the exact solver did not converge from this result. Run method.kind = 'lbfgs' for "
     "the cause."
 )
-
-
-def with_attendance(
-    layout: Layout,
-    outcome: Outcome,
-    attendances: Sequence[attendance.Attendance],
-    heard: Mapping[int, int] | None = None,
-) -> Outcome:
-    """Return the outcome without the ranks that are far behind, and with a warning if their shards were missed.
-
-    ``heard`` has the last known round of each rank that never came back.
-    """
-    ranks = [int(row["rank"]) for row in outcome.ranks]
-    outcome = replace(outcome, left_out=list(compress(ranks, ~attendance.counted(attendances))))
-    frozen = {rank: attendance.Attendance(round_) for rank, round_ in (heard or {}).items()}
-    absent = sorted(compress([*ranks, *frozen], attendance.absent([*attendances, *frozen.values()])))
-    silent = {*absent, *(failure.rank for failure in outcome.failures)}
-    if not absent or outcome.stopped_by in STOPPED_EARLY or layout.makes_up_for(silent, outcome.history[-1]["round"]):
-        return outcome
-    warning = (
-        f"The result may be biased: {ranks_text(absent)} stood still for much of the run, and the others could not "
-        "make up for that. Run it again, or with more rounds of goco or push_pull and copies of all shards."
-    )
-    return replace(outcome, is_biased=True, warning=warning)
 
 
 def judged(config: RunConfig, outcome: Outcome, found: Assessment | None) -> Outcome:

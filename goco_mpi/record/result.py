@@ -49,8 +49,8 @@ class Result:
         Rounds that the experiment allows.
     success : bool
         Whether the run reached the goal in ``[stop]``, or completed its rounds if there is none, and the loss is not
-        higher than at the start. False if the run was stopped from outside, or if ranks stood still whose shards the
-        others could not make up for.
+        higher than at the start. False if the run was stopped from outside, or if the shards of late ranks have
+        counted too little.
     status : int
         The reason for which the run ended: 0 after all rounds, otherwise a number of `STATUS`.
     message : str

@@ -34,6 +34,7 @@ from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.protocol.observed_rounds import has_diverged
 from goco_mpi.protocol.standby.sum_messages import bytes_of_round
+from goco_mpi.record.bias import of_script, with_bias
 from goco_mpi.record.convergence import judged
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.simulate.lockstep import run_in_lockstep
@@ -320,4 +321,4 @@ def simulate_experiment(
         warning=simulation.warning,
         first_params=simulation.start if simulation.start.any() else None,
     )
-    return simulation.judged(outcome)
+    return simulation.judged(with_bias(simulation.layout, outcome, of_script(simulation.layout, last_round)))

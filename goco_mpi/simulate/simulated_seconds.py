@@ -13,11 +13,11 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.layout import batch
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.attendance import counted
+from goco_mpi.core.attendance import counted, left_out
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.protocol.counters import CumulativeCost
-from goco_mpi.record.convergence import with_attendance
+from goco_mpi.record.bias import with_bias
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.simulate.simulated_rounds import Simulation
 from goco_mpi.simulate.timed import Network, Pacing
@@ -173,8 +173,7 @@ def simulate_in_time(
         preparation=simulation.problem.preparation,
         test_baseline=simulation.problem.objective.test_baseline,
         warning=run.warning,
+        left_out=left_out(range(n_workers), run.attendances),
         first_params=simulation.start if simulation.start.any() else None,
     )
-    return TimedOutcome(
-        simulation.judged(with_attendance(simulation.layout, outcome, run.attendances), judged), run.n_events
-    )
+    return TimedOutcome(simulation.judged(with_bias(simulation.layout, outcome, run.given), judged), run.n_events)

@@ -410,6 +410,16 @@ class Wrapper(Method[S]):
         return self._inner.warning(self._inner_state(state))
 
 
+def unwrapped(method: Method[Any]) -> Method[Any]:
+    """Return the method inside all wrappers."""
+    return unwrapped(method._inner) if isinstance(method, Wrapper) else method
+
+
+def skips_shards(method: Method[Any]) -> bool:
+    """Return whether a method may take steps that lack some shards."""
+    return method.exchange in ("gossip", "central") and not (method.exact or method.has_standby_holders)
+
+
 def __getattr__(name: str) -> Any:
     """Return `Descent`, which programs import from here. Its file imports this one."""
     if name != "Descent":

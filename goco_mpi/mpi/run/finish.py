@@ -13,9 +13,10 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute import threads
 from goco_mpi.config.compatibility import has_own_steps
-from goco_mpi.config.layout import gossip_tolerance
+from goco_mpi.config.layout import Layout, gossip_tolerance
 from goco_mpi.core import attendance
 from goco_mpi.core.local_objective import RowObjective
+from goco_mpi.core.received_weights import Given
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
 from goco_mpi.errors import RunError, divergence
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment, Ended
@@ -110,7 +111,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
     )
     stacked_params = stack(session, rank.result, equal, scratch, stores_one_row(config))
     gathered = session.comm.gather(
-        (rank_counts(session, run), recorders.failures.noticed if recorders.failures else {})
+        (rank_counts(session, run), recorders.failures.noticed if recorders.failures else {}, rank.given(last_round))
     )
     loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(problem.start))
     events = [] if recorders.events is None else list(one_by_one(session.comm, recorders.events.table()))
@@ -131,7 +132,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         times = list(one_by_one(session.comm, recorders.timeline.table(rank.exchange.degree, run.clock_offset_s)))
     if stacked_params is None or gathered is None:
         return None
-    ranks, noticed = [counts for counts, _ in gathered], [noticed for _, noticed in gathered]
+    ranks, noticed, given = map(list, zip(*gathered, strict=True))
     outcome = Outcome(
         history=history,
         ranks=ranks,
@@ -151,25 +152,32 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         preparation=problem.local.preparation,
         lost=shards_text(survivors.lost_shards, problem.loading.sizes) if survivors is not None and lost else None,
         path=path,
+        left_out=attendance.left_out([end.rank for end in ends], [end.attendance for end in ends]),
         absent=session.absent,
         unscored={"ranks": failed, "rows": n_unscored, "of": sum(n_test_rows)} if n_unscored else None,
         overfitting=overfits,
         first_params=problem.start if problem.start.any() else None,
         test_baseline=local.objective.test_baseline if isinstance(local, RowObjective) else None,
     )
-    from goco_mpi.record.convergence import judged, with_attendance  # the other ranks do not need them
+    from goco_mpi.record.convergence import judged  # the other ranks do not need it
 
-    heard = (
-        {}
-        if equal or layout.method.exchange != "gossip"
-        else {one: max(end.heard.get(one, 0) for end in ends) for one in session.absent}
-    )
-    outcome = judged(config, with_attendance(layout, outcome, [end.attendance for end in ends], heard), found)
+    outcome = judged(config, outcome if rank.tally is None else _with_bias(layout, outcome, ends, given), found)
     if outcome.preparation is None or (outcome.warning is None and outcome.preparation.warning is None):
         return outcome
     from goco_mpi.data.named_warnings import explained
 
     return replace(outcome, warning=explained(outcome.warning, outcome.preparation))
+
+
+def _with_bias(layout: Layout, outcome: Outcome, ends: Sequence[_End], given: Sequence[Given | None]) -> Outcome:
+    """Judge the weights. A rank that is missing has worked until its neighbours last heard of it."""
+    from goco_mpi.record.bias import of_silent_rank, with_bias
+
+    of_ranks = {end.rank: own for end, own in zip(ends, given, strict=True)}
+    for missing in outcome.failures:
+        heard = 1 + max(end.heard.get(missing.rank, -1) for end in ends)
+        of_ranks[missing.rank] = of_silent_rank(layout, missing.rank, heard, outcome.history[-1]["round"])
+    return with_bias(layout, outcome, [of_ranks[rank] for rank in range(layout.n_workers)])
 
 
 def _ends(session: Session, rank: Rounds) -> list[_End]:
@@ -186,7 +194,7 @@ def _ends(session: Session, rank: Rounds) -> list[_End]:
         rank.attendance,
         rank.lag,
         rank.exchange.checkpoint_id,
-        {one.rank: one.receive.newest_round for one in neighbors if one.rank in session.members.missing.absent},
+        {one.rank: one.receive.newest_round for one in neighbors} if session.comm.Get_size() < session.size else {},
     )
     return session.comm.allgather(own)
 

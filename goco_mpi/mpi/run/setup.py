@@ -343,7 +343,7 @@ def _recorders(session: Session, problem: RankInput, writer: CheckpointWriter | 
 
 
 def _pause_s(session: Session, layout: Layout) -> float:
-    """Return the time for which a healthy rank may not run; 0 if ``[inject]`` sets the times, and the rates with them."""
+    """Return the time for which a healthy rank may not run; 0 if ``[inject]`` states the times and the rates."""
     if layout.config.inject.kind in ("slow", "delays") and layout.config.inject.makes_late:
         return 0.0
     return TIME_SLICES_S if session.share_cores or session.ranks_on_node == session.size else INTERRUPT_S

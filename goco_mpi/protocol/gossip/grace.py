@@ -142,7 +142,6 @@ class Grace:
         for peer in self._awaited:
             if peer.channel.delivered_round >= self._round:
                 peer.n_misses = 0
-        if self.seconds() > 0.0:
-            for peer in self._missing():
-                peer.n_misses += 1
-                peer.excused_from = peer.n_read + 2 ** max(peer.n_misses - N_TRIES, 0)
+        for peer in self._missing():
+            peer.n_misses += 1
+            peer.excused_from = peer.n_read + 2 ** max(peer.n_misses - N_TRIES, 0)

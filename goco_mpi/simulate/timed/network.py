@@ -18,6 +18,7 @@ from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import Batch, n_rows
 from goco_mpi.core.mixing import Mixing
+from goco_mpi.core.received_weights import Given
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.pieces.sums import Reached, Sums
@@ -85,6 +86,7 @@ class TimedRun:
     events : list of Events or None
         The events of each worker, for a replay. None if they were not recorded, or if the run was stopped.
     attendances : list of Attendance
+    given : list of Given or None
     """
 
     stacked_params: Array
@@ -97,6 +99,7 @@ class TimedRun:
     n_events: int
     events: list[Events] | None
     attendances: list[Attendance]
+    given: list[Given | None]
 
 
 class Network:
@@ -356,6 +359,7 @@ class Network:
             n_events=self._queue.n_done,
             events=events if events and not stopped else None,
             attendances=[rank.rounds.attendance for rank in self._ranks],
+            given=[rank.rounds.given(newest.round) for rank in self._ranks],
         )
 
 

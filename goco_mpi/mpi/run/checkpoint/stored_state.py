@@ -11,6 +11,7 @@ import numpy as np
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.core.methods import State, WorkerContext
+from goco_mpi.core.received_weights import Tally
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.errors import InputError
 from goco_mpi.linear.solvers.solver_run import SolverRun
@@ -118,6 +119,9 @@ def _at_mean(
     if session.root and (missing := sorted(set(range(session.size)) - set(found))):
         notify(f"the checkpoint lacks {ranks_text(missing)}: the run continues at the mean of the others")
     own = begun_again(own, has_file, mean, layout.method, context)
+    if not has_file:
+        tally = Tally(context.local.n_shards, len(context.neighbors))
+        own["tally"] = tally.assume(age.reached, context.local.weights, layout.completion_rates[rank]).state_dict()
     return own | {"round": max(rounds), "attendance": age.at(max(rounds))}
 
 

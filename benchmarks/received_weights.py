@@ -1,0 +1,91 @@
+"""Whether successes of gossip are as near the optimum as the same runs in lockstep, and whether calm runs succeed.
+
+The runs are simulated in time, on unequal shards that differ in their targets. They are judged without the estimate of
+the remaining error, as for an objective of one's own. The optimum is that of numpy's least squares.
+"""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from benchmarks.measuring import Row, Setup
+from goco_mpi.config.reading import parse_config
+from goco_mpi.record.result import Result, result_of
+from goco_mpi.simulate.simulated_rounds import simulate_experiment
+from goco_mpi.simulate.simulated_seconds import simulate_in_time
+
+FACTOR, MARGIN = 3.0, 1e-3
+"""A run is clearly further from the optimum above this multiple of the remaining error in lockstep, plus the margin."""
+METHODS = ("goco", "goco", "goco", "dgd", "dgd", "push_pull", "push_sum", "qg_momentum", "choco")
+N_ROWS = 800
+
+
+class Trial(NamedTuple):
+    """A run, with its remaining error and that in lockstep, both relative to the best constant."""
+
+    tables: dict[str, Any]
+    result: Result
+    error: float
+    lockstep_error: float
+
+    @property
+    def is_far(self) -> bool:
+        """Whether the run is clearly further from the optimum than in lockstep."""
+        return self.error > FACTOR * self.lockstep_error + MARGIN
+
+
+def trial(seed: int, is_calm: bool, folder: Path) -> Trial:
+    """Draw a problem, and run it. Unless it ``is_calm``, up to three ranks pause or freeze, and one may be slow."""
+    rng = np.random.default_rng([seed, is_calm])
+    n_ranks, n_rounds = int(rng.choice([3, 4, 6, 8])), int(rng.choice([60, 150, 400]))
+    features = rng.normal(size=(N_ROWS, 4))
+    targets = features @ [1.0, -2.0, 3.0, 1.0] + 2.0 + rng.choice([1.0, 3.0]) * rng.normal(size=N_ROWS)
+    np.savez(file := folder / f"{seed}-{is_calm}.npz", features=features, targets=targets)
+    partition, n_shards = f"dirichlet:{rng.choice([0.05, 0.1, 0.5])}", n_ranks * int(rng.integers(1, 3))
+    tables: dict[str, Any] = {
+        "seed": seed,
+        "rounds": n_rounds,
+        "data": {"source": str(file), "test_fraction": 0.0, "partition": partition, "shards": n_shards},
+        "model": {"kind": "least_squares", "l2": 0.0},
+        "method": {"kind": str(rng.choice(METHODS)), "learning_rate_scale": float(rng.choice([0.15, 0.5]))},
+        "topology": {"kind": str(rng.choice(["ring", "exponential", "complete"]))},
+        "simulate": {"gradient_s": 0.01},
+        "record": {"every": n_rounds},
+    }
+    in_lockstep = simulate_experiment(parse_config(tables), n_ranks).params
+    if not is_calm:
+        tables["inject"] = _trouble(rng, n_ranks, n_rounds)
+    config = parse_config(tables)
+    result = result_of(config, simulate_in_time(config, n_ranks, judged=False).outcome)
+    rows = np.column_stack([features, np.ones(N_ROWS)])
+    fitted = rows @ np.linalg.lstsq(rows, targets, rcond=None)[0]
+    errors = (float(np.mean((rows @ params - fitted) ** 2) / fitted.var()) for params in (result.x, in_lockstep))
+    return Trial(tables, result, *errors)
+
+
+def _trouble(rng: np.random.Generator, n_ranks: int, n_rounds: int) -> dict[str, Any]:
+    freezes = []
+    for rank in rng.permutation(n_ranks)[: rng.integers(1, min(n_ranks, 4))].tolist():
+        first, length = int(rng.integers(n_rounds)), int(n_rounds ** rng.uniform(0.2, 1.0))
+        freezes.append([rank, first] if rng.random() < 0.3 else [rank, first, first + length])
+    slow = {"kind": "slow", "ranks": [int(rng.integers(n_ranks))], "factor": float(rng.choice([2, 10]))}
+    return {"freezes": freezes} | (slow if rng.random() < 0.2 else {})
+
+
+def measure(setup: Setup, first_seed: int = 1000) -> Iterator[Row]:
+    """Yield the counts of 300 runs with pauses and freezes, and of 100 calm ones."""
+    with tempfile.TemporaryDirectory() as folder:
+        for is_calm, n_runs in ((False, 300), (True, 100)):
+            trials = [trial(first_seed + number, is_calm, Path(folder)) for number in range(n_runs)]
+            yield {
+                "runs": f"{n_runs} {'calm' if is_calm else 'with pauses and freezes'}",
+                "successes": sum(one.result.success for one in trials),
+                "of these, far": sum(one.result.success and one.is_far for one in trials),
+                "warnings": sum(not one.result.success for one in trials),
+                "of these, not far": sum(not (one.result.success or one.is_far) for one in trials),
+            }

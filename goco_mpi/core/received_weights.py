@@ -1,0 +1,158 @@
+"""Measure the weight that each shard has really received, whatever the encoding weights were meant to give it.
+
+In each round a rank gives its shards their weights in its newest message: none if that step had no gradient, or if the
+message is too old. Each rank averages these weights with old rounds fading. How soon a model forgets is unknown, so
+there is one average for each of several horizons. The averages of all holders add up to the weight of a shard.
+
+    A result is *biased* if, over some horizon, one shard has clearly less weight than another.
+
+Gradients that are late at random make the weights waver. That is noise, and is allowed for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.attendance import GAP_PER_ROUND, LONG_GAP, MIN_GAP
+
+HORIZONS = 10.0 * 3.0 ** np.arange(10)
+"""Rounds in which the part of a round in an average falls by the factor e."""
+LONGEST_PART = 0.25
+"""Horizons above this part of a run do not count: a model that remembers so long has not converged."""
+LEAST_RATIO = 0.75
+"""Smallest ratio of the weights of two shards in a result without bias."""
+N_DEVIATIONS = 3.0
+"""Standard deviations by which noise may move the weight of a shard."""
+BATCH = 256
+"""Steps that are added up at once, so that a round costs little."""
+
+
+class Given(NamedTuple):
+    """The averages of one rank. The first axis of all but the ``variances`` is that of the horizons.
+
+    Attributes
+    ----------
+    rates : ndarray of shape (n_horizons,)
+        Part of the rounds in which its gradient has counted.
+    weights : ndarray of shape (n_horizons, n_held)
+    links : ndarray of shape (n_horizons, degree)
+        Part of the rounds in which it has had a recent message of each neighbour.
+    presence : ndarray of shape (n_horizons,)
+        Part of the rounds in which it has not stood still.
+    variances : ndarray of shape (n_held,)
+        Of the weights from one round to the next.
+    """
+
+    rates: Array
+    weights: Array
+    links: Array
+    presence: Array
+    variances: Array
+
+
+class Tally:
+    """Adds up the weights that one rank gives its shards, and its contact with the neighbours.
+
+    Parameters
+    ----------
+    n_held, degree : int
+    max_age : float
+        Further rounds in which the gradient of a message may count; at most a tenth of the rounds so far.
+
+    Examples
+    --------
+    >>> tally = Tally(1, 0, max_age=0)
+    >>> for round_ in range(0, 1000, 4):
+    ...     tally.add(round_, np.array([2.0]), [])
+    >>> tally.given(1000).weights[2].round(1).tolist()
+    [0.5]
+    """
+
+    def __init__(self, n_held: int, degree: int, max_age: float = 0.0) -> None:
+        self._max_age, self._degree, self._nothing = max_age, degree, np.zeros(n_held)
+        self._steps: list[tuple[int, Array, Sequence[int]]] = []
+        self._first = self._round = 0  # the sums are of the rounds between these
+        self._sums = np.zeros((len(HORIZONS), 2 + n_held + degree))
+        self._squares = np.zeros(n_held)
+
+    def add(self, round_: int, weights: Array | None, ages: Sequence[int]) -> None:
+        """Count a step with the weights of its gradient, if it has one, and the ages of the neighbours' messages."""
+        if len(self._steps) >= BATCH:
+            self._add_up(round_)
+        self._steps.append((round_, self._nothing if weights is None else weights, ages))
+
+    def assume(self, n_rounds: int, weights: Array, rate: float = 1.0) -> Tally:
+        """Count the first rounds as usual ones, for a rank whose steps are unknown. Return the tally."""
+        values = np.hstack([rate, rate * weights, np.ones(self._degree + 1)])
+        self._round, self._sums = n_rounds, np.outer(-np.expm1(-n_rounds / HORIZONS), values)
+        return self
+
+    def _add_up(self, end: int) -> None:
+        """Move the steps into the sums, which then reach to this round."""
+        self._sums = self._sums * np.exp((self._round - end) / HORIZONS)[:, None]
+        self._round, steps, self._steps = end, self._steps, []
+        if not steps:
+            return
+        rounds, weights, ages = (np.array(column) for column in zip(*steps, strict=True))
+        gaps = np.diff(rounds, append=end)
+
+        def faded(longest: Array | float) -> Array:
+            ends = np.stack([rounds, rounds + np.minimum(gaps, longest)])
+            return np.asarray(np.diff(np.exp((ends - end) / HORIZONS[:, None, None]), axis=1)[:, 0])
+
+        of_gradients = faded(1 + np.minimum(np.floor(GAP_PER_ROUND * rounds), self._max_age))
+        contact = np.column_stack([ages <= LONG_GAP, np.ones(len(steps))])
+        applied = np.column_stack([weights.any(axis=1), weights])
+        self._sums += np.hstack([of_gradients @ applied, faded(LONG_GAP) @ contact])
+        self._squares = self._squares + np.square(np.diff(weights[gaps > 0], axis=0)).sum(axis=0)
+
+    def given(self, last_round: int) -> Given:
+        """Return the averages at the end of a run. Its ranks may have ended a few rounds apart."""
+        self._add_up(max(self._reached, last_round - MIN_GAP))
+        n_rounds, n_held = max(self._round - self._first, 1), len(self._nothing)
+        means = self._sums / -np.expm1(-n_rounds / HORIZONS)[:, None]
+        weights, links = np.split(means[:, 1:-1], [n_held], axis=1)
+        return Given(means[:, 0], weights, links, means[:, -1], self._squares / (2 * n_rounds))
+
+    @property
+    def _reached(self) -> int:
+        return self._steps[-1][0] + 1 if self._steps else self._round
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the state for a checkpoint."""
+        self._add_up(self._reached)
+        return {"first": self._first, "round": self._round, "sums": self._sums, "squares": self._squares}
+
+    def load_state_dict(self, state: dict[str, Any] | None, round_: int) -> None:
+        """Restore what `state_dict` returned. Earlier releases stored nothing: the tally then begins in this round."""
+        if state is None:
+            self._first = self._round = round_
+        else:
+            self._first, self._round = state["first"], state["round"]
+            self._sums, self._squares = state["sums"], state["squares"]
+
+
+def n_horizons(n_rounds: int) -> int:
+    """Return how many of the horizons count in a run."""
+    return max(int(np.searchsorted(HORIZONS, LONGEST_PART * n_rounds, side="right")), 1)
+
+
+def uneven_weights(held: NDArray[np.bool_], ranks: Sequence[Given], n_rounds: int) -> tuple[int, Array] | None:
+    """Return the index of the horizon with the clearest bias, and the weights of the shards; None without a bias.
+
+    ``held`` has the shape (n_ranks, n_shards).
+    """
+    horizons = HORIZONS[: n_horizons(n_rounds), None]
+    weights, variances = np.zeros((len(horizons), held.shape[1])), np.zeros(held.shape[1])
+    for own, given in zip(held, ranks, strict=True):
+        weights[:, own] += given.weights[: len(horizons)]
+        variances[own] += given.variances
+    noise = N_DEVIATIONS * np.sqrt(variances / np.minimum(2.0 * horizons, max(n_rounds, 1)))
+    lack = LEAST_RATIO * (weights - noise).max(axis=1) - (weights + noise).min(axis=1)
+    worst = int(lack.argmax())
+    return (worst, weights[worst]) if lack[worst] > 0.0 else None

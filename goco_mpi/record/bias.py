@@ -1,0 +1,123 @@
+"""Judge a run by the weights that its shards have received, and name the ranks at fault and the remedy."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.config.layout import Layout
+from goco_mpi.core import encoding
+from goco_mpi.core.methods import method_class
+from goco_mpi.core.methods.base import skips_shards
+from goco_mpi.core.received_weights import HORIZONS, LEAST_RATIO, Given, Tally, n_horizons, uneven_weights
+from goco_mpi.core.survivors import ranks_text
+from goco_mpi.core.topology import Topology
+from goco_mpi.record.checkpoint_files import STOPPED_EARLY
+from goco_mpi.record.outcome import Outcome
+
+COPIES = "use goco or push_pull with copies of all shards and more rounds"
+WAIT = "set method.late_gradients = 'wait'"
+
+
+def with_bias(layout: Layout, outcome: Outcome, ranks: Sequence[Given | None]) -> Outcome:
+    """Return the outcome with a warning if some shards have counted too little, given the tallies of all ranks."""
+    known = [given for given in ranks if given is not None]
+    if len(known) < layout.n_workers or outcome.stopped_by in STOPPED_EARLY or outcome.lost is not None:
+        return outcome
+    n_rounds = outcome.history[-1]["round"]
+    if found := uneven_weights(layout.placement.held, known, n_rounds):
+        cause: str | None = _uneven_text(layout, known, *found, n_rounds)
+    else:
+        failed = [one.rank for one in outcome.failures if one.rank not in outcome.absent]
+        causes = (_broken_graph(layout, known, horizon, failed) for horizon in range(n_horizons(n_rounds)))
+        cause = next(filter(None, causes), None)
+    return outcome if cause is None else replace(outcome, is_biased=True, warning=f"The result may be biased: {cause}")
+
+
+def of_silent_rank(layout: Layout, rank: int, heard: int, last_round: int) -> Given:
+    """Return the tally of a rank that has worked as planned up to the round in which it was last ``heard``."""
+    rate = float(layout.completion_rates[rank])
+    return _assumed(layout, rank, layout.weights_of(rank), rate, heard).given(last_round)
+
+
+def of_script(layout: Layout, n_rounds: int) -> list[Given]:
+    """Return the expected tallies of rounds in lockstep, in which only ``[inject]`` makes gradients late."""
+    options, rates = layout.config.method, layout.injected_rates
+    if not skips_shards(layout.method) or rates.min() == rates.max() or not n_rounds:
+        return []
+    weights = layout.encoding_weights
+    if options.rates != "stated":
+        observed = np.ones_like(rates) if options.rates == "live" else np.maximum(rates, 1e-300)
+        weights = encoding.KINDS[options.weights](layout.placement, observed)
+    return [_assumed(layout, rank, weights[rank], rate, n_rounds).given(n_rounds) for rank, rate in enumerate(rates)]
+
+
+def _assumed(layout: Layout, rank: int, row: Array, rate: float, n_rounds: int) -> Tally:
+    weights = row[layout.placement.held[rank]] * layout.n_workers / layout.placement.n_shards
+    return Tally(len(weights), len(layout.topology.neighbors(rank))).assume(n_rounds, weights, rate)
+
+
+def _uneven_text(layout: Layout, ranks: Sequence[Given], horizon: int, weights: Array, n_rounds: int) -> str:
+    """Return which ranks have given too little or too much weight, and the remedy."""
+    held, config = layout.placement.held, layout.config
+    rates = np.array([given.rates[horizon] for given in ranks])
+    recent = int(2 * HORIZONS[horizon])
+    when = f"in about the last {recent} rounds, " if recent < n_rounds else ""
+    text = f"{when}some shards had {100 * weights.min() / weights.max():.0f} % of the weight of others."
+    can_observe = config.method.rates == "stated" and "rates" in config.method.__struct_fields__
+    observe = "set method.rates = 'recent'" if can_observe and config.method.weights != "equal" else None
+    is_fast = (LEAST_RATIO * rates > layout.completion_rates) & (rates > 0.5)
+    if is_fast.any() and config.inject.kind in ("slow", "delays") and method_class(config.method.kind).coded:
+        return (
+            f"{text} {_rates_text(rates, is_fast)}, but the weights assumed "
+            f"{100 * layout.completion_rates[is_fast].min():.0f} % from [inject]. Raise inject.work_s above the real "
+            f"time of a gradient, or {observe or 'use a kind of [inject] that takes no time'}."
+        )
+    holds_light = held[:, weights < LEAST_RATIO * weights.max()].any(axis=1)
+    is_late = holds_light & (rates < LEAST_RATIO * rates.max())
+    if not is_late.any():
+        is_late = held.any(axis=1) & (rates <= rates[held.any(axis=1)].min())
+    if layout.placement.replication.min() == 1 or config.method.kind not in ("goco", "push_pull"):
+        remedy = COPIES
+    elif config.method.weights != "coverage":
+        remedy = "set method.weights = 'coverage'"
+    else:
+        remedy = "raise rounds or placement.replication"
+    return (
+        f"{text} {_rates_text(rates, is_late)}: they were late or stood still. To let all rows count, "
+        f"{observe or remedy}, or {WAIT}."
+    )
+
+
+def _rates_text(rates: Array, chosen: NDArray[np.bool_]) -> str:
+    span = " to ".join(dict.fromkeys(f"{100 * rate:.0f}" for rate in (rates[chosen].min(), rates[chosen].max())))
+    return f"The gradients of {ranks_text(np.flatnonzero(chosen).tolist())} counted in {span} % of these rounds"
+
+
+def _broken_graph(layout: Layout, ranks: Sequence[Given], horizon: int, failed: Sequence[int]) -> str | None:
+    """Return why the weights have not reached all working ranks in most rounds of a horizon; None if they have."""
+    graph = layout.topology
+    working = [rank for rank, given in enumerate(ranks) if given.presence[horizon] >= 0.5]
+    if layout.method.exchange != "gossip" or not working:
+        return None
+    silent = sorted(set(range(len(ranks))).difference(working, failed))
+    stood_still = f"{ranks_text(silent)} stood still, and " if silent else ""
+    if silent and layout.method.restarts and not layout.takes_over:
+        return f"{stood_still}kept a part of the sum that the method conserves. Run it again, or {COPIES}."
+    hears = {
+        (rank, other)
+        for rank in working
+        for other in np.compress(ranks[rank].links[horizon] >= 0.25, graph.neighbors(rank))
+    }
+    rest = Topology(len(ranks), tuple((a, b) for a, b in graph.edges if {(a, b), (b, a)} <= hears))
+    reached = set(rest.reachable_from(working[0]))
+    if cut_off := min(set(working) - reached, reached, key=len):
+        return (
+            f"{stood_still}{ranks_text(sorted(cut_off))} had no contact with the others. Use a topology.kind with more "
+            "edges, such as 'exponential', and look at the network."
+        )
+    return None
