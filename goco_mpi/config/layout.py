@@ -19,6 +19,7 @@ from goco_mpi.core import codes, encoding, mixing, mixing_matrix, placement, ste
 from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import Method, WorkerContext, method_class
+from goco_mpi.core.methods.base import unwrapped
 from goco_mpi.core.methods.lbfgs import Lbfgs
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE, common_option
 from goco_mpi.core.mixing import Mixing
@@ -101,7 +102,9 @@ class Layout:
         rates = self.stragglers.completion_rates(self.placement.load if late == "partial" else None)
         if late == "wait":
             return np.ones(self.n_workers)
-        if late == "reuse" or self.method.remembers:
+        # Equal rates only scale the steps, which stay those of earlier versions.
+        method = unwrapped(self.method) if self.rates_version > 3 and np.ptp(rates) else self.method
+        if late == "reuse" or method.remembers:
             # A late worker's previous gradient is used instead. Only a worker that never finishes one is missing.
             return (rates > 0.0).astype(np.float64)
         return rates
@@ -247,7 +250,8 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
 
         limits = _max_growth(config), _max_first_growth(config) if rates_version > 1 else None
         takes_over = rates_version > 2 and options.rates == "recent"
-        chosen = AdaptiveWeights(chosen, options.weights, str(options.rates), n_workers, *limits, takes_over)
+        lasts = rates_version > 3 and (chosen.restarts or mixing.age_limit(options.late_messages, options.max_age) > 0)
+        chosen = AdaptiveWeights(chosen, options.weights, str(options.rates), n_workers, *limits, takes_over, lasts)
     if options.preconditioned:
         from goco_mpi.core.methods.preconditioned import RecentParams
 

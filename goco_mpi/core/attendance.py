@@ -5,7 +5,7 @@ number of its round is. One rule serves the result, its history, warm starts and
 
     A rank that has skipped over a tenth of the run is *behind*, until it has been back for as long as it was away.
 
-After a long gap it is also *absent* for that time: other ranks must have computed its shards, or the result is biased.
+If most ranks are behind, a few may have run ahead while the others waited for messages. Those others count, too.
 """
 
 from __future__ import annotations
@@ -38,27 +38,33 @@ def is_silent(heard: NDArray[np.number[Any]], round_: int) -> NDArray[np.bool_]:
 
 
 class Attendance(NamedTuple):
-    """The round after a rank's last step, and those until which it is behind and absent.
+    """The round after a rank's last step, that until which it is behind, and that until which a wait explains this.
 
     Examples
     --------
-    >>> Attendance(2).at(100), Attendance(90).at(110), Attendance(98).at(100)
-    (Attendance(reached=100, behind_until=198, absent_until=198), Attendance(reached=110, behind_until=130, \
-absent_until=0), Attendance(reached=100, behind_until=0, absent_until=0))
+    >>> Attendance(2).at(100).behind_until, Attendance(90).at(110).behind_until, Attendance(98).at(100).behind_until
+    (198, 130, 0)
     """
 
     reached: int = 0
     behind_until: int = 0
-    absent_until: int = 0
+    outrun_until: int = 0
+
+    @classmethod
+    def stored(cls, numbers: Sequence[int]) -> Attendance:
+        """Return the attendance in a checkpoint. Its third number had another meaning in 0.3.0, and is not used."""
+        return cls(*numbers[:2])
 
     def at(self, round_: int) -> Attendance:
         """Return the attendance of a rank that skips all rounds up to this one."""
-        gap, (_, behind_until, absent_until) = round_ - self.reached, self
+        gap, behind_until = round_ - self.reached, self.behind_until
         if gap > max(MIN_GAP, GAP_PER_ROUND * round_):
             behind_until = max(behind_until, round_ + gap)
-            if gap > min(LONG_GAP, round_ / 2):
-                absent_until = max(absent_until, round_ + gap)
-        return Attendance(max(self.reached, round_), behind_until, absent_until)
+        return Attendance(max(self.reached, round_), behind_until, self.outrun_until)
+
+    def outrun(self, round_: int) -> Attendance:
+        """Return the attendance of a rank that has heard of this round while it waited. That news is old, too."""
+        return self._replace(outrun_until=max(self.outrun_until, round_ + 3 * (round_ - self.reached)))
 
     def is_behind(self, round_: int) -> bool:
         """Return whether the parameters of the rank are too old for a result of this round."""
@@ -69,6 +75,8 @@ def counted(ranks: Sequence[Attendance]) -> NDArray[np.bool_]:
     """Return which ranks count in a result: those that are not behind the newest one, or all if there is none."""
     newest = max(one.reached for one in ranks)
     found = np.array([not one.is_behind(newest) for one in ranks])
+    if 2 * found.sum() < len(found):
+        found |= [newest < one.outrun_until for one in ranks]
     return found if found.any() else ~found
 
 

@@ -80,8 +80,13 @@ class Tally:
         self._sums = np.zeros((len(HORIZONS), 2 + n_held + degree))
         self._squares = np.zeros(n_held)
 
-    def add(self, round_: int, weights: Array | None, ages: Sequence[int]) -> None:
-        """Count a step with the weights of its gradient, if it has one, and the ages of the neighbours' messages."""
+    def add(self, round_: int, weights: Array | None, ages: Sequence[int], newest_round: int = 0) -> None:
+        """Count a step with the weights of its gradient, if it has one, and the ages of the neighbours' messages.
+
+        A second step in a round is that of a slow rank. The neighbours get it in their ``newest_round``.
+        """
+        if self._steps and round_ <= self._steps[-1][0]:
+            round_ = max(self._steps[-1][0], newest_round)
         if len(self._steps) >= BATCH:
             self._add_up(round_)
         self._steps.append((round_, self._nothing if weights is None else weights, ages))

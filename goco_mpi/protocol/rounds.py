@@ -169,7 +169,7 @@ class RankRounds(Rounds):
         self._state = self.worker.method.resumed(state["state"], self.worker.context)
         self.round -= self.worker.method.repeated_rounds(state["state"])
         if self._comeback is not None:
-            self._comeback.attendance = Attendance(*state.get("attendance", [self.round]))
+            self._comeback.attendance = Attendance.stored(state.get("attendance", [self.round]))
         if self.tally is not None:
             self.tally.load_state_dict(state.get("tally"), self.round)
         self.worker.gradients.load_state_dict(state["gradients"])
@@ -277,6 +277,8 @@ class RankRounds(Rounds):
         last.waited_s = self.clock() if wait else last.sent_s
         if exchange.peer_left:
             return
+        if wait and self._comeback is not None and exchange.newest_round > self.round + 1 and self._has_only_waited():
+            self._comeback.attendance = self._comeback.attendance.outrun(exchange.newest_round)
         self._notify("before_mix")
         own, inbox = exchange.received(self.round)
         method.receive(self._state, own, inbox, self.worker.mixing, step_size)
@@ -289,6 +291,11 @@ class RankRounds(Rounds):
         self._count_round(max(self.round + 1, exchange.newest_round) if wait else self.round)
         self._notify("after_round")
 
+    def _has_only_waited(self) -> bool:
+        """Return whether the wait that this rank has planned explains the time since its last step."""
+        last = self.last
+        return last.waited_s - max(last.mixed_s, self._started_s) < 2.0 * (self._wait_action.until - last.sent_s)
+
     def _count_weights(self, gradient: FinishedGradient | None, inbox: Sequence[Received]) -> None:
         if self.tally is None:
             return
@@ -297,7 +304,7 @@ class RankRounds(Rounds):
         elif not self._remembers:
             self._weights = None
         ages = [one.age for one in inbox] if len(inbox) == self.exchange.degree else [0] * self.exchange.degree
-        self.tally.add(self.round, None if self.exchange.is_muted else self._weights, ages)
+        self.tally.add(self.round, None if self.exchange.is_muted else self._weights, ages, self.exchange.newest_round)
 
     def _hop(self, wait: bool) -> Generator[Action, None, float]:
         """Send the vector that the method has written, and take in the answers; return the time of sending."""

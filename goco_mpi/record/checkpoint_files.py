@@ -521,7 +521,7 @@ def _params(file: Path) -> tuple[NDArray[np.float64], attendance.Attendance]:
     try:
         items = dict(loads(content[_STATE].tobytes())["dict"])
         params = np.asarray(content["array" + items["params"]["array"]], dtype=np.float64)
-        return params, attendance.Attendance(*items.get("attendance", {}).get("tuple", ()))
+        return params, attendance.Attendance.stored(items.get("attendance", {}).get("tuple", ()))
     except (ValueError, KeyError, TypeError) as error:
         raise DamagedError(f"{str(file)!r} is damaged: {error}") from None
 

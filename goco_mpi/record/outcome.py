@@ -103,7 +103,7 @@ class Outcome:
     left_out : sequence of int
         The ranks that are too far behind to count in the result (`goco_mpi.core.attendance`).
     is_biased : bool
-        Whether some shards have counted too little (`goco_mpi.record.bias`), and nothing shows that the result is right.
+        Whether some shards have counted too little (`goco_mpi.record.bias`), and the result may be wrong.
     loss_constant : float
         For a regression whose remaining error is known: F at the best constant.
     overfitting : dict, optional

@@ -245,7 +245,7 @@ def _starts(run: RunRecord, method: Method[Any], contexts: list[WorkerContext], 
             "events are intact, and goco report and goco predict work. Run the experiment again to replay it."
         )
     parts, newest = list(found.values()), max(found, key=lambda rank: found[rank]["round"])
-    counts = in_mean([one["round"] for one in parts], [Attendance(*one["attendance"]) for one in parts])
+    counts = in_mean([one["round"] for one in parts], [Attendance.stored(one["attendance"]) for one in parts])
     mean = (np.stack([one["params"] for one in parts])[counts] / counts.sum()).sum(axis=0)
 
     def start_of(context: WorkerContext) -> Start:

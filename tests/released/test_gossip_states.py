@@ -43,7 +43,7 @@ def test_stored_gossip_states_go_on_to_their_results(tmp_path):
 
 @pytest.mark.mpi(min_size=3)
 @pytest.mark.ranks(3)
-@pytest.mark.parametrize(("version", "name"), [(2, "push_pull"), (3, "push_pull"), (3, "momentum")])
+@pytest.mark.parametrize(("version", "name"), [(2, "push_pull"), (3, "push_pull"), (3, "momentum"), (4, "push_pull")])
 def test_runs_with_deadlines_replay_and_go_on(version, name, tmp_path):
     from mpi4py import MPI
 
@@ -62,12 +62,15 @@ def test_runs_with_deadlines_replay_and_go_on(version, name, tmp_path):
     assert replay(read_run(out)).agrees
 
 
-@pytest.mark.parametrize("version", [2, 3])
-@pytest.mark.parametrize("name", write_take_over_states.EXACT)
-def test_exact_goco_replays_by_the_rules_of_its_run(version, name, tmp_path):
+@pytest.mark.parametrize(
+    ("version", "other", "name"),
+    [(version, 5 - version, name) for version in (2, 3) for name in write_take_over_states.EXACT]
+    + [(4, 3, name) for name in write_take_over_states.EXPERIMENTS[4]],
+)
+def test_a_run_replays_by_the_rules_of_its_version(version, other, name, tmp_path):
     with tarfile.open(ARCHIVE.with_name(f"files-rates-{version}.tar.xz")) as archive:
         archive.extractall(tmp_path, filter="data")
     run = read_run(tmp_path / name)
     assert replay(run).agrees
-    run.run["environment"]["stated_rates"] = 5 - version
+    run.run["environment"]["stated_rates"] = other
     assert not replay(run).agrees

@@ -1,8 +1,8 @@
-"""Write runs and checkpoints of push_pull with a deadline, of GOCO with momentum, and of late exact GOCO.
+"""Write runs and checkpoints of push_pull, of GOCO with momentum or a slow rank, and of late exact GOCO.
 
 The archive is named by the version of the completion rates. Release 0.2.0 has written that of version 2::
 
-    mpiexec -n 3 python tests/released/write_take_over_states.py tests/released/files-rates-3.tar.xz
+    mpiexec -n 3 python tests/released/write_take_over_states.py tests/released/files-rates-4.tar.xz
 """
 
 import shutil
@@ -31,6 +31,19 @@ EXPERIMENTS = {
         "push_pull": {**COMMON, "method": PUSH_PULL},
         "momentum": {**COMMON, "method": {**PUSH_PULL, "kind": "goco", "momentum": 0.5, "learning_rate": 0.01}},
     },
+    4: {
+        "push_pull": {
+            **COMMON,
+            "method": {**PUSH_PULL, "preconditioned": True},
+            "inject": {"kind": "persistent", "ranks": [1], "factor": 3},
+        },
+        "slow_rank": {
+            **COMMON,
+            "rounds": 40,
+            "method": {"kind": "goco", "learning_rate": 0.05, "rates": "recent"},
+            "inject": {"kind": "slow", "ranks": [1], "factor": 3, "work_s": 0.01},
+        },
+    },
 }
 
 if __name__ == "__main__":
@@ -42,5 +55,5 @@ if __name__ == "__main__":
     with archived():
         for name, tables in EXPERIMENTS[RATES_VERSION].items():
             goco_mpi.train(tables, out=name)
-            if name in EXACT:
+            if name in (*EXACT, "slow_rank"):
                 on_root(shutil.rmtree, f"{name}.checkpoints", True)

@@ -42,6 +42,7 @@ class AdaptiveWeightsState(State):
     table: LatestValues
     limit: StepLimit | None = None
     round: int = field(default=-1, init=False)
+    finished: float = field(default=0.0, init=False)
     encoding: Encoding | None = field(default=None, init=False)
     alive: NDArray[np.bool_] | None = field(default=None, init=False)
 
@@ -63,6 +64,9 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         The same at the first learning rate, for a `StepLimit`.
     takes_over : bool
         Whether the rate of a worker is 0 as soon as it is silent (`goco_mpi.core.attendance`).
+    lasts : bool
+        Whether a gradient also counts in the next round if the worker skips that, as its neighbours then mix its
+        message again. Otherwise the shards of workers that are half as fast would get twice their weight.
 
     Raises
     ------
@@ -79,6 +83,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         max_growth: float = np.inf,
         max_first_growth: float | None = None,
         takes_over: bool = False,
+        lasts: bool = False,
     ) -> None:
         if type(inner).needs_gradient is not Method.needs_gradient:
             raise InputError(
@@ -92,6 +97,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         self._max_growth = max_growth
         self._max_first_growth = max_first_growth
         self._takes_over = takes_over
+        self._lasts = lasts
         self._table_size = 2 * n_workers
 
     def _inner_state(self, state: AdaptiveWeightsState) -> State:
@@ -141,8 +147,10 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         self, state: AdaptiveWeightsState, gradient: Gradient | None, step_size: float, round_: int, out: Array
     ) -> None:
         """Append the table to the message of the inner method."""
-        rate = state.estimate.update(round_, 0.0 if gradient is None else gradient.part)
-        state.round = round_
+        if self._lasts and state.finished and round_ > state.round + 1:
+            state.estimate.update(state.round + 1, state.finished)
+        state.round, state.finished = round_, 0.0 if gradient is None else gradient.part
+        rate = state.estimate.update(round_, state.finished)
         if state.limit is not None:
             state.limit.count_step(step_size, gradient is not None)
         state.table.post(state.context.worker, round_, rate)

@@ -110,7 +110,7 @@ def _at_mean(
     rank, rounds, has_file = session.rank, [one.round for one in found.values()], session.rank in found
     channels = zip(context.neighbors, own["exchange"].get("channels", ()), strict=False)
     heard = {other: channel["newest_round"] for other, channel in channels if channel is not None}
-    ages, all_heard = zip(*session.comm.allgather((Attendance(*own["attendance"]), heard)), strict=True)
+    ages, all_heard = zip(*session.comm.allgather((Attendance.stored(own["attendance"]), heard)), strict=True)
     counted = np.compress(in_mean(rounds, [ages[one] for one in found]), list(found))
     mean = np.empty_like(own["params"])
     session.comm.Reduce(np.where(rank in counted, own["params"] / len(counted), 0.0), mean)
