@@ -44,6 +44,8 @@ if TYPE_CHECKING:
 
 Array = NDArray[np.float64]
 
+MAX_CHECKED_NUMBERS = 1 << 22
+
 
 @dataclass(frozen=True, eq=False)
 class Layout:
@@ -135,6 +137,10 @@ class Layout:
     def takes_over(self) -> bool:
         """Whether this is ``push_pull`` that takes a silent worker out of its sum."""
         return _takes_over(self.config, self.placement, self.stragglers)
+
+    def checks_gradient(self, n_params: int) -> bool:
+        """Return whether the gradients of all copies are small enough to send them to one rank for a check."""
+        return int(self.placement.replication.sum()) * n_params <= MAX_CHECKED_NUMBERS
 
     def context(self, worker: int, local: LocalObjective, n_samples: int = 0) -> WorkerContext:
         """Return what the method of a worker knows of it, of its neighbours and of the number of training samples."""

@@ -64,6 +64,10 @@ class LossChecks:
     tolerance : float
     checks : list of (float, float)
         Round and loss.
+    safe_step : callable (gradient) -> ndarray, optional
+        For `is_far`, in a run whose learning rate decays.
+    was_far : bool
+        Whether the loss has once settled far from the optimum.
 
     Examples
     --------
@@ -74,6 +78,9 @@ class LossChecks:
 
     tolerance: float
     checks: list[tuple[float, float]] = field(default_factory=list)
+    safe_step: Callable[[Array], Array] | None = None
+    was_far: bool = False
+    _points: list[tuple[Array, Array]] = field(default_factory=list)
 
     @property
     def due(self) -> int:
@@ -90,6 +97,29 @@ class LossChecks:
         first = max((earlier for earlier, _ in self.checks if WINDOW * earlier <= round_), default=None)
         losses = [value for earlier, value in self.checks if first is not None and earlier >= first]
         return bool(losses) and MARGIN * (max(losses) - min(losses)) <= allowed_error(self.tolerance, loss, first_loss)
+
+    def note_gradient(self, params: Array, gradient: Array) -> None:
+        """Keep the gradient of F at the mean of a check."""
+        self._points = [*self._points[-1:], (params, gradient)]
+
+    def is_far(self, first_loss: float | None) -> bool:
+        """Return whether the gradient shows that a settled loss is above the tolerance.
+
+        The bias of gossip falls with the learning rate, which may take far longer than a window of checks. The error is
+        at least the gain of the best step along the way from the check before, and then of a safe step. That bound may
+        be loose, so a run that was far goes on to a `MARGIN` below the tolerance.
+        """
+        if self.safe_step is None or not self._points:
+            return False
+        (before, gradient_before), (params, gradient) = self._points[0], self._points[-1]
+        way, change, gain = params - before, gradient - gradient_before, 0.0
+        if (curvature := float(way @ change)) > 0.0:
+            length = float(way @ gradient) / curvature
+            gain, gradient = 0.5 * curvature * length**2, gradient - length * change
+        gain += 0.5 * float(gradient @ self.safe_step(gradient))
+        allowed = allowed_error(self.tolerance, self.checks[-1][1], first_loss)
+        self.was_far |= gain > allowed
+        return self.was_far and MARGIN * gain > allowed
 
     def only_wavers(self, first_loss: float | None) -> bool:
         """Return whether the lowest loss no longer falls, and the last one is a low point within the tolerance of it.

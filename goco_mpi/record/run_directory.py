@@ -104,6 +104,11 @@ class RunRecord:
         return self.path.resolve().name.replace("_", " ")
 
     @property
+    def bias(self) -> str:
+        """The warning of a run in which some shards have counted too little; empty for other runs."""
+        return str(self.run["result"].get("warning", "")) if self.run["result"].get("biased") else ""
+
+    @property
     def rates_version(self) -> int:
         """Version of the rules for completion rates with which the run was made."""
         return int(self.run["environment"].get("stated_rates", 1))

@@ -39,6 +39,8 @@ class Variant:
         The keys of the experiment that are not in ``[inject]``; empty if they are unknown.
     slowness : str
         The effect of ``[inject]`` as text; empty without one.
+    biases : list of str
+        The warnings of the runs whose results may be biased.
     """
 
     name: str
@@ -48,6 +50,7 @@ class Variant:
     n_missing: int = 0
     method: dict[str, Any] = field(default_factory=dict)
     slowness: str = ""
+    biases: list[str] = field(default_factory=list)
 
     @property
     def label(self) -> str:
@@ -97,7 +100,8 @@ def _variant(name: str, runs: Sequence[RunRecord]) -> Variant:
     """Return the variant of some runs that differ only in the seed."""
     slowness = slowness_of(runs[0].run["config"]["inject"])
     method = {key: value for key, value in _identity(runs[0]).items() if not key.startswith("inject.")}
-    return Variant(name, {}, [history_of(run) for run in runs], method=method, slowness=slowness)
+    biases = [run.bias for run in runs if run.bias]
+    return Variant(name, {}, [history_of(run) for run in runs], method=method, slowness=slowness, biases=biases)
 
 
 def read_variants(paths: Sequence[Path]) -> list[Variant]:

@@ -219,6 +219,7 @@ class RunReport:
             "estimate": math.nan if (estimate := result.get("estimated_suboptimality")) is None else estimate,
             "converged": result.get("converged"),
             "warning": result.get("warning", ""),
+            "biased": result.get("biased", False),
         }
         start, optimum = result.get("loss_reference", result.get("loss_start")), result.get("loss_optimum")
         if start is not None and optimum is not None:

@@ -74,6 +74,9 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
     console.print(table)
     for sentence in filter(None, (run.rank_error_text for run in runs)):
         console.print(sentence, soft_wrap=True)
+    for run in runs:
+        if run.bias:
+            print(f"{run.name}. {run.bias}")
     if any(run.run["result"]["suboptimality"] is None for run in runs):
         console.print(
             "The remaining error is unknown if a run has not computed the optimum. Start it with "
@@ -141,6 +144,9 @@ def print_costs(variants: Sequence[Variant], targets: Sequence[float], best_of: 
     ):
         if n_runs:
             console.print(f"{n_runs} runs {text}.")
+    for variant in variants:
+        if variant.biases:
+            print(f"{variant.label}, {len(variant.biases)} of {len(variant.histories)} runs. {variant.biases[0]}")
 
 
 def _cost(cost: str, value: float) -> str:

@@ -22,6 +22,7 @@ from goco_mpi.config.penalty_search import without_search
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import encoding, metrics
 from goco_mpi.core.methods import WorkerContext
+from goco_mpi.core.methods.preconditioned import safe_step
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.placement import Placement
 from goco_mpi.data.named_warnings import explained
@@ -93,6 +94,8 @@ class Simulation:
         if config.method.preconditioned:
             sums = self.preconditioner_set_up = PreconditionerSetUp(self.layout, self.local_objectives)
             self.method, self.step_size = sums.method, sums.schedule
+        if self._checks is not None and self.layout.checks_gradient(len(self.start)):
+            self._checks.safe_step = safe_step(self.method, self.step_size)
 
     def _curvature(self) -> float:
         objective, start = self.problem.objective, self.start
@@ -142,8 +145,11 @@ class Simulation:
         first = np.zeros_like(self.start)
         if self.preconditioner_set_up is not None and not self.start.any():
             first = self.preconditioner_set_up.method.matrix.first_params(first)
-        losses = (self.problem.objective.loss(params, self._pooled) for params in (stacked_params.mean(axis=0), first))
-        return self._checks.has_settled(round_, *losses)
+        objective, mean = self.problem.objective, stacked_params.mean(axis=0)
+        loss, first_loss = (objective.loss(params, self._pooled) for params in (mean, first))
+        if self._checks.safe_step is not None:
+            self._checks.note_gradient(mean, objective.gradient(mean, self._pooled))
+        return self._checks.has_settled(round_, loss, first_loss) and not self._checks.is_far(first_loss)
 
     def judged(self, outcome: Outcome, needs_error: bool = True) -> Outcome:
         """Return the outcome with its optimum, the warnings about its data, and for gossip its remaining error."""

@@ -6,8 +6,8 @@ That is the same method in the variables P^(1/2) x. All ranks share one P
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
@@ -15,7 +15,7 @@ import numpy as np
 from goco_mpi.compute import vectors
 from goco_mpi.core import step_size
 from goco_mpi.core.methods import method_class
-from goco_mpi.core.methods.base import Array, Gradient, State, WorkerContext, Wrapper
+from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext, Wrapper
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.placement import Placement
@@ -67,7 +67,16 @@ def precondition(
     decay = CLASSIFICATION_DECAY if classifies and options.batch_size is None else REGRESSION_DECAY
     tau = None if method.reaches_optimum else max(float(round(decay * curvature)), 1.0)
     first = step_size.from_curvature(curvature, options.learning_rate_scale)
-    return matrix, StepSchedule(first, options.decay_rounds or tau)
+    return replace(matrix, curvature=whole), StepSchedule(first, options.decay_rounds or tau)
+
+
+def safe_step(method: Method[Any], step_size: Callable[[int], float]) -> Callable[[Array], Array] | None:
+    """Return a step for a gradient that is at most as long as Newton's; None if the learning rate does not decay."""
+    if not step_size(1) < step_size(0):
+        return None
+    if isinstance(method, Preconditioned):
+        return lambda gradient: method.matrix.solve(gradient) / method.matrix.curvature
+    return lambda gradient: 0.5 * step_size(0) * gradient
 
 
 class Preconditioned(Wrapper[State]):

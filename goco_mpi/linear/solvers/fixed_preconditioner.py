@@ -46,11 +46,14 @@ class FixedPreconditioner:
     block : Preconditioner
     first_intercept : float
         The intercept from which on P bounds the curvature.
+    curvature : float
+        The result of `curvature_of_all`, if it was computed.
     """
 
     columns: Columns
     block: Preconditioner
     first_intercept: float
+    curvature: float = 1.0
 
     def solve(self, gradient: Array) -> Array:
         """Return P^-1 times a gradient. It is 0 for the columns that are left out."""

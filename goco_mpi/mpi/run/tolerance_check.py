@@ -13,6 +13,7 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.core.attendance import LONG_GAP
 from goco_mpi.core.completion_rates import SILENT_ROUNDS
 from goco_mpi.core.methods import WorkerContext
+from goco_mpi.core.methods.preconditioned import safe_step
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.remaining_error import LossChecks
 from goco_mpi.mpi import process_failures
@@ -43,6 +44,7 @@ class ToleranceCheck(Observer):
     def __init__(self, session: Session, layout: Layout, tolerance: float, start: Array) -> None:
         self._link, self._options, self._start = NewestMessages(session), layout.config.method, start
         self._checks = LossChecks(tolerance)
+        self._needs_safe_step = layout.checks_gradient(len(start))
         self._first_losses: dict[int, float] = {}
 
     def start(self, rank: Rounds) -> None:
@@ -59,11 +61,16 @@ class ToleranceCheck(Observer):
             if self._options.preconditioned:  # a regression begins at its best constant
                 start = rank.worker.method.start(start, context).params
             first |= {shard: _loss(context, shard, start) for shard in unknown}
-        is_warm = self._start.any()
-        return np.array([(k, _loss(context, k, params), math.nan if is_warm else first[k]) for k in context.shards])
+        rows = np.zeros((len(context.shards), 3 + len(params) * (self._checks.safe_step is not None)))
+        for row, shard in zip(rows, context.shards, strict=True):
+            row[:3] = shard, _loss(context, shard, params, row[3:]), math.nan if self._start.any() else first[shard]
+        return rows
 
     def after_round(self, rank: Rounds) -> None:
         """Go on with the check as far as that needs no waiting."""
+        if self._needs_safe_step and isinstance(rank, RankRounds) and isinstance(rank.context.terms, Problem):
+            self._needs_safe_step = False  # the learning rates are known from the first round on
+            self._checks.safe_step = safe_step(rank.worker.method, rank.worker.step_size)
         for sender, message in self._link.transfer():
             self._rules.receive(sender, message)
         self._rules.step(rank.round, lambda: None if rank.attendance.is_behind(rank.round) else rank.result)
@@ -77,16 +84,23 @@ class ToleranceCheck(Observer):
 
     def state_dict(self) -> dict[str, Any]:
         """Return the checks so far."""
-        return {"checks": self._checks.checks, "first_losses": list(self._first_losses.items())}
+        return {
+            "checks": self._checks.checks,
+            "first_losses": list(self._first_losses.items()),
+            "was_far": self._checks.was_far,
+        }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore what `state_dict` returned. Earlier releases stored no first loss per shard: it is computed again."""
         self._checks.checks, self._first_losses = state.get("checks", []), dict(state.get("first_losses", ()))
+        self._checks.was_far = state.get("was_far", False)
 
 
-def _loss(context: WorkerContext, shard: int, params: Array) -> float:
-    """Return the part of F of a shard that this rank holds."""
+def _loss(context: WorkerContext, shard: int, params: Array, gradient: Array | None = None) -> float:
+    """Return the part of F of a shard that this rank holds. A built-in model also fills in the ``gradient``."""
     if isinstance(problem := context.terms, Problem):
+        if gradient is not None and gradient.size:
+            return problem.objective.loss_and_gradient(params, problem.rows(shard), gradient)
         return problem.objective.loss(params, problem.rows(shard))
     return context.local.owning(np.equal(context.shards, shard), context.n_shards).loss(params)
 

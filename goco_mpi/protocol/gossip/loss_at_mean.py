@@ -25,7 +25,7 @@ PING, PART, MEAN, LOSSES, CHECKS, STOP = range(6)
 
 - PART: the number of some ranks, and the sums of their rounds and of their parameters;
 - MEAN: the leader, and the means of the rounds and of the parameters;
-- LOSSES: for each shard its number, and its parts of the loss at the mean and at the start;
+- LOSSES: for each shard its number, its parts of the loss at the mean and at the start, and perhaps of the gradient;
 - CHECKS: the round and the loss of each check so far;
 - STOP: the round in which the run ends.
 """
@@ -76,7 +76,7 @@ class LossAtMean:
     rank, n_ranks, n_shards : int
     link : Link
     checks : LossChecks
-    losses : callable (params) -> ndarray of shape (n_held, 3)
+    losses : callable (params) -> ndarray of shape (n_held, 3), or (n_held, 3 + n_params) if the checks have a safe step
         The rows of LOSSES. The loss at the start is NaN after a warm start.
     recovery_rounds : int
         Rounds in which gossip recovers from a frozen rank. The loss may stand still for so long, far from its minimum.
@@ -104,7 +104,7 @@ class LossAtMean:
         self._superiors = [rank - rank % width for width in widths[height + 1 :]] + leaders[: leaders.index(rank)]
         self._check = _Check(checks.due, _message(PING, checks.due))
         self._mean: Array | None = None  # its losses are yet to be computed
-        self._led: dict[int, tuple[float, bool, dict[float, Array]]] = {}
+        self._led: dict[int, tuple[Array, bool, dict[float, Array]]] = {}
         self._n_steps = self._round = 0
         self._lacks_since = math.inf  # the round from which all means of this leader have lacked a rank
         self._silent_from: dict[int, int] = {}  # a step, unless that rank takes its messages
@@ -154,7 +154,7 @@ class LossAtMean:
             self._last_round = min(self._last_round, float(message[2]))
             self._last_step = min(self._last_step, self._n_steps + self._patience)  # this rank may be far behind
         elif kind == LOSSES:
-            self._take_losses(due, message[2:].reshape(-1, 3))
+            self._take_losses(due, message[2:])
         elif kind == CHECKS:
             known = dict(zip(message[2::2].tolist(), message[3::2].tolist(), strict=True)) | dict(self._checks.checks)
             if len(known) > len(self._checks.checks):
@@ -186,7 +186,7 @@ class LossAtMean:
         round_ = float(mean[3])
         mean[:3] = MEAN, (due := next_check(round_)), self._rank
         self._lacks_since = math.inf if has_all else min(self._lacks_since, round_)
-        self._led[due] = round_, has_all or round_ - round_ / WINDOW > self._recovery_rounds, {}
+        self._led[due] = mean, has_all or round_ - round_ / WINDOW > self._recovery_rounds, {}
         self.receive(self._rank, mean)
         self._inform(set(self._superiors))  # one of them may be slow, and the only holder of a shard
 
@@ -208,19 +208,24 @@ class LossAtMean:
     def _take_losses(self, due: int, rows: Array) -> None:
         if due not in self._led:
             return
-        round_, may_end, shards = self._led[due]
+        mean, may_end, shards = self._led[due]
+        round_, params = float(mean[3]), mean[4:]
+        rows = rows.reshape(-1, 3 if self._checks.safe_step is None else 3 + len(params))
         shards.update(zip(rows[:, 0].tolist(), rows[:, 1:], strict=True))
         if len(shards) < self._n_shards:
             return
         self._led = {later: one for later, one in self._led.items() if later > due}
         if self._checks.checks and round_ <= self._checks.checks[-1][0]:
             return  # another leader was faster
-        loss, first = np.sum([shards[shard] for shard in sorted(shards)], axis=0).tolist()
+        total = np.sum([shards[shard] for shard in sorted(shards)], axis=0)
+        if self._checks.safe_step is not None:
+            self._checks.note_gradient(params, total[2:])
+        loss, first = total[:2].tolist()
         first = None if math.isnan(first) else first
         # Beside a frozen rank some shards have one holder, whose changing speed keeps the loss from coming to rest.
         is_frozen = round_ > self._lacks_since + self._recovery_rounds + WAVERING_ROUNDS
-        has_settled = self._checks.has_settled(round_, loss, first) or (is_frozen and self._checks.only_wavers(first))
-        if has_settled and may_end:
+        has_settled = self._checks.has_settled(round_, loss, first) and not self._checks.is_far(first)
+        if may_end and (has_settled or (is_frozen and self._checks.only_wavers(first))):
             # To all ranks, as frozen ones may have cut the graph of the gossip.
             self._send(range(self._n_ranks), _message(STOP, due, self._round + STOP_ROUNDS))
         self._send(self._check.informed, _message(CHECKS, due, np.ravel(self._checks.checks)))

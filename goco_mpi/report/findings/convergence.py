@@ -29,6 +29,8 @@ SMALL_DEVIATION = 0.1
 def progress(facts: RunFacts) -> list[Finding]:
     """Return what the last rounds achieved, and what limited them."""
     rounds, values = facts.rounds, facts.values
+    if facts.biased:
+        return [Finding("bias", "Some rows counted too little", facts.warning)]
     if facts.stopped_by == "tolerance":
         measure = "gradient" if facts.converged is None else "estimated remaining error"
         text = f"The {measure} fell to `method.tolerance` in {rounds[-1]:.0f} rounds."

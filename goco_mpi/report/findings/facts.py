@@ -15,7 +15,17 @@ MIN_LATE_FRACTION = 0.01
 """Fraction of late gradients from which a finding mentions them."""
 
 Kind = Literal[
-    "waiting", "computing", "messages", "mixing", "heterogeneity", "noise", "rounds", "overfitting", "good", "unknown"
+    "waiting",
+    "computing",
+    "messages",
+    "mixing",
+    "heterogeneity",
+    "noise",
+    "rounds",
+    "overfitting",
+    "bias",
+    "good",
+    "unknown",
 ]
 
 
@@ -74,7 +84,7 @@ class RunFacts:
         Gradient dissimilarity of the shards at 0 (`goco_mpi.core.metrics.gradient_dissimilarity`).
     n_shards, n_ranks, replication : int
     minibatches : bool
-    estimate, converged, warning
+    estimate, converged, warning, biased
         For gossip: the estimated remaining error, whether it is within the tolerance, and the remedy.
     stopped_by : str
     """
@@ -106,4 +116,5 @@ class RunFacts:
     estimate: float = math.nan
     converged: bool | None = None
     warning: str = ""
+    biased: bool = False
     stopped_by: str = "rounds"

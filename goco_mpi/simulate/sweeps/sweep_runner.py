@@ -158,7 +158,7 @@ def _summary(out: Path, member: Member) -> str:
         return "no complete run: run the sweep again"
     result = record.run["result"]
     gap = "" if result["suboptimality"] is None else f", suboptimality {result['suboptimality']:.3g}"
-    return _failure(member, record) or f"loss {result['loss']:.6g}{gap}"
+    return _failure(member, record) or f"loss {result['loss']:.6g}{gap}" + (record.bias and f". {record.bias}")
 
 
 def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended, mode: str) -> None:
@@ -288,7 +288,7 @@ def _rows(
     reason = member.config_error or reasons.get(member.identity, "") or _failure(member, record)
     if record is None:
         return [row | {"status": FAILED if reason else MISSING, "reason": reason} | dict.fromkeys(HISTORY)]
-    row |= {"status": FAILED if reason else DONE, "reason": reason}
+    row |= {"status": FAILED if reason else DONE, "reason": reason or record.bias}
     columns = [record.history[name] for name in HISTORY]
     return [row | dict(zip(HISTORY, map(_cell, values), strict=True)) for values in zip(*columns, strict=True)]
 
