@@ -23,6 +23,7 @@ FACTOR, MARGIN = 3.0, 1e-3
 """A run is clearly further from the optimum above this multiple of the remaining error in lockstep, plus the margin."""
 METHODS = ("goco", "goco", "goco", "dgd", "dgd", "push_pull", "push_sum", "qg_momentum", "choco")
 N_ROWS = 800
+N_RUNS = {"pauses and freezes": 300, "calm": 100, "also a slow rank": 60}
 
 
 class Trial(NamedTuple):
@@ -39,8 +40,8 @@ class Trial(NamedTuple):
         return self.error > FACTOR * self.lockstep_error + MARGIN
 
 
-def trial(seed: int, is_calm: bool, folder: Path) -> Trial:
-    """Draw a problem, and run it. Unless it ``is_calm``, up to three ranks pause or freeze, and one may be slow."""
+def trial(seed: int, is_calm: bool, folder: Path, has_slow_rank: bool = False) -> Trial:
+    """Draw a problem, and run it. Unless it ``is_calm``, up to three ranks pause or freeze."""
     rng = np.random.default_rng([seed, is_calm])
     n_ranks, n_rounds = int(rng.choice([3, 4, 6, 8])), int(rng.choice([60, 150, 400]))
     features = rng.normal(size=(N_ROWS, 4))
@@ -55,11 +56,10 @@ def trial(seed: int, is_calm: bool, folder: Path) -> Trial:
         "method": {"kind": str(rng.choice(METHODS)), "learning_rate_scale": float(rng.choice([0.15, 0.5]))},
         "topology": {"kind": str(rng.choice(["ring", "exponential", "complete"]))},
         "simulate": {"gradient_s": 0.01},
-        "record": {"every": n_rounds},
     }
     in_lockstep = simulate_experiment(parse_config(tables), n_ranks).params
     if not is_calm:
-        tables["inject"] = _trouble(rng, n_ranks, n_rounds)
+        tables["inject"] = _trouble(rng, n_ranks, n_rounds, has_slow_rank)
     config = parse_config(tables)
     result = result_of(config, simulate_in_time(config, n_ranks, judged=False).outcome)
     rows = np.column_stack([features, np.ones(N_ROWS)])
@@ -68,22 +68,23 @@ def trial(seed: int, is_calm: bool, folder: Path) -> Trial:
     return Trial(tables, result, *errors)
 
 
-def _trouble(rng: np.random.Generator, n_ranks: int, n_rounds: int) -> dict[str, Any]:
+def _trouble(rng: np.random.Generator, n_ranks: int, n_rounds: int, has_slow_rank: bool) -> dict[str, Any]:
     freezes = []
     for rank in rng.permutation(n_ranks)[: rng.integers(1, min(n_ranks, 4))].tolist():
         first, length = int(rng.integers(n_rounds)), int(n_rounds ** rng.uniform(0.2, 1.0))
         freezes.append([rank, first] if rng.random() < 0.3 else [rank, first, first + length])
     slow = {"kind": "slow", "ranks": [int(rng.integers(n_ranks))], "factor": float(rng.choice([2, 10]))}
-    return {"freezes": freezes} | (slow if rng.random() < 0.2 else {})
+    return {"freezes": freezes} | (slow if has_slow_rank else {})
 
 
 def measure(setup: Setup, first_seed: int = 1000) -> Iterator[Row]:
-    """Yield the counts of 300 runs with pauses and freezes, and of 100 calm ones."""
+    """Yield the counts of each kind of run."""
     with tempfile.TemporaryDirectory() as folder:
-        for is_calm, n_runs in ((False, 300), (True, 100)):
-            trials = [trial(first_seed + number, is_calm, Path(folder)) for number in range(n_runs)]
+        for kind, n_runs in N_RUNS.items():
+            seeds = range(first_seed, first_seed + n_runs)
+            trials = [trial(seed, kind == "calm", Path(folder), kind == "also a slow rank") for seed in seeds]
             yield {
-                "runs": f"{n_runs} {'calm' if is_calm else 'with pauses and freezes'}",
+                "runs": f"{n_runs}: {kind}",
                 "successes": sum(one.result.success for one in trials),
                 "of these, far": sum(one.result.success and one.is_far for one in trials),
                 "warnings": sum(not one.result.success for one in trials),

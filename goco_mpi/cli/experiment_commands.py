@@ -50,6 +50,10 @@ def print_result(out: Path) -> None:
     elif (estimate := result.get("estimated_suboptimality")) is not None:
         amount = f"about {100 * estimate:.2g}" if estimate >= LEAST_ESTIMATE else f"under {100 * LEAST_ESTIMATE:g}"
         facts.append(f"{amount} % {left}")
+    if result.get("converged") is False and (estimate := result.get("estimated_suboptimality")) is not None:
+        error = estimate * (result.get("loss_reference", 0.0) - result["loss"]) / ((1.0 - estimate) or 1.0)
+        if error > estimate * result["loss"] > 0.0:  # the tolerance is relative to the smaller of the two
+            facts.append(f"which is {100 * error / result['loss']:.2g} % of the loss")
     if (score := score_text(config, result["test_score"])) is not None:
         baseline = score_number(config, result.get("test_baseline"))
         constant = "a constant rate" if config["data"].get("exposure") else "a constant"

@@ -41,7 +41,7 @@ REASONS = {
     "average": "of the late rounds; less noisy than the last one",
     "tolerance": "far below the statistical error of so many rows; the default of 1e-7 takes more rounds",
 }
-GOSSIP_REASONS = REASONS | {"tolerance": "end at a remaining error of about 0.1 %"}
+GOSSIP_REASONS = REASONS | {"tolerance": "end at an error of about 0.1 % of the loss, and of the initial error"}
 EXACT = ("lbfgs", "goco_exact")
 PLACEMENTS = {"gradient_coding": {"kind": "cyclic"}}
 CHOSEN = ("source", "target", "ignore", "skip_unlabelled", "test_fraction")

@@ -140,6 +140,8 @@ class RateEstimate:
         if self._decay == 1.0 or run + gap == 0 or (run and missed <= 0.0):
             return False
         hits, misses = (finished + 1.0, missed) if run else (finished, missed + 1.0)
+        if misses <= 0.0 and misses.is_integer():  # a resumed run has counted a round twice
+            return True
         return _polya(hits, misses, run, gap) < IMPROBABLE
 
     def _count(self, rounds: int) -> None:

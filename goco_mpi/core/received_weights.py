@@ -23,9 +23,13 @@ from goco_mpi.core.attendance import GAP_PER_ROUND, LONG_GAP, MIN_GAP
 HORIZONS = 10.0 * 3.0 ** np.arange(10)
 """Rounds in which the part of a round in an average falls by the factor e."""
 LONGEST_PART = 0.25
-"""Horizons above this part of a run do not count: a model that remembers so long has not converged."""
+"""Horizons above this part of a run do not count if its loss has settled: the model has forgotten those rounds."""
 LEAST_RATIO = 0.75
 """Smallest ratio of the weights of two shards in a result without bias."""
+LEAST_WHOLE_RATIO = 0.87
+"""The same over the whole run, if a rank has stood still and the loss still falls: the run has not caught up then."""
+N_CHANGES = 4
+"""Changes of a rank's weights that are no noise, such as the beginning and the end of a pause."""
 N_DEVIATIONS = 3.0
 """Standard deviations by which noise may move the weight of a shard."""
 BATCH = 256
@@ -111,9 +115,9 @@ class Tally:
             return np.asarray(np.diff(np.exp((ends - end) / HORIZONS[:, None, None]), axis=1)[:, 0])
 
         of_gradients = faded(1 + np.minimum(np.floor(GAP_PER_ROUND * rounds), self._max_age))
-        contact = np.column_stack([ages <= LONG_GAP, np.ones(len(steps))])
+        presence = faded(np.clip(GAP_PER_ROUND * rounds, MIN_GAP, LONG_GAP)).sum(axis=1, keepdims=True)
         applied = np.column_stack([weights.any(axis=1), weights])
-        self._sums += np.hstack([of_gradients @ applied, faded(LONG_GAP) @ contact])
+        self._sums += np.hstack([of_gradients @ applied, faded(LONG_GAP) @ (ages <= LONG_GAP), presence])
         self._squares = self._squares + np.square(np.diff(weights[gaps > 0], axis=0)).sum(axis=0)
 
     def given(self, last_round: int) -> Given:
@@ -122,7 +126,8 @@ class Tally:
         n_rounds, n_held = max(self._round - self._first, 1), len(self._nothing)
         means = self._sums / -np.expm1(-n_rounds / HORIZONS)[:, None]
         weights, links = np.split(means[:, 1:-1], [n_held], axis=1)
-        return Given(means[:, 0], weights, links, means[:, -1], self._squares / (2 * n_rounds))
+        squares = np.maximum(self._squares - N_CHANGES * weights.max(axis=0) ** 2, 0.0)
+        return Given(means[:, 0], weights, links, means[:, -1], squares / (2 * n_rounds))
 
     @property
     def _reached(self) -> int:
@@ -147,17 +152,22 @@ def n_horizons(n_rounds: int) -> int:
     return max(int(np.searchsorted(HORIZONS, LONGEST_PART * n_rounds, side="right")), 1)
 
 
-def uneven_weights(held: NDArray[np.bool_], ranks: Sequence[Given], n_rounds: int) -> tuple[int, Array] | None:
+def uneven_weights(
+    held: NDArray[np.bool_], ranks: Sequence[Given], n_rounds: int, has_settled: bool
+) -> tuple[int, Array] | None:
     """Return the index of the horizon with the clearest bias, and the weights of the shards; None without a bias.
 
     ``held`` has the shape (n_ranks, n_shards).
     """
-    horizons = HORIZONS[: n_horizons(n_rounds), None]
+    horizons, least = HORIZONS[:, None], np.zeros(len(HORIZONS))
+    least[: n_horizons(n_rounds)] = LEAST_RATIO
+    if not has_settled:
+        least[-1] = LEAST_WHOLE_RATIO if min(given.presence[-1] for given in ranks) < LEAST_WHOLE_RATIO else LEAST_RATIO
     weights, variances = np.zeros((len(horizons), held.shape[1])), np.zeros(held.shape[1])
     for own, given in zip(held, ranks, strict=True):
-        weights[:, own] += given.weights[: len(horizons)]
+        weights[:, own] += given.weights
         variances[own] += given.variances
     noise = N_DEVIATIONS * np.sqrt(variances / np.minimum(2.0 * horizons, max(n_rounds, 1)))
-    lack = LEAST_RATIO * (weights - noise).max(axis=1) - (weights + noise).min(axis=1)
+    lack = least * (weights - noise).max(axis=1) - (weights + noise).min(axis=1)
     worst = int(lack.argmax())
     return (worst, weights[worst]) if lack[worst] > 0.0 else None

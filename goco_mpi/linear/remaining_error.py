@@ -29,6 +29,8 @@ N_PASSES, MAX_PASSES, MAX_EXACT_PASSES = 10, 200, 10_000
 EXACT_TOLERANCE = 1e-8
 ROUNDING = 1e-10
 """Relative difference of two losses at the same parameters, whose rows were added up in another order."""
+EXACT_FIT = 1e-10
+"""Loss of a regression, relative to that of the best constant, below which it fits exactly."""
 MARGIN_OF_PROOF = 0.01
 """Error of the estimate of F*, relative to the allowed error of a run."""
 
@@ -194,6 +196,8 @@ def assess(problem: Problem, run: Run, ended: Ended, tolerance: float | None, ne
         return Assessment(constant, optimum)
     loss = ended.loss
     allowed = allowed_error(tolerance, loss, None if ended.is_warm else ended.first_loss, constant)
+    if math.isfinite(constant) and 0.0 <= loss <= min(tolerance**4, EXACT_FIT) * constant:
+        allowed = max(allowed, loss)  # no part of a loss that tends to 0 can be reached
     if optimum is not None and not is_below(loss, optimum, reference):
         return Assessment(constant, optimum, max(loss - optimum, 0.0), allowed)
     found = run(solving(problem, ended.params, EXACT_TOLERANCE, N_PASSES))

@@ -16,6 +16,7 @@ from goco_mpi.core.methods.base import skips_shards
 from goco_mpi.core.received_weights import HORIZONS, LEAST_RATIO, Given, Tally, n_horizons, uneven_weights
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.core.topology import Topology
+from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.outcome import Outcome
 
@@ -29,13 +30,20 @@ def with_bias(layout: Layout, outcome: Outcome, ranks: Sequence[Given | None]) -
     if len(known) < layout.n_workers or outcome.stopped_by in STOPPED_EARLY or outcome.lost is not None:
         return outcome
     n_rounds = outcome.history[-1]["round"]
-    if found := uneven_weights(layout.placement.held, known, n_rounds):
+    if found := uneven_weights(layout.placement.held, known, n_rounds, _has_settled(outcome)):
         cause: str | None = _uneven_text(layout, known, *found, n_rounds)
     else:
         failed = [one.rank for one in outcome.failures if one.rank not in outcome.absent]
         causes = (_broken_graph(layout, known, horizon, failed) for horizon in range(n_horizons(n_rounds)))
         cause = next(filter(None, causes), None)
     return outcome if cause is None else replace(outcome, is_biased=True, warning=f"The result may be biased: {cause}")
+
+
+def _has_settled(outcome: Outcome) -> bool:
+    """Return whether the loss has hardly fallen in the last quarter of the run, as far as its history shows."""
+    last = outcome.history[-1]
+    earlier = [outcome.first_loss, *(row["loss"] for row in outcome.history if 4 * row["round"] <= 3 * last["round"])]
+    return bool(earlier[-1] - last["loss"] <= DEFAULT_TOLERANCE**2 * (outcome.first_loss - last["loss"]))
 
 
 def of_silent_rank(layout: Layout, rank: int, heard: int, last_round: int) -> Given:
@@ -95,7 +103,7 @@ def _uneven_text(layout: Layout, ranks: Sequence[Given], horizon: int, weights: 
 
 def _rates_text(rates: Array, chosen: NDArray[np.bool_]) -> str:
     span = " to ".join(dict.fromkeys(f"{100 * rate:.0f}" for rate in (rates[chosen].min(), rates[chosen].max())))
-    return f"The gradients of {ranks_text(np.flatnonzero(chosen).tolist())} counted in {span} % of these rounds"
+    return f"The gradients of {ranks_text(np.flatnonzero(chosen).tolist())} counted in {span} % of the rounds"
 
 
 def _broken_graph(layout: Layout, ranks: Sequence[Given], horizon: int, failed: Sequence[int]) -> str | None:

@@ -170,7 +170,12 @@ def save_progress(variants: Sequence[Variant], path: Path, title: str = "", floo
     n_columns = len(costs) if len(costs) < 4 else 2
     n_rows = -(-len(costs) // n_columns)
     runs = [
-        (variant.label + (f" ({variant.n_failed} failed)" if variant.n_failed else ""), variant.histories)
+        (
+            variant.label
+            + (f" ({variant.n_failed} failed)" if variant.n_failed else "")
+            + " (biased)" * bool(variant.biases),
+            variant.histories,
+        )
         for variant in drawn
     ]
     styles = study_styles([(json.dumps(one.method or one.label, sort_keys=True), one.slowness) for one in drawn])

@@ -25,6 +25,11 @@ def headline(runs: Sequence[RunReport], gap: float) -> str:
     """
     if len(runs) == 1:
         return _outcome(runs[0])
+    biased = ", ".join(run.name for run in runs if run.record.bias)
+    return _fastest(runs, gap) + (biased and f" Some rows counted too little in {biased}.")
+
+
+def _fastest(runs: Sequence[RunReport], gap: float) -> str:
     compared = [run for run in runs if run.timed and run.measure == "suboptimality"]
     times = sorted((cost_to(run.record.history, "wall_s", gap), run.name) for run in compared)
     finished = [(seconds, name) for seconds, name in times if math.isfinite(seconds)]

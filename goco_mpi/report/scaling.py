@@ -140,6 +140,7 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
     shared = any(max(run.run["environment"].get("ranks_on_node", [1])) > 1 for run in runs)
     if known and (note := resolution(run.history for run in runs)):
         notes.append(note)
+    notes += [f"{run.path}. {run.bias}" for run in runs if run.bias]
     return Study(weak, gap if known else None, "ranks" if shared else "nodes", lines, tuple(notes))
 
 

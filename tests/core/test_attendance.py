@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from goco_mpi.core.attendance import Attendance, Comeback, absent, counted
+from goco_mpi.core.attendance import Attendance, Comeback, counted
 
 
 def after(rounds, own_weight=0.25):
@@ -14,23 +14,29 @@ def after(rounds, own_weight=0.25):
 
 
 @pytest.mark.parametrize(
-    ("rounds", "counts", "is_absent"),
+    ("rounds", "counts"),
     [
-        (range(200), True, False),
-        (range(9, 200, 10), True, False),
-        (range(185), True, False),
-        (range(175), False, False),
-        (range(3), False, True),
-        ([0, 1, 2, 199], False, True),
-        ([0, 1, 2, *range(150, 200)], False, True),
-        ([0, 1, 2, *range(90, 200)], True, False),
+        (range(200), True),
+        (range(9, 200, 10), True),
+        (range(185), True),
+        (range(175), False),
+        (range(3), False),
+        ([0, 1, 2, 199], False),
+        ([0, 1, 2, *range(150, 200)], False),
+        ([0, 1, 2, *range(90, 200)], True),
     ],
     ids=["works", "slow", "late stop", "earlier stop", "frozen", "wakes at the end", "back", "back for long"],
 )
-def test_a_rank_counts_unless_it_has_missed_much(rounds, counts, is_absent):
+def test_a_rank_counts_unless_it_has_missed_much(rounds, counts):
     ranks = [Attendance(200), after(rounds)[0]]
     assert counted(ranks).tolist() == [True, counts]
-    assert absent(ranks).tolist() == [False, is_absent]
+
+
+def test_a_majority_counts_if_it_was_outrun_but_not_if_it_was_frozen():
+    outrun, frozen, ahead = Attendance(3).outrun(15), Attendance(3), Attendance(15)
+    assert counted([ahead, outrun, outrun, frozen]).tolist() == [True, True, True, False]
+    assert counted([ahead, ahead, outrun]).tolist() == [True, True, False]
+    assert counted([Attendance(200), outrun, outrun]).tolist() == [True, False, False]
 
 
 def test_all_ranks_count_if_all_are_behind():

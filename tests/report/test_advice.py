@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 
@@ -10,7 +9,6 @@ import pytest
 
 from goco_mpi.cli.main import main
 from goco_mpi.record.run_directory import read_run
-from goco_mpi.report.stated_rates import wrong_rates
 
 EXPERIMENT = """\
 rounds = 200
@@ -58,22 +56,9 @@ def test_the_command_to_predict_quotes_its_path(simulate, tmp_path, capsys, name
     assert shlex.split(command) == ["goco", "predict", str(file.parent), "DATA"]
 
 
-def test_a_slow_rank_that_was_fast_is_reported(simulate, tmp_path):
-    assert simulate("rounds=30", "method.kind=goco", "inject.kind=slow", "inject.ranks=[1]") == 0
-    assert wrong_rates(read_run(tmp_path / "run")) is None
-    assert simulate("rounds=30", "method.kind=goco", "inject.kind=slow", out="calm") == 0
-    file = tmp_path / "calm" / "run.json"
-    run = json.loads(file.read_text())
-    run["config"]["inject"]["ranks"] = [1]  # as in a real run whose gradients take longer than the slow rank sleeps
-    file.write_text(json.dumps(run))
-    warning = wrong_rates(read_run(file.parent))
-    assert "Rank 1 finished 1.00 gradients per round, but the weights assumed 0.10" in warning
-    assert "Raise inject.work_s" in warning
-
-
 def test_ranks_that_were_mostly_delayed_are_reported(simulate, tmp_path):
     inject = ["inject.kind=delays", "inject.probability=[0.9, 0, 0, 0]", "inject.work_s=0.01", "inject.delay_s=0.2"]
     assert simulate("rounds=100", "method.kind=goco", *inject) == 0
-    assert wrong_rates(read_run(tmp_path / "run")).endswith("Set method.rates = 'recent'.")
+    assert "set method.rates = 'recent'" in read_run(tmp_path / "run").bias
     assert simulate("rounds=100", "method.kind=goco", "method.rates=recent", *inject, out="observed") == 0
-    assert wrong_rates(read_run(tmp_path / "observed")) is None
+    assert not read_run(tmp_path / "observed").bias

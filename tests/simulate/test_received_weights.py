@@ -1,0 +1,136 @@
+"""All rows count in gossip, or the result says which ranks are at fault. The optimum is that of numpy."""
+
+import numpy as np
+import pytest
+
+from benchmarks.received_weights import trial
+from goco_mpi.cli.main import main
+from goco_mpi.config.reading import parse_config
+from goco_mpi.core.completion_rates import RateEstimate
+from goco_mpi.core.received_weights import HORIZONS, Tally
+from goco_mpi.record.result import result_of
+from goco_mpi.simulate.simulated_rounds import simulate_experiment
+from goco_mpi.simulate.simulated_seconds import simulate_in_time
+
+RNG = np.random.default_rng(0)
+FEATURES = RNG.normal(size=(800, 4))
+EXACT = FEATURES @ [1.0, -2.0, 3.0, 1.0] + 2.0
+TARGETS = EXACT + 3.0 * RNG.normal(size=800)
+BEST = np.linalg.lstsq(np.column_stack([FEATURES, np.ones(800)]), TARGETS, rcond=None)[0]
+GOCO = {"kind": "goco", "learning_rate": 0.1}
+
+
+@pytest.fixture
+def experiment(tmp_path):
+    def config(method, partition="by_label", shards=8, targets=TARGETS, **tables):
+        np.savez(tmp_path / "rows.npz", features=FEATURES, targets=targets)
+        data = {"source": str(tmp_path / "rows.npz"), "test_fraction": 0.0, "partition": partition, "shards": shards}
+        common = {"rounds": 100, "model": {"kind": "least_squares", "l2": 0.0}, "simulate": {"gradient_s": 0.01}}
+        return parse_config({**common, "data": data, "method": method, **tables})
+
+    return config
+
+
+def timed(config, n_ranks=4):
+    return result_of(config, simulate_in_time(config, n_ranks, judged=False).outcome)
+
+
+def distance(params):
+    return np.linalg.norm(params - BEST) / np.linalg.norm(BEST)
+
+
+@pytest.mark.parametrize("topology", ["ring", "complete"])
+@pytest.mark.parametrize("kind", ["goco", "dgd", "push_pull", "push_sum"])
+def test_ranks_with_unequal_shards_finish_all_gradients(experiment, kind, topology):
+    result = timed(experiment({**GOCO, "kind": kind}, "dirichlet:0.1", topology={"kind": topology}), 6)
+    rows = [rank["rows"] for rank in result.ranks]
+    assert max(rows) > 1.5 * min(rows)
+    assert min(rank["gradients"] for rank in result.ranks) >= 99
+    assert result.success
+    assert distance(result.x) < 0.03
+
+
+@pytest.mark.parametrize("inject", [{"kind": "slow", "ranks": [1], "factor": 100}, {"freezes": [[1, 5]]}])
+def test_unequal_shards_are_no_reason_to_wait_for_a_sick_node(experiment, inject):
+    calm, sick = (timed(experiment(GOCO, "dirichlet:0.1", inject=one)) for one in ({}, inject))
+    assert sick.wall_s < 1.2 * calm.wall_s  # simulated seconds
+
+
+def test_a_late_freeze_is_no_success(experiment):
+    result = timed(experiment(GOCO, rounds=600, topology={"kind": "ring"}, inject={"freezes": [[1, 545], [3, 545]]}))
+    assert distance(result.x) > 0.03
+    assert not result.success
+    assert "ranks 1 and 3" in result.message
+
+
+def test_a_slow_rank_that_keeps_up_is_no_success(experiment):
+    inject = {"kind": "slow", "ranks": [1]}
+    result = timed(experiment(GOCO, inject=inject, simulate={"gradient_s": 1e-5, "latency_s": 0.01}))
+    assert distance(result.x) > 0.03
+    assert not result.success
+    assert "rank 1 counted in 100 % of the rounds, but the weights assumed 10 %" in result.message
+
+
+def test_slow_holders_of_one_shard_do_not_give_it_more_weight(experiment):
+    inject = {"kind": "slow", "ranks": [0, 1, 2], "factor": 6}
+    result = timed(experiment({**GOCO, "rates": "recent"}, shards=12, rounds=150, inject=inject), 6)
+    assert result.success
+    assert distance(result.x) < 0.012
+
+
+def test_gradients_that_are_late_at_random_are_no_bias(experiment):
+    assert timed(experiment({**GOCO, "kind": "dgd"}, inject={"kind": "bernoulli", "probability": 0.5})).success
+
+
+def test_preconditioned_push_pull_reaches_the_optimum_beside_a_slow_rank(experiment):
+    method, inject = {**GOCO, "kind": "push_pull", "preconditioned": True}, {"kind": "persistent", "ranks": [1]}
+    assert distance(simulate_experiment(experiment(method, rounds=200, inject=inject), 4).params) < 1e-3
+
+
+def test_a_run_goes_on_while_its_bias_falls_with_the_rate(experiment):
+    method = {**GOCO, "learning_rate": 0.5, "decay_rounds": 200, "tolerance": 0.01}
+    outcome = simulate_experiment(experiment(method, rounds=5000, topology={"kind": "ring"}), 8)
+    assert (outcome.stopped_by, outcome.converged) == ("tolerance", True)
+    assert distance(outcome.params) < 0.01
+
+
+def test_an_exact_fit_has_converged(experiment):
+    outcome = simulate_experiment(experiment(GOCO, targets=EXACT, rounds=150), 4)
+    np.testing.assert_allclose(outcome.params, [1.0, -2.0, 3.0, 1.0, 2.0], atol=1e-4)
+    assert outcome.converged
+
+
+def test_a_sweep_and_its_report_name_the_rank(experiment, tmp_path, capsys):
+    source = experiment(GOCO).data.source
+    (tmp_path / "sweep.toml").write_text(
+        f"ranks = 4\n[base]\nrounds = 40\ndata = {{source = '{source}', partition = 'by_label'}}\n"
+        "model.kind = 'least_squares'\nmethod.kind = 'dgd'\ninject = {kind = 'persistent', ranks = [2]}\n"
+    )
+    out, text = str(tmp_path / "out"), "The gradients of rank 2 counted in 10 %"
+    for command in (["sweep", str(tmp_path / "sweep.toml"), "--out", out], ["report", out]):
+        assert main(command) == 0
+        assert text in capsys.readouterr().out
+    assert text in (tmp_path / "out" / "results.csv").read_text()
+
+
+@pytest.mark.parametrize("seed", [177, 253, 362])
+def test_a_run_that_has_not_caught_up_is_no_success(seed, tmp_path):
+    found = trial(seed, False, tmp_path)
+    assert found.is_far
+    assert not found.result.success
+
+
+def test_a_resumed_tally_has_the_fading_means():
+    weights, tally = np.random.default_rng(1).random((700, 2)), Tally(2, 0)
+    for round_, own in enumerate(weights):
+        if round_ == 400:
+            state, tally = tally.state_dict(), Tally(2, 0)
+            tally.load_state_dict(state, round_)
+        tally.add(round_, own, [])
+    expected = [np.average(weights, axis=0, weights=np.exp(np.arange(700) / horizon)) for horizon in HORIZONS]
+    np.testing.assert_allclose(tally.given(700).weights, expected, rtol=1e-8)
+
+
+def test_a_round_may_be_counted_again_after_a_resume():
+    estimate = RateEstimate("recent")
+    assert all(0.5 < estimate.update(round_, 1.0) <= 1.0 for round_ in (0, 0, 0, 2))
