@@ -46,6 +46,8 @@ ON_REQUEST = (
     "exact_goco_late",
     "error_estimates",
     "verdicts",
+    "received_weights",
+    "first_gossip",
     "real_tables",
     "network_sizes",
     "sparse_models",

@@ -85,8 +85,8 @@ def measure(setup: Setup, first_seed: int = 1000) -> Iterator[Row]:
             trials = [trial(seed, kind == "calm", Path(folder), kind == "also a slow rank") for seed in seeds]
             yield {
                 "runs": f"{n_runs}: {kind}",
-                "successes": sum(one.result.success for one in trials),
-                "of these, far": sum(one.result.success and one.is_far for one in trials),
-                "warnings": sum(not one.result.success for one in trials),
-                "of these, not far": sum(not (one.result.success or one.is_far) for one in trials),
+                "successes": str(sum(one.result.success for one in trials)),
+                "of these, far": str(sum(one.result.success and one.is_far for one in trials)),
+                "warnings": str(sum(not one.result.success for one in trials)),
+                "of these, not far": str(sum(not (one.result.success or one.is_far) for one in trials)),
             }

@@ -11,6 +11,7 @@ from sklearn.linear_model import Ridge
 from sklearn.preprocessing import scale
 
 from goco_mpi import load_model, minimize, train
+from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.linear.remaining_error import LossChecks
@@ -86,8 +87,8 @@ def test_a_warm_start_from_a_checkpoint_leaves_it_out(tmp_path):
 
 def test_the_check_of_the_tolerance_leaves_it_out(session, monkeypatch):
     is_frozen, points = session.rank == 1, []
-    monkeypatch.setattr(tolerance_check, "_loss", lambda context, shard, point: points.append(point) or 1.0)
-    layout = SimpleNamespace(config=parse_config({"method": {"kind": "goco"}}))
+    monkeypatch.setattr(tolerance_check, "_loss", lambda context, shard, point, *_: points.append(point) or 1.0)
+    layout = lay_out(parse_config({"method": {"kind": "goco"}}), session.size)
     check = ToleranceCheck(session, layout, 0.1, np.zeros(2))
     rank = SimpleNamespace(
         round=100,
