@@ -1,0 +1,33 @@
+"""The longer wait for healthy neighbours, with scripted times."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from goco_mpi.protocol.gossip.grace import Grace, Unevenness
+
+
+def waits(uneven, reports):
+    """Return the grace of each round for a late neighbour. It has reported these times before; None is silence."""
+    channel = SimpleNamespace(n_received=0, work_s=0.0, newest_round=-1, delivered_round=-1)
+    grace, found = Grace(uneven, 0, {1: channel}), []
+    for round_, work_s in enumerate(reports):
+        if work_s is not None:
+            channel.n_received, channel.work_s = channel.n_received + 1, work_s
+        grace.begin(round_, 0.001)
+        found.append(grace.seconds())
+        grace.end()
+    return found
+
+
+@pytest.mark.parametrize(("rows", "work_s", "is_excused"), [(1, 0.0015, True), (1, 0.01, False), (10, 0.01, True)])
+def test_only_a_healthy_neighbor_is_excused(rows, work_s, is_excused):
+    assert (waits(Unevenness([1, rows], 0.03), [work_s])[0] >= 0.03) == is_excused
+
+
+def test_a_frozen_neighbor_costs_one_wait_until_it_sends():
+    assert waits(Unevenness([1, 1], 0.03), [0.001, None, None, 5.0]) == [0.03, 0.0, 0.0, 0.03]
+
+
+def test_a_slow_link_costs_ever_fewer_waits():
+    assert sum(map(bool, waits(Unevenness([1, 1], 0.03), [0.001] * 1000))) < 15
