@@ -11,6 +11,7 @@ Gradients that are late at random make the weights waver. That is noise, and is 
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -135,8 +136,9 @@ class Tally:
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint."""
-        self._add_up(self._reached)
-        return {"first": self._first, "round": self._round, "sums": self._sums, "squares": self._squares}
+        ended = copy.copy(self)  # here the last message may still count in later rounds
+        ended._add_up(self._reached)
+        return {"first": ended._first, "round": ended._round, "sums": ended._sums, "squares": ended._squares}
 
     def load_state_dict(self, state: dict[str, Any] | None, round_: int) -> None:
         """Restore what `state_dict` returned. Earlier releases stored nothing: the tally then begins in this round."""

@@ -29,7 +29,9 @@ def with_bias(layout: Layout, outcome: Outcome, ranks: Sequence[Given | None]) -
     known = [given for given in ranks if given is not None]
     if len(known) < layout.n_workers or outcome.stopped_by in STOPPED_EARLY or outcome.lost is not None:
         return outcome
-    n_rounds = outcome.history[-1]["round"]
+    n_rounds, target = outcome.history[-1]["round"], layout.config.stop.target_loss
+    if target is not None and outcome.history[-1]["loss"] <= target:
+        return outcome
     if found := uneven_weights(layout.placement.held, known, n_rounds, _has_settled(outcome)):
         cause: str | None = _uneven_text(layout, known, *found, n_rounds)
     else:

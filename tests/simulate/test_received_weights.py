@@ -82,6 +82,13 @@ def test_gradients_that_are_late_at_random_are_no_bias(experiment):
     assert timed(experiment({**GOCO, "kind": "dgd"}, inject={"kind": "bernoulli", "probability": 0.5})).success
 
 
+def test_a_result_at_its_target_loss_is_a_success(experiment):
+    method, inject = {**GOCO, "kind": "dgd"}, {"freezes": [[1, 2]]}
+    biased = timed(experiment(method, inject=inject))
+    assert not biased.success
+    assert timed(experiment(method, inject=inject, stop={"target_loss": 1.05 * biased.fun})).success
+
+
 def test_preconditioned_push_pull_reaches_the_optimum_beside_a_slow_rank(experiment):
     method, inject = {**GOCO, "kind": "push_pull", "preconditioned": True}, {"kind": "persistent", "ranks": [1]}
     assert distance(simulate_experiment(experiment(method, rounds=200, inject=inject), 4).params) < 1e-3
