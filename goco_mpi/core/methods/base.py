@@ -16,7 +16,6 @@ from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective, problem_of_shards
 from goco_mpi.core.methods.options import GossipOptions, MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
-from goco_mpi.core.stragglers import RATES_VERSION
 from goco_mpi.core.topology import Topology
 from goco_mpi.linear.problem import CustomProblem, Problem
 from goco_mpi.pieces.piece_holders import PieceHolders
@@ -70,7 +69,7 @@ class WorkerContext:
     grid : Grid, optional
         The groups and hops of exact GOCO.
     rates_version : int
-        See `goco_mpi.core.stragglers.RATES_VERSION`.
+        See `goco_mpi.core.stragglers.RATES_VERSION`. Methods treat all versions from 3 on alike.
     """
 
     worker: int
@@ -86,7 +85,7 @@ class WorkerContext:
     holders: PieceHolders | None = None
     problem: Problem | None = None
     grid: Grid | None = None
-    rates_version: int = RATES_VERSION
+    rates_version: int = 3
 
     @functools.cached_property
     def terms(self) -> Problem | CustomProblem:
