@@ -10,8 +10,8 @@ from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
 
-def experiment(freezes, kind="goco", inject=(), **options):
-    tables = {"rounds": 40, "data": {"source": "diabetes"}, "model": {"kind": "least_squares"}}
+def experiment(freezes, kind="goco", inject=(), rounds=40, **options):
+    tables = {"rounds": rounds, "data": {"source": "diabetes"}, "model": {"kind": "least_squares"}}
     tables |= {"placement": {"kind": "cyclic"}} if kind == "gradient_coding" else {}
     return parse_config({**tables, "method": {"kind": kind, **options}, "inject": {"freezes": freezes, **dict(inject)}})
 
@@ -37,6 +37,14 @@ def test_a_rank_computes_only_outside_its_freezes(freezes, expected, options):
 def test_exact_methods_keep_their_result(kind, freeze):
     calm, frozen = (simulate_in_time(experiment(freezes, kind), 4).outcome for freezes in ([], [freeze]))
     assert frozen.history[-1]["loss"] == pytest.approx(calm.history[-1]["loss"], rel=1e-6)
+
+
+def test_the_record_counts_the_messages_that_a_woken_rank_holds_back():
+    config = experiment([[1, 5, 60]], rounds=100)
+    degree = len(lay_out(config, 4).topology.neighbors(1))
+    woken = simulate_in_time(config, 4).outcome.ranks[1]
+    assert woken["superseded"] > 5 * degree
+    assert woken["messages_sent"] + woken["superseded"] == (woken["rounds"] + 1) * degree
 
 
 def test_freezes_combine_with_slowness_and_change_no_weights():

@@ -63,6 +63,10 @@ class SendChannel:
             self.n_superseded += 1
         self._waiting = message
 
+    def skip(self) -> None:
+        """Count a message that the rank holds back, and that a later one will replace."""
+        self.n_superseded += not self.closed
+
     def complete(self) -> None:
         """Release the buffer of the completed send and start the message that waits."""
         assert self._in_progress is not None

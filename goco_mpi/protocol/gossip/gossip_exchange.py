@@ -210,6 +210,9 @@ class GossipExchange(VectorExchange):
         if self._postpones:
             self._take_in_postponed()
         self._send(() if self.is_muted else self._partners, round_, step)
+        if self.is_muted:
+            for neighbor in self._partners:
+                neighbor.send.skip()
 
     def _send(self, neighbors: Sequence[Neighbor], round_: int, step: int, **flags: bool) -> None:
         message = self._message
