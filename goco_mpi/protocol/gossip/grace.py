@@ -101,18 +101,22 @@ class Grace:
         self._stretch, self._pause_s = uneven.stretch(uneven.loads[rank]), uneven.pause_s
         self._times_s: deque[float] = deque(maxlen=N_TIMES)
         self._awaited: list[_Peer] = []
+        self._missing: list[_Peer] = []  # the excused ones among them, until they have sent
         self._round = 0
-        self._limit_s = math.inf
         self.usual_s = self.rows_s = 0.0
 
     def begin(self, round_: int, work_s: float) -> None:
         """Begin to wait for the vectors of a round, after work of this duration."""
         self._times_s.append(work_s)
         self._round, self.usual_s = round_, min(self._times_s)
-        self._read_times()
+        limit_s = self._read_limit_s()
+        self.rows_s = UNKNOWN_S if limit_s == math.inf else max(limit_s - self.usual_s, 0.0)
+        longest_s = ABOUT_EQUAL * limit_s + min(NOISE_S, self._pause_s)
         self._awaited = [peer for peer in self._peers if peer.n_read >= peer.excused_from]
+        self._missing = [peer for peer in self._awaited if not peer.times_s or min(peer.times_s) <= longest_s]
 
-    def _read_times(self) -> None:
+    def _read_limit_s(self) -> float:
+        """Take in the newest times of the neighbours, and return the longest work of a healthy round."""
         limit_s = self.usual_s * self._stretch if self._stretch < math.inf else math.inf
         for peer in self._peers:
             if peer.n_read != peer.channel.n_received:
@@ -120,28 +124,23 @@ class Grace:
                 peer.times_s.append(peer.channel.work_s)
             if peer.times_s and peer.stretch < math.inf:
                 limit_s = min(limit_s, min(peer.times_s) * peer.stretch)
-        self._limit_s = limit_s
-        self.rows_s = UNKNOWN_S if limit_s == math.inf else max(limit_s - self.usual_s, 0.0)
+        return limit_s
 
     def seconds(self) -> float:
         """Return how long the wait may last beyond its deadline; 0 if no excused neighbour is missing."""
-        if not self._missing() or any(peer.channel.newest_round > self._round + 1 for peer in self._peers):
+        if not self._still_missing() or any(peer.channel.newest_round > self._round + 1 for peer in self._peers):
             return 0.0  # a neighbour that is so far ahead no longer waits for this rank
         return 2.0 * self.rows_s + self._pause_s  # a neighbour that is out of step needs two gradients
 
-    def _missing(self) -> list[_Peer]:
-        longest_s = ABOUT_EQUAL * self._limit_s + min(NOISE_S, self._pause_s)
-        return [
-            peer
-            for peer in self._awaited
-            if peer.channel.delivered_round < self._round and min(peer.times_s, default=0.0) <= longest_s
-        ]
+    def _still_missing(self) -> list[_Peer]:
+        self._missing = [peer for peer in self._missing if peer.channel.delivered_round < self._round]
+        return self._missing
 
     def end(self) -> None:
         """End the wait. A neighbour that is still missing has to send before it is excused again."""
         for peer in self._awaited:
             if peer.channel.delivered_round >= self._round:
                 peer.n_misses = 0
-        for peer in self._missing():
+        for peer in self._still_missing():
             peer.n_misses += 1
             peer.excused_from = peer.n_read + 2 ** max(peer.n_misses - N_TRIES, 0)
