@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import argparse
-import time
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from goco_mpi.cli import experiment_commands
 from goco_mpi.errors import RunError, advice_for, check_range
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from goco_mpi.config.schema import RunConfig
+    from goco_mpi.record.outcome import Outcome
 
 
 def run(options: argparse.Namespace) -> int:
@@ -19,7 +24,6 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.record.claim import Claim
     from goco_mpi.record.problems import find_problem
     from goco_mpi.simulate.simulated_rounds import simulate_experiment
-    from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
     check_range("--ranks", options.ranks, 1, 2**31)
     config = without_search(read_config(options.experiment, options.set, options.quiet))
@@ -32,12 +36,7 @@ def run(options: argparse.Namespace) -> int:
             progress.begin(config.rounds, options.ranks)
             with advice_for(config):
                 if options.time:
-                    start = time.perf_counter()
-                    found = simulate_in_time(config, options.ranks, progress.show)
-                    outcome, seconds = found.outcome, time.perf_counter() - start
-                    rounds = int(sum(row["rounds"] for row in outcome.ranks))
-                    speed = {"rounds": rounds, "events": found.n_events, "seconds": seconds, "rate": rounds / seconds}
-                    environment["simulator"] = speed
+                    outcome, environment["simulator"] = _simulate_in_time(config, options.ranks, progress.show)
                 else:
                     outcome = simulate_experiment(config, options.ranks, progress.show)
         result = run_directory.write_run(out, config, environment, outcome, options.force, claim.check)
@@ -46,5 +45,26 @@ def run(options: argparse.Namespace) -> int:
     if (problem := find_problem(config, result, out)) is not None:
         raise RunError(problem)
     if options.time and not options.quiet:
+        speed = environment["simulator"]
         print(f"simulated {speed['rounds']} rounds in {speed['seconds']:.1f} s: {speed['rate']:.0f} per second")
     return 0
+
+
+def _simulate_in_time(
+    config: RunConfig, n_workers: int, progress: Callable[[int], None]
+) -> tuple[Outcome, dict[str, Any]]:
+    """Return the outcome in simulated seconds, and how quickly it was simulated."""
+    import time
+
+    from goco_mpi.simulate.simulated_seconds import simulate_in_time
+
+    start = time.perf_counter()
+    found = simulate_in_time(config, n_workers, progress)
+    seconds = time.perf_counter() - start
+    n_rounds = int(sum(row["rounds"] for row in found.outcome.ranks))
+    return found.outcome, {
+        "rounds": n_rounds,
+        "events": found.n_events,
+        "seconds": seconds,
+        "rate": n_rounds / seconds,
+    }

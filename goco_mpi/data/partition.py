@@ -87,6 +87,15 @@ def dirichlet(targets: NDArray[np.float64], n_shards: int, seed: int, concentrat
     A small ``concentration`` gives each label to few shards, a large one divides it evenly. Shards have different
     sizes; an empty one gets a sample of the largest. Targets that are not class labels are grouped by `strata`.
 
+    Parameters
+    ----------
+    targets : ndarray of shape (n_samples,)
+    n_shards : int
+        At most n_samples.
+    seed : int
+    concentration : float
+        Positive.
+
     References
     ----------
     Hsu, Qi & Brown, "Measuring the effects of non-identical data distribution for federated visual classification",
