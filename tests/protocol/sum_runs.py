@@ -231,8 +231,9 @@ class Totals(SumRun):
         """All ranks have the same bits in every round, and these are the sums over all pieces."""
         first = np.array(max((rank.results for rank in self.ranks), key=len)).reshape(-1, self.values.shape[-1])
         values = self.values[: len(first)]
+        exact = np.vectorize(math.fsum, [float], signature="(n)->()")(values.swapaxes(1, 2))
         rounding = 10.0 * np.finfo(float).eps * np.abs(values).sum(axis=1)  # it grows with the number of pieces
-        assert (np.abs(first - values.sum(axis=1)) <= rounding).all()
+        assert (np.abs(first - exact) <= rounding).all()
         for total, pieces in zip(first, values, strict=True):
             assert total.tobytes() == self.holders.total(pieces.__getitem__).tobytes()
         for rank in self.ranks:
