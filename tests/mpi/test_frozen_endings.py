@@ -64,7 +64,7 @@ def test_one_of_two_ranks_ends_alone(start, entry, rank, moment):
 @pytest.mark.parametrize("entry", ["lbfgs", "goco", "fit_file", "fit_goco"])
 def test_the_model_is_saved_first_and_completed_if_the_rank_wakes(start, entry):
     with start(entry, 0, "early", n_ranks=3, limit_s=1000) as job:
-        job.wait_until(lambda: any((job.directory / "out" / name).exists() for name in ("params.npy", "model.npz")))
+        job.wait_until(lambda: job.has_model)
         job.check_model()
         for options in ([], ["--html", str(job.directory / "page.html")]):
             assert main(["report", str(job.directory / "out"), *options]) == 0

@@ -13,6 +13,8 @@ from pathlib import Path
 
 import numpy as np
 
+from goco_mpi.record import fit_directory
+
 HOST, LIMIT_S, HANG_S = socket.gethostname(), 3, 90
 EXPERIMENT = """
 edition = 2
@@ -78,6 +80,14 @@ class Job:
     @property
     def result(self):
         return json.loads((self.directory / "out" / "run.json").read_text())["result"]
+
+    @property
+    def has_model(self):
+        """Whether a model is complete. A run moves its files at once; a fit lists its ranks after its last file."""
+        out = self.directory / "out"
+        if (out / "model.npz").exists():
+            return bool(fit_directory.read(out).ranks)
+        return (out / "params.npy").exists()
 
     @property
     def frozen(self):
