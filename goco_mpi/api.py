@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from goco_mpi.errors import InputError
-from goco_mpi.record.result import Result, read_result, result_of
+from goco_mpi.record.result import Result, after_loss, read_result, result_of
 
 if TYPE_CHECKING:
     import numpy as np
@@ -375,9 +375,10 @@ class _SharedResult:
 
     def __init__(self, session: Session, config: RunConfig, directory: RunDirectory | None = None) -> None:
         self._session, self._config, self._directory = session, config, directory
+        self._first: Result | None = None
 
     def publish(self, outcome: Outcome | None) -> None:
-        """Take the outcome, which only the root has. Collective."""
+        """Take the outcome, which only the root has. Collective; it is repeated if ranks are lost meanwhile."""
         from goco_mpi.mpi.run.stacked_params import writable
 
         config, out = self._config, None if self._directory is None else self._directory.path
@@ -388,6 +389,9 @@ class _SharedResult:
             assert outcome is not None
             final, record = (outcome, None) if recorded is None else recorded()
             of_root.update(stacked_params=writable(final.stacked_params, out), record=record)
+            if final.lost is not None and record is None and self._first is not None:
+                return after_loss(self._first, final)
             return replace(result_of(config, final), problem=None if record is None else record["problem"])
 
-        self.result = replace(self._session.from_root(result), **of_root)
+        shared = self._session.from_root(result)
+        self._first, self.result = self._first or shared, replace(shared, **of_root)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -151,6 +151,15 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         left_out=tuple(outcome.left_out),
         absent=outcome.absent,
     )
+
+
+def after_loss(result: Result, later: Outcome) -> Result:
+    """Return a result with the ranks of a later outcome, which lacks shards and so cannot judge the parameters."""
+    from goco_mpi.record.problems import absence_text
+
+    since = {rank: host for rank, host in later.absent.items() if rank not in result.absent}
+    message = f"{result.message} {absence_text(since, None)}".rstrip()
+    return replace(result, message=message, ranks=list(later.ranks), absent=later.absent)
 
 
 def read_result(path: Path) -> Result:

@@ -336,6 +336,46 @@ def run_program(python, n_ranks, code, *arguments):
     )
 
 
+LOSS_AFTER_RESULT = """
+import json, os, sys
+from goco_mpi import train
+from goco_mpi.mpi.members import Members
+from goco_mpi.mpi.start import MPI
+
+def fail_when_others_have_arrived(rules):
+    if all(rules.reports[rank].n_arrived > rules.n_arrived for rank in (2, 3)):
+        os.kill(os.getpid(), 9)
+
+def act_and_fail(members, action):
+    action()
+    members.waiting().until(lambda: fail_when_others_have_arrived(members.presence.rules))
+
+method, out = sys.argv[1:]
+experiment = {"rounds": 50, "data": {"source": "diabetes", "standardize": True}, "placement": {"replication": 2}}
+experiment |= {"model": {"kind": "least_squares", "l2": 1.0}, "method": json.loads(method)}
+calm = train(experiment)
+if MPI.COMM_WORLD.rank < 2:
+    together = Members.together
+    Members.together = lambda members, action: together(members, lambda: act_and_fail(members, action))
+result = train(experiment, out=out or None)
+facts = [[one.success, one.status, one.fun, one.test_score] for one in (calm, result)]
+os.write(1, f"{json.dumps(facts)}\\n".encode())
+"""
+
+
+@pytest.mark.parametrize(
+    ("method", "has_directory"),
+    [({"kind": "lbfgs"}, False), ({"kind": "lbfgs"}, True), ({"kind": "goco", "late_gradients": "wait"}, False)],
+    ids=["lbfgs", "directory", "goco"],
+)
+def test_a_complete_result_outlasts_the_holders_of_a_shard(fault_tolerant_python, tmp_path, method, has_directory):
+    out = str(tmp_path / "run") if has_directory else ""
+    done = run_program(fault_tolerant_python, 4, LOSS_AFTER_RESULT, json.dumps(method), out)
+    assert (done.returncode, len(done.stdout.splitlines())) == (0, 2), done.stderr
+    for calm, after_loss in map(json.loads, done.stdout.splitlines()):
+        assert calm[0] and after_loss == pytest.approx(calm)
+
+
 STALLED_LOOP = """
 import ctypes, os, sys, time
 from pathlib import Path

@@ -56,7 +56,10 @@ def main(description: str, train: Train, runs_per_start: int, default_runs: int,
 
 
 def end_after_kill(is_killed: bool, checksums: dict[int, int]) -> None:
-    """Print this rank's checksum of each round, and exit. Collective calls fail after a rank has been killed."""
+    """Print this rank's checksum of each round, and exit. Collective calls fail after a rank has been killed.
+
+    For ranks that are still in their last meeting this exit is one more failure, which must not spoil their result.
+    """
     os.write(1, f"{TOO_EARLY if is_killed else ENDED} {json.dumps(checksums)}\n".encode())
     os._exit(0)
 
