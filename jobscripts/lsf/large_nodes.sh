@@ -43,15 +43,19 @@ launch() { # launch RANKS COMMAND...: start the ranks; replaces this shell
     exec mpiexec --hostfile "$LSB_DJOB_HOSTFILE" -n "$ranks" "$@"
 }
 
+ask() { # ask CODE: run shell code on each rank. The launcher of Open MPI 5 may hang if a rank ends at once.
+    timeout --foreground -k 3 60 mpiexec --hostfile "$LSB_DJOB_HOSTFILE" -n 8 sh -c "$1; sleep 1" 2>/dev/null
+}
+
 # Another node may have fewer cores than this one.
-least=$(launch 8 getconf _NPROCESSORS_ONLN 2>/dev/null | sed -n '/^[0-9][0-9]*$/p' | sort -n | head -n1)
+least=$(ask 'getconf _NPROCESSORS_ONLN' | sed -n '/^[0-9][0-9]*$/p' | sort -n | head -n1)
 if [ -n "$least" ] && [ "$OMP_NUM_THREADS" = "$cores" ] && [ $((least > 2 ? least / 2 : 1)) -lt "$cores" ]; then
     OMP_NUM_THREADS=$((least > 2 ? least / 2 : 1))
 fi
 
 # Ranks are not bound if another node has another number of domains.
 if [ "$domains" -eq 2 ] &&
-    [ "$(launch 8 sh -c 'grep -ls "[0-9]" /sys/devices/system/node/node*/cpulist | wc -l' | sort -u)" != "$domains" ]; then
+    [ "$(ask 'grep -ls "[0-9]" /sys/devices/system/node/node*/cpulist | wc -l' | sort -u)" != "$domains" ]; then
     export OMPI_MCA_hwloc_base_binding_policy=none PRTE_MCA_hwloc_default_binding_policy=none
     export HYDRA_BINDING=none PALS_CPU_BIND=none
 fi

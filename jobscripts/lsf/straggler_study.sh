@@ -35,8 +35,12 @@ launch() { # launch RANKS COMMAND...: start the ranks; replaces this shell
     exec mpiexec --hostfile "$LSB_DJOB_HOSTFILE" -n "$ranks" "$@"
 }
 
+ask() { # ask CODE: run shell code on each rank. The launcher of Open MPI 5 may hang if a rank ends at once.
+    timeout --foreground -k 3 60 mpiexec --hostfile "$LSB_DJOB_HOSTFILE" -n 4 sh -c "$1; sleep 1" 2>/dev/null
+}
+
 # Another node may have fewer cores than this one.
-least=$(launch 4 getconf _NPROCESSORS_ONLN 2>/dev/null | sed -n '/^[0-9][0-9]*$/p' | sort -n | head -n1)
+least=$(ask 'getconf _NPROCESSORS_ONLN' | sed -n '/^[0-9][0-9]*$/p' | sort -n | head -n1)
 if [ -n "$least" ] && [ "$OMP_NUM_THREADS" = "$cores" ] && [ $((least)) -lt "$cores" ]; then
     OMP_NUM_THREADS=$((least))
 fi

@@ -36,9 +36,13 @@ launch() { # launch RANKS COMMAND...: start the ranks; replaces this shell
     exec mpiexec --hostfile "$PBS_NODEFILE" -n "$ranks" "$@"
 }
 
+ask() { # ask CODE: run shell code on each rank. The launcher of Open MPI 5 may hang if a rank ends at once.
+    timeout --foreground -k 3 60 mpiexec --hostfile "$PBS_NODEFILE" -n 8 sh -c "$1; sleep 1" 2>/dev/null
+}
+
 # Ranks are not bound if another node has another number of domains.
 if [ "$domains" -eq 2 ] &&
-    [ "$(launch 8 sh -c 'grep -ls "[0-9]" /sys/devices/system/node/node*/cpulist | wc -l' | sort -u)" != "$domains" ]; then
+    [ "$(ask 'grep -ls "[0-9]" /sys/devices/system/node/node*/cpulist | wc -l' | sort -u)" != "$domains" ]; then
     export OMPI_MCA_hwloc_base_binding_policy=none PRTE_MCA_hwloc_default_binding_policy=none
     export HYDRA_BINDING=none PALS_CPU_BIND=none
 fi

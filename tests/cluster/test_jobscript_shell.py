@@ -304,6 +304,17 @@ def test_threads_fit_the_smallest_node(shell, words, options, threads):
     assert shell.calls()[-1][0] == threads
 
 
+@pytest.mark.parametrize("scheduler", ["pbs", "lsf"])
+def test_a_launcher_that_hangs_after_a_question_does_not_hold_up_the_job(shell, scheduler):
+    # The time limit is over as soon as the launcher has answered.
+    limit = 'while [ "$1" != mpiexec ]; do shift; done; "$@" & read -r <answered; kill -KILL $!'
+    hangs = '[[ $* = *" goco "* ]] || { echo 8; echo >answered; kill -STOP $$; }\n'
+    os.mkfifo(shell.directory / "answered")
+    shell.replace(timeout=limit, mpiexec=hangs + LAUNCHER, grep="seq 2", nproc="echo 16", getconf="echo 16")
+    assert shell.run(scheduler, "small.toml", "--ranks-per-node", "2")[0] == 0
+    assert shell.calls()[-1][:3] == ["4", "goco", "run"]
+
+
 def ended(*lines: str) -> str:
     """Return the shell code with which a run announces its abort."""
     return f"printf '%s\\n' {shlex.join(lines)} >\"$out.ended\"; "

@@ -48,8 +48,9 @@ class Batch:
         with self.start(job, *options) as process:
             try:
                 _, said = process.communicate(timeout=LIMIT_S)
-            except BaseException:
+            except BaseException as error:
                 process.terminate()
+                error.add_note(self.output(job))
                 raise
         assert process.returncode == 0, said + self.output(job)
 

@@ -9,11 +9,13 @@ from goco_mpi.cluster.batch_script.job import ALL_CORES, SRUN, Job, Run, Schedul
 from goco_mpi.cluster.batch_script.lsf import LSF
 from goco_mpi.cluster.batch_script.pbs import PBS
 from goco_mpi.cluster.batch_script.slurm import SLURM
-from goco_mpi.cluster.batch_script.supervise import SUPERVISE
+from goco_mpi.cluster.batch_script.supervise import KILL_S, SUPERVISE
 from goco_mpi.errors import check_one_of
 from goco_mpi.mpi.thread_level import UNBOUND_MVAPICH
 
 SCHEDULERS = {scheduler.name: scheduler for scheduler in (SLURM, PBS, LSF)}
+ASK_S = 60
+"""Seconds after which a script goes on with the answers that it has from the other nodes."""
 _COUNT_DOMAINS = 'grep -ls "[0-9]" /sys/devices/system/node/node*/cpulist | wc -l'
 _UNBOUND_OPEN_MPI = "export OMPI_MCA_hwloc_base_binding_policy=none PRTE_MCA_hwloc_default_binding_policy=none"
 
@@ -109,14 +111,20 @@ def _binding_to_domains(job: Job) -> list[str]:
 
 def _other_nodes(job: Job, scheduler: Scheduler) -> Iterator[str]:
     """Render the corrections for nodes that differ from the first. They need the mpiexec of the prologue."""
-    if job.launcher == SRUN or job.nodes == 1:
+    has_all_cores = job.cores is None and scheduler.cores == ALL_CORES
+    if job.launcher == SRUN or job.nodes == 1 or not (has_all_cores or job.ranks_per_node > 1):
         return
-    if job.cores is None and scheduler.cores == ALL_CORES:
+    yield f"""\
+ask() {{ # ask CODE: run shell code on each rank. The launcher of Open MPI 5 may hang if a rank ends at once.
+    timeout --foreground -k {KILL_S} {ASK_S} {_mpiexec(scheduler)} -n {job.n_ranks} sh -c "$1; sleep 1" 2>/dev/null
+}}
+"""
+    if has_all_cores:
         per_node = job.ranks_per_node
         part = "least" if per_node == 1 else f"least > {per_node} ? least / {per_node} : 1"
         yield f"""\
 # Another node may have fewer cores than this one.
-least=$(launch {job.n_ranks} getconf _NPROCESSORS_ONLN 2>/dev/null | sed -n '/^[0-9][0-9]*$/p' | sort -n | head -n1)
+least=$(ask 'getconf _NPROCESSORS_ONLN' | sed -n '/^[0-9][0-9]*$/p' | sort -n | head -n1)
 if [ -n "$least" ] && [ "$OMP_NUM_THREADS" = "$cores" ] && [ $(({part})) -lt "$cores" ]; then
     OMP_NUM_THREADS=$(({part}))
 fi
@@ -125,7 +133,7 @@ fi
         yield f"""\
 # Ranks are not bound if another node has another number of domains.
 if [ "$domains" -eq {job.ranks_per_node} ] &&
-    [ "$(launch {job.n_ranks} sh -c '{_COUNT_DOMAINS}' | sort -u)" != "$domains" ]; then
+    [ "$(ask '{_COUNT_DOMAINS}' | sort -u)" != "$domains" ]; then
     {_UNBOUND_OPEN_MPI}
     export HYDRA_BINDING=none PALS_CPU_BIND=none
 fi
@@ -142,6 +150,10 @@ echo "threads   $OMP_NUM_THREADS"
 """
 
 
+def _mpiexec(scheduler: Scheduler) -> str:
+    return f"mpiexec {scheduler.hostfile}" if scheduler.hostfile else "mpiexec"
+
+
 def _launch(job: Job, scheduler: Scheduler) -> str:
     if job.launcher == SRUN:
         protocol = f"--mpi={job.mpi}" if job.mpi else '${protocol:+"--mpi=$protocol"}'
@@ -156,7 +168,7 @@ def _launch(job: Job, scheduler: Scheduler) -> str:
         ignore_signal = ""
     else:
         ignore_signal = "    trap '' USR1 # some schedulers send it to mpiexec too; goco does not ignore it\n"
-        command = " ".join(["mpiexec", *([scheduler.hostfile] if scheduler.hostfile else []), '-n "$ranks"'])
+        command = f'{_mpiexec(scheduler)} -n "$ranks"'
     return f"""\
 launch() {{ # launch RANKS COMMAND...: start the ranks; replaces this shell
     local ranks=$1
