@@ -49,6 +49,12 @@ def test_a_slow_rank_delays_the_others_by_one_piece() -> None:
         assert max(np.diff(rank.ended_s)) <= 8 * piece_s + 2 * LATENCY_S
 
 
+def test_ranks_count_pieces_by_owner_and_time_their_own():
+    sums = totals(12, 4, 5, lambda *_: 0.01, [Stop(1, LONG_S, at_s=0.0)]).ranks[0].rules.sums
+    assert sums.computed_for == {1: 5}
+    assert dict(sums.piece_times) == pytest.approx(dict.fromkeys(range(5), 0.01))
+
+
 def test_a_frozen_rank_takes_the_totals_of_missed_rounds() -> None:
     def piece_s(rank: int, round_: int, now: float) -> float:
         return 100.0 if rank == 1 and 0.05 < now < 1.0 else 1e-2

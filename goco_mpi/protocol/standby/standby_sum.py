@@ -65,6 +65,8 @@ SHARE_KINDS = frozenset({Kind.SHARE, Kind.SHARE_REQUEST, Kind.WANTED})
 STATE_KINDS = frozenset({Kind.STATE_REQUEST, Kind.STATE})
 KEPT_KINDS = SHARE_KINDS | STATE_KINDS | {Kind.REQUEST, Kind.END, Kind.CONFLICT, Kind.SOLVED, Kind.DROPPED}
 """Messages that stay in an outbox when their round is over."""
+TIMED_ROUNDS = 256
+"""Number of rounds of which a rank keeps the time of its pieces."""
 BYTES_PER_SUM = 1 << 14
 """Memory that a kept sum counts beside its numbers."""
 
@@ -121,8 +123,10 @@ class StandbySum:
         The pieces that this rank has computed in the last round.
     compute_s : float
         Seconds that it has spent on pieces, also on those that another rank finished first.
-    n_standby : int
-        Number of pieces that this rank has computed for others.
+    computed_for : Counter of int
+        Number of pieces that this rank has computed for each other owner.
+    piece_times : deque of (round, seconds)
+        The mean time of an own piece, in the last rounds in which this rank has finished one.
     ended : bool
         Whether this rank must end its rounds: another rank has asked it to, enough ranks have the result, or all
         holders of a piece have failed.
@@ -169,7 +173,9 @@ class StandbySum:
         self._n_unanswered: Counter[int] = Counter()
         self.computed: list[int] = []
         self.compute_s = 0.0
-        self.n_standby = self.longest_bytes = 0
+        self.computed_for: Counter[int] = Counter()
+        self.piece_times: deque[tuple[int, float]] = deque(maxlen=TIMED_ROUNDS)
+        self.longest_bytes = 0
         self.ended = False
         self.counts = ExchangeCounts()
 
@@ -177,6 +183,11 @@ class StandbySum:
     def n_own(self) -> int:
         """Number of pieces that this rank owns."""
         return len(self._own)
+
+    @property
+    def n_standby(self) -> int:
+        """Number of pieces that this rank has computed for others."""
+        return self.computed_for.total()
 
     @property
     def n_unanswered(self) -> int:
@@ -373,6 +384,8 @@ class StandbySum:
             if piece in now.missing:
                 n = len(own) if n_threads and 0 < now.part_bytes * now.n_parts <= MAX_SHORT_TERM_BYTES else n_threads
                 yield from self._compute(now, piece, () if self._was_helped else own[place + 1 : place + n])
+        if self.computed:
+            self.piece_times.append((self.round, (self.compute_s - before_s) / len(self.computed)))
         patience.begin_wait(self._clock(), self.compute_s - before_s, now.part_bytes * len(self._other_owners))
         answer_s, n_requests, stage, asked = patience.answer_s, 0, now.stage, Counter[tuple[int, int]]()
         request_s = patience.end_of_own_s + answer_s
@@ -518,7 +531,8 @@ class StandbySum:
                 now.add_computed(number, as_term(value))
                 self.longest_bytes = max(self.longest_bytes, now.part_bytes)
                 self.computed.append(number)
-                self.n_standby += number not in self._own
+                if number not in self._own:
+                    self.computed_for[self._holders.owner(number)] += 1
         action.value, action.others = None, {}
         self.compute_s += self._clock() - began_s
         self._send_computed(now)
