@@ -36,8 +36,7 @@ ON_REQUEST = (
     "cores",
     "bound_fit",
     "scaling",
-    "slowed_fit",
-    "slowed_job",
+    "slow_nodes",
     "data_check",
     "gossip",
     "momentum",
@@ -57,10 +56,15 @@ ON_REQUEST = (
     "regimes",
     "plan_accuracy",
     "faults",
-    "whole_job",
 )
 """Benchmarks that need much time, further packages or root, and only run if they are named."""
-REPLACED = {"tables": "file_to_model", "programs": "file_to_model"}
+REPLACED = {
+    "tables": "file_to_model",
+    "programs": "file_to_model",
+    "slowed_fit": "slow_nodes",
+    "slowed_job": "slow_nodes",
+    "whole_job": "slow_nodes",
+}
 """Names of earlier releases."""
 
 
@@ -79,11 +83,12 @@ def main() -> int:
     parser.add_argument(
         "--peers-dir", type=_absolute, metavar="DIR", help="environment of the peers (default: in ~/.cache)"
     )
-    job = parser.add_argument_group("file_to_model")
-    job.add_argument("--rows", type=int, default=Setup.n_rows, metavar="N", help="of the click log (default 1600000)")
-    job.add_argument("--cores", type=int, metavar="N", help="cores for each tool (default: all)")
+    job = parser.add_argument_group("file_to_model and slow_nodes")
+    job.add_argument("--rows", type=int, metavar="N", help="of the generated data (default 1600000 and 800000)")
+    job.add_argument("--cores", type=int, metavar="N", help="file_to_model: cores for each tool (default: all)")
     job.add_argument("--table", type=_absolute, metavar="FILE", help="a .csv, .tsv or .parquet file to take instead")
     job.add_argument("--target", default=Setup.target, metavar="NAME", help="its column of two classes (default label)")
+    _add_slow_nodes(parser)
     options = parser.parse_args()
     names = list(dict.fromkeys(REPLACED.get(name, name) for name in options.names))
     if unknown := set(names) - {*BENCHMARKS, *ON_REQUEST}:
@@ -95,26 +100,44 @@ def main() -> int:
             against=options.against,
             a9a=options.a9a,
             peers_dir=options.peers_dir,
-            n_rows=options.rows,
             n_cores=options.cores,
             table=options.table,
             target=options.target,
+            jobs=tuple(options.jobs),
+            scenarios=() if options.no_runs else tuple(options.scenarios),
+            seeds=tuple(options.seeds),
+            folder=options.folder,
+            results=options.results,
+            figure=options.figure,
         )
         for name in names or BENCHMARKS:
-            _run(name, setup, options.repeats)
+            _run(name, setup, options.repeats, options.rows)
     except GocoError as error:
         print(f"benchmarks: {error}", file=sys.stderr)
         return error.exit_code
     return 0
 
 
+def _add_slow_nodes(parser: argparse.ArgumentParser) -> None:
+    add = parser.add_argument_group("slow_nodes").add_argument
+    add("--jobs", nargs="+", choices=("run", "fit"), default=Setup.jobs, help="goco run (default), or a dense fit")
+    add("--scenarios", nargs="+", default=Setup.scenarios, metavar="NAME", help=f"default: {' '.join(Setup.scenarios)}")
+    add("--seeds", nargs="+", type=int, default=(), metavar="N", help="default: 0 to 4; 4 slows rank 0 of 8")
+    add("--folder", type=_absolute, metavar="DIR", help="keeps the data (default: in ~/.cache)")
+    add("--results", type=_absolute, default=Setup.results, metavar="FILE", help="keeps the runs (default %(default)s)")
+    add("--figure", type=_absolute, metavar="FILE", help="default: an .svg file beside the results")
+    add("--no-runs", action="store_true", help="only make the tables and the figure from the results")
+
+
 def _absolute(path: str) -> Path:
     return Path(path).absolute()  # ranks start in the clone, wherever this runs
 
 
-def _run(name: str, setup: Setup, repeats: int | None) -> None:
+def _run(name: str, setup: Setup, repeats: int | None, n_rows: int | None) -> None:
     benchmark = importlib.import_module(f"benchmarks.{name}")
-    setup = dataclasses.replace(setup, repeats=repeats or getattr(benchmark, "REPEATS", setup.repeats))
+    if n_rows is None:
+        n_rows = getattr(benchmark, "DEFAULT_ROWS", setup.n_rows)
+    setup = dataclasses.replace(setup, n_rows=n_rows, repeats=repeats or getattr(benchmark, "REPEATS", setup.repeats))
     print(f"\n{name}: {str(benchmark.__doc__).splitlines()[0]}\n", flush=True)
     titles: list[str] = []
     for row in benchmark.measure(setup):

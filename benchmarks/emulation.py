@@ -1,4 +1,4 @@
-"""The emulated nodes and the temporary Slurm of ``tests/cluster``, for benchmarks."""
+"""The emulated nodes of ``tests/cluster``, for benchmarks."""
 
 from __future__ import annotations
 
@@ -12,13 +12,10 @@ from goco_mpi.errors import InputError, RunError
 
 sys.path.append(str(ROOT / "tests" / "cluster"))  # its modules import each other by their bare names
 
-import jobs
-import slurm
-import throttle
 import watched
 from nodes import Nodes, NodesError, missing
 
-__all__ = ["Nodes", "emulated_nodes", "jobs", "slurm", "throttle", "watched"]
+__all__ = ["Nodes", "emulated_nodes", "watched"]
 
 
 @contextlib.contextmanager

@@ -41,11 +41,15 @@ class Setup:
     peers_dir : Path or None
         The environment of `peers`.
     n_rows : int
-        Rows of the generated table of `file_to_model`.
+        Rows of the generated data of `file_to_model` and `slow_nodes`.
     n_cores : int or None
-        Cores for each of its tools; None for all.
+        Cores for each tool of `file_to_model`; None for all.
     table, target : Path or None, str
-        A table to take instead of its own ones, and the column to predict.
+        A table to take instead of generated ones, and the column to predict.
+    jobs, scenarios, seeds : tuple
+        The runs of `slow_nodes`. Without seeds, it takes one for each repeat.
+    folder, results, figure : Path or None, Path, Path or None
+        The places of its data, its results and its figure.
     """
 
     mpiexec: tuple[str, ...]
@@ -59,6 +63,12 @@ class Setup:
     n_cores: int | None = None
     table: Path | None = None
     target: str = "label"
+    jobs: tuple[str, ...] = ("run",)
+    scenarios: tuple[str, ...] = ("calm", "spread:1.2", "one:1.5", "one:3", "one:10", "half:1.5", "stalls:0.05")
+    seeds: tuple[int, ...] = ()
+    folder: Path | None = None
+    results: Path = Path("runs/slow_nodes.jsonl")
+    figure: Path | None = None
 
     def on_ranks(self, *arguments: str) -> list[str]:
         """Return the command that starts this Python on all ranks."""

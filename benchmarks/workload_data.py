@@ -26,10 +26,10 @@ TOLERANCE = 2e-4
 Data = tuple[Any, Any]
 
 
-def dense() -> Data:
-    """Return 1,000,000 synthetic rows of 100 correlated columns."""
+def dense(n_rows: int = 1_000_000) -> Data:
+    """Return synthetic rows of 100 correlated columns."""
     rng = np.random.default_rng(0)
-    independent = rng.standard_normal((1_000_000, 100))
+    independent = rng.standard_normal((n_rows, 100))
     rotation = np.linalg.qr(rng.standard_normal((100, 100)))[0]
     features = independent @ (np.geomspace(1, 0.03, 100)[:, None] * rotation)
     return features, features @ rng.standard_normal(100) + rng.logistic(size=len(features)) > 0

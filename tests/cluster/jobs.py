@@ -20,14 +20,14 @@ OPEN_MPI = {
 }
 
 
-def copy(directory: Path, python: str = sys.executable, program: str = "-m goco_mpi") -> Path:
+def copy(directory: Path, python: str = sys.executable) -> Path:
     """Return a copy of ``jobscripts/`` in which jobs use this interpreter's environment and this repository's goco."""
     place = directory / "jobscripts"
     shutil.copytree(REPOSITORY / "jobscripts", place)
     programs = directory / "bin"
     programs.mkdir()
     goco = programs / "goco"
-    goco.write_text(f'#!/bin/sh\nexec {shlex.quote(python)} {program} "$@"\n')
+    goco.write_text(f'#!/bin/sh\nexec {shlex.quote(python)} -m goco_mpi "$@"\n')
     goco.chmod(0o755)
     path = f"{programs}:{Path(python).parent}"
     lines = [f'export PATH={shlex.quote(path)}:"$PATH"', f"export PYTHONPATH={shlex.quote(str(REPOSITORY))}"]

@@ -158,10 +158,6 @@ class Slurm:
             (self._root / f"{directory}.node{node}").mkdir(exist_ok=True)
         self._daemon(f"slurmd.node{node}", "-D", "-N", f"node{node}", node=node)
 
-    def node_pid(self, node: int) -> int:
-        """Return the process number of a node's slurmd, which starts all its other processes."""
-        return self._daemons[f"slurmd.node{node}"].pid
-
     def fail_node(self, node: int) -> None:
         """Kill all processes of a node at once, and mark the node as down."""
         daemon = self._daemons.pop(f"slurmd.node{node}")

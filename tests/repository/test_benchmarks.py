@@ -16,13 +16,12 @@ import numpy as np
 import pytest
 from experiment_tables import changed
 from scipy.special import expit
-from sklearn.linear_model import LogisticRegression
 from sklearn.metrics import log_loss
 
-from benchmarks import exchange, file_to_model, gradient, large_node, load, simulation, slowed_fit, startup, training
+from benchmarks import exchange, file_to_model, gradient, large_node, load, simulation, startup, training
 from benchmarks.freezing import Freeze
 from benchmarks.isolation import frozen_rank, seconds_lost, slow_rank
-from benchmarks.measuring import ROOT, Setup
+from benchmarks.measuring import Setup
 from benchmarks.memory import Growth, beyond_data, growth
 from benchmarks.recovery import recovery, rounds_to_trust
 from goco_mpi.compute import threads
@@ -167,36 +166,6 @@ def test_an_allreduce_waits_for_the_slow_rank_in_every_round(
     usual, slowed = (list(map(float, row[situation].split(" / "))) for situation in training.SITUATIONS)
     assert 0.0 < float(row["first round"]) <= usual[0] <= usual[1] < slowed[1] < math.inf
     assert slowed[1] > n_gradients * 10 * training.COPY_S
-
-
-# --- a first fit with a slowed rank ---
-
-
-@pytest.mark.release
-@pytest.mark.parametrize("way", slowed_fit.FITS)
-def test_both_slowed_fits_reach_the_loss_of_scikit_learn(setup, tmp_path, monkeypatch, way):
-    rng = np.random.default_rng(0)
-    x = rng.standard_normal((1001, 5))
-    y = np.sort((x[:, 0] + rng.logistic(size=len(x)) > 1).astype(int))  # each rank has other classes
-    x[:, 1] += y
-    monkeypatch.setenv("HOME", str(tmp_path))
-    (folder := tmp_path / ".cache" / "goco_mpi" / "workloads").mkdir(parents=True)
-    np.save(folder / "small.X.npy", x)
-    np.save(folder / "small.y.npy", y)
-    best = LogisticRegression(solver="newton-cholesky", tol=1e-12).fit(x, y)
-    expected = log_loss(y, best.predict_proba(x)) + 0.5 * np.square(best.coef_).sum() / len(y)
-    assert slowed_fit.launch(setup, way, slowed=1, workload="small")[1] == pytest.approx(expected, rel=1e-10)
-
-
-def test_a_slowed_process_is_stopped_again_and_again():
-    code = (
-        "import select; from benchmarks.slowed_fit import stopped_from_outside\n"
-        "with stopped_from_outside(): select.select([0], [], [], 20.0)"
-    )
-    with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, cwd=ROOT) as process:
-        for _ in range(3):
-            assert os.WIFSTOPPED(os.waitpid(process.pid, os.WUNTRACED)[1])
-    assert process.returncode == 0
 
 
 # --- from the file to the model ---

@@ -1,0 +1,140 @@
+"""The scenarios of slow nodes, and the file with the results of their runs."""
+
+from __future__ import annotations
+
+import json
+import math
+from pathlib import Path
+from typing import NamedTuple
+
+from goco_mpi.errors import InputError, RunError
+
+GOCO, WAITING = WAYS = "goco", "waiting"
+CALM = "calm"
+TITLES = {
+    "spread": "nodes spread from 1 to {:g}x",
+    "one": "one node {:g}x",
+    "half": "half of the nodes {:g}x",
+    "stalls": "stalls of {:g} s",
+}
+PHASES = ("start", "loading", "rounds", "end")
+MAX_DIFFERENCE = 1e-6
+"""Relative, between the losses of the two ways, which add other pieces."""
+
+
+def parse(scenario: str) -> tuple[str, float]:
+    """Return the kind of a scenario, and its slowness or the seconds of its stalls."""
+    if scenario == CALM:
+        return CALM, 1.0
+    kind, _, number = scenario.partition(":")
+    if kind in TITLES and number.replace(".", "", 1).isdecimal() and (float(number) >= 1.0 or kind == "stalls"):
+        return kind, float(number)
+    raise InputError(
+        f"--scenarios must be calm, stalls:SECONDS, or one:X, half:X, spread:X with X >= 1. Got {scenario!r}."
+    )
+
+
+class Case(NamedTuple):
+    """The settings of one run. The seed chooses the slow nodes and the stalls."""
+
+    job: str
+    data: str
+    n_ranks: int
+    scenario: str
+    seed: int
+    way: str
+
+    @property
+    def workload(self) -> str:
+        """The name of all runs that can be compared with this one."""
+        return f"{self.job} on {self.data}, {self.n_ranks} nodes"
+
+    @property
+    def title(self) -> str:
+        """The scenario in words."""
+        kind, size = parse(self.scenario)
+        return TITLES.get(kind, CALM).format(size)
+
+    @property
+    def slowness(self) -> list[float]:
+        """How many times as long each node takes."""
+        (kind, size), n = parse(self.scenario), self.n_ranks
+        places = [(rank - n // 2 - 3 * self.seed) % n for rank in range(n)]
+        if kind == "spread":
+            return [1.0 + (size - 1.0) * place / (n - 1) for place in places]
+        n_slow = {"one": 1, "half": n // 2}.get(kind, 0)
+        return [size if place < n_slow else 1.0 for place in places]
+
+    @property
+    def has_slow_root(self) -> bool:
+        """Whether some nodes are slow, and none is slower than that of rank 0."""
+        return self.slowness[0] == max(self.slowness) > 1.0
+
+    @property
+    def stall_s(self) -> float:
+        """The length of a stall."""
+        kind, size = parse(self.scenario)
+        return size if kind == "stalls" else 0.0
+
+    @property
+    def limit(self) -> float:
+        """The least possible time relative to calm nodes: their speed over that of these nodes."""
+        return (1.0 + self.stall_s) * self.n_ranks / sum(1.0 / own for own in self.slowness)
+
+
+class Result(NamedTuple):
+    """The figures of one run. ``n_standby`` counts the pieces for others, and ``model`` is a checksum."""
+
+    seconds: float
+    phases: dict[str, float]
+    n_standby: int
+    loss: float
+    model: str
+
+
+Results = dict[Case, Result]
+
+
+def append(path: Path, case: Case, result: Result) -> None:
+    """Add a run to a file, as a line of JSON."""
+    with path.open("a") as file:
+        file.write(json.dumps({"case": case._asdict(), "result": result._asdict()}) + "\n")
+
+
+def read(path: Path) -> Results:
+    """Return the runs in a file; none if it does not exist."""
+    results = {}
+    for number, line in enumerate(path.read_text().splitlines() if path.exists() else (), start=1):
+        try:
+            run = json.loads(line)
+            results[Case(**run["case"])] = Result(**run["result"])
+        except (ValueError, TypeError, KeyError):
+            raise InputError(f"Line {number} of {path} is no run. Delete it, or choose other --results.") from None
+    return results
+
+
+def by_scenario(results: Results) -> dict[str, dict[str, list[Case]]]:
+    """Return the runs with copies whose waiting run is there too, by workload and scenario."""
+    found: dict[str, dict[str, list[Case]]] = {}
+    for case in results:
+        if case.way == GOCO and case._replace(way=WAITING) in results:
+            found.setdefault(case.workload, {}).setdefault(case.scenario, []).append(case)
+    return found
+
+
+def over_waiting(results: Results, case: Case) -> float:
+    """Return the time of a run over that of the waiting run with its seed."""
+    return results[case].seconds / results[case._replace(way=WAITING)].seconds
+
+
+def check_same_model(results: Results) -> None:
+    """Raise a RunError unless all runs of a workload have the same loss, and those of one way the same bits."""
+    losses, models = dict[str, float](), dict[tuple[str, str], str]()
+    for case, result in results.items():
+        loss = losses.setdefault(case.workload, result.loss)
+        model = models.setdefault((case.workload, case.way), result.model)
+        if result.model != model or not math.isclose(result.loss, loss, rel_tol=MAX_DIFFERENCE):
+            raise RunError(
+                f"The models differ: {case} has the checksum {result.model} and the loss {result.loss}, but earlier "
+                f"runs have {model} and {loss}."
+            )

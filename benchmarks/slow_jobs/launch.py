@@ -1,0 +1,94 @@
+"""Write the data of a job, and time one run of it on emulated nodes."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+import zlib
+from pathlib import Path
+from statistics import mean, median
+
+import numpy as np
+
+from benchmarks import workload_data
+from benchmarks.measuring import ROOT, Setup
+from benchmarks.slow_jobs.cases import PHASES, Case, Result
+from benchmarks.slow_jobs.pacer import Pacer
+from goco_mpi.errors import RunError
+from goco_mpi.record.run_directory import read_result_params, read_run
+
+VARIABLES = {
+    "OMP_NUM_THREADS": "1",
+    "OPENBLAS_NUM_THREADS": "1",
+    "OMPI_MCA_hwloc_base_binding_policy": "none",
+    "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",
+}
+
+
+def data_name(setup: Setup, job: str) -> str:
+    """Return the name of the table or the array of a job."""
+    if job == "fit":
+        return f"dense-{setup.n_rows}"
+    return f"clicks-{setup.n_rows}.tsv" if setup.table is None else setup.table.name
+
+
+def write_input(setup: Setup, job: str) -> Path:
+    """Write the data of a job unless they are there. Return a new experiment, or the stem of the arrays."""
+    path = (setup.folder or workload_data.FOLDER) / data_name(setup, job)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if job == "fit":
+        if not Path(f"{path}.y.npy").exists():
+            for part, array in zip("Xy", workload_data.dense(setup.n_rows), strict=True):
+                np.save(f"{path}.{part}.npy", array)
+        return path
+    if setup.table is None and not path.exists():
+        from benchmarks.peer_programs.job_tables import write_clicks  # it needs polars
+
+        write_clicks(unfinished := path.with_suffix(".part"), setup.n_rows, 1, setup.target)
+        unfinished.rename(path)
+    init = [sys.executable, "-m", "goco_mpi", "init", str(setup.table or path), "--target", setup.target]
+    experiment = Path(f"{path}.toml")
+    experiment.write_text(setup.output(init))
+    return experiment
+
+
+def launch(setup: Setup, case: Case, source: Path) -> Result:
+    """Return the figures of a new job. Its phases end when they do on the median rank."""
+    with tempfile.TemporaryDirectory() as folder, contextlib.closing(Pacer(Path(folder), case.slowness)) as pacer:
+        command = setup.on_ranks("-m", "benchmarks.slow_jobs.rank", folder, case.job, case.way, str(source))
+        end_s = _paced(command, pacer, case, setup.limit_s)
+        notes = [json.loads(Path(folder, f"{rank}.json").read_text()) for rank in range(case.n_ranks)]
+        if case.job == "fit":
+            fits_s = np.max([[pacer.scaled(*ends) for ends in own["fits"]] for own in notes], axis=0).tolist()
+            seconds, phases, params = mean(fits_s[1:]), {"first fit": fits_s[0]}, np.array(notes[0]["params"])
+            x, y = (np.load(f"{source}.{part}.npy", mmap_mode="r") for part in "Xy")
+            loss = workload_data.objective(x, y, params[:-1], params[-1])
+        else:
+            ends_s = [median(own[key] for own in notes if key in own) for key in ("started", "loaded", "trained")]
+            phases = dict(zip(PHASES, map(pacer.scaled, [0.0, *ends_s], [*ends_s, end_s]), strict=True))
+            seconds, params = sum(phases.values()), read_result_params(Path(folder, "run"))
+            loss = read_run(Path(folder, "run")).run["result"]["loss"]
+    n_standby = sum(own.get("n_standby", 0) for own in notes)
+    return Result(seconds, phases, n_standby, loss, f"{zlib.crc32(params.tobytes()):08x}")
+
+
+def _paced(command: list[str], pacer: Pacer, case: Case, limit_s: float) -> float:
+    """Run a launcher, and return the time at which its last rank ends."""
+    until_s = time.monotonic() + limit_s
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, env=os.environ | VARIABLES, cwd=ROOT) as launcher:
+        try:
+            while not pacer.is_ready():
+                if launcher.poll() is not None or time.monotonic() > until_s:
+                    raise RunError(f"The ranks did not start: {command}")
+                time.sleep(0.02)
+            end_s = pacer.run(limit_s, case.stall_s, case.seed)
+            if launcher.wait(limit_s):
+                raise RunError(f"The job failed with exit code {launcher.returncode}: {case}")
+        finally:
+            launcher.kill()  # stopped ranks would not handle SIGTERM; they end with their parent
+    return end_s

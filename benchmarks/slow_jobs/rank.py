@@ -1,0 +1,99 @@
+"""The program of a rank on an emulated node: ``rank.py FOLDER JOB WAY INPUT``. It writes ``FOLDER/RANK.json``."""
+
+from __future__ import annotations
+
+import json
+import os
+import runpy
+import sys
+import time
+from typing import Any
+
+from benchmarks.slow_jobs.node import become_node, nodes_in, pause
+
+N_FITS = 3
+
+notes: dict[str, Any] = {}
+
+
+def _replace(owner: object, name: str, new: object) -> Any:
+    """Replace an attribute, which must exist, and return the old one."""
+    old = getattr(owner, name)
+    setattr(owner, name, new)
+    return old
+
+
+def _prepare_sums(n_ranks: int) -> None:
+    """Make goco_mpi assume a core for each rank, and note when its sums begin and end."""
+    from goco_mpi.mpi import launcher, polling
+
+    _replace(launcher, "node_cores", lambda: n_ranks)
+    _replace(polling, "pause", pause)  # before other modules import it
+    from goco_mpi.mpi.standby.piece_sums import SumDriver
+
+    def timed(driver: SumDriver, *arguments: Any, **options: Any) -> Any:
+        notes.setdefault("loaded", time.perf_counter())
+        result = drive(driver, *arguments, **options)
+        notes.update(trained=time.perf_counter(), n_standby=driver.rules.sums.n_standby)
+        return result
+
+    drive = _replace(SumDriver, "drive", timed)
+
+
+def run(folder: str, rank: int, waits: bool, experiment: str) -> None:
+    """Run ``goco run``, with its imports."""
+    become_node(folder, rank)
+    os.environ["MPI4PY_RC_THREAD_LEVEL"] = "serialized"  # as the command, which finds MPI started here
+    _prepare_sums(len(nodes_in(folder)))
+    from goco_mpi.mpi.run import training
+
+    def timed(*arguments: Any, **options: Any) -> Any:
+        notes["started"] = time.perf_counter()
+        return load(*arguments, **options)
+
+    load = _replace(training, "load", timed)
+    sys.argv = ["goco", "run", experiment, "--quiet", "--out", f"{folder}/run"]
+    if waits:
+        sys.argv.append("--set=placement.replication=1")
+    runpy.run_module("goco_mpi", run_name="__main__")
+
+
+def fit(folder: str, rank: int, waits: bool, stem: str) -> None:
+    """Fit an array several times. Ranks that wait for each other do not compare their rows either."""
+    import numpy as np
+    from mpi4py import MPI
+
+    _prepare_sums(MPI.COMM_WORLD.size)
+    from goco_mpi import LogisticRegression
+    from goco_mpi.estimators import fit_input
+    from goco_mpi.mpi.standby import fit_ranks
+    from goco_mpi.pieces.piece_holders import PieceHolders
+
+    if waits:
+        _replace(fit_ranks, "holders_of_fit", lambda n_ranks, *_: PieceHolders(n_ranks, n_ranks, copies=1))
+        _replace(fit_input, "check_same", lambda ranks, rows_in, x, settings, shared: shared)
+    x, y = np.asarray(np.load(f"{stem}.X.npy", mmap_mode="r")), np.load(f"{stem}.y.npy")
+    x.reshape(-1)[::512].sum()  # the first access to a page does not belong to the fit
+    become_node(folder, rank)
+    for _ in range(N_FITS):
+        barrier, n_tests = MPI.COMM_WORLD.Ibarrier(), 0
+        while not barrier.Test():
+            pause(n_tests := n_tests + 1)
+        began_s = time.perf_counter()
+        model = LogisticRegression().fit(x, y)
+        notes.setdefault("fits", []).append((began_s, time.perf_counter()))
+    notes["params"] = np.append(model.coef_, model.intercept_).tolist()
+
+
+def main(folder: str, job: str, way: str, source: str) -> None:
+    """Do a job, and write the notes."""
+    rank = int(os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"])
+    try:
+        {"run": run, "fit": fit}[job](folder, rank, way == "waiting", source)
+    finally:
+        with open(f"{folder}/{rank}.json", "w") as file:
+            json.dump(notes, file)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
