@@ -19,8 +19,6 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
 
-from nodes import SUBNET, Nodes
-
 PACKAGES = ("slurm-wlm", "munge", "libpmix-dev")
 """The last one has the file name that Slurm's PMIx plugin opens."""
 PROGRAMS = ("munged", "slurmctld", "slurmd", "sbatch", "srun", "scancel", "scontrol", "squeue", "sinfo")
@@ -30,7 +28,7 @@ ENDED = ("COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "NODE_FAIL", "OUT_OF_MEM
 
 CONF = """\
 ClusterName=throwaway
-SlurmctldHost={host}({address})
+SlurmctldHost={host}(127.0.0.1)
 SlurmctldPort={ports[0]}
 SlurmUser=root
 SlurmdUser=root
@@ -65,7 +63,7 @@ SwitchType=switch/none
 PartitionName=main Nodes=ALL Default=YES MaxTime=120 DefaultTime=5 State=UP OverSubscribe=NO
 """
 NODE = (
-    "NodeName={name} NodeHostname={host} NodeAddr={address} Port={port} CPUs={cpus} Boards=1 SocketsPerBoard=1 "
+    "NodeName={name} NodeHostname={host} NodeAddr=127.0.0.1 Port={port} CPUs={cpus} Boards=1 SocketsPerBoard=1 "
     "CoresPerSocket={cpus} ThreadsPerCore=1 RealMemory=4000\n"
 )
 
@@ -95,16 +93,13 @@ def _program(name: str) -> str | None:
 class Slurm:
     """A Slurm of ``n_nodes`` nodes named node1, node2, ... on this machine, as a context manager.
 
-    With ``nodes`` each slurmd is on an emulated node, and all other programs are on the first of them.
-
     Attributes
     ----------
     environment : dict of str to str
         For commands that use this Slurm, without variables of a launcher of the tests.
     """
 
-    def __init__(self, n_nodes: int = 4, cpus: int | Sequence[int] = 2, nodes: Nodes | None = None) -> None:
-        self._inside = nodes.inside if nodes else lambda node: []
+    def __init__(self, n_nodes: int = 4, cpus: int | Sequence[int] = 2) -> None:
         self.n_nodes = n_nodes
         self._root = Path(tempfile.mkdtemp(prefix="goco_mpi-slurm-"))
         self._root.chmod(0o755)
@@ -112,14 +107,9 @@ class Slurm:
         kept = {key: value for key, value in os.environ.items() if not key.startswith(("SLURM", "PMI", "OMPI_COMM"))}
         self.environment = {**kept, "SLURM_CONF": str(self._root / "slurm.conf")}
         host, ports = socket.gethostname().split(".")[0], _free_ports(n_nodes + 1)
-        places = [{"host": host, "address": "127.0.0.1"}] * n_nodes
-        if nodes:
-            places = [{"host": name, "address": f"{SUBNET}.{i}"} for i, name in enumerate(nodes.names, 1)]
-        text = CONF.format(**places[0], ports=ports, root=self._root)
+        text = CONF.format(host=host, ports=ports, root=self._root)
         sizes = [cpus] * n_nodes if isinstance(cpus, int) else cpus
-        lines = [
-            NODE.format(name=f"node{i}", **place, port=ports[i], cpus=sizes[i - 1]) for i, place in enumerate(places, 1)
-        ]
+        lines = [NODE.format(name=f"node{i}", host=host, port=ports[i], cpus=size) for i, size in enumerate(sizes, 1)]
         (self._root / "slurm.conf").write_text("".join([*lines, text]))
 
     def __enter__(self) -> Slurm:
@@ -156,7 +146,7 @@ class Slurm:
         """Start a node's slurmd."""
         for directory in ("spool", "tmp"):
             (self._root / f"{directory}.node{node}").mkdir(exist_ok=True)
-        self._daemon(f"slurmd.node{node}", "-D", "-N", f"node{node}", node=node)
+        self._daemon(f"slurmd.node{node}", "-D", "-N", f"node{node}")
 
     def fail_node(self, node: int) -> None:
         """Kill all processes of a node at once, and mark the node as down."""
@@ -182,7 +172,7 @@ class Slurm:
 
     def run(self, *command: str | Path, cwd: Path, timeout: float = COMMAND_S) -> subprocess.CompletedProcess[str]:
         """Run a command of Slurm, or a program that calls one."""
-        words = [str(word) for word in (*self._inside(0), "env", "-C", cwd, *command)]
+        words = [str(word) for word in ("env", "-C", cwd, *command)]
         return subprocess.run(words, cwd=cwd, env=self.environment, capture_output=True, text=True, timeout=timeout)
 
     def submit(self, *command: str | Path, cwd: Path) -> str:
@@ -237,13 +227,13 @@ class Slurm:
                 os.kill(pid, signal.SIGKILL)
         shutil.rmtree(self._root, ignore_errors=True)
 
-    def _daemon(self, name: str, *options: str, node: int = 1) -> None:
+    def _daemon(self, name: str, *options: str) -> None:
         program = _program(name.split(".")[0])
         assert program is not None, missing()
         with (self._root / f"{name}.said").open("ab") as said:
             # In a session of its own, as on Ctrl-C the tests end it in an orderly way.
             self._daemons[name] = subprocess.Popen(
-                [*self._inside(node - 1), program, *options],
+                [program, *options],
                 env=self.environment,
                 stdout=said,
                 stderr=said,
@@ -253,7 +243,7 @@ class Slurm:
     def _ask(self, command: Sequence[str]) -> str:
         try:
             ended = subprocess.run(
-                [*self._inside(0), *command],
+                command,
                 env=self.environment,
                 capture_output=True,
                 text=True,
