@@ -83,6 +83,9 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_ot
         look_all()
     if is_finalizing:
         return
+    if is_command:  # Python's last collections would take longer than the evaluation, and the job waits for each rank
+        _flush_files()
+        gc.freeze()
     if has_whole_job and Job.patience.limit_s < math.inf:  # no thread of Python runs during the finalize
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(math.ceil(min(Job.patience.seconds() + EXIT_S, 1e9)))

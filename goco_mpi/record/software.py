@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import platform
+import re
 import sys
 from pathlib import Path
 from typing import Any
@@ -36,7 +37,12 @@ def software() -> dict[str, Any]:
 def _library_versions() -> dict[str, str]:
     from importlib import metadata  # all ranks import this module, but only one calls this function
 
-    return {name: metadata.version(name) for name in LIBRARIES}
+    def version(name: str) -> str:
+        # `metadata.version` parses whole licences and descriptions, while the other ranks wait.
+        line = re.search(r"^Version: (\S+)", metadata.distribution(name).read_text("METADATA") or "", re.MULTILINE)
+        return line[1] if line else metadata.version(name)
+
+    return {name: version(name) for name in LIBRARIES}
 
 
 @functools.cache
