@@ -40,6 +40,7 @@ def print_result(out: Path) -> None:
     from goco_mpi.record.outcome import needs_more_rounds
     from goco_mpi.record.problems import absence_text, left_out_text
     from goco_mpi.record.run_directory import absent_ranks, read_run, score_number, score_text
+    from goco_mpi.record.slow_ranks import slow_text
 
     run = read_run(out)
     config, result, round_ = run.run["config"], run.run["result"], int(run.history["round"][-1])
@@ -71,7 +72,7 @@ def print_result(out: Path) -> None:
     if "left_out" in result:
         print(left_out_text(result["left_out"]))
     absence = absence_text(absent_ranks(result), result.get("unscored_test_rows"))
-    for line in filter(None, (run.rank_error_text, absence, _advice(config, result))):
+    for line in filter(None, (run.rank_error_text, slow_text(result), absence, _advice(config, result))):
         print(line)
     if "overfitting" in result:
         from goco_mpi.report.findings.overfitting import overfitting, sentence

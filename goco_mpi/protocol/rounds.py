@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import math
+from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -30,6 +31,7 @@ from goco_mpi.protocol.observer import Observer
 
 Array = NDArray[np.float64]
 
+TIMED_GRADIENTS = 256
 MAX_ROUNDS_BEHIND = 1
 """Rounds that a rank may be behind its neighbours. If it is further behind, it exchanges vectors in the middle of its
 gradient."""
@@ -76,6 +78,10 @@ class RankRounds(Rounds):
         Weights that replace those of the local objective; set when ranks fail.
     step_scale : float
         Factor of the step size; set when ranks fail.
+    gradient_times : deque of (work, seconds, is_done)
+        The last gradients. Those with the same work are comparable.
+    n_finished : int
+        Gradients that were computed to their end. Neither of the two is in checkpoints.
     """
 
     exchange: VectorExchange
@@ -94,6 +100,8 @@ class RankRounds(Rounds):
         self.has_one_result = worker.method.has_standby_holders
         self.encoding: Encoding | None = None
         self.step_scale = 1.0
+        self.gradient_times: deque[tuple[float, float, bool]] = deque(maxlen=TIMED_GRADIENTS)
+        self.n_finished = 0
         self._compute_action = Compute()
         self._wait_action = Wait()
         averages = worker.method.exchange == "gossip" and not worker.method.has_standby_holders
@@ -243,6 +251,8 @@ class RankRounds(Rounds):
                 action.until = self.clock() + self.worker.deadline.seconds
         seconds = self.clock() - began_s - (self.counts.wait_s - waited_s)
         self.counts.compute_s += seconds
+        self.gradient_times.append((1.0 if task is None else task.work, seconds, action.done))
+        self.n_finished += action.done
         # A gradient that was cut counts with the time until then, see `Deadline.observe`.
         self.worker.deadline.observe(seconds)
         return gradients.finish() if action.done else gradients.cut()

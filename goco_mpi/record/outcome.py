@@ -114,6 +114,8 @@ class Outcome:
         The ``ranks`` whose test rows the scores lack, the number of these ``rows``, and ``of`` how many.
     is_provisional : bool
         Whether one rank has saved this before the evaluation.
+    slow : sequence of dict, optional
+        The slow ranks (`goco_mpi.record.slow_ranks`); None if the ranks were not compared.
     """
 
     history: TableRows
@@ -146,6 +148,7 @@ class Outcome:
     absent: dict[int, str] = field(default_factory=dict)
     unscored: dict[str, Any] | None = None
     is_provisional: bool = False
+    slow: TableRows | None = None
 
     @property
     def params(self) -> NDArray[np.float64]:

@@ -205,6 +205,8 @@ def write_run(
         result |= {"failed_ranks": [failure.as_dict() for failure in outcome.failures], "lost": outcome.lost}
     if outcome.absent:
         result["absent_ranks"] = [{"rank": rank, "host": host} for rank, host in outcome.absent.items()]
+    if outcome.slow is not None:
+        result["slow_ranks"] = list(outcome.slow)
     if outcome.unscored is not None:
         result["unscored_test_rows"] = outcome.unscored
     if outcome.is_provisional:
@@ -360,6 +362,7 @@ def read_outcome(run: RunRecord) -> Outcome:
         absent=absent_ranks(result),
         unscored=result.get("unscored_test_rows"),
         is_provisional=result.get("provisional", False),
+        slow=result.get("slow_ranks"),
     )
 
 

@@ -13,6 +13,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.record import fit_directory
 from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.run_directory import ASKED_TO_STOP, score_number, score_text
+from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import coefficients, fit_table, penalty_path, sections
 from goco_mpi.report.console import split_code
 from goco_mpi.report.curves import cost_to, percent
@@ -58,6 +59,7 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
                 "color": line_style(place)["color"],
                 "path": str(run.path),
                 "description": _description(run),
+                "slow": slow_text(run.result),
                 "summary": _summary(run, gap),
                 "coefficients": coefficients.shown_of(run.path, bases),
                 "penalty": penalty_path.read(run.path),

@@ -231,8 +231,7 @@ class RunReport:
             facts["computing"] = median_rate(self.record, "compute_s")
             rounds = history["round"][-1] - history["round"][0]
             facts["seconds_per_round"] = float((history["wall_s"][-1] - history["wall_s"][0]) / max(rounds, 1.0))
-            facts["slow"] = self._slow()
-            facts["taken_over"] = self._taken_over()
+            facts |= self._slow_facts()
             gradients = sum(row.get("gradients", 0.0) for row in self.record.ranks)
             late = sum(row.get("late_gradients", 0.0) + row.get("partial_gradients", 0.0) for row in self.record.ranks)
             facts["late_fraction"] = late / max(late + gradients, 1.0)
@@ -264,6 +263,14 @@ class RunReport:
         if config.method.learning_rate is None and self.result.get("step_size"):
             facts["curvature"] = config.method.learning_rate_scale / self.result["step_size"]
         return facts
+
+    def _slow_facts(self) -> dict[str, Any]:
+        """Return the slow ranks that the run has found. Simulations and earlier releases only record mean times."""
+        if "slow_ranks" not in self.result:
+            return {"slow": self._slow(), "taken_over": self._taken_over()}
+        slow = {one["rank"]: one["slowness"] or math.inf for one in self.result["slow_ranks"]}
+        taken_over = {rank: part for rank, part in self._taken_over().items() if rank in slow}
+        return {"slow": slow, "taken_over": taken_over, "compared_with": "the fast ranks"}
 
     def _taken_over(self) -> dict[int, float]:
         """Return the fraction of each rank's pieces of a standby sum that other ranks computed, if there were any."""

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import RunRecord, score_number, score_text
+from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report.comparison import Variant, best, measure_variants, median_cost
 from goco_mpi.report.console import table_console
 from goco_mpi.report.curves import COSTS, LABELS, cost_to, has_cost, percent
@@ -75,8 +76,8 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
     for sentence in filter(None, (run.rank_error_text for run in runs)):
         console.print(sentence, soft_wrap=True)
     for run in runs:
-        if run.bias:
-            print(f"{run.name}. {run.bias}")
+        for sentence in filter(None, (run.bias, slow_text(run.run["result"]))):
+            print(f"{run.name}. {sentence}")
     if any(run.run["result"]["suboptimality"] is None for run in runs):
         console.print(
             "The remaining error is unknown if a run has not computed the optimum. Start it with "

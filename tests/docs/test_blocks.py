@@ -93,6 +93,7 @@ def shortened(output: str) -> str:
 def form(output: str) -> list[str]:
     """Return the lines of an output without numbers, frames and instruction sets, which differ from run to run."""
     output = re.sub(r"compiled \(.*\)", "compiled", output)
+    output = re.sub(r"(?m)^(.*\. )?Slow[a-z ]*: .* on .*\n?", "", output)  # a busy machine has slow ranks
     lines = [re.sub(r"\d+(\.\d+)?(e[+-]?\d+)?", "0", line) for line in output.splitlines()]
     progress = "round 0 of 0, 0 rounds/s", "round 0: 0 of 0 fits"  # they appear every ten seconds
     return [" ".join(line.split()) for line in lines if re.search(r"\w", line) and line not in progress]

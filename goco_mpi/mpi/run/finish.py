@@ -24,6 +24,7 @@ from goco_mpi.mpi.large_messages import broadcast, one_by_one
 from goco_mpi.mpi.presence import answers
 from goco_mpi.mpi.run import evaluate
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import SOLVER_ENDS
+from goco_mpi.mpi.run.pace import pace_of
 from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.run.stacked_params import stack
 from goco_mpi.mpi.session import Session
@@ -32,6 +33,7 @@ from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.memory import peak_mib
 from goco_mpi.record.outcome import Outcome, RankFailure, stores_one_row
+from goco_mpi.record.slow_ranks import find_slow
 
 Array = NDArray[np.float64]
 
@@ -110,9 +112,8 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         session, local, recorders.snapshots, losses, equal, bool(failed), config.record.rank_loss
     )
     stacked_params = stack(session, rank.result, equal, scratch, stores_one_row(config))
-    gathered = session.comm.gather(
-        (rank_counts(session, run), recorders.failures.noticed if recorders.failures else {}, rank.given(last_round))
-    )
+    failures = recorders.failures.noticed if recorders.failures else {}
+    gathered = session.comm.gather((rank_counts(session, run), failures, rank.given(last_round), pace_of(session, run)))
     loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(problem.start))
     events = [] if recorders.events is None else list(one_by_one(session.comm, recorders.events.table()))
     found = overfits = None
@@ -132,7 +133,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         times = list(one_by_one(session.comm, recorders.timeline.table(rank.exchange.degree, run.clock_offset_s)))
     if stacked_params is None or gathered is None:
         return None
-    ranks, noticed, given = map(list, zip(*gathered, strict=True))
+    ranks, noticed, given, paces = map(list, zip(*gathered, strict=True))
     outcome = Outcome(
         history=history,
         ranks=ranks,
@@ -154,6 +155,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         path=path,
         left_out=attendance.left_out([end.rank for end in ends], [end.attendance for end in ends]),
         absent=session.absent,
+        slow=find_slow(paces, getattr(problem.loading.rows, "slowness", {})),
         unscored={"ranks": failed, "rows": n_unscored, "of": sum(n_test_rows)} if n_unscored else None,
         overfitting=overfits,
         first_params=problem.start if problem.start.any() else None,

@@ -63,7 +63,9 @@ class RunFacts:
     waiting, computing : float
         Fractions of the time of the median rank.
     slow : dict of int to float
-        Slow ranks: how many times longer their gradients took than those of the median rank.
+        Slow ranks: how many times longer their gradients took than those of others; infinite if unknown.
+    compared_with : str
+        These others.
     taken_over : dict of int to float
         Ranks whose pieces of a standby sum were computed by others, with the fraction of these pieces.
     late_fraction : float
@@ -97,6 +99,7 @@ class RunFacts:
     waiting: float = math.nan
     computing: float = math.nan
     slow: dict[int, float] = field(default_factory=dict)
+    compared_with: str = "the median rank"
     taken_over: dict[int, float] = field(default_factory=dict)
     late_fraction: float = math.nan
     crowded: bool = False

@@ -85,9 +85,10 @@ def _slow_ranks(facts: RunFacts) -> str:
             return "Every round waits for all ranks. No rank was always slow, but different ones were late."
         return "No rank was always slow."
     worst = sorted(facts.slow, key=lambda rank: -facts.slow[rank])
-    names = ", ".join(f"rank {rank} ({facts.slow[rank]:.1f} times)" for rank in worst[:MAX_NAMED_RANKS])
+    factors = {rank: f" ({factor:.1f} times)" for rank, factor in facts.slow.items() if factor < math.inf}
+    names = ", ".join(f"rank {rank}{factors.get(rank, '')}" for rank in worst[:MAX_NAMED_RANKS])
     more = f" and {len(worst) - MAX_NAMED_RANKS} more" if len(worst) > MAX_NAMED_RANKS else ""
-    text = f"Gradients took longer than on the median rank on {names}{more}"
+    text = f"Gradients took longer than on {facts.compared_with} on {names}{more}"
     return text + (", and every round waits for all ranks." if waits else ".")
 
 

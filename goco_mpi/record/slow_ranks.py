@@ -1,0 +1,164 @@
+"""Find the slow ranks of a run from the times of their work, and name them with their hosts."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from goco_mpi.core.survivors import ranks_text
+
+MIN_SLOWNESS = 1.3
+"""Equal processors differ by up to a fifth."""
+MIN_SLOWNESS_ON_SHARED_CORES = 2.5
+"""The system may give one of these ranks twice the time of another one."""
+MIN_COST_S = 0.1
+"""A rank is not named if waiting for it would have taken less."""
+MIN_TIMED, MIN_TIMED_AFTER_LOADING = 3, 10
+"""Sums that give a slowness, and that overrule the one from the loading. The first use of a piece takes longer."""
+MIN_TAKEN_OVER, MIN_UNFINISHED = 0.3, 0.9
+"""Parts of a rank's pieces, or of its gradients, from which it is named without a slowness."""
+EQUAL_SIZES = 1.15
+MAX_NAMED = 3
+
+
+class Pace(NamedTuple):
+    """The work of one rank since the start of this job. A resumed run may have had other hosts before.
+
+    Attributes
+    ----------
+    rank, host : int, str
+    seconds : dict
+        The time of an own piece in each sum, or that of each kind of gradient.
+    size : tuple of float
+        The rows and the bytes of such a piece or gradient; NaN if unknown.
+    n_steps : int
+        Its sums, or its finished gradients.
+    n_own : int
+        Its pieces in each sum; 0 for a method without pieces.
+    computed_for : dict of int to int
+        The pieces that it has computed for each other rank.
+    is_cut : bool
+        Whether the times are those of unfinished gradients.
+    shares_cores : bool
+    """
+
+    rank: int
+    host: str
+    seconds: Mapping[float, float]
+    size: tuple[float, float]
+    n_steps: int
+    n_own: int = 0
+    computed_for: Mapping[int, int] = {}
+    is_cut: bool = False
+    shares_cores: bool = False
+
+
+def find_slow(paces: Sequence[Pace], in_loading: Mapping[int, float]) -> list[dict[str, Any]]:
+    """Return ``slow_ranks`` of a result. ``in_loading`` has the slowness of ranks that the loading left out."""
+    taken_over: Counter[int] = Counter()
+    for pace in paces:
+        taken_over.update(pace.computed_for)
+    paces = [pace for pace in paces if pace.size[0]]
+    if len(paces) < 2:
+        return []
+    usual_s, n_steps = _usual_seconds(paces), _upper_quartile(np.array([pace.n_steps for pace in paces]))
+    times = np.array([_relative_time(pace, usual_s, pace.rank in in_loading) for pace in paces])
+    sizes = np.array([pace.size for pace in paces]).clip(1.0)
+    work_s = middle(_work_s(pace) for pace in paces if pace.n_steps > n_steps / 2) if n_steps >= MIN_TIMED else 0.0
+    found = []
+    for pace, time, size in zip(paces, times, sizes, strict=True):
+        # Work takes longer with more data, but at most in proportion.
+        larger = np.fmax.reduce(size / sizes, axis=1)
+        least = _upper_quartile(time / times / larger.clip(min=1.0))
+        most = _upper_quartile(time / times / larger.clip(max=1.0))
+        if pace.n_own:
+            missed, min_missed = taken_over[pace.rank] / max(pace.n_own * n_steps, 1), MIN_TAKEN_OVER
+        else:
+            missed, min_missed = 1.0 - pace.n_steps / max(n_steps, 1), MIN_UNFINISHED
+        limit = MIN_SLOWNESS_ON_SHARED_CORES if pace.shares_cores else MIN_SLOWNESS
+        if least >= limit and (least - 1.0) * work_s >= MIN_COST_S:
+            slowness, is_bound = least, pace.is_cut or most > EQUAL_SIZES * least
+        elif math.isnan(time) and pace.rank in in_loading:
+            slowness, is_bound = in_loading[pace.rank], False
+        elif missed >= min_missed and missed * work_s >= MIN_COST_S and _upper_quartile(larger) < MIN_SLOWNESS:
+            slowness, is_bound = math.inf, False
+        else:
+            continue
+        found.append(
+            {
+                "rank": pace.rank,
+                "host": pace.host,
+                "slowness": round(slowness, 2) if slowness < math.inf else None,
+                "at_least": is_bound,
+                "pieces_by_others": taken_over[pace.rank] if pace.n_own else None,
+            }
+        )
+    return found
+
+
+def middle(values: Iterable[float]) -> float:
+    """Return the lower median."""
+    ordered = sorted(values)
+    return ordered[(len(ordered) - 1) // 2]
+
+
+def _work_s(pace: Pace) -> float:
+    """Return about the time of all own pieces or gradients of a rank."""
+    return sum(pace.seconds.values()) / max(len(pace.seconds), 1) * max(pace.n_own, 1) * pace.n_steps
+
+
+def _usual_seconds(paces: Sequence[Pace]) -> dict[float, float]:
+    """Return the lower quartile of the times of each work that most ranks have timed. Sums differ widely in cost."""
+    samples, n_timed = defaultdict(list), sum(bool(pace.seconds) for pace in paces)
+    for pace in paces:
+        for work, seconds in pace.seconds.items():
+            samples[work].append(seconds)
+    return {work: sorted(times)[(len(times) - 1) // 4] for work, times in samples.items() if len(times) > n_timed / 2}
+
+
+def _relative_time(pace: Pace, usual_s: Mapping[float, float], was_left_out: bool) -> float:
+    """Return the median of a rank's times over the usual ones; NaN if it has too few."""
+    ratios = [seconds / usual_s[work] for work, seconds in pace.seconds.items() if seconds and usual_s.get(work)]
+    n_needed = MIN_TIMED_AFTER_LOADING if was_left_out else MIN_TIMED if pace.n_own else 1
+    return middle(ratios) if len(ratios) >= n_needed else math.nan
+
+
+def _upper_quartile(values: NDArray[np.float64]) -> float:
+    """Return the upper quartile of the known values. It compares with a fast rank, as the median one may be slow."""
+    known = np.sort(values[~np.isnan(values)])
+    return float(known[-1 - (len(known) - 1) // 4]) if len(known) else math.nan
+
+
+def slow_text(result: Mapping[str, Any]) -> str:
+    """Return the sentence that names the slow hosts of a recorded result, the worst first; empty if there are none."""
+    hosts = defaultdict(list)
+    for one in sorted(result.get("slow_ranks", ()), key=lambda one: -(one["slowness"] or math.inf)):
+        hosts[one["host"]].append(one)
+    groups, named = list(hosts.values()), []
+    for group in groups[:MAX_NAMED]:
+        ranks = ranks_text(sorted(one["rank"] for one in group)) if len(group) <= MAX_NAMED else f"{len(group)} ranks"
+        named.append((f"{ranks} on {group[0]['host']}", group))
+    if rest := groups[MAX_NAMED:]:
+        named.append((f"{len(rest)} more host{'s' * (len(rest) > 1)}", [one for group in rest for one in group]))
+    text = ", ".join(f"{name} ({_facts(group, bool(result.get('failed_ranks')))})" for name, group in named)
+    return text and f"Slow{' since the run was resumed' * bool(result.get('resumed_from'))}: {text}."
+
+
+def _facts(ranks: Sequence[Mapping[str, Any]], lacks_counts: bool) -> str:
+    """Return the slowness of some ranks, and the pieces that others computed for them."""
+    known = sorted(one["slowness"] for one in ranks if one["slowness"] is not None)
+    states = ["late"] if len(known) < len(ranks) else []
+    if known:
+        factors = " to ".join(dict.fromkeys(f"{factor:.1f}" for factor in (known[0], known[-1])))
+        states.append(f"{'at least ' * any(one['at_least'] for one in ranks)}{factors} times as slow")
+    text = " or ".join(states)
+    if n_pieces := sum(one["pieces_by_others"] or 0 for one in ranks):
+        text += (
+            f"; others computed {'at least ' * lacks_counts}{n_pieces:,} of {'their' if ranks[1:] else 'its'} pieces"
+        )
+    return text
