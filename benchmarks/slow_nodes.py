@@ -59,7 +59,8 @@ def _run_on_last_core(setup: Setup, missing: Sequence[Case]) -> None:
             phases = ", ".join(f"{name} {seconds:.2f}" for name, seconds in result.phases.items())
             print(
                 f"{number}/{len(missing)} {case.job} {case.scenario} seed {case.seed} {case.way}: "
-                f"{result.seconds:.2f} s ({phases}), {result.n_standby} pieces for others, model {result.model}",
+                f"{result.seconds:.2f} s ({phases}), {result.n_standby} pieces for others, model {result.model}.",
+                result.slow_text,
                 file=sys.stderr,
             )
     finally:

@@ -90,6 +90,7 @@ class Result(NamedTuple):
     n_standby: int
     loss: float
     model: str
+    slow_text: str = ""
 
 
 Results = dict[Case, Result]

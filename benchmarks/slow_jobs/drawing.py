@@ -15,7 +15,7 @@ def draw(results: Results, path: Path) -> None:
     """Save a row of two panels for each workload: its time over that of waiting, and the phases of both ways."""
     plt, workloads = pyplot(path), by_scenario(results)
     heights = [1.1 + 0.45 * len(scenarios) for scenarios in workloads.values()]
-    with plt.rc_context(FILE_STYLE):
+    with plt.rc_context(FILE_STYLE | {"legend.handlelength": 1.0, "legend.columnspacing": 1.0}):
         figure, grid = plt.subplots(
             len(heights), 2, figsize=(9.0, sum(heights)), sharey="row", squeeze=False, height_ratios=heights
         )

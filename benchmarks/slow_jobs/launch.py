@@ -21,6 +21,7 @@ from benchmarks.slow_jobs.cases import PHASES, Case, Result
 from benchmarks.slow_jobs.pacer import Pacer
 from goco_mpi.errors import RunError
 from goco_mpi.record.run_directory import read_result_params, read_run
+from goco_mpi.record.slow_ranks import slow_text
 
 VARIABLES = {
     "OMP_NUM_THREADS": "1",
@@ -67,14 +68,14 @@ def launch(setup: Setup, case: Case, source: Path) -> Result:
             fits_s = np.max([[pacer.scaled(*ends) for ends in own["fits"]] for own in notes], axis=0).tolist()
             seconds, phases, params = mean(fits_s[1:]), {"first fit": fits_s[0]}, np.array(notes[0]["params"])
             x, y = (np.load(f"{source}.{part}.npy", mmap_mode="r") for part in "Xy")
-            loss = workload_data.objective(x, y, params[:-1], params[-1])
+            record = {"loss": workload_data.objective(x, y, params[:-1], params[-1])}
         else:
             ends_s = [median(own[key] for own in notes if key in own) for key in ("started", "loaded", "trained")]
             phases = dict(zip(PHASES, map(pacer.scaled, [0.0, *ends_s], [*ends_s, end_s]), strict=True))
             seconds, params = sum(phases.values()), read_result_params(Path(folder, "run"))
-            loss = read_run(Path(folder, "run")).run["result"]["loss"]
+            record = read_run(Path(folder, "run")).run["result"]
     n_standby = sum(own.get("n_standby", 0) for own in notes)
-    return Result(seconds, phases, n_standby, loss, f"{zlib.crc32(params.tobytes()):08x}")
+    return Result(seconds, phases, n_standby, record["loss"], f"{zlib.crc32(params.tobytes()):08x}", slow_text(record))
 
 
 def _paced(command: list[str], pacer: Pacer, case: Case, limit_s: float) -> float:

@@ -4,6 +4,7 @@ import errno
 import json
 import os
 from dataclasses import replace
+from importlib import metadata
 from pathlib import Path
 
 import numpy as np
@@ -363,3 +364,7 @@ def test_run_stopped_by_failed_ranks_has_a_problem(stopped_by, said, tmp_path):
     assert problem.endswith(f"The record is in {tmp_path / 'run'}.")
     result = write_run(tmp_path / "run", CONFIG, {}, replace(stopped, stopped_by="rounds"), True)
     assert find_problem(CONFIG, result, tmp_path / "run") is None
+
+
+def test_library_versions_are_those_of_their_metadata() -> None:
+    assert software.software()["libraries"] == {name: metadata.version(name) for name in software.LIBRARIES}

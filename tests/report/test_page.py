@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from goco_mpi.cli.experiment_commands import print_result
 from goco_mpi.cli.main import main
 from goco_mpi.report import rank_figures, run_report, sections
 from goco_mpi.report.figures import inline_svg
@@ -397,3 +398,18 @@ def test_first_sentence_names_the_fastest_run(recorded: Path, tmp_path: Path) ->
     rewrite(slower, "wall_s", lambda _, seconds: 3.0 * seconds)
     said = page(tmp_path, slower, recorded).said()
     assert re.search(r"two ranks reached a remaining error of 1 % in .* s, 3\.0 times as fast as slower\.", said)
+
+
+@pytest.mark.usefixtures("undrawn")
+def test_slow_hosts_are_text_in_page_table_and_summary(recorded: Path, tmp_path: Path, capsys) -> None:
+    run, host = copy(recorded, tmp_path), "<b>`n`[red]&amp;{7}"
+    document = json.loads((run / "run.json").read_text())
+    document["result"]["slow_ranks"] = [
+        {"rank": 0, "host": host, "slowness": None, "at_least": False, "pieces_by_others": 12}
+    ]
+    (run / "run.json").write_text(json.dumps(document))
+    line = f"Slow: rank 0 on {host} (late; others computed 12 of its pieces)."
+    assert line in page(tmp_path, run).text
+    print_result(run)
+    assert capsys.readouterr().out.count(line) == 2
+    assert list(run_report.read(run).facts().slow) == [0]

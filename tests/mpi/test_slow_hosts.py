@@ -1,0 +1,30 @@
+"""The slow ranks in the record of a run on MPI."""
+
+import pytest
+from mpi4py import MPI
+
+from goco_mpi import train
+from goco_mpi.record import slow_ranks
+
+
+@pytest.mark.mpi(min_size=2)
+@pytest.mark.parametrize("method", ["lbfgs", "goco"])
+def test_a_resumed_run_names_its_slow_rank_0(method, tmp_path, monkeypatch):
+    monkeypatch.setattr(slow_ranks, "MIN_COST_S", 0.0)
+    world = MPI.COMM_WORLD
+    tables = {
+        "data": {"source": "digits", "shards": world.size},
+        "model": {"kind": "softmax"},
+        "method": {"kind": method},
+        "placement": {"replication": 2},
+        "checkpoint": {"every": 4},
+        "inject": {"kind": "slow", "ranks": [0], "factor": 1e4, "work_s": 0.002},
+    }
+    out = world.bcast(tmp_path / "run")
+    for rounds in (12, 20):
+        record = train({**tables, "rounds": rounds}, out=out, resume=True).record
+    if record is not None:
+        first = record["slow_ranks"][0]
+        assert (first["rank"], first["host"]) == (0, MPI.Get_processor_name())
+        assert first["pieces_by_others"] == (20 - 12 if method == "lbfgs" else None)
+        assert slow_ranks.slow_text(record).startswith("Slow since the run was resumed: rank")
