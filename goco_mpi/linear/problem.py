@@ -186,6 +186,8 @@ class Piece:
             return vector
         end = self.rows.matrix.n_columns * width
         values = vector[:end].reshape(-1, width)[self._kept].reshape(-1)
+        if len(vector) > 2 * end:  # a sum keeps the values of all its pieces, and a view would keep their long rests
+            values = values.copy()
         return ColumnTerm(((self._places, values),), width, vector[end:], None if slices.are_whole else slices.common)
 
     @cached_property
@@ -195,6 +197,14 @@ class Piece:
         factors[self.columns.used] = 1.0 / self.columns.squares
         with np.errstate(over="ignore"):
             return np.where(self.rows.weights > 0.0, row_norms(self.rows.matrix, factors), 0.0)
+
+
+class _Scan:
+    """The last result of `Problem.held_columns`, and the shift and the features from which its marks are."""
+
+    sources: Sequence[object] = ()
+    marks: NDArray[np.bool_]
+    columns: ColumnSet | None = None
 
 
 class Problem:
@@ -243,6 +253,7 @@ class Problem:
         self.objective, self.n_pieces, self.intercept, self.n_ranks = objective, n_pieces, intercept, n_ranks
         self.rows, self._seed, self.copies_may_differ = rows, seed, copies_may_differ
         self._pieces: dict[tuple[int, float], Piece] = {}
+        self._scan = _Scan()  # which the copies of this problem share
 
     def read(self, piece: int) -> WeightedRows:
         """Return the rows of a piece as they are. Threads may ask for several at once."""
@@ -297,13 +308,18 @@ class Problem:
 
     def held_columns(self, pieces: Sequence[int], columns: Columns, further: NDArray[np.intp]) -> ColumnSet:
         """Return the places of the columns that some pieces use, and further ones. It prepares no piece."""
-        marks = np.zeros(columns.n_all, np.bool_) if columns.shift is None else columns.shift != 0.0
-        for piece in pieces:
-            found = self._pieces.get((piece, 1.0))
-            (self.rows(piece) if found is None else found.rows).matrix.mark_columns(marks)
-        marks = marks[columns.used]
+        held = [found.rows if (found := self._pieces.get((piece, 1.0))) else self.rows(piece) for piece in pieces]
+        scan, sources = self._scan, [columns.shift, *(rows.features for rows in held)]
+        if list(map(id, sources)) != list(map(id, scan.sources)):
+            marks = np.zeros(columns.n_all, np.bool_) if columns.shift is None else columns.shift != 0.0
+            for rows in held:
+                rows.matrix.mark_columns(marks)
+            scan.sources, scan.marks = sources, marks
+        marks = scan.marks[columns.used]
         marks[further] = True
-        return ColumnSet.marked(marks)
+        new, old = ColumnSet.marked(marks), scan.columns
+        scan.columns = old if old and old.n_all == new.n_all and np.array_equal(old.places, new.places) else new
+        return scan.columns
 
     def at_point(self, point: Array, is_whole: bool = False) -> Sums[Callable[[Piece], Array]]:
         """Return a function that gives the table of a point for ``rows.matrix.columns`` of a piece.

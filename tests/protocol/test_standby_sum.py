@@ -69,6 +69,7 @@ def test_a_frozen_rank_takes_the_totals_of_missed_rounds() -> None:
 def test_a_rank_that_has_finished_the_round_is_asked_next() -> None:
     now, n_ranks = 0.0, 8
     protocol = StandbySum(0, PieceHolders(7 * n_ranks, n_ranks), lambda: now)
+    protocol.expect_late(range(n_ranks))
     asked: list[int] = []
     for action in protocol.total():
         for rank, outbox in protocol.outboxes.items():

@@ -83,6 +83,7 @@ class Computations:
         """Take a computation to its end, which is the same on all ranks."""
         self._waited_until_s, computation.team = self._clock(), self._team
         self.catching_up.begin_series()
+        self.sums.stand_in.expect_new_rows()
         yield Call(partial(computation.start, self.is_mixed))
         while not computation.is_agreed:
             yield from self.catching_up.unless_skipped(computation, self._until_agreed(computation))

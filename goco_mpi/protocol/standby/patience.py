@@ -7,6 +7,7 @@ progress, and the time for messages from its length and from the last sums of ab
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import pairwise
 
 PATIENCE = 0.3
 """Time that a rank waits for the pieces of the others after its own, as a multiple of the time for its own."""
@@ -18,6 +19,8 @@ BYTES_PER_LATENCY = 200_000
 """Bytes that take as long as the latency, unless the last sums were slower: 1 GB/s where no cores are shared."""
 DELAY_MARGIN = 2.0
 """Time that messages may take, as a multiple of their delay in the last sums."""
+MIN_GAPS = 3
+"""Number of gaps between arrivals from which their median counts."""
 
 
 def latency_s(share_cores: bool) -> float:
@@ -71,17 +74,14 @@ class Patience:
         delay_s = min(self._delays_s.get(self._magnitude, (0.0,)))
         self.transfer_s = max(n_bytes / self._bytes_per_s, DELAY_MARGIN * delay_s)
 
-    def due_s(self, n_before: int, last_sum_s: float) -> float:
-        """Return when to compute a piece that ``n_before`` other holders come first for.
-
-        As long as the sums of other ranks arrive, the missing one may be next.
-        """
-        if n_before == 0:
-            return self.end_of_own_s
-        return max(self.end_of_own_s + n_before * self.work_s, last_sum_s) + n_before * self.transfer_s
-
     def end_wait(self, arrivals_s: Collection[float], n_expected: int) -> None:
-        """Learn from the time at which half of the other ranks' sums had arrived, which a slow rank does not change."""
-        half = (n_expected + 1) // 2
-        delay_s = sorted(arrivals_s)[half - 1] - self.end_of_own_s - self.work_s if 0 < half <= len(arrivals_s) else 0.0
+        """Learn from the arrivals of the other ranks' sums, in two ways that a slow rank does not change.
+
+        These are the time at which half of them had arrived, and the usual gap between two of them. The gaps show a
+        slow link also to a rank that has begun its sum after the others.
+        """
+        half, times_s = (n_expected + 1) // 2, sorted(arrivals_s)
+        delay_s = times_s[half - 1] - self.end_of_own_s - self.work_s if 0 < half <= len(times_s) else 0.0
+        if len(gaps_s := sorted(later - earlier for earlier, later in pairwise(times_s))) >= MIN_GAPS:
+            delay_s = max(delay_s, n_expected * gaps_s[(len(gaps_s) - 1) // 2] - self.work_s)
         self._delays_s[self._magnitude] = self._delays_s.get(self._magnitude, (0.0,))[-1], delay_s

@@ -117,7 +117,7 @@ class Shares:
         return whole
 
     def _serve(self, offer: _Offer, rank: int) -> None:
-        if rank in offer.served or rank in self._sums.failed:
+        if rank in offer.served or rank in self._sums.failed or self._sums.has_sent_end:
             return
         offer.served.add(rank)
         message = offer.whole

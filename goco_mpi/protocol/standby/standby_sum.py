@@ -45,6 +45,7 @@ from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.standby.patience import LATENCY_S, Patience
 from goco_mpi.protocol.standby.round_parts import RoundParts
+from goco_mpi.protocol.standby.stand_in import StandIn
 from goco_mpi.protocol.standby.sum_messages import ALL_PIECES, ANY_PIECE, SLICED, Kind, message_with, n_parts_of
 
 Array = NDArray[np.float64]
@@ -82,6 +83,13 @@ class _Total:
     asked: set[tuple[int, int]] = field(default_factory=set)
 
 
+def _keep(outbox: deque[Message], is_kept: Callable[[Message], bool]) -> None:
+    """Drop the other messages of an outbox."""
+    kept = list(filter(is_kept, outbox))
+    outbox.clear()
+    outbox.extend(kept)
+
+
 class StandbySum:
     """The state of one rank between and in the rounds.
 
@@ -107,6 +115,7 @@ class StandbySum:
     owed : deque of (round, piece, rank)
         Pieces of finished sliced sums that another rank lacks; see `compute_owed`.
     patience : Patience
+    stand_in : StandIn
     outboxes : dict of int to deque of Message
         Messages to each rank. The driver sends the next one when that rank has taken the last. Sums and pieces of older
         rounds are dropped, as a rank that is so far behind asks for the totals.
@@ -130,6 +139,8 @@ class StandbySum:
     ended : bool
         Whether this rank must end its rounds: another rank has asked it to, enough ranks have the result, or all
         holders of a piece have failed.
+    has_sent_end : bool
+        Whether it has asked the others to end theirs.
     longest_bytes : int
         Length of the longest part so far.
     counts : ExchangeCounts
@@ -161,6 +172,7 @@ class StandbySum:
         self._round_of = dict.fromkeys(holders.groups.partners(rank), 0)
         self._last_sent_round = 0
         self.patience = Patience(latency_s, bytes_per_s)
+        self.stand_in = StandIn(rank, holders, self.patience)
         self._compute_action = ComputePiece(self.needs)
         self._wait_action = Wait()
         self.round = self.oldest_needed = self.n_sums = self.past_bytes = 0
@@ -176,7 +188,7 @@ class StandbySum:
         self.computed_for: Counter[int] = Counter()
         self.piece_times: deque[tuple[int, float]] = deque(maxlen=TIMED_ROUNDS)
         self.longest_bytes = 0
-        self.ended = False
+        self.ended = self.has_sent_end = False
         self.counts = ExchangeCounts()
 
     @property
@@ -237,9 +249,7 @@ class StandbySum:
             round_, _, rank = self.owed.pop()
             self.put(rank, Message(Kind.CONFLICT, round_, answers=True))
         for outbox in filter(None, map(self.outboxes.get, self.late)):  # a late rank skips the rest of a series
-            kept = [old for old in outbox if old.kind != Kind.SHARE]
-            outbox.clear()
-            outbox.extend(kept)
+            _keep(outbox, lambda old: old.kind != Kind.SHARE)
 
     def drop_before(self, round_: int) -> None:
         """Keep nothing of earlier rounds, and report that to the ranks that may still be in them."""
@@ -260,6 +270,10 @@ class StandbySum:
         self._forget()
         self._send_to_all(Message(Kind.ROUND, round_))
 
+    def expect_late(self, ranks: Iterable[int]) -> None:
+        """Stand in for some ranks from the next sum on, without waiting for them, until they are on time."""
+        self.late |= self._other_owners.intersection(ranks)
+
     def ranks_failed(self, ranks: Iterable[int]) -> None:
         """Continue without ranks that have failed."""
         for rank in ranks:
@@ -276,7 +290,10 @@ class StandbySum:
         return self._holders.lost(gone) if (gone := self.failed | self.left) else []
 
     def end_all(self) -> None:
-        """Ask all other ranks to end their rounds."""
+        """Ask all other ranks to end their rounds. They get no more values of these rounds."""
+        self.has_sent_end = True
+        for outbox in self.outboxes.values():
+            _keep(outbox, lambda old: old.answers or old.value is None or old.kind in STATE_KINDS)
         self._send_to_all(Message(Kind.END, self.round))
 
     def report_solved(self) -> None:
@@ -295,8 +312,8 @@ class StandbySum:
             self.ended = True
 
     def _end(self) -> None:
-        if not self.ended and self._groups.n_groups > 1:
-            self.end_all()  # as no rank exchanges messages with all others
+        if not self.has_sent_end:
+            self.end_all()  # a late rank, or one of another group, may not know that yet
         self.ended = True
 
     def receive(self, sender: int, message: Message) -> None:
@@ -384,15 +401,16 @@ class StandbySum:
             if piece in now.missing:
                 n = len(own) if n_threads and 0 < now.part_bytes * now.n_parts <= MAX_SHORT_TERM_BYTES else n_threads
                 yield from self._compute(now, piece, () if self._was_helped else own[place + 1 : place + n])
+        patience.begin_wait(self._clock(), self.compute_s - before_s, now.part_bytes * len(self._other_owners))
         if self.computed:
             self.piece_times.append((self.round, (self.compute_s - before_s) / len(self.computed)))
-        patience.begin_wait(self._clock(), self.compute_s - before_s, now.part_bytes * len(self._other_owners))
+            self.stand_in.note_own_pieces()
         answer_s, n_requests, stage, asked = patience.answer_s, 0, now.stage, Counter[tuple[int, int]]()
         request_s = patience.end_of_own_s + answer_s
         has_paused = patience.work_s > 2.0 * patience.total_s  # in its own pieces, which makes it far too patient
         while not self._pass_on(now):
-            due_s, piece = self._next_due(now)
             time_s = self._clock()
+            due_s, piece = self.stand_in.next_due(now, self.late, time_s)
             if stage != now.stage:
                 stage, request_s = now.stage, time_s + answer_s
             request_s = max(request_s, now.last_arrival_s + 2.0 * patience.transfer_s)
@@ -445,7 +463,9 @@ class StandbySum:
 
     def _end_round(self, now: RoundParts, sliced_term: Callable[[int], Term] | None) -> Array:
         """Keep the total as long as another rank may need it, and return it."""
-        self.late = self._late_in(now) | self.failed
+        late = self._late_in(now) | self.failed
+        running = {rank for rank in self._other_owners if self._round_of.get(rank, -1) >= self.round}
+        self.late = self.stand_in.still_late(now, late, running, self._clock())
         total = now.total()
         del self._rounds[self.round]
         self._totals[self.round] = _Total(total, now.label or 0, now.shape, sliced_term)
@@ -498,19 +518,6 @@ class StandbySum:
         n_teams = self._holders.n_teams
         return self._groups.part_of(rank, n_teams) == self._groups.part_of(self._rank, n_teams)
 
-    def _next_due(self, now: RoundParts) -> tuple[float, int]:
-        """Return when this rank computes a missing piece, and which one: after the holders before it that are not late.
-
-        It begins with the last pieces, as their owners begin with the first ones.
-        """
-        found, last_sum_s = (math.inf, 0), max(now.arrivals_s.values(), default=-math.inf)
-        for piece in sorted(now.missing.intersection(self._holders.held(self._rank))):
-            holders = self._holders.holders(piece)
-            n_before = sum(rank not in self.late for rank in holders[: holders.index(self._rank)])
-            if (due_s := self.patience.due_s(n_before, last_sum_s)) <= found[0]:
-                found = due_s, piece
-        return found
-
     def _all_late(self, piece: int) -> bool:
         """Return whether all standby holders of a piece were late in the last round."""
         standby = self._holders.holders(piece)[1:]
@@ -522,6 +529,7 @@ class StandbySum:
             yield from self._take_total(now)
         if piece not in now.missing:
             return
+        self.stand_in.note_prepared(self._holders.owner(piece))
         action = self._compute_action
         action.piece, action.value, began_s = piece, None, self._clock()  # a round that was left may have set a value
         action.others = dict.fromkeys(other for other in others if other in now.missing)
@@ -584,9 +592,7 @@ class StandbySum:
         outbox = self.outboxes.setdefault(rank, deque())
         oldest = self.round if rank in self.late and not self._has_slices else self.round - 1
         if outbox and outbox[0].round < oldest:
-            kept = [old for old in outbox if old.answers or old.kind in KEPT_KINDS or old.round >= oldest]
-            outbox.clear()
-            outbox.extend(kept)
+            _keep(outbox, lambda old: old.answers or old.kind in KEPT_KINDS or old.round >= oldest)
         outbox.append(message)
 
     def _shorten_outboxes(self, total: Array) -> None:

@@ -73,6 +73,7 @@ class SumRounds(Rounds):
         first_round, intervals, checked = self.round, self._intervals, None
         self.computation.period = lambda n_sums: [(first_round + n_sums) // every for every in intervals]
         self.losses[self.round] = self.total_loss()
+        self.rules.sums.stand_in.expect_new_rows()
         self._start()
         while not self.diverged and not self._is_over():
             self._notify("before_round")
