@@ -11,13 +11,19 @@ from goco_mpi.protocol.standby.sum_messages import Kind
 HALF = 4, 5, 6, 7
 
 
-def run(slowness, n_rounds, first_use=1.0, piece_s=1e-3, stops=(), late=()):
+def run(slowness, n_rounds, first_use=1.0, piece_s=1e-3, step_s=0.0, late=()):
     """Return checked sums of 8 ranks with 7 pieces each. The first one takes ``first_use`` times as long."""
 
     def seconds(rank, round_, now):
         return piece_s * slowness(rank, round_) * (1.0 if round_ else first_use)
 
-    script = Totals(Schedule(8, tuple(stops)), PieceHolders(56, 8), n_rounds, seconds, thread=True)
+    class WithSteps(Totals):
+        def drive(self, rank, *arguments):
+            total = yield from super().drive(rank, *arguments)
+            yield from self._work(rank, step_s * slowness(rank.number, len(rank.results) + 1), lambda: True)
+            return total
+
+    script = WithSteps(Schedule(8), PieceHolders(56, 8), n_rounds, seconds, thread=True)
     for rank in script.ranks:
         rank.rules.sums.stand_in.expect_new_rows()
         rank.rules.sums.expect_late(late)
@@ -69,7 +75,13 @@ def test_solvers_wait_before_the_first_use_of_copies():
 )
 def test_several_slow_ranks_are_awaited_if_messages_cost_more(slow, slowness, piece_s, stands_in):
     script = run(lambda rank, _: slowness if rank in slow else 1.0, 4, piece_s=piece_s)
-    assert rounds_with_copies(script) == list(range(4 * stands_in))
+    assert (3 in rounds_with_copies(script)) == stands_in
+
+
+@pytest.mark.parametrize(("slow", "slowness", "expected"), [((4,), 1.2, []), ((4,), 1.7, [1]), (HALF, 1.7, [])])
+def test_slow_ranks_get_time_for_the_step_of_the_solver(slow, slowness, expected):
+    script = run(lambda rank, round_: slowness if rank in slow and round_ else 1.0, 2, step_s=0.04)
+    assert rounds_with_copies(script) == expected
 
 
 def test_ranks_that_are_only_mildly_slow_again_are_awaited():

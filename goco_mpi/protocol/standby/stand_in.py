@@ -5,9 +5,11 @@ A rank that would wait can compute a piece for free. But it waits longer where s
 - **The first use of a copy** prepares its rows, which may take as long as many sums. The waits for its owner must first
   add up to about that time, which the rank knows from its own pieces.
 - **Standby pieces are sent singly.** Each further slow owner therefore adds the time of the messages of a whole sum.
+- **The solver's step** before a sum delays a slow rank, too. Each slow owner adds a part of its time, as slow ranks with
+  a common piece stay needed.
 
 A rank that was late gets no time. It then never finishes, and does not show how slow it is. So if several running ranks
-are slow, and their messages are costly, they get their time again after 1, 2, 4, 8, ... rounds.
+are slow, and these costs are high, they get their time again after 1, 2, 4, 8, ... rounds.
 """
 
 from __future__ import annotations
@@ -15,11 +17,11 @@ from __future__ import annotations
 import math
 
 from goco_mpi.pieces.piece_holders import PieceHolders
-from goco_mpi.protocol.standby.patience import Patience
+from goco_mpi.protocol.standby.patience import PATIENCE, Patience
 from goco_mpi.protocol.standby.round_parts import RoundParts
 
-MAX_FIRST_USE = 8.0
-"""Time of the first sum that counts, relative to the longest later one. The rank may have been stopped in it."""
+MAX_PASSES = 8.0
+"""Time of the first sum, or of a step, that counts, relative to the longest later sum. The rank may have paused."""
 MESSAGE_S = 2e-4
 """Processor time for sending a short piece to one rank, and for taking one in."""
 
@@ -37,11 +39,17 @@ class StandIn:
         self._waited_s: dict[int, float] = {}  # for each owner whose copies are not prepared
         self._overdue_s: dict[int, float] = {}  # the time from which the wait for such an owner is still to be added
         self._n_late_rounds = 0
+        self._has_solver, self._step_began_s, self._step_s = False, math.inf, 0.0
 
     def expect_new_rows(self) -> None:
-        """Note that each piece is prepared when it is next computed."""
+        """Note that a solver begins, which prepares each piece when it is first computed."""
+        self._has_solver, self._step_began_s = True, math.inf
         self._first_work_s = self._later_work_s = 0.0
         self._waited_s, self._overdue_s = dict.fromkeys(self._owners, 0.0), {}
+
+    def begin_round(self, now_s: float) -> None:
+        """Note the end of the solver's step."""
+        self._step_s = max(now_s - self._step_began_s, 0.0) if self._has_solver else 0.0
 
     def note_prepared(self, owner: int) -> None:
         """Note that this rank has begun with a piece of an owner."""
@@ -63,11 +71,11 @@ class StandIn:
         self._add_waits(now_s)
         patience, found = self._patience, (math.inf, 0)
         n_slow, last_sum_s = self._n_slow(now, self._owners - late), max(now.arrivals_s.values(), default=-math.inf)
-        first_use_s = n_slow * (min(self._first_work_s, MAX_FIRST_USE * self._later_work_s) - patience.work_s)
+        first_use_s = n_slow * self._limited(self._first_work_s) - patience.work_s
         for piece in sorted(now.missing.intersection(self._before)):
             before, due_s = self._before[piece], patience.end_of_own_s
             if n_before := sum(rank not in late for rank in before):
-                due_s += n_before * patience.work_s + self._messages_s(n_slow)
+                due_s += n_before * patience.work_s + self._further_s(n_slow)
                 due_s = max(due_s, last_sum_s) + n_before * patience.transfer_s
                 if (left_s := first_use_s - self._waited_s.get(owner := before[0], math.inf)) > 0.0:
                     self._overdue_s[owner] = max(due_s, now_s)
@@ -79,20 +87,25 @@ class StandIn:
     def still_late(self, now: RoundParts, late: set[int], running: set[int], now_s: float) -> set[int]:
         """End a round, and return those of its late ranks that get no time in the next one."""
         self._add_waits(now_s)
+        self._step_began_s = now_s
         self._n_late_rounds = self._n_late_rounds + 1 if running & late else 0
         if self._n_late_rounds.bit_count() != 1:
             return late
-        is_costly = self._messages_s(self._n_slow(now, running & self._owners)) > self._patience.work_s
-        return late - running if is_costly else late
+        further_s = self._further_s(self._n_slow(now, running & self._owners)) - self._further_s(1)
+        return late - running if further_s > self._patience.work_s else late
 
     def _n_slow(self, now: RoundParts, owners: set[int]) -> int:
         """Return the number of the owners whose sums have not arrived in the time that a single one gets."""
         timely_s = self._patience.end_of_own_s + self._patience.work_s + self._patience.transfer_s
         return sum(now.arrivals_s.get(owner, math.inf) > timely_s for owner in owners)
 
-    def _messages_s(self, n_slow: int) -> float:
-        """Return the time of the further messages if ranks stand in for several owners, and not for one."""
-        return max(n_slow - 1, 0) * (self._n_receivers * MESSAGE_S + self._patience.transfer_s)
+    def _further_s(self, n_slow: int) -> float:
+        """Return the time that so many slow owners get for the solver's step, and to save messages."""
+        messages_s = self._n_receivers * MESSAGE_S + self._patience.transfer_s
+        return n_slow * self._limited(PATIENCE * self._step_s) + max(n_slow - 1, 0) * messages_s
+
+    def _limited(self, wait_s: float) -> float:
+        return min(wait_s, MAX_PASSES * max(self._later_work_s, self._patience.work_s))
 
     def _add_waits(self, now_s: float) -> None:
         overdue_s, self._overdue_s = self._overdue_s, {}

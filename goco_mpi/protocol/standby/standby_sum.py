@@ -394,6 +394,7 @@ class StandbySum:
             self._conflicts.add(self.round)
             yield Wait(0.0)
         self.computed.clear()
+        self.stand_in.begin_round(self._clock())
         self._has_slices, self._has_begun = now.is_sliced, True
         patience, before_s = self.patience, self.compute_s
         own = sorted(self._own, key=lambda piece: (not self._all_late(piece), piece)) if self.late else self._own
