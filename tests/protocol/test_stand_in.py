@@ -71,7 +71,7 @@ def test_solvers_wait_before_the_first_use_of_copies():
 
 @pytest.mark.parametrize(
     ("slow", "slowness", "piece_s", "stands_in"),
-    [((4,), 1.7, 1e-3, True), (HALF, 1.7, 1e-3, False), (HALF, 4.0, 1e-3, True), (HALF[1:], 1.7, 1.0, True)],
+    [((4,), 1.7, 1e-3, True), (HALF, 1.7, 1e-3, False), (HALF, 4.0, 1e-3, True), (HALF, 1.7, 1.0, True)],
 )
 def test_several_slow_ranks_are_awaited_if_messages_cost_more(slow, slowness, piece_s, stands_in):
     script = run(lambda rank, _: slowness if rank in slow else 1.0, 4, piece_s=piece_s)
@@ -87,6 +87,12 @@ def test_slow_ranks_get_time_for_the_step_of_the_solver(slow, slowness, expected
 def test_ranks_that_are_only_mildly_slow_again_are_awaited():
     script = run(lambda rank, round_: (4.0 if round_ < 3 else 1.7) if rank in HALF else 1.0, 10)
     assert rounds_with_copies(script) == [0, 1, 2, 3]
+
+
+@pytest.mark.parametrize(("n_late", "n_timely", "is_late"), [(1, 1, False), (6, 2, True), (6, 3, False)])
+def test_a_rank_that_was_often_late_is_doubted_longer(n_late, n_timely, is_late):
+    script = run(lambda rank, round_: 3.0 if rank == 3 and round_ < n_late else 1.0, n_late + n_timely)
+    assert (3 in script.ranks[0].rules.sums.late) == is_late
 
 
 def test_a_rank_that_is_expected_late_gets_no_time():

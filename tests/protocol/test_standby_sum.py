@@ -174,8 +174,8 @@ def test_a_rank_that_is_just_late_sends_few_messages():
 
 
 def test_an_old_sum_leaves_a_rank_late():
-    protocol = totals(12, 4, 3, lambda *_: 1e-3, [Stop(1, LONG_S, at_s=0.0)]).ranks[0].rules.sums
-    protocol.late = {1}  # it has woken up since
+    protocol = totals(12, 4, 3, lambda *_: 1e-3).ranks[0].rules.sums
+    protocol.expect_late([1])
     protocol.receive(1, Message(Kind.SUM, 0, 5, np.ones(3)))
     assert protocol.late == {1}
     protocol.receive(1, Message(Kind.SUM, 2, 5, np.ones(3)))

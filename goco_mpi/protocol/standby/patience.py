@@ -77,11 +77,11 @@ class Patience:
     def end_wait(self, arrivals_s: Collection[float], n_expected: int) -> None:
         """Learn from the arrivals of the other ranks' sums, in two ways that a slow rank does not change.
 
-        These are the time at which half of them had arrived, and the usual gap between two of them. The gaps show a
+        These are the time at which half of all ranks had a sum, and the usual gap between two of them. The gaps show a
         slow link also to a rank that has begun its sum after the others.
         """
-        half, times_s = (n_expected + 1) // 2, sorted(arrivals_s)
-        delay_s = times_s[half - 1] - self.end_of_own_s - self.work_s if 0 < half <= len(times_s) else 0.0
+        half, times_s = max(n_expected // 2, 1), sorted(arrivals_s)
+        delay_s = times_s[half - 1] - self.end_of_own_s - self.work_s if half <= len(times_s) else 0.0
         if len(gaps_s := sorted(later - earlier for earlier, later in pairwise(times_s))) >= MIN_GAPS:
             delay_s = max(delay_s, n_expected * gaps_s[(len(gaps_s) - 1) // 2] - self.work_s)
         self._delays_s[self._magnitude] = self._delays_s.get(self._magnitude, (0.0,))[-1], delay_s

@@ -15,6 +15,7 @@ are slow, and these costs are high, they get their time again after 1, 2, 4, 8, 
 from __future__ import annotations
 
 import math
+from collections import Counter
 
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.protocol.standby.patience import PATIENCE, Patience
@@ -22,6 +23,8 @@ from goco_mpi.protocol.standby.round_parts import RoundParts
 
 MAX_PASSES = 8.0
 """Time of the first sum, or of a step, that counts, relative to the longest later sum. The rank may have paused."""
+MAX_DOUBT = 3
+"""Rounds for which a rank that was often late must be on time. A mildly slow one is on time now and then."""
 MESSAGE_S = 2e-4
 """Processor time for sending a short piece to one rank, and for taking one in."""
 
@@ -39,6 +42,7 @@ class StandIn:
         self._waited_s: dict[int, float] = {}  # for each owner whose copies are not prepared
         self._overdue_s: dict[int, float] = {}  # the time from which the wait for such an owner is still to be added
         self._n_late_rounds = 0
+        self._doubt: Counter[int] = Counter()
         self._has_solver, self._step_began_s, self._step_s = False, math.inf, 0.0
 
     def expect_new_rows(self) -> None:
@@ -85,14 +89,23 @@ class StandIn:
         return found
 
     def still_late(self, now: RoundParts, late: set[int], running: set[int], now_s: float) -> set[int]:
-        """End a round, and return those of its late ranks that get no time in the next one."""
+        """End a round in which some ranks were late, and return those that get no time in the next one."""
         self._add_waits(now_s)
         self._step_began_s = now_s
         self._n_late_rounds = self._n_late_rounds + 1 if running & late else 0
-        if self._n_late_rounds.bit_count() != 1:
-            return late
-        further_s = self._further_s(self._n_slow(now, running & self._owners)) - self._further_s(1)
-        return late - running if further_s > self._patience.work_s else late
+        for rank in late.union(self._doubt):
+            self._doubt[rank] = min(self._doubt[rank] + (1 if rank in late else -1), MAX_DOUBT)
+        if self._n_late_rounds.bit_count() == 1:
+            further_s = self._further_s(self._n_slow(now, running & self._owners)) - self._further_s(1)
+            for rank in running if further_s > self._patience.work_s else ():
+                del self._doubt[rank]
+        self._doubt = +self._doubt
+        return set(self._doubt)
+
+    def excuse(self, rank: int) -> bool:
+        """Count the last round as one in which a rank was on time; return whether it now gets time again."""
+        self._doubt[rank] = max(self._doubt[rank] - 2, 0)
+        return not self._doubt[rank]
 
     def _n_slow(self, now: RoundParts, owners: set[int]) -> int:
         """Return the number of the owners whose sums have not arrived in the time that a single one gets."""

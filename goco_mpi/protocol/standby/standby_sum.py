@@ -120,7 +120,7 @@ class StandbySum:
         Messages to each rank. The driver sends the next one when that rank has taken the last. Sums and pieces of older
         rounds are dropped, as a rank that is so far behind asks for the totals.
     late : set of int
-        Ranks of the group whose own sum was not there at the end of the last round. Their pieces are computed without
+        Ranks of the group whose own sum was not there at the end of recent rounds. Their pieces are computed without
         patience. If it is wrong this costs time, and does not change the total.
     failed : set of int
         Ranks that have failed. The others compute their pieces, and expect no messages from them.
@@ -351,7 +351,8 @@ class StandbySum:
             else:
                 self._conflicts.add(round_)
         elif kind == Kind.SUM and ahead == -1 and number + 1 == self._holders.own(sender).stop:
-            self.late.discard(sender)  # it was hardly late
+            if self.stand_in.excuse(sender):  # it was hardly late
+                self.late.discard(sender)
 
     def pass_on(self) -> None:
         """Send what other ranks wait for. A driver may call this while a piece is computed, and between the rounds."""
