@@ -95,6 +95,11 @@ def test_a_rank_that_was_often_late_is_doubted_longer(n_late, n_timely, is_late)
     assert (3 in script.ranks[0].rules.sums.late) == is_late
 
 
+def test_abandoned_pieces_do_not_count_in_a_ranks_speed():
+    sums = run(lambda rank, _: 3.0 if rank == 3 else 1.0, 3).ranks[3].rules.sums
+    assert [seconds for _, seconds in sums.piece_times] == pytest.approx([3e-3] * 3)
+
+
 def test_a_rank_that_is_expected_late_gets_no_time():
     script = run(lambda rank, round_: 1.25 if (rank, round_) == (3, 0) else 1.0, 4, late=[3])
     assert 0 in rounds_with_copies(script) and 3 not in rounds_with_copies(script)

@@ -397,16 +397,8 @@ class StandbySum:
         self.computed.clear()
         self.stand_in.begin_round(self._clock())
         self._has_slices, self._has_begun = now.is_sliced, True
-        patience, before_s = self.patience, self.compute_s
-        own = sorted(self._own, key=lambda piece: (not self._all_late(piece), piece)) if self.late else self._own
-        for place, piece in enumerate(own):
-            if piece in now.missing:
-                n = len(own) if n_threads and 0 < now.part_bytes * now.n_parts <= MAX_SHORT_TERM_BYTES else n_threads
-                yield from self._compute(now, piece, () if self._was_helped else own[place + 1 : place + n])
-        patience.begin_wait(self._clock(), self.compute_s - before_s, now.part_bytes * len(self._other_owners))
-        if self.computed:
-            self.piece_times.append((self.round, (self.compute_s - before_s) / len(self.computed)))
-            self.stand_in.note_own_pieces()
+        yield from self._compute_own(now, n_threads)
+        patience = self.patience
         answer_s, n_requests, stage, asked = patience.answer_s, 0, now.stage, Counter[tuple[int, int]]()
         request_s = patience.end_of_own_s + answer_s
         has_paused = patience.work_s > 2.0 * patience.total_s  # in its own pieces, which makes it far too patient
@@ -433,6 +425,21 @@ class StandbySum:
                 yield self._wait_action
         patience.end_wait(now.arrivals_s.values(), len(self._other_owners))
         return self._end_round(now, sliced_term)
+
+    def _compute_own(self, now: RoundParts, n_threads: int) -> Iterator[ComputePiece | Wait]:
+        """Compute this rank's pieces, first those for which no timely rank can stand in, and note their time."""
+        own = sorted(self._own, key=lambda piece: (not self._all_late(piece), piece)) if self.late else self._own
+        before_s, finished_s = self.compute_s, 0.0
+        for place, piece in enumerate(own):
+            if piece in now.missing:
+                n = len(own) if n_threads and 0 < now.part_bytes * now.n_parts <= MAX_SHORT_TERM_BYTES else n_threads
+                n_before, began_s = len(self.computed), self.compute_s
+                yield from self._compute(now, piece, () if self._was_helped else own[place + 1 : place + n])
+                finished_s += (self.compute_s - began_s) * (len(self.computed) > n_before)
+        self.patience.begin_wait(self._clock(), self.compute_s - before_s, now.part_bytes * len(self._other_owners))
+        if self.computed:
+            self.piece_times.append((self.round, finished_s / len(self.computed)))
+            self.stand_in.note_own_pieces()
 
     def compute_owed(self) -> Iterator[Call]:
         """Compute the pieces that other ranks lack in sliced sums which this one has finished."""
