@@ -31,6 +31,7 @@
 #include "_kernels_logistic.h"
 #include "_kernels_start.h"
 #include "_kernels_tiles.h"
+#include "_kernels_tables.h" /* after the tiles */
 #include "_kernels_vectors.h"
 
 /* The last two are no losses. They add the weighted values of the columns to out, and the weighted squares to squares:
@@ -486,6 +487,9 @@ static PyMethodDef methods[] = {
     {"fill_tiles", fill_tiles, METH_VARARGS, "Sort the entries of a band into its tiles."},
     {"tile_product", tile_product, METH_VARARGS, "Multiply some tiles, or their transposes, with vectors."},
     {"slot_product", slot_product, METH_VARARGS, "Multiply the frequent columns, or their transpose, with vectors."},
+    {"mark_categories", mark_categories, METH_VARARGS, "Mark the categories that occur in one column."},
+    {"number_product", number_product, METH_VARARGS, "Multiply numbers with gaps, or their transpose, with vectors."},
+    {"category_product", category_product, METH_VARARGS, "Multiply categories, or their transpose, with vectors."},
     {"dense_product", dense_product, METH_VARARGS, "Multiply dense rows, or their transpose, with a few vectors."},
     {"sparse_gram", sparse_gram, METH_VARARGS, "Add the weighted products of some CSR columns to a triangle."},
     {"add_triangle", add_triangle, METH_VARARGS, "Add some rows of a matrix to those of a triangle."},

@@ -80,6 +80,9 @@ def comparisons(compiled: Any, kinds: Mapping[str, int]) -> Iterator[Comparison]
     ends = np.zeros(6, np.int32), np.zeros(3, np.int32)
     compiled.expand_categories((np.array([np.nan, 3.0]), np.zeros(2, np.uint16), *layout, data, *ends), False)
     yield "a row with a gap", data[:5], np.array([4.0, 1.0, 1.0, 3.0, 1.0])
+    out = np.zeros(3)
+    compiled.number_product((np.array([np.nan, 3.0]), layout[0], np.ones(1), np.array([1.0, 2.0]), out), 1, 1)
+    yield "a product with a gap", out, np.array([7.0, 1.0, 3.0])
 
 
 def _gradients(compiled: Any, kind: str, number: int, x: Array) -> Iterator[Comparison]:

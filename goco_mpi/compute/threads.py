@@ -99,11 +99,19 @@ def each(function: Callable[[T], R], tasks: Sequence[T], calls_blas: bool = True
         return batch.results()
 
 
-def added(function: Callable[[T], Any], tasks: Sequence[T], calls_blas: bool = True) -> Any:
-    """Return the sum of the results for all tasks, from the first to the last. The first result is overwritten."""
+def added(
+    function: Callable[[T], Any], tasks: Sequence[T], calls_blas: bool = True, per_thread: int = MAX_TASKS
+) -> Any:
+    """Return the sum of the results for all tasks, from the first to the last. The first result is overwritten.
+
+    Only ``per_thread`` results for each thread are kept at a time.
+    """
     if _n_threads == 1 or len(tasks) == 1:
         return functools.reduce(operator.iadd, map(function, tasks))
-    return added_up(each(function, tasks, calls_blas))
+    totals, length = list[Any](), per_thread * _n_threads
+    for first in range(0, len(tasks), length):
+        totals = [added_up(totals + each(function, tasks[first : first + length], calls_blas))]
+    return totals[0]
 
 
 def added_up(results: Sequence[Any]) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import functools
 import mmap
 from collections.abc import Callable
@@ -76,10 +77,16 @@ def zeros(length: int) -> Array:
     return result
 
 
+def release_freed() -> None:
+    """Give freed memory back to the system. The malloc of glibc keeps that of each thread for this thread."""
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+        trim(ctypes.c_size_t(0))
+
+
 def returnable(shape: tuple[int, ...], dtype: Any) -> NDArray[Any]:
     """Return a new array whose memory goes back to the system when it is freed; malloc may keep that of threads."""
     size = int(np.prod(shape)) * np.dtype(dtype).itemsize
-    if size < 1 << 20:
+    if size < 1 << 19:
         return np.empty(shape, dtype)
     flags = mmap.MAP_PRIVATE | getattr(mmap, "MAP_POPULATE", 0)
     try:

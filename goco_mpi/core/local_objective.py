@@ -282,11 +282,9 @@ class ModelObjective(RowObjective):
             per_row = float(ratios[0]) / n_shards if ratios.size else 0.0
         result = copy.copy(self)
         vars(result).pop("_owned_places", None)
-        result.owned = replace(
-            self.owned,
-            weights=np.repeat(owned.astype(np.float64), self.sizes) * per_row,
-            l2_weight=float(owned.sum()) / n_shards,
-        )
+        if not (isinstance(per_row, np.ndarray) and owned.all()):
+            per_row = np.repeat(owned.astype(np.float64), self.sizes) * per_row
+        result.owned = replace(self.owned, weights=per_row, l2_weight=float(owned.sum()) / n_shards)
         return result
 
     def sampled(self, batch_size: int, rng: np.random.Generator) -> ModelObjective:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
+from numpy.typing import NDArray
 
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import metrics
@@ -32,13 +33,17 @@ def local_objective(rows: HeldRows, layout: Layout, worker: int) -> RowObjective
     shards, n_shards, held = layout.placement.shards_of(worker), len(rows.sizes), rows.train
     lengths, factors = [rows.sizes[k] for k in shards], layout.weights_of(worker)[shards] * layout.n_workers
     owned, weights = np.isin(shards, rows.summed), factors / n_shards
+
+    def scaled(of_shards: NDArray[Any]) -> NDArray[np.float64]:
+        return held.weights if (of_shards == 1).all() else held.weights * np.repeat(of_shards, lengths)
+
     local: RowObjective
     if rows.unread or rows.test is None:
         local = PieceObjective(rows.objective, lengths, weights, lambda k: rows.piece(shards[k]), n_shards, rows.test)
         local = local.owning(owned, n_shards)
     else:
-        coded = replace(held, weights=held.weights * np.repeat(factors, lengths), l2_weight=float(weights.sum()))
-        own = replace(held, weights=held.weights * np.repeat(owned, lengths), l2_weight=float(owned.sum()) / n_shards)
+        coded = replace(held, weights=scaled(factors), l2_weight=float(weights.sum()))
+        own = replace(held, weights=scaled(owned), l2_weight=float(owned.sum()) / n_shards)
         local = ModelObjective(rows.objective, coded=coded, owned=own, sizes=lengths, weights=weights, test=rows.test)
         local.row_weights = held.weights
     local.preparation, local.intercept = rows.preparation, layout.config.data.intercept

@@ -20,7 +20,7 @@ def test_the_choice_of_copies_knows_the_size_of_rows(tmp_path, monkeypatch, edit
     config = parse_config({"edition": edition, "data": {"source": str(path), "test_fraction": 0.0}})
     rows = load_problem(config).train
     stored = nbytes(rows.features) if edition == 1 else rows.features.numbers.nbytes + rows.features.positions.nbytes
-    expected = stored + rows.matrix.tiles.n_bytes
+    expected = stored + sum(rows.part(slice(at, at + 2500)).matrix.tiles.n_bytes for at in range(0, 10_000, 2500))
     assert readers.shared_bytes(config.data, 0, may_be_compact(config)) == pytest.approx(expected, rel=0.15)
 
 

@@ -213,10 +213,12 @@ class Objective(ABC):
     def row_scores(self, params: Array, rows: WeightedRows) -> Array | None:
         """Return the `scores` of rows, whose weights are not used."""
         matrix, targets, scores = rows.matrix, rows.targets, np.empty(rows.n_rows)
+        table, is_zero = params.reshape(self.n_features, -1), not params.any()
 
         def score(task: slice) -> bool:
             for block in matrix.blocks(task, matrix.bytes_for_outputs(self.block_bytes, self.n_outputs)):
-                outputs = matrix.block_times(matrix.block(block), params.reshape(self.n_features, -1))
+                shape = block.stop - block.start, table.shape[1]
+                outputs = np.zeros(shape) if is_zero else matrix.block_times(matrix.block(block), table)
                 part = self._scores(self.shaped(rows.add_offsets(outputs, block)), targets[block])
                 if part is None:
                     return False

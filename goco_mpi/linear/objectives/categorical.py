@@ -61,7 +61,7 @@ class CategoricalRows:
     @classmethod
     def empty(cls, layout: Layout, n_rows: int, dtype: np.dtype[Any]) -> CategoricalRows:
         """Return room for rows that have a known category in each column."""
-        positions = np.empty((n_rows, len(layout.starts) - 1), position_type(layout))
+        positions = np.empty((n_rows, len(layout.starts) - 1), position_type(layout), order="F")  # as passes read them
         return cls(layout, np.empty((n_rows, len(layout.means)), dtype), positions)
 
     @cached_property
@@ -85,7 +85,7 @@ class CategoricalRows:
 
     def chosen(self, rows: Any) -> CategoricalRows:
         """Return some rows in the same form: views for a slice, otherwise a copy."""
-        return CategoricalRows(self.layout, self.numbers[rows], self.positions[rows])
+        return CategoricalRows(self.layout, _rows_of(self.numbers, rows), _rows_of(self.positions, rows))
 
     def sample(self, n_entries: int) -> Any:
         """Return evenly spread rows with about so many entries, as a ``csr_array``."""
@@ -134,6 +134,13 @@ class CategoricalRows:
             np.maximum(self.positions, 0) + starts[:-1],
         )
         return values.ravel(), indices.ravel(), np.arange(n_rows + 1, dtype=index_type) * width
+
+
+def _rows_of(table: NDArray[Any], rows: Any) -> NDArray[Any]:
+    """Return ``table[rows]``. For a contiguous table that takes less time, and keeps the order of its memory."""
+    if not (isinstance(rows, np.ndarray) and rows.dtype.kind == "i" and table.flags.forc):
+        return np.asarray(table[rows])
+    return np.asarray(table.take(rows, 0) if table.flags.c_contiguous else table.T.take(rows, 1).T)
 
 
 def position_type(layout: Layout) -> np.dtype[Any]:

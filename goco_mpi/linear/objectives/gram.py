@@ -24,6 +24,8 @@ MIN_BLOCK_ROWS, PANEL = 512, 128
 SAMPLED_ENTRIES = 4099
 MIN_MEMORY_FOR_RESULTS = 1 << 25
 """Bytes that the matrices of all tasks may take, however small the rows are."""
+THREAD_RESULT_BYTES = 1 << 23
+"""Bytes of these matrices for each thread, after which they are added up."""
 
 
 def row_cost(n_entries: float, size: int) -> float:
@@ -108,7 +110,8 @@ def gram(
     if not is_sparse and size >= PANEL:  # BLAS is slow on few rows
         n_by_memory = min(n_by_memory, max(len(rows) // MIN_BLOCK_ROWS, 1))
     tasks = threads.parts(len(rows), work, max(2 * n_entries, int(work / threads.DATA_PER_RESULT / n_by_memory)))
-    return np.asarray(threads.added(optional(of_sparse if is_sparse else of_dense), tasks, calls_blas=not is_sparse))
+    compute, per_thread = of_sparse if is_sparse else of_dense, 1 + THREAD_RESULT_BYTES // (8 * n_entries)
+    return np.asarray(threads.added(optional(compute), tasks, not is_sparse, per_thread))
 
 
 @functools.lru_cache(maxsize=1)

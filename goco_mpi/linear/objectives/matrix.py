@@ -6,18 +6,17 @@ import math
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from operator import call
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute import kernels, threads, vectors
 from goco_mpi.compute.abandoning import optional
+from goco_mpi.linear.objectives import table_tiles
 from goco_mpi.linear.objectives.categorical import CategoricalRows
 from goco_mpi.linear.objectives.features import Array, Buffers, Features, nbytes, view_of, with_readable_parts
-
-if TYPE_CHECKING:
-    from goco_mpi.linear.objectives.tiles import Stored, Tiles
+from goco_mpi.linear.objectives.tiles import CsrTiles, Stored, Tiles
 
 CACHED_BYTES = 3 << 17
 """Size of a block of rows that stays in the cache beside a copy of it."""
@@ -71,14 +70,20 @@ class Matrix:
         """The tiles of sparse rows that are wide or shifted."""
         if not self._is_tiled:
             return None
-        from goco_mpi.linear.objectives.tiles import Tiles
+        if self.has_table_tiles:
+            return table_tiles.TableTiles(self.features, self.shift)
 
         def stored(rows: slice) -> Stored:
             is_view = self.shift is None and not self.is_compact
             x = self.features if is_view else self.copied(rows)
             return x.data, x.indices, x.indptr[rows.start : rows.stop + 1] if is_view else x.indptr
 
-        return Tiles(self.features, stored)
+        return CsrTiles(self.features, stored)
+
+    @property
+    def has_table_tiles(self) -> bool:
+        """Whether the `tiles` are those of a table, which are quickly made."""
+        return self.is_compact and self._is_tiled and table_tiles.supports(self.features, self.shift)
 
     @property
     def _is_tiled(self) -> bool:
@@ -91,13 +96,14 @@ class Matrix:
         """Mark the `columns` that have entries, without making tiles for that."""
         if "tiles" in vars(self) or not self._is_tiled:
             marks[self.columns] = True
+        elif self.has_table_tiles:
+            marks[: self.n_features] |= table_tiles.used_columns(self.features, self.shift)
         elif self.is_compact:
             blocks = list(self.blocks(slice(0, self.n_rows), 8 * CACHED_BYTES))
             threads.each(lambda rows: marks.put(self.features[rows].indices, True), blocks, calls_blas=False)
-            marks[self.n_features :] = True
         else:
             vectors.each(lambda part: marks.put(part, True), self.features.indices)
-            marks[self.n_features :] = True
+        marks[self.n_features :] = True
 
     @cached_property
     def columns(self) -> Any:

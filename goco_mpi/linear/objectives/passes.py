@@ -84,8 +84,12 @@ class GradientPass:
                 yield
 
     def _waves(self, in_steps: bool) -> Iterator[Wave]:
-        # The loss alone needs no vector in each thread, and is not worth the making of tiles.
-        tiles = None if self._out is None else self._rows.matrix.tiles
+        # The loss alone needs no vector in each thread, and is not worth the making of tiles from CSR rows.
+        matrix, is_single = self._rows.matrix, self._objective.n_outputs == 1
+        tiles = matrix.tiles if self._out is not None or (matrix.has_table_tiles and is_single) else None
+        if tiles is not None and self._out is None:
+            table = self._params if len(self._params) == matrix.n_columns else self._params[matrix.columns]
+            return self._of_all_classes(tiles, table.reshape(-1, 1), None, in_steps)
         return self._of_blocks(in_steps) if tiles is None else self._of_tiles(tiles, in_steps)
 
     def _of_blocks(self, in_steps: bool) -> Iterator[Wave]:
@@ -167,7 +171,7 @@ class GradientPass:
         for group in groups.groups:
             yield [partial(add, group)]
 
-    def _of_all_classes(self, tiles: Tiles, table: Array, out: Array, in_steps: bool) -> Iterator[Wave]:
+    def _of_all_classes(self, tiles: Tiles, table: Array, out: Array | None, in_steps: bool) -> Iterator[Wave]:
         matrix, n_outputs = self._rows.matrix, self._objective.n_outputs
         outputs = np.empty((matrix.n_rows, n_outputs))
         sums: dict[int, tuple[float, Array]] = {}
@@ -177,10 +181,11 @@ class GradientPass:
             sums[rows.start] = self._weigh(self._rows.add_offsets(outputs[rows], rows), rows, intercepts)
 
         yield tiles.times(table, outputs, weigh, in_steps)
-        yield from tiles.pull_back(outputs, out)
+        if out is not None:
+            yield from tiles.pull_back(outputs, out)
         for start in sorted(sums):
             self._loss += sums[start][0]
-            if matrix.intercept:
+            if matrix.intercept and out is not None:
                 out[-1] += sums[start][1]
 
 

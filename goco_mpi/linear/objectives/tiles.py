@@ -17,6 +17,7 @@ using compressed sparse blocks", SPAA 2009.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import accumulate, pairwise
@@ -41,14 +42,8 @@ MAX_SAMPLE, SAMPLE_RUN = 1 << 18, 64
 """Entries from which the frequent columns are estimated, and the number of them that follow each other."""
 
 
-class Tiles:
-    """The tiles of a CSR matrix whose indices have been checked.
-
-    Parameters
-    ----------
-    features : csr_array or CategoricalRows
-    stored : callable (slice) -> Stored
-        Returns the rows of a band as they are to be stored.
+class Tiles(ABC):
+    """The products with tiles, and their division into tasks. A subclass stores the entries.
 
     Attributes
     ----------
@@ -58,11 +53,107 @@ class Tiles:
         Size of the copy.
     """
 
-    def __init__(self, features: Features, stored: Callable[[slice], Stored]) -> None:
-        n_rows, n_columns = features.shape
+    columns: NDArray[np.intp]
+    n_bytes: int
+    _stripes: NDArray[np.int64]  # the first place of each stripe, and the end of the last
+    _shares: list[tuple[int, int, int, int]]
+    _frequent: NDArray[np.intp]  # the places of the columns that have slots
+    _own_slots: NDArray[np.intp] | slice  # the slots of these columns
+    _n_all_slots: int
+    _slot_bytes: int  # read by a product with the slots
+    _task_rows = SIDE
+
+    def __init__(self, features: Features) -> None:
+        n_rows = features.shape[0]
         self._n_bands = max(len(threads.parts(n_rows, ENTRY_BYTES * features.nnz)), -(-n_rows // SIDE))
         self._bands = np.arange(self._n_bands + 1) * n_rows // self._n_bands
         self._first_rows: list[int] = self._bands.tolist()
+
+    def _shares_of_stripes(self, n_entries: NDArray[np.int64]) -> list[tuple[int, int, int, int]]:
+        """Return the bands and the stripes of each task of a product with the transpose.
+
+        A stripe with many entries is shared by several tasks, each with a vector of the stripe's length.
+        """
+        if self._n_bands == 1:
+            return [(0, 1, 0, len(n_entries))]
+        per_task = np.maximum(n_entries.sum() // self._n_bands, threads.DATA_PER_RESULT * np.diff(self._stripes)) + 1
+        n_tasks = (n_entries // per_task).clip(1).tolist()
+        return [(*ends, stripe, stripe + 1) for stripe, n in enumerate(n_tasks) for ends in self._groups(n)]
+
+    def times(self, table: Array, out: Array, then: Callable[[slice], object], short: bool = False) -> Wave:
+        """Return the tasks that write the product with a table of shape (n_columns, k) into ``out``.
+
+        They call ``then`` with the rows of each finished band. ``short`` tasks use the cache less well.
+        """
+        of_slots = np.zeros((self._n_all_slots, table.shape[1]))
+        of_slots[self._own_slots], of_stripes = table.take(self._frequent, 0), table[self._stripes[0] :]
+
+        def multiply(first: int, end: int) -> None:
+            self._slot_product(out, of_slots, first, end, kernels.FORWARD)
+            self._tile_product(out, of_stripes, (first, end, 0, len(self._stripes) - 1), kernels.FORWARD)
+            for band in pairwise(self._first_rows[first : end + 1]):
+                then(slice(*band))
+
+        n_tasks = self._n_bands if short else max(-(-len(out) // self._task_rows), 2 * threads.count())
+        return [partial(multiply, *ends) for ends in self._groups(n_tasks)]
+
+    def pull_back(self, values: Array, out: Array, power: int = 1) -> Iterator[Wave]:
+        """Yield the tasks that add the transpose of a power of the entries, times ``values``, to ``out``."""
+        width, stripes, parts = values.shape[1], self._stripes.tolist(), dict[tuple[int, ...], Array]()
+        shape = self._n_all_slots, width
+        n_tasks = len(threads.parts(self._n_bands, width * self._slot_bytes, 8 * shape[0] * width))
+        of_slots = np.zeros((n_tasks if len(self._frequent) else 0, *shape))
+
+        def multiply(share: tuple[int, int, int, int]) -> None:
+            own = out[stripes[share[2]] : stripes[share[3]]]
+            if share[0]:
+                own = parts[share] = np.zeros_like(own)
+            self._tile_product(values, own, share, power)
+
+        def add(stripe: int) -> None:
+            for share in self._shares:
+                if share[0] and share[2] == stripe:
+                    out[stripes[stripe] : stripes[stripe + 1]] += parts[share]
+
+        yield [
+            *(partial(multiply, share) for share in self._shares),
+            *(
+                partial(self._slot_product, values, own, *ends, power)
+                for own, ends in zip(of_slots, self._groups(n_tasks), strict=False)
+            ),
+        ]
+        if parts:
+            yield [partial(add, stripe) for stripe in {share[2] for share in parts}]
+        if len(of_slots):
+            out[self._frequent] += of_slots.sum(axis=0)[self._own_slots]
+
+    def _groups(self, n: int) -> list[tuple[int, int]]:
+        if (n := min(n, self._n_bands)) == 1:
+            return [(0, self._n_bands)]
+        return list(pairwise(self._n_bands * k // n for k in range(n + 1)))
+
+    @abstractmethod
+    def _slot_product(self, rows: Array, of_slots: Array, first: int, end: int, power: int) -> None:
+        """Write the product of some bands with the slots into ``rows``, or add the transposed one to ``of_slots``."""
+
+    @abstractmethod
+    def _tile_product(self, rows: Array, columns: Array, ranges: tuple[int, ...], power: int) -> None:
+        """Add the product of some bands and stripes. ``columns`` begins with the first of these stripes."""
+
+
+class CsrTiles(Tiles):
+    """The tiles of a CSR matrix whose indices have been checked.
+
+    Parameters
+    ----------
+    features : csr_array or CategoricalRows
+    stored : callable (slice) -> Stored
+        Returns the rows of a band as they are to be stored.
+    """
+
+    def __init__(self, features: Features, stored: Callable[[slice], Stored]) -> None:
+        super().__init__(features)
+        n_rows, n_columns = features.shape
         bands = [slice(*ends) for ends in pairwise(self._first_rows)]
         n_stripes, frequent = -(-n_columns // SIDE), _frequent_columns(sample_of(features, 8 * MAX_SAMPLE))
         marks, counts = np.zeros(n_columns, np.uint16), np.zeros((len(bands), n_stripes, 2), np.int64)
@@ -88,6 +179,8 @@ class Tiles:
         starts, value_starts = _starts(counts), _starts(counts[:, :, 1])
         entries, values = np.empty(starts[-1], np.uint32), np.empty(value_starts[-1])
         self._slots = np.empty(self._first_slots[-1], np.uint16)
+        self._own_slots, self._n_all_slots = slice(FIRST_SLOT, None), FIRST_SLOT + len(frequent)
+        self._slot_bytes = self._slots.nbytes
 
         def fill(band: int) -> None:
             rows, slots = stored(bands[band]), self._slots[self._first_slots[band] :]
@@ -99,73 +192,10 @@ class Tiles:
         self.n_bytes = sum(array.nbytes for array in (entries, values, self._slots, self._n_slots))
         self._shares = self._shares_of_stripes(counts.sum(axis=(0, 2)))
 
-    def _shares_of_stripes(self, n_entries: NDArray[np.int64]) -> list[tuple[int, int, int, int]]:
-        """Return the bands and the stripes of each task of a product with the transpose.
-
-        A stripe with many entries is shared by several tasks, each with a vector of the stripe's length.
-        """
-        if self._n_bands == 1:
-            return [(0, 1, 0, len(n_entries))]
-        per_task = np.maximum(n_entries.sum() // self._n_bands, threads.DATA_PER_RESULT * np.diff(self._stripes)) + 1
-        n_tasks = (n_entries // per_task).clip(1).tolist()
-        return [(*ends, stripe, stripe + 1) for stripe, n in enumerate(n_tasks) for ends in self._groups(n)]
-
-    def times(self, table: Array, out: Array, then: Callable[[slice], object], short: bool = False) -> Wave:
-        """Return the tasks that write the product with a table of shape (n_columns, k) into ``out``.
-
-        They call ``then`` with the rows of each finished band. ``short`` tasks use the cache less well.
-        """
-        of_slots = np.zeros((FIRST_SLOT + len(self._frequent), table.shape[1]))
-        table.take(self._frequent, 0, of_slots[FIRST_SLOT:], "clip")
-
-        def multiply(first: int, end: int) -> None:
-            self._slot_product(out, of_slots, first, end, is_forward=True)
-            self._tile_product(out, table, (first, end, 0, len(self._stripes) - 1), kernels.FORWARD)
-            for band in pairwise(self._first_rows[first : end + 1]):
-                then(slice(*band))
-
-        n_tasks = self._n_bands if short else max(-(-len(out) // SIDE), 2 * threads.count())
-        return [partial(multiply, *ends) for ends in self._groups(n_tasks)]
-
-    def pull_back(self, values: Array, out: Array, power: int = 1) -> Iterator[Wave]:
-        """Yield the tasks that add the transpose of a power of the entries, times ``values``, to ``out``."""
-        width, stripes, parts = values.shape[1], self._stripes.tolist(), dict[tuple[int, ...], Array]()
-        shape = FIRST_SLOT + len(self._frequent), width
-        n_tasks = len(threads.parts(self._n_bands, width * self._slots.nbytes, 8 * shape[0] * width))
-        of_slots = np.zeros((n_tasks if len(self._frequent) else 0, *shape))
-
-        def multiply(share: tuple[int, int, int, int]) -> None:
-            own = out[stripes[share[2]] : stripes[share[3]]]
-            if share[0]:
-                own = parts[share] = np.zeros_like(own)
-            self._tile_product(values, own, share, power)
-
-        def add(stripe: int) -> None:
-            for share in self._shares:
-                if share[0] and share[2] == stripe:
-                    out[stripes[stripe] : stripes[stripe + 1]] += parts[share]
-
-        yield [
-            *(partial(multiply, share) for share in self._shares),
-            *(
-                partial(self._slot_product, values, own, *ends)
-                for own, ends in zip(of_slots, self._groups(n_tasks), strict=False)
-            ),
-        ]
-        if parts:
-            yield [partial(add, stripe) for stripe in {share[2] for share in parts}]
-        if len(of_slots):
-            out[self._frequent] += of_slots.sum(axis=0)[FIRST_SLOT:]
-
-    def _groups(self, n: int) -> list[tuple[int, int]]:
-        if (n := min(n, self._n_bands)) == 1:
-            return [(0, self._n_bands)]
-        return list(pairwise(self._n_bands * k // n for k in range(n + 1)))
-
-    def _slot_product(self, rows: Array, of_slots: Array, first: int, end: int, is_forward: bool = False) -> None:
+    def _slot_product(self, rows: Array, of_slots: Array, first: int, end: int, power: int) -> None:
         own = slice(self._first_rows[first], self._first_rows[end])
         arrays = self._slots[self._first_slots[first] :], self._n_slots[own], rows[own].ravel(), of_slots.ravel()
-        kernels.compiled.slot_product(arrays, rows.shape[1], is_forward)
+        kernels.compiled.slot_product(arrays, rows.shape[1], power == kernels.FORWARD)
 
     def _tile_product(self, rows: Array, columns: Array, ranges: tuple[int, ...], power: int) -> None:
         arrays = *self._arrays, rows.reshape(-1), columns.reshape(-1)

@@ -77,6 +77,8 @@ class SpreadFolds:
         rows are far apart: neighbours would give all folds the same rate of events in each part of a sorted table, and
         so reward a model that learns noise. For that reason a single fold only divides small classes.
         """
+        if self.n_folds == 1 and n_all.min() * self.held_out >= FEW_HELD_OUT:
+            return self.counts(fold, range(n_before.sum(), n_before.sum() + len(classes)))
         order = np.argsort(classes.astype(np.min_scalar_type(len(n_all))), kind="stable")
         sizes, numbers = np.bincount(classes, minlength=len(n_all)), np.empty(len(classes), np.int64)
         numbers[order] = np.arange(len(classes)) + np.repeat(n_before - (sizes.cumsum() - sizes), sizes)

@@ -1,0 +1,150 @@
+/* Products with rows of numbers and categories. table_tiles.py describes them, and makes the arrays of these functions.
+ */
+
+typedef double pair __attribute__((vector_size(16)));
+typedef int64_t pair_mask __attribute__((vector_size(16)));
+
+enum { ROWS_TOGETHER = 64, FEW_CATEGORIES = 256 };
+
+/* Multiply one column of n rows, and the indicator of its gaps. z has a pair of outputs or of factors for two rows. */
+static inline __attribute__((always_inline)) void number_column(const Py_buffer x, Py_ssize_t at, Py_ssize_t step,
+                                                                Py_ssize_t n, double mean, double shift, int power,
+                                                                pair *z, double *of_number, double *of_gap)
+{
+    const pair zeros = {0.0, 0.0}, means = {mean, mean};
+    pair numbers = power < 0 ? zeros + *of_number : zeros, gaps = power < 0 ? zeros + *of_gap : zeros;
+    for (Py_ssize_t i = 0; i < n; i += 2, at += 2 * step, z++) {
+        const pair given = {value_at(&x, at), value_at(&x, i + 1 < n ? at + step : at)};
+        const pair_mask is_missing = (pair_mask)(given != given);
+        const pair value = (pair)(((pair_mask)given & ~is_missing) | ((pair_mask)means & is_missing)) - shift;
+        if (power < 0) {
+            *z += value * numbers + (pair)((pair_mask)gaps & is_missing);
+            continue;
+        }
+        gaps += (pair)((pair_mask)*z & is_missing);
+        if (power == 0)
+            numbers += (pair)((pair_mask)*z & (pair_mask)(value != zeros));
+        else
+            numbers += power == 2 ? *z * value * value : *z * value;
+    }
+    if (power >= 0)
+        *of_number += numbers[0] + numbers[1], *of_gap += gaps[0] + gaps[1];
+}
+
+/* Write the products of the rows with a table, or add the rows times a power of their entries to it. The table has a
+ * row for each number, then for the gaps of each, and then for a column of ones. */
+static PyObject *number_product(PyObject *module, PyObject *args)
+{
+    PyObject *arrays;
+    Py_ssize_t width;
+    int power;
+    if (!PyArg_ParseTuple(args, "Oni", &arrays, &width, &power))
+        return NULL;
+    TAKE("df", "d", "d", "d", "d");
+    const Py_buffer x = view[0];
+    const double *means = view[1].buf, *shifts = view[2].buf;
+    const Py_ssize_t n_numbers = length(&view[1]), n_rows = width > 0 ? length(&view[3]) / width : 0;
+    if (length(&x) != n_rows * n_numbers || length(&view[2]) != n_numbers ||
+        length(&view[4]) != (2 * n_numbers + 1) * width)
+        return refuse(&buffers, "lengths of arrays do not fit");
+    Py_BEGIN_ALLOW_THREADS
+    for (Py_ssize_t first = 0; first < n_rows; first += ROWS_TOGETHER)
+        for (Py_ssize_t output = 0; output < width; output++) {
+            const Py_ssize_t n = n_rows - first < ROWS_TOGETHER ? n_rows - first : ROWS_TOGETHER;
+            double *rows = (double *)view[3].buf + first * width + output, *table = (double *)view[4].buf + output;
+            double *of_ones = table + 2 * n_numbers * width, total = 0.0;
+            union { pair pairs[ROWS_TOGETHER / 2]; double each[ROWS_TOGETHER]; } z = {.each = {0.0}};
+            for (Py_ssize_t i = 0; i < n; i++)
+                total += z.each[i] = power < 0 ? *of_ones : rows[i * width];
+            for (Py_ssize_t k = 0; k < n_numbers; k++) {
+                /* The next rows are fetched in order, a part with each column. */
+                const Py_ssize_t ahead = (first + ROWS_TOGETHER) * n_numbers + k * ROWS_TOGETHER;
+                for (int line = 0; line < ROWS_TOGETHER; line += 8)
+                    __builtin_prefetch((const void *)((uintptr_t)x.buf + (ahead + line) * x.itemsize));
+#define COLUMN(power) \
+    number_column(x, first * n_numbers + k, n_numbers, n, means[k], shifts[k], power, z.pairs, table + k * width, \
+                  table + (n_numbers + k) * width)
+                power < 0 ? COLUMN(-1) : power == 0 ? COLUMN(0) : power == 1 ? COLUMN(1) : COLUMN(2);
+#undef COLUMN
+            }
+            if (power >= 0)
+                *of_ones += total;
+            for (Py_ssize_t i = 0; power < 0 && i < n; i++)
+                rows[i * width] = z.each[i];
+        }
+    Py_END_ALLOW_THREADS
+    return give_back(&buffers, Py_NewRef(Py_None));
+}
+
+/* Add n numbers to their few categories. Each has several sums, as an addition would often wait for the one before. */
+static void add_to_few(const uint16_t *places, const double *rows, Py_ssize_t n, double *columns, int64_t n_columns)
+{
+    double sums[FEW_CATEGORIES][8] = {{0.0}};
+    Py_ssize_t i = 0;
+    for (; i + 8 <= n; i += 8)
+        for (int k = 0; k < 8; k++)
+            sums[places[i + k]][k] += rows[i + k];
+    for (; i < n; i++)
+        sums[places[i]][0] += rows[i];
+    for (int64_t column = 0; column < n_columns; column++)
+        for (int k = 0; k < 8; k++)
+            columns[column] += sums[column][k];
+}
+
+/* Add the vector of each row's category to the row, or the other way round, for some rows and categorical columns.
+ * The places of a column begin `step` behind those of the one before. */
+static PyObject *category_product(PyObject *module, PyObject *args)
+{
+    PyObject *arrays;
+    Py_ssize_t step, first_row, end_row, first, end, width;
+    int power;
+    if (!PyArg_ParseTuple(args, "Onnnnnni", &arrays, &step, &first_row, &end_row, &first, &end, &width, &power))
+        return NULL;
+    TAKE("H", "l", "d", "d");
+    const int64_t *stripes = view[1].buf;
+    const Py_ssize_t n_rows = length(&view[2]) / width;
+    if (end_row > n_rows || end >= length(&view[1]) || length(&view[0]) < (end - 1) * step + n_rows ||
+        length(&view[3]) < (stripes[end] - stripes[first]) * width)
+        return refuse(&buffers, "lengths of arrays do not fit");
+    Py_BEGIN_ALLOW_THREADS
+    for (Py_ssize_t stripe = first; stripe < end; stripe++) {
+        const uint16_t *places = (const uint16_t *)view[0].buf + stripe * step;
+        double *restrict rows = view[2].buf;
+        double *restrict columns = (double *)view[3].buf + (stripes[stripe] - stripes[first]) * width;
+        const int64_t n_columns = stripes[stripe + 1] - stripes[stripe];
+        if (width == 1 && power < 0) {
+#pragma GCC unroll 4
+            for (Py_ssize_t i = first_row; i < end_row; i++)
+                rows[i] += columns[places[i]];
+        } else if (width == 1 && n_columns <= FEW_CATEGORIES) {
+            add_to_few(places + first_row, rows + first_row, end_row - first_row, columns, n_columns);
+        } else if (width == 1) {
+#pragma GCC unroll 4
+            for (Py_ssize_t i = first_row; i < end_row; i++)
+                columns[places[i]] += rows[i];
+        } else
+            for (Py_ssize_t i = first_row; i < end_row; i++)
+                add_entry(places[i], 1.0, width, power < 0 ? -1 : 1, rows + i * width, columns);
+    }
+    Py_END_ALLOW_THREADS
+    return give_back(&buffers, Py_NewRef(Py_None));
+}
+
+/* Mark the categories that occur in one column. */
+static PyObject *mark_categories(PyObject *module, PyObject *args)
+{
+    PyObject *arrays;
+    if (!PyArg_ParseTuple(args, "O", &arrays))
+        return NULL;
+    TAKE("H", "!B");
+    const uint16_t *position = view[0].buf, *end = position + length(&view[0]);
+    uint8_t *marks = view[1].buf;
+    const Py_ssize_t n_categories = length(&view[1]);
+    Py_BEGIN_ALLOW_THREADS
+    for (; position < end && *position < n_categories; position++)
+        marks[*position] = 1;
+    Py_END_ALLOW_THREADS
+    if (position < end)
+        return refuse(&buffers, "a category is outside its column");
+    return give_back(&buffers, Py_NewRef(Py_None));
+}
