@@ -33,7 +33,7 @@ PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-com
 install = $(if $(findstring $(1),$(TOOLS)),,$(PIP) --editable '.[$(1)]')
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-torch run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large test-sklearn test-blas test-compilers test-oldest test-newest jobscripts soak lint type docs package coverage ci bench clean
+.PHONY: help setup setup-torch run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large test-sklearn test-blas test-compilers test-sanitizers test-oldest test-newest jobscripts soak lint type docs package coverage ci bench clean
 
 help:
 	@grep -hE '^[a-z0-9%-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
@@ -110,6 +110,9 @@ test-blas:
 
 test-compilers: $(READY)
 	OMP_NUM_THREADS=1 OPENBLAS_NUM_THREADS=1 $(BIN)/python tests/checks/other_compilers.py $(ARGS)
+
+test-sanitizers: $(READY)
+	$(BIN)/python tests/checks/sanitizers.py
 
 test-oldest:
 	$(PYTHON) tests/checks/oldest.py $(if $(LARGE),install torch piece file tensor)

@@ -105,7 +105,7 @@ setup(
         Extension(
             "goco_mpi.data._text",
             ["goco_mpi/data/_text.c"],
-            depends=HEADERS,
+            depends=[*HEADERS, "goco_mpi/data/_text_cells.h"],
             py_limited_api=HAS_LIMITED_API,
             optional=True,
         ),

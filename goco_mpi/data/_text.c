@@ -1,4 +1,4 @@
-/* Optional passes over text, without the interpreter's lock: svmlight files, hashes and positions of words, leading zeros. */
+/* Optional passes over text, without the interpreter's lock: svmlight and CSV files, hashes and positions of words, leading zeros. */
 
 #include <pyconfig.h>
 #ifndef Py_GIL_DISABLED /* free-threaded Python has no limited API */
@@ -93,17 +93,17 @@ static PyObject *svmlight(PyObject *self, PyObject *arguments) {
 }
 
 static inline uint32_t rotated(uint32_t x, int bits) { return x << bits | x >> (32 - bits); }
+static inline uint32_t scrambled(uint32_t part) { return rotated(part * 0xcc9e2d51u, 15) * 0x1b873593u; }
 
 /* Appleby's MurmurHash3 of 32 bits with seed 0, which scikit-learn's FeatureHasher uses. */
 static uint32_t hash_of(const uint8_t *word, int64_t size) {
-    uint32_t hash = 0;
-    for (int64_t at = 0; at < size; at += 4) {
-        uint32_t part = 0;
-        for (int k = 0; k < 4 && at + k < size; k++) part |= (uint32_t)word[at + k] << 8 * k;
-        hash ^= rotated(part * 0xcc9e2d51u, 15) * 0x1b873593u;
-        if (at + 4 <= size) hash = rotated(hash, 13) * 5 + 0xe6546b64u;
+    uint32_t hash = 0, rest = 0;
+    for (int64_t n = size / 4; n; n--, word += 4) {
+        const uint32_t part = word[0] | word[1] << 8 | word[2] << 16 | (uint32_t)word[3] << 24;
+        hash = rotated(hash ^ scrambled(part), 13) * 5 + 0xe6546b64u;
     }
-    hash ^= (uint32_t)size;
+    for (int k = 0; k < size % 4; k++) rest |= (uint32_t)word[k] << 8 * k;
+    hash ^= scrambled(rest) ^ (uint32_t)size;
     hash = (hash ^ hash >> 16) * 0x85ebca6bu;
     hash = (hash ^ hash >> 13) * 0xc2b2ae35u;
     return hash ^ hash >> 16;
@@ -230,7 +230,12 @@ static PyObject *padded(PyObject *self, PyObject *arguments) {
     return Py_BuildValue("");
 }
 
+#include "_text_cells.h"
+
 static PyMethodDef METHODS[] = {
+    {"count_lines", count_lines, METH_VARARGS, "Return the number of lines of a text."},
+    {"split_cells", split_cells, METH_VARARGS, "Write the numbers and spans of CSV text; return whether it is plain."},
+    {"encode_words", encode_words, METH_VARARGS, "Write the codes and the different words of spans; return their count."},
     {"svmlight", svmlight, METH_VARARGS, "Fill labels, indptr, values and indices; return the rows, or -1."},
     {"hashes", hashes, METH_VARARGS, "Write the hash of each word between two offsets."},
     {"find_words", find_words, METH_VARARGS, "Write the position of each word among known ones."},

@@ -1,6 +1,7 @@
 """The functions of ``_text.c``. Without them, reading is slower.
 
-scikit-learn then parses svmlight text and hashes words, and the whole numbers of CSV files are first read as text.
+scikit-learn then parses svmlight text and hashes words. pyarrow parses all CSV files, and their whole numbers are first
+read as text.
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ NUMBERS = ("0.3", "-0.7", "2.675", "0.009", "123456.789012345", "1.1e-5", "0.123
 """Some of them are rounded wrongly if a product with the reciprocal replaces the division."""
 WORD, HASH = b"goco_mpi.data", 1033548513
 """A word, and the result of scikit-learn's ``murmurhash3_32`` for it."""
+NUMBER_COLUMN, WORD_COLUMN = 1, 2
+"""The kinds of columns in ``split_cells``. It skips those of the kind 0."""
 
 
 def _first_difference(module: Any) -> str | None:
@@ -25,6 +28,11 @@ def _first_difference(module: Any) -> str | None:
     for text, found in zip(NUMBERS, labels.tolist(), strict=True):
         if found != float(text):
             return f"{text} is read as {found!r}"
+    short, no_marks = np.zeros(5), (b"", np.zeros(1, np.int32))
+    form = b",", b".", bytes([NUMBER_COLUMN] * len(short)), 1, *no_marks
+    module.split_cells(",".join(NUMBERS[: len(short)]).encode(), *form, short, np.zeros(0))
+    if (short != labels[: len(short)]).any():
+        return f"a line of CSV text is read as {short.tolist()}"
     flags = np.zeros(3, bool)
     module.padded(b"10,0.5,100\n" * 20 + b"1,01,1\n" + b"10,0.5,100\n" * 20, b",", flags)
     if flags.tolist() != [False, True, False]:

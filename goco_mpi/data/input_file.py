@@ -6,7 +6,7 @@ import importlib
 import io
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import numpy as np
@@ -70,10 +70,14 @@ class InputFile(io.FileIO):
         return done
 
     def read(self, size: int | None = -1, /) -> bytes:
-        """Read bytes through `readinto`, unlike the base class."""
+        """Read bytes with the checks of `readinto`, unlike the base class."""
         left = max(0, self.size - self.tell())
-        buffer = np.empty(left if size is None or size < 0 else min(size, left), np.uint8)
-        return buffer[: self.readinto(buffer)].tobytes()
+        size, first = left if size is None or size < 0 else min(size, left), b""
+        with suppress(OSError):  # this saves a copy; `readinto` tries again, and reports the error
+            first = os.read(self.fileno(), min(size, 2**30))
+        self.bytes_read += len(first)
+        rest = np.empty(size - len(first), np.uint8)
+        return first + rest[: self.readinto(rest)].tobytes()
 
     def readall(self) -> bytes:
         """Read the rest of the file."""

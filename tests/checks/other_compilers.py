@@ -43,7 +43,7 @@ assert float("5e-324") * 2 > 0, "subnormal numbers are flushed to zero"
 """
 PYTEST = "import goco_mpi, pytest; raise SystemExit(pytest.main())"  # pytest would import the package beside the tests
 TESTS = "core/test_kernels.py", "core/test_class_and_slot_kernels.py", "core/test_column_terms.py"
-TESTS += ("data/test_fuzzed_text.py",)
+TESTS += "core/test_table_tiles.py", "data/test_fuzzed_text.py", "data/test_plain_text.py"
 
 
 def compiler(name, directory):
@@ -57,11 +57,15 @@ def compiler(name, directory):
     return str(program)
 
 
-def build(program, flags, clone, with_tests):
-    """Build a copy of the package, check that it loads its kernels, and return them."""
+def copy_package(clone):
     shutil.copytree(ROOT / "goco_mpi", clone / "goco_mpi", ignore=shutil.ignore_patterns("*.so", "__pycache__"))
     for name in ("setup.py", "setup.cfg", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, clone)
+
+
+def build(program, flags, clone, with_tests):
+    """Build a copy of the package, check that it loads its kernels, and return them."""
+    copy_package(clone)
     variables = os.environ | {"CC": program, "CFLAGS": f"{os.environ.get('CFLAGS', '')} {flags}"}
     commands = [["setup.py", "--quiet", "build_ext", "--inplace"], ["-c", CHECK]]
     if with_tests:

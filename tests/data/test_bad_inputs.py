@@ -176,6 +176,7 @@ def test_disk_errors_are_reported(tmp_path, write, monkeypatch):
         raise OSError(5, "Input/output error")
 
     monkeypatch.setattr(os, "readv", fail)
+    monkeypatch.setattr(os, "read", fail)
     message = refusal(**options)
     assert repr(str(path_of(options))) in message
     assert "cannot be read: Input/output error" in message

@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 from msgspec.structs import asdict, replace
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import release_freed
 from goco_mpi.config.data_keys import BY_ALL_ROWS
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
@@ -129,7 +130,7 @@ class TableSource(ParsedSource[Any]):
         if self._table.left_out and not self._is_large and self._reading.confirm_identifiers(self._examine):
             summary = self._reading.settle(self._convert_all, self._examine)
         self._is_settled, self.n_unlabelled = True, summary.n_unlabelled
-        pa.default_memory_pool().release_unused()
+        _release_memory()
         self.unused_columns = tuple(self._reading.unused)
         self._use_targets(summary)
         self._use_features(summary)
@@ -307,4 +308,9 @@ class TableSource(ParsedSource[Any]):
     def forget(self) -> None:
         """See `Source`."""
         super().forget()
-        pa.default_memory_pool().release_unused()
+        _release_memory()
+
+
+def _release_memory() -> None:
+    pa.default_memory_pool().release_unused()
+    release_freed()

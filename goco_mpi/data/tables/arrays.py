@@ -68,6 +68,12 @@ def take(values: Any, rows: NDArray[Any]) -> Any:
     return values.take(of_numpy(rows.astype(np.int64)))
 
 
+def where(values: Any, is_kept: NDArray[np.bool_]) -> Any:
+    """Return some rows of an array. It is faster than `take` if they are nearly all."""
+    bits = pa.py_buffer(np.packbits(is_kept, bitorder="little"))
+    return values.filter(pa.Array.from_buffers(pa.bool_(), len(is_kept), [None, bits]))
+
+
 def with_nulls(words: Any, is_null: NDArray[np.bool_]) -> Any:
     """Return a new array of strings, in which some are null. It shares the text."""
     valid = pa.py_buffer(np.packbits(np.r_[np.zeros(words.offset, bool), ~is_null], bitorder="little"))
@@ -119,10 +125,10 @@ class WordIndex:
     [2, -1, 1]
     """
 
-    def __init__(self, words: Any) -> None:
+    def __init__(self, words: Any, min_slots: int = 1) -> None:
         self._words, self._text = words, text_of(words)
         if compiled is not None:
-            self._slots = np.full(2 << len(words).bit_length(), -1, np.int32)
+            self._slots = np.full(max(2 << len(words).bit_length(), min_slots), -1, np.int32)
             compiled.find_words(self._slots, *self._text, *self._text, np.empty(len(words), np.int32), True)
 
     def find(self, words: Any) -> NDArray[np.int32]:

@@ -14,7 +14,17 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from goco_mpi.data.tables.arrays import is_bytes, is_long_text, is_text, take, text_of, texts, to_numpy, whole
+from goco_mpi.data.tables.arrays import (
+    WordIndex,
+    is_bytes,
+    is_long_text,
+    is_text,
+    take,
+    text_of,
+    texts,
+    to_numpy,
+    whole,
+)
 
 Array = NDArray[np.float64]
 
@@ -46,6 +56,8 @@ FIRST_YEAR = 1969
 EXACT = 2**53
 """Whole numbers from this one on may be rounded in float64."""
 EXACT_DIGITS = 15
+MARK_SLOTS = 1 << 12
+"""Size of a hash table of marks. In a table that is nearly empty, other words are rejected at once."""
 UNCLEAR = r"^[-+\x{2212}]?[1-9]\d?\d?[.,]\d{3}$"
 """Numbers whose size depends on the decimal mark."""
 
@@ -68,7 +80,7 @@ _word_set = functools.lru_cache(maxsize=64)(texts)
 class Words(NamedTuple):
     """A column as positions in a list of words. The list may repeat a word. A missing value is the empty word."""
 
-    codes: NDArray[np.int32]
+    codes: NDArray[np.int32 | np.uint16]
     words: Any
 
     def counts(self) -> NDArray[np.intp]:
@@ -116,24 +128,13 @@ def words_of(column: Any, missing: tuple[str, ...] = ()) -> Words:
 
 
 def marked(words: Any, marks: tuple[str, ...]) -> NDArray[np.bool_]:
-    """Return the same as `among`. For many words it is faster, as it first compares their lengths and first bytes."""
-    text, starts = text_of(words)
-    if len(words) < 1000 or not len(text):
-        return among(words, marks)
-    lengths = np.minimum(starts[1:] - starts[:-1], 255)
-    found: NDArray[np.bool_] = _beginnings(marks).take((lengths << 8) | text.take(starts[:-1], mode="clip"))
-    if len(rows := np.flatnonzero(found)):
-        found[rows] = among(take(words, rows), marks)
-    return found
+    """Return the same as `among` for an array of the type ``string`` without nulls, in less time."""
+    return _word_index(marks).find(words) >= 0
 
 
 @functools.lru_cache(maxsize=64)
-def _beginnings(marks: tuple[str, ...]) -> NDArray[np.bool_]:
-    """Return for each length and first byte whether a mark has them."""
-    found = np.zeros((256, 256), bool)
-    for mark in (mark.encode(errors="replace") for mark in marks):
-        found[min(len(mark), 255), mark[0] if mark else slice(None)] = True
-    return found.ravel()
+def _word_index(marks: tuple[str, ...]) -> WordIndex:
+    return WordIndex(texts(marks), MARK_SLOTS)
 
 
 def without(text: Words, missing: tuple[str, ...]) -> Words:

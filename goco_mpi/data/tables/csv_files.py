@@ -1,4 +1,4 @@
-"""CSV files, of which pyarrow parses blocks of lines."""
+"""CSV files, which are parsed in blocks of lines."""
 
 from __future__ import annotations
 
@@ -31,6 +31,7 @@ from goco_mpi.data.tables.columns import Names, listed
 from goco_mpi.data.tables.csv_layout import SEPARATORS, Layout, decoded, find_layout
 from goco_mpi.data.tables.encoding import Encoding, reading_keys
 from goco_mpi.data.tables.new_rows import MAX_VOTERS
+from goco_mpi.data.tables.plain_text import plain_columns
 from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.wide_text import wide_columns
 from goco_mpi.errors import InputError
@@ -293,6 +294,8 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         wanted = places or dict.fromkeys(range(width), True)
         if self.decimal == "." and not options and (wide := wide_columns(text, layout.separator, width, wanted, marks)):
             return wide
+        if not options and (plain := plain_columns(text, layout.separator, self.decimal, width, places, marks)):
+            return plain
         words = pa.dictionary(pa.int32(), pa.string())
         types = {str(place): pa.float64() if is_number else words for place, is_number in places.items()}
         return pyarrow.csv.read_csv(

@@ -204,11 +204,10 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         for place, (column, (codes, words)) in enumerate(zip(self.categorical, categories, strict=True)):
             known, positions = self._lookups[place]
             if column.n_hashes:
-                found[place] = (
-                    np.abs(_hashes(_with_zeros(words, column.n_digits)).astype(np.int64)) % column.n_hashes
-                )[codes]
+                sizes = np.abs(_hashes(_with_zeros(words, column.n_digits))).view(np.uint32)  # also right for -2^31
+                found[place] = (sizes % np.uint32(column.n_hashes)).take(codes)
             else:
-                found[place] = positions[known.find(words)][codes]
+                found[place] = positions.take(known.find(words)).take(codes)
         rows.positions, rows.categories = found, []
         return found
 

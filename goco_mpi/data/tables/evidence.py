@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from goco_mpi.data.tables import cells
-from goco_mpi.data.tables.arrays import hashes, take, texts, to_numpy, whole
+from goco_mpi.data.tables.arrays import hashes, take, texts, to_numpy, where, whole
 from goco_mpi.pieces.ranks import Ranks
 
 MAX_WORDS = 1024
@@ -145,7 +145,7 @@ def _keys(words: Any) -> NDArray[np.uint32]:
 
 def _signs(words: Any, among: NDArray[np.bool_]) -> Iterator[tuple[int, str]]:
     """Yield for each sign the first of some words that has it, unless hardly any looks like a number or a date."""
-    some = take(words, np.arange(0, len(words), max(1, len(words) // 8))).to_pylist()
+    some = [words[row].as_py() for row in range(0, len(words), max(1, len(words) // 8))]
     if 2 * sum(bool(_MAY_HAVE_SIGNS.fullmatch(word)) for word in some) < len(some):
         return
     masks = [cells.padded(words), to_numpy(pc.binary_length(words), np.int32) < 3]
@@ -190,11 +190,11 @@ class Evidence:
             words, counts = text.words, text.counts()
             is_used = counts > 0
             marked = np.flatnonzero(is_used & cells.marked(words, cells.NO_NUMBER + missing))
-            for mark, row in zip(take(words, marked).to_pylist() if len(marked) else (), marked, strict=True):
-                found.marks[mark] += int(counts[row])
+            for row in marked.tolist():
+                found.marks[words[row].as_py()] += int(counts[row])
             is_used[marked] = False
             if not is_used.all():
-                words, counts = take(words, np.flatnonzero(is_used)), counts[is_used]
+                words, counts = where(words, is_used), counts[is_used]
             found.words.add(words, counts)
         elif kind == "number":
             array = whole(values)

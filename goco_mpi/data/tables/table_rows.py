@@ -138,20 +138,29 @@ def convert(table: Mapping[str, Any], plan: Plan, dtype: Any, text: Mapping[str,
             gaps = np.isnan(numbers[place])
             sums[place] = np.where(gaps, 0, numbers[place]).sum(dtype=np.float64)
             counts[place] -= np.count_nonzero(gaps)
-    codes, categories = returnable((len(plan.features) - len(numeric), n_rows), np.int32), []
-    for place, column in enumerate(column for column in plan.features if column.kind == "category"):
+    categories = []
+    for column in (column for column in plan.features if column.kind == "category"):
         values = table[column.name]
         if column.n_digits < 0 and cells.typed_kind(values.type) == "number" and values.null_count < len(values):
             rule = f": column {column.name!r} must hold its codes as text, as numbers lose their zeros. Got numbers"
             raise CellError(rule, 0, ".")
         found = text.get(column.name) or _words_of(values, column)
         found = cells.categories_of(found, plan.word_marks(column), plan.table_rules > WITH_AMOUNTS)
-        codes[place] = found.codes[rows]
-        categories.append(Words(codes[place], found.words))
+        categories.append(Words(found.codes[rows], found.words))
+    categories = _packed(categories, n_rows)
     used = [words.used() for words in categories]
     return TableRows(
         n_rows, n_lines - n_rows, targets, numbers, categories, sums, counts, used, kept, unlabelled, spellings
     )
+
+
+def _packed(columns: list[Words], n_rows: int) -> list[Words]:
+    """Return columns whose codes are in one array, of 2 bytes each if possible. A rank keeps those of all blocks."""
+    are_few = all(len(column.words) <= 1 << 16 for column in columns)
+    codes = returnable((len(columns), n_rows), np.uint16 if are_few else np.int32)
+    for own, column in zip(codes, columns, strict=True):
+        own[:] = column.codes
+    return [Words(own, column.words) for own, column in zip(codes, columns, strict=True)]
 
 
 def _words_of(values: Any, column: Column) -> Words:

@@ -1,0 +1,65 @@
+"""Plain CSV text, from which compiled code makes the same columns as pyarrow's reader, in less time.
+
+Text is plain if it has no quotes, all its lines have the same width, and its numbers are like -12.5, with up to about
+15 digits. pyarrow reads all other text, and finds all errors.
+"""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+from numpy.typing import NDArray
+
+from goco_mpi.data.compiled_text import NUMBER_COLUMN, WORD_COLUMN, compiled
+from goco_mpi.data.tables.arrays import text_of, texts
+
+_SEPARATORS = frozenset(",;|\t ")
+
+
+def plain_columns(
+    text: bytes, separator: str, decimal: str, width: int, places: Mapping[int, bool], missing: tuple[str, ...]
+) -> list[Any] | None:
+    """Return some columns: numbers where ``places`` says so, otherwise dictionaries. None if the text is not plain.
+
+    A number is null if its cell is empty or one of ``missing``.
+    """
+    if compiled is None or not places or width == 1 or separator not in _SEPARATORS or separator == decimal:
+        return None
+    if b'"' in text or text.startswith(codecs.BOM_UTF8):
+        return None
+    n_rows = compiled.count_lines(text)
+    if n_rows * width > len(text) + 1:  # many short lines must not take the memory of whole rows
+        return None
+    kinds = np.zeros(width, np.uint8)
+    kinds[list(places)] = [NUMBER_COLUMN if is_number else WORD_COLUMN for is_number in places.values()]
+    of_numbers, of_words = (np.flatnonzero(kinds == kind).tolist() for kind in (NUMBER_COLUMN, WORD_COLUMN))
+    numbers, spans = np.empty((len(of_numbers), n_rows)), np.empty((len(of_words), n_rows, 2), np.int32)
+    form = separator.encode(), decimal.encode(), kinds.tobytes(), n_rows, *text_of(texts(missing))
+    if not compiled.split_cells(text, *form, numbers, spans):
+        return None
+    found = dict(zip(of_numbers + of_words, _with_nulls(numbers) + _dictionaries(text, spans), strict=True))
+    return [found[place] for place in places]
+
+
+def _with_nulls(numbers: NDArray[np.float64]) -> list[Any]:
+    valid = np.packbits(numbers == numbers, axis=1, bitorder="little")
+    return [
+        pa.Array.from_buffers(pa.float64(), len(values), [pa.py_buffer(bits), pa.py_buffer(values)])
+        for bits, values in zip(valid, numbers, strict=True)
+    ]
+
+
+def _dictionaries(text: bytes, spans: NDArray[np.int32]) -> list[Any]:
+    n_rows, kind, found = spans.shape[1], pa.dictionary(pa.int32(), pa.string()), []
+    ends, characters = np.empty(n_rows + 1, np.int32), np.empty(len(text), np.uint8)
+    for own in spans:
+        codes = np.empty(n_rows, np.int32)
+        n_words = compiled.encode_words(text, own, codes, ends, characters)
+        parts = ends[: n_words + 1].tobytes(), characters[: ends[n_words]].tobytes()
+        words = pa.Array.from_buffers(pa.string(), n_words, [None, *map(pa.py_buffer, parts)])
+        found.append(pa.DictionaryArray.from_buffers(kind, n_rows, [None, pa.py_buffer(codes)], words))
+    return found
