@@ -235,9 +235,10 @@ class Objective(ABC):
         params : ndarray of shape (n_params,)
         rows : WeightedRows
         """
-        if not params.any():
+        if not (params[-1:].any() or params.any()):  # the intercept mostly decides
             return self._loss_at_zero(rows)
-        return rows.l2_weight * self.penalty.value(params) + GradientPass(self, params, rows, None).run()
+        penalty = rows.l2_weight * self.penalty.value(params) if rows.l2_weight else 0.0
+        return penalty + GradientPass(self, params, rows, None).run()
 
     def _loss_at_zero(self, rows: WeightedRows) -> float:
         """Return F(0), for which the features are not read."""
