@@ -5,8 +5,8 @@ A rank that would wait can compute a piece for free. But it waits longer where s
 - **The first use of a copy** prepares its rows, which may take as long as many sums. The waits for its owner must first
   add up to about that time, which the rank knows from its own pieces.
 - **Standby pieces are sent singly.** Each further slow owner therefore adds the time of the messages of a whole sum.
-- **The solver's step** before a sum delays a slow rank, too. Each slow owner adds a part of its time, as slow ranks with
-  a common piece stay needed.
+- **The solver's step** before a sum delays a slow rank, too. Each slow owner adds a part of its time, as slow ranks
+  with a common piece stay needed.
 
 A rank that was late gets no time. It then never finishes, and does not show how slow it is. So if several running ranks
 are slow, and these costs are high, they get their time again after 1, 2, 4, 8, ... rounds.

@@ -350,9 +350,9 @@ class StandbySum:
                 parts.add(message, self._clock())
             else:
                 self._conflicts.add(round_)
-        elif kind == Kind.SUM and ahead == -1 and number + 1 == self._holders.own(sender).stop:
-            if self.stand_in.excuse(sender):  # it was hardly late
-                self.late.discard(sender)
+        is_hardly_late = kind == Kind.SUM and ahead == -1 and number + 1 == self._holders.own(sender).stop
+        if is_hardly_late and self.stand_in.excuse(sender):
+            self.late.discard(sender)
 
     def pass_on(self) -> None:
         """Send what other ranks wait for. A driver may call this while a piece is computed, and between the rounds."""
