@@ -69,10 +69,11 @@ def percents(session: Session, data: dict[str, str], repeats: int, from_disk: bo
             session.from_root(lambda: _leave_cache(data["source"]))
         with contextlib.ExitStack() as stack:
             began_s = clock()
-            local, facts = loading.load(session, layout, stack)
+            rows = loading.load(session, layout, stack)[1].rows
+            assert rows is not None
             loaded_s = clock()
             stamp = same_data.stamp_of_files(config.data) if session.root else None
-            same_data.checked(session, ResumePoint(Path(), stamp=stamp), layout, local, facts)
+            same_data.checked(ResumePoint(Path(), stamp=stamp), layout, rows)
             load_s, check_s = session.comm.allreduce(np.diff([began_s, loaded_s, clock()]))
             found.append(100.0 * check_s / load_s)
     return found[1:]

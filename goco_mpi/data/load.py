@@ -2,31 +2,33 @@
 
 The *readers* divide the samples, read their pieces and prepare them together. Each block of a table is parsed by one
 reader, which sends its rows to their holders. Usually all ranks are readers. If only rank 0 can read a source, it sends
-the others their rows. A slow rank is no reader either: it reads its pieces while the others begin to train. A piece has
-the same bits in each of these cases.
+the others their rows. A slow or frozen rank is no reader: it gets its finished pieces from their other holders, while
+these begin to train. A piece has the same bits in each of these cases.
 """
 
 from __future__ import annotations
 
-import contextlib
-import importlib
 import itertools
+import math
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
 from goco_mpi.core.placement import Placement
+from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data import slow_readers, standardize
+from goco_mpi.data.readers import Location
 from goco_mpi.data.row_numbers import Rows, are_close, as_slice, listed
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import parts_of_test
+from goco_mpi.data.tasks import notify
 from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.linear.preparation import Preparation
-from goco_mpi.pieces.ranks import Ranks, equal_part
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.memory import check_rows
 
 Divide = Callable[[Source, Ranks], Samples]
@@ -35,13 +37,39 @@ Divide = Callable[[Source, Ranks], Samples]
 _reading = threading.Lock()  # threads compute several pieces at once
 
 
+def load_without_late(
+    ranks: Ranks, placement: Placement, location: Location, load: Callable[[Ranks], HeldRows]
+) -> HeldRows:
+    """Return the rows of this rank, for a training that can begin without some ranks. Collective.
+
+    ``load`` opens the source on the ranks that it gets, and returns their `load_rows`. It is interrupted if some hold
+    it up, and called again for the others. The next collective calls should be those of `HeldRows.readers`.
+    """
+
+    def can_spare(late: Collection[int]) -> bool:
+        have_all_pieces = np.delete(placement.held, list(late), axis=0).any(axis=0).all()
+        return bool(have_all_pieces) and (location.by_all or 0 not in late)
+
+    def load_on(readers: Ranks) -> HeldRows:
+        slow_readers.leave_out_slow_processors(readers, location.shared_bytes)
+        return load(readers)
+
+    def pieces_for(late: int) -> dict[int, WeightedRows]:
+        assert rows is not None
+        return {piece: rows.piece(piece) for piece in rows.summed if placement.held[late, piece]}
+
+    readers, rows = ranks.without_late(load_on, can_spare)
+    if readers.root and (slow := sorted(rank for rank, factor in readers.late.items() if factor < math.inf)):
+        notify(f"slow to read: {ranks_text(slow)}. The others begin with their copies.")
+    parts = readers.to_late(lambda late: (pieces_for(late), rows.without_rows() if rows and readers.root else None))
+    if rows is None:
+        received = {piece: own for pieces, _ in parts for piece, own in pieces.items()}
+        rows = replace(cast("HeldRows", parts[0][1]), separate=received)
+    return replace(rows, readers=readers)
+
+
 def load_rows(
-    source: Source,
-    ranks: Ranks,
-    placement: Placement,
-    divide: Divide,
-    skips_slow_readers: bool = False,
-    defers_copies: bool = False,
+    source: Source, ranks: Ranks, placement: Placement, divide: Divide, defers_copies: bool = False
 ) -> HeldRows:
     """Return the rows of this rank. Collective.
 
@@ -53,8 +81,6 @@ def load_rows(
     placement : Placement
         The holders of each piece.
     divide : callable (source, readers) -> Samples
-    skips_slow_readers : bool
-        Whether the training can begin without some ranks.
     defers_copies : bool
         Whether the pieces that others own may be read when they are first used.
 
@@ -66,33 +92,29 @@ def load_rows(
     if not source.on_root:  # sparse rows may take less than row_bytes
         n_rows = source.n_samples if source.split is None else source.split.n_train
         check_rows(source.name, source.row_bytes * n_rows // (1 + source.sparse), ranks.gather)
-    late = slow_readers.late_ranks(source, placement, ranks) if skips_slow_readers else frozenset()
-    others = frozenset(range(1, ranks.size)) if source.on_root else late
-    held, summed = placement.shards_of(ranks.rank), slow_readers.summed_pieces(placement, ranks.rank, late)
+    slow_readers.leave_out_slow_readers(ranks, source)
+    worker = ranks.on_time[ranks.rank]
+    held, summed = placement.shards_of(worker), slow_readers.summed_pieces(placement, worker, ranks.late)
 
-    def read_as_one_of(readers: Ranks) -> HeldRows:
-        samples = divide(source, readers)
-        if source.on_root:
-            return read(source, samples, readers)
+    def read_together() -> HeldRows:
+        samples = divide(source, ranks)
         is_quick = (
             source.quick_to_read and not source.sparse and all(map(are_close, map(samples.split.shard_rows, held)))
         )
-        defers = defers_copies and is_quick and summed and not late
-        return read(source, samples, readers, summed if defers else held, summed, ranks.size)
+        defers = defers_copies and is_quick and summed
+        return read(source, samples, ranks, summed if defers else held, summed, placement.n_workers)
 
-    def rows_for(rank: int, rows: HeldRows) -> HeldRows:
-        if source.on_root:
-            return rows.of_worker(placement, rank)
-        return replace(rows, train=rows.train.chosen(slice(0, 0)), test=None, places={}) if rank in late else rows
-
-    if ranks.rank in late and source.sparse:  # it could not notice the end of the training during this long import
-        importlib.import_module("scipy.sparse")
-    rows = ranks.on_behalf_of(others, read_as_one_of, rows_for)
+    if source.on_root:
+        whole = ranks.on_all_ranks(lambda: read(source, divide(source, Ranks()), Ranks()) if ranks.root else None)
+        on_time = ranks.on_time
+        rows = ranks.scatter(lambda rank: cast("HeldRows", whole).of_worker(placement, on_time[rank], on_time))
+    else:
+        rows = ranks.on_all_ranks(read_together)
     unread = [piece for piece in held if piece not in rows.places]
     if not unread:
         source.close()
     return replace(
-        rows, summed=summed, late=late, unread=unread, source=source, samples=rows.samples if unread else None
+        rows, summed=summed, readers=ranks, unread=unread, source=source, samples=rows.samples if unread else None
     )
 
 
@@ -117,8 +139,7 @@ def read(
         )
     else:
         parts, places = [split.shard_rows(piece) for piece in pieces], _places(pieces, split.sizes)
-    tested = list(parts_of_test(split.n_test, n_workers, readers.rank, readers.size).values())
-    test_rows = split.test_rows(slice(tested[0].start, tested[-1].stop))
+    test_rows = split.test_rows(_tested(split.n_test, n_workers, readers.rank, readers.size))
     source.receive([*parts, test_rows], readers)
     train, test = readers.on_all_ranks(lambda: samples.read(source, parts, [test_rows], last_use=True))
     source.forget()
@@ -126,10 +147,6 @@ def read(
         source.close()
     preparation = samples.prepare(source, train, test, {piece: places[piece] for piece in summed}, readers)
     return HeldRows(train, test, places, split.sizes, preparation, samples.objective, samples)
-
-
-class _TrainingEndedError(Exception):
-    """The other ranks have ended the training."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -155,8 +172,10 @@ class HeldRows:
         The pieces that this rank holds, and has not read yet.
     summed : sequence of int
         The pieces that this rank counts when all ranks meet. Each piece has one such rank, which has read it.
-    late : frozenset of int
-        The ranks that read their pieces while the others begin.
+    readers : Ranks
+        The ranks that have loaded together, and that can meet without waiting for the late ones.
+    separate : dict of int to WeightedRows
+        The pieces outside of ``train``: those that were read later, and all those of a late rank.
     """
 
     train: WeightedRows
@@ -169,51 +188,55 @@ class HeldRows:
     source: Source | None = None
     unread: list[int] = field(default_factory=list)
     summed: Sequence[int] = ()
-    late: frozenset[int] = frozenset()
-    _read_later: dict[int, WeightedRows] = field(default_factory=dict, init=False)
+    readers: Ranks = field(default_factory=Ranks)
+    separate: dict[int, WeightedRows] = field(default_factory=dict)
+
+    @property
+    def slowness(self) -> dict[int, float]:
+        """The time of each late rank relative to the median rank; infinity if it could not be measured."""
+        return dict(self.readers.late)
 
     def piece(self, piece: int) -> WeightedRows:
         """Return a piece that this rank holds, always as the same object."""
         if isinstance(place := self.places.get(piece), slice):
             return self.train.part(place)
         with _reading:
-            if piece in self.unread:  # those of a late rank may be spread over the same blocks
-                self._read(list(self.unread) if self.late else [piece])
-        return self._read_later[piece]
+            if piece in self.unread:
+                self.separate[piece] = self._read(piece)
+                self.unread.remove(piece)
+        return self.separate[piece]
 
-    def read_until(self, has_ended: Callable[[], bool]) -> None:
-        """Read the pieces of a late rank, unless the others end before that. The next call then begins again."""
-
-        def check() -> None:
-            if has_ended():
-                raise _TrainingEndedError
-
-        if self.source is not None and self.unread:
-            self.source.before_block = check
-            with contextlib.suppress(_TrainingEndedError):
-                self._read(list(self.unread))
-            self.source.before_block = None
-
-    def _read(self, pieces: list[int]) -> None:
+    def _read(self, piece: int) -> WeightedRows:
         assert self.samples is not None and self.source is not None  # there are unread pieces
-        parts, prepared = [self.samples.split.shard_rows(piece) for piece in pieces], self.preparation
-        (rows,) = self.samples.read(self.source, parts, last_use=bool(self.late))
+        (rows,), prepared = self.samples.read(self.source, [self.samples.split.shard_rows(piece)]), self.preparation
         self.source.forget()
         if prepared.shift is not None and prepared.scale is not None:
             standardize.apply(standardize.Scaling(prepared.shift, prepared.scale), rows.features)
-        for piece, place in _places(pieces, self.sizes).items():
-            self._read_later[piece] = rows.part(place)
-            self.unread.remove(piece)
+        return rows
 
-    def of_worker(self, placement: Placement, worker: int) -> HeldRows:
-        """Return the rows of one worker, if these are all rows. They are a copy, unless it has all in this order."""
+    def without_rows(self) -> HeldRows:
+        """Return what a late rank needs beside its pieces."""
+        return HeldRows(self.train.chosen(slice(0, 0)), None, {}, self.sizes, self.preparation, self.objective, None)
+
+    def of_worker(self, placement: Placement, worker: int, on_time: Sequence[int] = ()) -> HeldRows:
+        """Return the rows of one worker, if these are all rows. They are a copy, unless it has all in this order.
+
+        The workers that are ``on_time``, by default all, divide the test rows.
+        """
         assert self.test is not None
         pieces = placement.shards_of(worker)
         index = np.concatenate([np.empty(0, np.intp), *(np.r_[self.places[piece]] for piece in pieces)])
         is_all = len(index) == self.train.n_rows and isinstance(as_slice(index), slice)
-        test = self.test.chosen(np.r_[equal_part(self.test.n_rows, worker, placement.n_workers)])
+        on_time = on_time or range(placement.n_workers)
+        tested = _tested(self.test.n_rows, placement.n_workers, on_time.index(worker), len(on_time))
+        test = self.test.chosen(np.r_[tested])
         train, places = self.train if is_all else self.train.chosen(index), _places(pieces, self.sizes)
         return replace(self, train=train, test=test, places=places, summed=placement.owned_by(worker), samples=None)
+
+
+def _tested(n_test: int, n_workers: int, reader: int, n_readers: int) -> slice:
+    parts = list(parts_of_test(n_test, n_workers, reader, n_readers).values())
+    return slice(parts[0].start, parts[-1].stop)
 
 
 def _places(pieces: Sequence[int], sizes: Sequence[int]) -> dict[int, Any]:

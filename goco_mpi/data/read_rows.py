@@ -82,8 +82,6 @@ def read_matrices(
         return appends
 
     def task_of(part: _Range) -> Callable[[], list[Callable[[], None] | None]]:
-        if source.before_block is not None:
-            source.before_block()
         read = source.features_task(part.start, part.stop, last_use, part.wanted)
         return functools.partial(task, part.positions, read)
 

@@ -102,8 +102,6 @@ class Source(ABC):
     """Seconds that each rank needs to read an equal part, if opening the source has shown that."""
     keeps_first_scaling: bool = False
     """Whether to leave out `goco_mpi.data.standardize.by_deviation`, for a run that began without it, or a replay."""
-    before_block: Callable[[], None] | None = None
-    """Called before each block of features. An exception ends the reading."""
 
     @abstractmethod
     def features(self, start: int, stop: int) -> Any:

@@ -33,7 +33,6 @@ from goco_mpi.linear.preparation import Preparation
 from goco_mpi.mpi import launcher
 from goco_mpi.pieces.ranks import Ranks, equal_part
 from goco_mpi.pieces.sums import Computation, Sum, Sums
-from goco_mpi.pieces.terms import Term
 
 T = TypeVar("T")
 Targets = Literal["none", "classes", "number", "numbers"]
@@ -83,6 +82,16 @@ class FitInput:
     loaded: HeldRows | None = None
 
     @property
+    def on_time(self) -> Ranks:
+        """The ranks for collective calls before the solver, without those that were late in the loading."""
+        return self.ranks if self.loaded is None else self.loaded.readers
+
+    @property
+    def with_first_rank(self) -> Ranks:
+        """Those `on_time`, or all if rank 0 is late: the directory of a fit may be on a disk that only it has."""
+        return self.ranks if 0 in self.on_time.late else self.on_time
+
+    @property
     def summed(self) -> Sequence[int]:
         """The pieces that this rank counts when all ranks meet."""
         return self.ranks.holders.own(self.ranks.rank) if self.loaded is None else self.loaded.summed
@@ -107,18 +116,7 @@ class FitInput:
         def one_sum() -> Sums[Array]:
             return cast("Array", (yield self.sum(name, function)))
 
-        return self.run(Computation(name, one_sum))
-
-    def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None, meets: bool = True) -> T:
-        """Do as `Ranks.run` for a computation on these rows. It then ``meets`` late readers. Collective."""
-        if self.loaded is None or not self.loaded.late:
-            return self.ranks.run(computation, term)
-        self.loaded.read_until(self.ranks.have_finished)
-        try:
-            return self.ranks.run(computation, term)
-        finally:
-            if computation.is_agreed and meets:
-                self.ranks.together(lambda: None)  # after a fit, a program may delete the file that a late rank reads
+        return self.ranks.run(Computation(name, one_sum))
 
     def changed(self, change: Callable[[WeightedRows], WeightedRows]) -> FitInput:
         """Return changed rows. A piece is changed when this rank first computes it."""
@@ -291,16 +289,16 @@ def _of_source(
     if kind == "none" and "standardize" in keys:
         raise ArgumentError("The key standardize is only for linear models and goco run. Leave it out.")
     columns = offsets.roles | ({one.by: one.given} if (one := _fold_column(model)) else {})
+    _check_alike(ranks, _facts(model), "other ones")
     held, by = table_input.load_source(
         model, ranks, x, target, kind in ("number", "numbers"), table_rules=rules, **as_keys(columns, keys)
     )
     own, words = [held.piece(piece) for piece in held.summed], held.preparation.labels
-    _check_alike(ranks, _facts(model, held.train), "other ones")
     data = FitInput(ranks, held.piece, held.train.features.dtype, named_roles(model), bool(keys.get("standardize")))
     data = replace(data, held_out_by=by, loaded=held)
-    announce_missing_kernels(ranks, sum(ranks.gather(sum(rows.features.size for rows in own))))
+    announce_missing_kernels(ranks, sum(held.readers.gather(sum(rows.features.size for rows in own))))
     if kind == "classes":
-        found = ranks.gather_or_raise(lambda: [checks.classes_in(rows.targets) for rows in own], any_error=True)
+        found = held.readers.gather_or_raise(lambda: [checks.classes_in(rows.targets) for rows in own], any_error=True)
         values = np.unique(np.concatenate([classes for of_rank in found for classes in of_rank]))
         labels = values if words is None else words[values.astype(np.intp)]
         model.classes_ = table_input.classes_of(model, labels)
@@ -313,7 +311,7 @@ def _of_source(
             if check_range is not None and rows.n_rows:
                 vectors.each(check_range, rows.targets)
 
-    ranks.on_all_ranks(check, any_error=True)
+    held.readers.on_all_ranks(check, any_error=True)
     return data
 
 
@@ -340,15 +338,21 @@ def _no_rows(table: Any) -> Any:
     return None if table is None else getattr(table, "iloc", table)[:0]
 
 
-def _facts(model: Any, rows: WeightedRows) -> list[str]:
+def _facts(model: Any, rows: WeightedRows | None = None) -> list[str]:
     """Return all that must be the same on every rank."""
     is_warm = getattr(model, "warm_start", False) and hasattr(model, "coef_")
     return [
         type(model).__name__,
-        f"{rows.features.shape[1]} {'sparse' if sp.issparse(rows.features) else 'dense'} columns",
-        "a vector as y" if rows.targets.ndim == 1 else f"{rows.targets.shape[1]} columns in y",
+        *(() if rows is None else _shapes(rows)),
         *(f"{name} = {value}" for name, value in settings_of(model).items()),
         "a model to start from" if is_warm else "no model to start from",
+    ]
+
+
+def _shapes(rows: WeightedRows) -> list[str]:
+    return [
+        f"{rows.features.shape[1]} {'sparse' if sp.issparse(rows.features) else 'dense'} columns",
+        "a vector as y" if rows.targets.ndim == 1 else f"{rows.targets.shape[1]} columns in y",
     ]
 
 

@@ -21,7 +21,7 @@ from goco_mpi.pieces.sums import Computation
 def deviations(data: FitInput) -> Array:
     """Return the standard deviation of each feature, or 1. Rows with a weight above 0 count alike. Collective."""
     rows = data.changed(lambda own: without_duplicates(replace(own, weights=np.sign(own.weights))))
-    found = data.run(Computation("deviations", lambda: column_moments(rows, allow_nan=False)))
+    found = data.ranks.run(Computation("deviations", lambda: column_moments(rows, allow_nan=False)))
     return from_moments(found.means, found.variances).scale
 
 
@@ -36,7 +36,7 @@ def preparation_of(model: Any, data: FitInput) -> Preparation:
     prepared = Preparation(labels=labels, feature_names=names, encoding=encoding)
     if model.out is not None:
         parts = [(rows, slice(0, rows.n_rows)) for rows in map(data.piece, data.summed)]
-        found = sampled_deviations(parts, data.n_features, data.ranks.gather)
+        found = sampled_deviations(parts, data.n_features, data.on_time.gather)
         prepared = replace(prepared, deviations=found)
     return replace(prepared, offset_arrays=np.array(arrays)) if arrays else prepared
 

@@ -79,7 +79,7 @@ class FitProgress:
         return self._run(Computation("fit", algorithm, (self.states, self.history)))
 
     def _run(self, computation: Computation[T]) -> T:
-        return self._data.run(computation)
+        return self._data.ranks.run(computation)
 
     def watch(self, target: int) -> Watch:
         """Return the interest in the states of the solver of a target."""

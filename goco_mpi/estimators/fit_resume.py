@@ -72,7 +72,7 @@ class RowsOfFit:
 
     def _marks_of(self, sizes: list[int]) -> Array:
         """Return the `_marks` of pieces with other sizes. The rank with the first row of one gets its other rows."""
-        data, ranks = self._data, self._data.ranks
+        data, ranks = self._data, self._data.on_time
         rank_of = {piece: rank for rank, pieces in enumerate(ranks.gather(data.summed)) for piece in pieces}
         overlaps = list(_overlaps(sizes, self._sizes))
         sent: dict[int, dict[int, WeightedRows]] = {}

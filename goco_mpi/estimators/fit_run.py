@@ -82,7 +82,9 @@ class FitRun(FitProgress):
             method="goco_exact" if model.solver == "goco" else "lbfgs",
             rounds=max_rounds * (len(losses) + (0 if path is None else path.n_fits)),
         )
-        self._earlier = self._directory.open(lambda: fit_directory.earlier_fit(self._out, self._record), any_error=True)
+        self._earlier = self._directory.open(
+            lambda: fit_directory.earlier_fit(self._out, self._record), any_error=True, on_time=data.with_first_rank
+        )
         try:
             self._begin(rows, describe_job)
         except BaseException:
@@ -114,7 +116,7 @@ class FitRun(FitProgress):
             describe_job(first_rounds=[self.n_iterations] * now.n_ranks)
             return record, saved, checksum
 
-        self._record, saved, checksum = self._ranks.from_root(on_root, any_error=True)
+        self._record, saved, checksum = self._data.with_first_rank.from_root(on_root, any_error=True)
         if saved is None or earlier is None:
             self._earlier = None
             return
@@ -147,7 +149,7 @@ class FitRun(FitProgress):
             return value
 
         self._computation = computation
-        return self._data.run(computation, timed, meets=False)  # `finish` does, after it has saved
+        return self._ranks.run(computation, timed)
 
     def watch(self, target: int) -> Watch:
         """See `FitProgress`."""

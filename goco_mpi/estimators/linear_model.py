@@ -116,7 +116,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         """Fit the model to the rows, with one loss for each target, and set its attributes."""
         n_classes = losses[0].n_classes or 0
         n_outputs = n_classes if n_classes > 2 else len(losses)
-        memory.check_model(data.n_features, n_outputs, memory.VECTORS_OF_FIT, data.ranks.gather)
+        memory.check_model(data.n_features, n_outputs, memory.VECTORS_OF_FIT, data.on_time.gather)
         if data.offsets and (error := offset_error(losses[0].objective(1, False), "exposure" in data.offsets)):
             raise ArgumentError(error)
         if self.standardize or data.standardize:

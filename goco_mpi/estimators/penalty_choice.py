@@ -131,7 +131,9 @@ class PenaltyChoice(LinearModel, ABC):
         unit = replace(loss, l2=1.0, l1=1.0).objective(data.n_features, intercept).penalty
         max_rounds = MAX_ITERATIONS if self.max_iter is None else self.max_iter
         of_folds, of_last = (PATH_TOLERANCE, TOLERANCE) if self.tol is None else (self.tol, self.tol)
-        rules = PathPlan.rules if self.out is None else data.ranks.from_root(self._stored_rules, any_error=True)
+        rules = (
+            PathPlan.rules if self.out is None else data.with_first_rank.from_root(self._stored_rules, any_error=True)
+        )
         first = partial(
             PathPlan,
             unit=unit,
@@ -187,7 +189,7 @@ class PenaltyChoice(LinearModel, ABC):
                 lambda: folds_of_scikit_learn(self.cv, self._arguments, is_classifier(self)), any_error=True
             )
         is_alike = type(self.cv) is GroupKFold and self._held_out_by(data) == "groups"
-        return data.ranks.from_root(lambda: spread_folds(self.cv.n_splits if is_alike else self.cv), any_error=True)
+        return data.on_time.from_root(lambda: spread_folds(self.cv.n_splits if is_alike else self.cv), any_error=True)
 
     def _criterion(self, data: FitInput, scoring: Any, summed: Mapping[Any, str]) -> dict[str, Any]:
         """Return the ``criterion`` of a plan, and its ``scorer`` unless the score is ``summed`` over the ranks."""

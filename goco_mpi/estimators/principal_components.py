@@ -100,7 +100,7 @@ class PCA(WithComm, sklearn.decomposition.PCA):  # type: ignore[misc]
         check_positive("n_oversamples", self.n_oversamples)
         data = fit_input(self, X, y, None, "none")
         computation = Computation("PCA", lambda: self._components(data, sp.issparse(data.first.features)))
-        attributes, unexplained, warning = data.run(computation)
+        attributes, unexplained, warning = data.ranks.run(computation)
         self.__dict__.update(attributes)
         self._set_noise(unexplained)
         if warning is not None:

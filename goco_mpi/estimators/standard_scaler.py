@@ -72,7 +72,7 @@ class StandardScaler(WithComm, sklearn.preprocessing.StandardScaler):  # type: i
         if self.with_mean and sp.issparse(data.first.features):
             raise ArgumentError("with_mean must be False for sparse features, as centring would fill them.")
         rows = data.changed(without_duplicates)
-        found = data.run(Computation("scaler", lambda: column_moments(rows, allow_nan=True)))
+        found = data.ranks.run(Computation("scaler", lambda: column_moments(rows, allow_nan=True)))
         weights, means, variances = found.weights, found.means, found.variances
         if earlier is not None:
             weights = weights + earlier

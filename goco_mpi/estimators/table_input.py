@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import weakref
 from collections.abc import Mapping
-from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,8 +15,8 @@ from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.core.placement import of_pieces
 from goco_mpi.data.first_look import skipping_unlabelled
-from goco_mpi.data.load import HeldRows, load_rows
-from goco_mpi.data.readers import keys_of_source, open_source
+from goco_mpi.data.load import HeldRows, load_rows, load_without_late
+from goco_mpi.data.readers import keys_of_source, locate, open_source
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import Split
@@ -72,6 +70,7 @@ def load_source(
         If the source cannot be read; on all ranks.
     """
     config = ranks.from_root(lambda: _keys(source, NO_TARGET if target == "" else target, keys))
+    location, placement = ranks.from_root(lambda: locate(config)), of_pieces(ranks.holders)
     is_guess = not isinstance(source, Mapping)
     identifiers: Identifiers = "drop beside words" if is_guess else "keep"
 
@@ -80,13 +79,22 @@ def load_source(
         split = Split(slice(0, n_rows), slice(0, 0), tuple(equal_part(n_rows, k, n_pieces) for k in range(n_pieces)))
         return Samples(split=split, has_fold_keys=bool(config.held_out_by))
 
-    with ExitStack() as stack:
-        opened = open_source(config, 0, ranks, is_guess=is_guess, identifiers=identifiers, is_regression=is_regression)
-        stack.enter_context(opened)
-        if opened.unused_columns and ranks.root:
-            notify(f"not used as features: {', '.join(map(repr, opened.unused_columns))}.")
-        rows = load_rows(opened, ranks, of_pieces(ranks.holders), divide, getattr(model, "solver", None) != "goco")
-        weakref.finalize(rows, stack.pop_all().close)  # a late rank still reads
+    def load_on(readers: Ranks) -> HeldRows:
+        with open_source(
+            config,
+            0,
+            readers,
+            is_guess=is_guess,
+            identifiers=identifiers,
+            is_regression=is_regression,
+            location=location,
+        ) as opened:
+            if opened.unused_columns and readers.root:
+                notify(f"not used as features: {', '.join(map(repr, opened.unused_columns))}.")
+            return load_rows(opened, readers, placement, divide)
+
+    needs_all = getattr(model, "solver", None) == "goco"
+    rows = load_on(ranks) if needs_all else load_without_late(ranks, placement, location, load_on)
     describe_columns(model, rows.train.features.shape[1], rows.preparation.feature_names, rows.preparation.encoding)
     return rows, config.held_out_by
 

@@ -21,12 +21,12 @@ TAG = 32001
 def broadcast(comm: MPI.Intracomm, value: Any, root: int = 0) -> Any:
     """Return the value of rank ``root`` on every rank. Collective."""
     is_root = comm.Get_rank() == root
-    buffers = _pack(value) if is_root else []
+    buffers = packed(value) if is_root else []
     sizes = comm.bcast([len(buffer) for buffer in buffers], root)
-    buffers = buffers or _empty(sizes)
-    for part in _parts(buffers):
+    buffers = buffers or empty_buffers(sizes)
+    for part in parts_of(buffers):
         comm.Bcast(part, root)
-    return value if is_root else _unpack(buffers)
+    return value if is_root else unpacked(buffers)
 
 
 def one_by_one(comm: MPI.Intracomm, value: Any) -> Iterator[Any]:
@@ -40,23 +40,23 @@ def one_by_one(comm: MPI.Intracomm, value: Any) -> Iterator[Any]:
 
 def send(comm: MPI.Intracomm, value: Any, dest: int) -> None:
     """Send a value as soon as rank ``dest`` calls `receive`."""
-    buffers = _pack(value)
+    buffers = packed(value)
     comm.ssend([len(buffer) for buffer in buffers], dest, TAG)
-    for part in _parts(buffers):
+    for part in parts_of(buffers):
         comm.Send(part, dest, TAG)
 
 
 def receive(comm: MPI.Intracomm, source: int) -> Any:
     """Return the value that rank ``source`` passes to `send`."""
-    buffers = _empty(comm.recv(source=source, tag=TAG))
-    for part in _parts(buffers):
+    buffers = empty_buffers(comm.recv(source=source, tag=TAG))
+    for part in parts_of(buffers):
         comm.Recv(part, source, TAG)
-    return _unpack(buffers)
+    return unpacked(buffers)
 
 
 def all_values(comm: MPI.Intracomm, value: Any) -> list[Any]:
     """Return the values of all ranks on every rank. Collective."""
-    is_small = sum(map(len, _pack(value))) * comm.Get_size() <= PART_BYTES
+    is_small = sum(map(len, packed(value))) * comm.Get_size() <= PART_BYTES
     small = comm.allgather([value] if is_small else [])
     return [sent[0] if sent else broadcast(comm, value, rank) for rank, sent in enumerate(small)]
 
@@ -66,17 +66,17 @@ def exchange(
 ) -> dict[int, Any]:
     """Send values to some ranks; return those for this rank by their sender. Its own one is not copied. Collective."""
     rank, ranks = comm.Get_rank(), range(comm.Get_size())
-    sent = {dest: _pack(value) for dest, value in values.items() if dest != rank}
+    sent = {dest: packed(value) for dest, value in values.items() if dest != rank}
     sizes = comm.alltoall([[len(buffer) for buffer in sent.get(dest, ())] for dest in ranks])
-    received = {source: _empty(own) for source, own in enumerate(sizes) if own}
-    requests = [comm.Irecv(part, source, TAG) for source, buffers in received.items() for part in _parts(buffers)]
-    requests += [comm.Isend(part, dest, TAG) for dest, buffers in sent.items() for part in _parts(buffers)]
+    received = {source: empty_buffers(own) for source, own in enumerate(sizes) if own}
+    requests = [comm.Irecv(part, source, TAG) for source, buffers in received.items() for part in parts_of(buffers)]
+    requests += [comm.Isend(part, dest, TAG) for dest, buffers in sent.items() for part in parts_of(buffers)]
     wait(requests)
-    found = {source: _unpack(buffers) for source, buffers in received.items()}
+    found = {source: unpacked(buffers) for source, buffers in received.items()}
     return dict(sorted((found | ({rank: values[rank]} if rank in values else {})).items()))
 
 
-def _pack(value: Any) -> list[memoryview]:
+def packed(value: Any) -> list[memoryview]:
     """Return the pickle of a value, and the memory of its larger arrays without a copy."""
     arrays: list[memoryview] = []
 
@@ -89,17 +89,20 @@ def _pack(value: Any) -> list[memoryview]:
     return [memoryview(head), *arrays]
 
 
-def _unpack(buffers: list[memoryview]) -> Any:
+def unpacked(buffers: list[memoryview]) -> Any:
+    """Return the value that was `packed`."""
     return pickle.loads(buffers[0], buffers=buffers[1:])
 
 
-def _empty(sizes: list[int]) -> list[memoryview]:
+def empty_buffers(sizes: list[int]) -> list[memoryview]:
+    """Return the memory in which a packed value is received."""
     from goco_mpi.compute.vectors import returnable  # numpy must load after the limit on threads
 
     return [returnable((size,), "u1").data for size in sizes]
 
 
-def _parts(buffers: list[memoryview]) -> Iterator[memoryview]:
+def parts_of(buffers: list[memoryview]) -> Iterator[memoryview]:
+    """Yield the messages of a packed value."""
     for buffer in buffers:
         for start in range(0, len(buffer), PART_BYTES):
             yield buffer[start : start + PART_BYTES]

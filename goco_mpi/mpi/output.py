@@ -45,10 +45,17 @@ class OutputDirectory:
         self.claim = Claim(path, option)
         self._is_open = False
 
-    def open(self, prepare: Callable[[], T], any_error: bool = False, replaces_own: bool = False) -> T:
+    def open(
+        self,
+        prepare: Callable[[], T],
+        any_error: bool = False,
+        replaces_own: bool = False,
+        on_time: Ranks | None = None,
+    ) -> T:
         """Claim the directory and run ``prepare`` on the root; return its result on every rank. Collective.
 
-        ``any_error`` is that of `Ranks.from_root`, and ``replaces_own`` that of `Claim.take`.
+        ``any_error`` is that of `Ranks.from_root`, and ``replaces_own`` that of `Claim.take`. If the ranks that are
+        ``on_time`` are given, which include the root, no other is waited for.
 
         Raises
         ------
@@ -66,7 +73,7 @@ class OutputDirectory:
                 raise
 
         # Other nodes must not look for a path before it exists: NFS would remember its absence.
-        ticket, prepared, self._status_directory = ranks.from_root(on_root, any_error)
+        ticket, prepared, self._status_directory = (on_time or ranks).from_root(on_root, any_error)
         self.claim.join(ticket, ranks.rank, ranks.size)
         self.status = StatusFile(self._status_directory, ranks.rank, ranks.size, self._host, self.claim)
         self._is_open = True

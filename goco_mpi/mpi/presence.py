@@ -9,12 +9,15 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import NoReturn, cast
+from typing import TYPE_CHECKING, NoReturn, cast
 
 from goco_mpi.mpi import process_failures
 from goco_mpi.mpi.aborting import alarms
 from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.meetings import Meetings, Report
+
+if TYPE_CHECKING:
+    from goco_mpi.mpi.mailbox import Mailbox
 
 TAG = 32003
 LOOK_S = 0.1
@@ -56,6 +59,8 @@ class Presence:
         Whether it stays open for a last meeting, in `goco_mpi.mpi.ending`.
     after_look : callable () -> None
         Called in the thread that has looked for reports.
+    mailbox : Mailbox or None
+        Its letters move whenever the reports do, so that a late rank gets them during the rounds of the others.
     """
 
     def __init__(self, comm: MPI.Intracomm, names: Sequence[str] = ()) -> None:
@@ -64,6 +69,7 @@ class Presence:
         hosts.update(zip(self.job_ranks, names, strict=False))
         self.meets_at_exit = False
         self.after_look: Callable[[], None] = lambda: None
+        self.mailbox: Mailbox | None = None
         self._sends: list[MPI.Request] = []
         self._receives: deque[tuple[int, MPI.Request]] = deque()
         self._failed = process_failures.FailedRanks(comm) if process_failures.is_fault_tolerant() else None
@@ -94,7 +100,10 @@ class Presence:
             if absent:
                 rules.lose(rank for rank in rules.reports if self.job_ranks[rank] in absent)
             self._send()
-            if rules.is_closed and not self._sends and all(one.is_closed for one in rules.reports.values()):
+            if self.mailbox is not None:
+                self.mailbox.transfer(rules.missing)
+            is_sending = self._sends or (self.mailbox is not None and self.mailbox.receivers())
+            if rules.is_closed and not is_sending and all(one.is_closed for one in rules.reports.values()):
                 self._free()
             self.after_look()
 

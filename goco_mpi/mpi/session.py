@@ -6,19 +6,20 @@ import contextlib
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from goco_mpi.compute import threads
 from goco_mpi.errors import GocoError, RunError, SilenceError, out_of_memory
-from goco_mpi.mpi import ending, job_end, large_messages, launcher, process_failures, rank_process, shared_tasks
+from goco_mpi.mpi import ending, job_end, large_messages, launcher, process_failures, rank_process
 from goco_mpi.mpi.members import Members
 from goco_mpi.mpi.polled_comm import PolledComm
 from goco_mpi.mpi.presence import absent, answers, hosts_of, job_ranks_of
 from goco_mpi.mpi.rank_places import RankPlaces
 from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
+from goco_mpi.mpi.timely_ranks import TimelyRanks
 from goco_mpi.mpi.waiting import left_out_error, user_patience
 from goco_mpi.pieces import rank_groups
 from goco_mpi.pieces.ranks import Ranks
@@ -123,7 +124,7 @@ class Session(Ranks):
 
     @property
     def share_cores(self) -> bool:
-        """Whether the node has fewer cores than ranks."""
+        """See `Ranks`."""
         return self.ranks_on_node > launcher.node_cores()
 
     @property
@@ -241,9 +242,9 @@ class Session(Ranks):
         self.barrier()
         return list(large_messages.one_by_one(self.comm, part))
 
-    def broadcast(self, value: T) -> T:
+    def broadcast(self, value: T, root: int = 0) -> T:
         """See `Ranks`."""
-        return cast("T", large_messages.broadcast(self.comm, value))
+        return cast("T", large_messages.broadcast(self.comm, value, root))
 
     def exchange(self, parts: Mapping[int, T]) -> dict[int, T]:
         """See `Ranks`."""
@@ -251,29 +252,26 @@ class Session(Ranks):
         with answers.turn(False):
             return large_messages.exchange(self.comm, parts, self.comm.complete)
 
-    def on_behalf_of(self, others: frozenset[int], action: Callable[[Ranks], T], part: Callable[[int, T], T]) -> T:
+    def scatter(self, part: Callable[[int], T]) -> T:
         """See `Ranks`."""
-        if not others:
-            return super().on_behalf_of(others, action, part)
-        is_other, first = self.rank in others, min(set(range(self.size)) - others)
-        with contextlib.ExitStack() as stack:
-            group = Ranks()
-            if self.size - len(others) > 1:
-                with answers.turn(False), self.comm.blocking():
-                    comm = cast("MPI.Intracomm", self.comm.plain.Split(is_other, self.rank))
-                    group = stack.enter_context(contextlib.closing(Session(comm)))
-                    comm.Free()
-                group.members.patience = self.members.patience
-            result = cast("T", self.on_all_ranks(lambda: None if is_other else action(group)))
-        if is_other:
-            return cast("T", large_messages.receive(self.comm, first))
-        for other in sorted(others) if self.rank == first else ():
-            large_messages.send(self.comm, part(other, result), other)
-        return part(self.rank, result)
+        if not self.root:
+            return cast("T", large_messages.receive(self.comm, 0))
+        for other in range(1, self.size):
+            large_messages.send(self.comm, part(other), other)
+        return part(0)
+
+    def without_late(
+        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool]
+    ) -> tuple[Ranks, T | None]:
+        """See `Ranks`."""
+        timely = TimelyRanks(self, can_spare)
+        with self.members.in_rounds():  # a late rank may hang in the file system, while its thread answers
+            result = timely.attempt(action)
+        return timely if timely.late else self, result
 
     def share_tasks(self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
         """See `Ranks`. Fast ranks do the tasks of slow ones."""
-        return shared_tasks.share_tasks(self, holders, do)
+        return TimelyRanks(self).share_tasks(holders, do)
 
     def clock_offset(self, clock: Callable[[], float] | None = None) -> float:
         """Return how far this rank's clock is ahead of rank 0's, in seconds. Collective.

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from types import MappingProxyType
 from typing import TypeVar, cast
 
 from goco_mpi.compute import threads
@@ -14,6 +15,8 @@ from goco_mpi.pieces.terms import Term
 K = TypeVar("K")
 R = TypeVar("R")
 T = TypeVar("T")
+Failure = tuple[type[Exception], str]
+"""The type and the text with which other ranks raise an error."""
 
 
 def equal_part(n: int, part: int, n_parts: int) -> slice:
@@ -27,10 +30,21 @@ def equal_part(n: int, part: int, n_parts: int) -> slice:
     return slice(n * part // n_parts, n * (part + 1) // n_parts)
 
 
+def tried(action: Callable[[], T], any_error: bool = False) -> tuple[T | None, Exception | None, Failure | None]:
+    """Return the result of an action, or else its error and that for other ranks; see `Ranks.gather_or_raise`."""
+    try:
+        return action(), None, None
+    except Exception as error:
+        if not (any_error or isinstance(error, GocoError)):
+            raise
+        return None, error, (ArgumentError if any_error else type(error), str(error))
+
+
 class Ranks:
     """A group of ranks. This class is for a single process, and `goco_mpi.mpi.session.Session` for MPI.
 
-    Every rank must make the same collective calls in the same order. Only `run` and `agree` skip slow ranks.
+    Every rank must make the same collective calls in the same order. Only `run`, `agree` and `without_late` skip slow
+    ranks.
 
     Attributes
     ----------
@@ -39,6 +53,9 @@ class Ranks:
         Whether the job continues when one of its ranks fails.
     holders : PieceHolders
         The ranks that have the data of each piece of `run`.
+    late : mapping of int to float
+        The ranks of a larger group that `without_late` has left out, with their times relative to the median rank, or
+        infinity. They make the same calls, and get their results, but add nothing. Their own ``rank`` is -1.
 
     Examples
     --------
@@ -49,11 +66,17 @@ class Ranks:
     rank, size = 0, 1
     fault_tolerant = False
     holders = PieceHolders(n_pieces=1, n_ranks=1, copies=1)
+    late: Mapping[int, float] = MappingProxyType({})
 
     @property
     def root(self) -> bool:
         """Whether this rank prints and writes files for all."""
         return self.rank == 0
+
+    @property
+    def share_cores(self) -> bool:
+        """Whether the node has fewer cores than ranks."""
+        return False
 
     def local_slice(self, n: int) -> slice:
         """Return this rank's `equal_part` of ``n`` items."""
@@ -70,9 +93,13 @@ class Ranks:
         """Do as `gather` on the root, and return an empty list on the other ranks. Collective."""
         return [part]
 
-    def broadcast(self, value: T) -> T:
-        """Return the value of the root on every rank. Collective."""
-        return self.gather(value)[0]
+    def broadcast(self, value: T, root: int = 0) -> T:
+        """Return the value of one rank on every rank. Collective."""
+        return self.gather(value)[root]
+
+    def scatter(self, part: Callable[[int], T]) -> T:
+        """Return ``part(rank)``, which the root makes for one rank after the other. Collective."""
+        return self.exchange({rank: part(rank) for rank in range(self.size if self.root else 0)})[0]
 
     def exchange(self, parts: Mapping[int, T]) -> dict[int, T]:
         """Send objects to some ranks; return those for this rank, by their sender and in that order. Collective."""
@@ -94,6 +121,43 @@ class Ranks:
         """Do each task on one of its holders, by default the first; return this rank's results by task. Collective."""
         return {task: do(task) for task, ranks in enumerate(holders) if ranks[0] == self.rank}
 
+    # --- work without late ranks ---
+
+    def without_late(
+        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool]
+    ) -> tuple[Ranks, T | None]:
+        """Run a collective action, and again without ranks that hold it up, if it ``can_spare`` them. Collective.
+
+        Returns
+        -------
+        ranks : Ranks
+            Those that are on time, which the action gets, too. Their calls wait for no `late` rank.
+        result : object
+            None on a late rank.
+        """
+        return self, action(self)
+
+    @property
+    def is_late(self) -> bool:
+        """Whether this rank is one of `late`."""
+        return self.rank < 0
+
+    @property
+    def on_time(self) -> list[int]:
+        """The numbers of these ranks in the group that includes the `late` ones."""
+        return [rank for rank in range(self.size + len(self.late)) if rank not in self.late]
+
+    def can_spare(self, ranks: Collection[int]) -> bool:
+        """Return whether this is an action of `without_late` that can go on without some ranks."""
+        return False
+
+    def leave_out(self, slowness: Mapping[int, float]) -> None:
+        """Make spare ranks `late`. Their action ends here, and the others get new numbers. Collective."""
+
+    def to_late(self, part: Callable[[int], T]) -> list[T]:
+        """Send ``part(rank)`` to each `late` rank, which returns those of all others. Collective."""
+        return []
+
     # --- actions that fail on all ranks or on none ---
 
     def gather_or_raise(self, action: Callable[[], T], any_error: bool = False) -> list[T]:
@@ -107,21 +171,21 @@ class Ranks:
             With ``any_error``, which is for the arguments of a fit, a rank raises its own error of any type. The ranks
             without one raise an `ArgumentError`.
         """
-        result, own, failure = None, None, None
-        try:
-            result = action()
-        except Exception as error:
-            if not (any_error or isinstance(error, GocoError)):
-                raise
-            own, failure = error, (ArgumentError if any_error else type(error), str(error))
+        result, own, failure = tried(action, any_error)
         parts = self.gather((result, failure))
-        for rank, (_, failure) in enumerate(parts):
+        self.raise_first([failure for _, failure in parts], own, any_error)
+        return [cast("T", result) for result, _ in parts]
+
+    def raise_first(self, failures: Sequence[Failure | None], own: Exception | None, any_error: bool) -> None:
+        """Raise the error of `gather_or_raise`, given what the ranks have `tried`."""
+        for rank, failure in enumerate(failures):
             if failure is not None:
                 kind, text = failure
                 if any_error:
-                    raise own or kind(f"fit failed on rank {rank}: {text}")
+                    raise own or kind(f"fit failed on rank {self.on_time[rank]}: {text}")
                 raise self.agreed(cast("GocoError", kind(text)))
-        return [cast("T", result) for result, _ in parts]
+        if own is not None:  # of a late rank
+            raise own
 
     def on_all_ranks(self, action: Callable[[], T], any_error: bool = False) -> T:
         """Do as `gather_or_raise`, but return the result of this rank, which is not sent. Collective."""
@@ -132,13 +196,6 @@ class Ranks:
     def from_root(self, action: Callable[[], T], any_error: bool = False) -> T:
         """Run an action on the root, and return its result, or raise its error, on every rank. Collective."""
         return cast("T", self.broadcast(self.on_all_ranks(lambda: action() if self.root else None, any_error)))
-
-    def on_behalf_of(self, others: frozenset[int], action: Callable[[Ranks], T], part: Callable[[int, T], T]) -> T:
-        """Run a collective action without some ranks, which get their results from one that has run it. Collective.
-
-        ``action`` gets the ranks that run it, and ``part(rank, result)`` returns the result for a rank.
-        """
-        return part(self.rank, self.on_all_ranks(lambda: action(self)))
 
     def together(self, action: Callable[[], T], save: Callable[[], None] | None = None) -> T:
         """Run a collective action at an end, and again without the ranks that freeze or fail in it. Collective.
@@ -181,10 +238,6 @@ class Ranks:
         """
         assert self.size == 1  # the pieces of other ranks would be missing
         return computed_alone(computation, lambda own: self.holders.total(term or own))
-
-    def have_finished(self) -> bool:
-        """Return whether the other ranks have ended the next computation without this one."""
-        return False
 
     def agree(self, name: str, value: T) -> T:
         """Return the value that one of the ranks has passed, the same one on every rank."""

@@ -27,6 +27,7 @@ SERIAL = "data estimators report core/test_topology.py config/test_config.py cli
 WRONG_CHECK = "StandardScaler and equivalence_on_sparse_data"
 """scikit-learn 1.6 asks for centred sparse rows here, which its own scaler refuses, too."""
 ON_RANKS = "api estimators exchange large_messages late_loading loading partial_means piece_sums session shared_tasks"
+ON_RANKS += " timely_ranks"
 
 
 def lower_bounds(extras):

@@ -1,7 +1,6 @@
-"""Runs and fits that begin without a rank that reads slowly, or lack the memory for their rows."""
+"""Runs and fits that begin without a rank that is slow or stuck in the loading, or lack the memory for their rows."""
 
-import time
-from pathlib import Path
+import contextlib
 from types import SimpleNamespace
 
 import numpy as np
@@ -9,14 +8,15 @@ import pytest
 
 from goco_mpi import LogisticRegression, LogisticRegressionCV, train
 from goco_mpi.cli.main import main
-from goco_mpi.data import parsed_source, readers, slow_readers
+from goco_mpi.data import load, parsed_source, readers, slow_readers
 from goco_mpi.data.files import text_files
-from goco_mpi.data.load import HeldRows
 from goco_mpi.data.readers.tables import TableSource
 from goco_mpi.data.samples import Samples
 from goco_mpi.errors import InputError
-from goco_mpi.mpi import large_messages, shared_tasks
-from goco_mpi.mpi.standby.fit_ranks import FitRanks
+from goco_mpi.mpi import polling
+from goco_mpi.mpi.members import Members
+from goco_mpi.mpi.run import same_data
+from goco_mpi.mpi.timely_ranks import TimelyRanks
 from goco_mpi.record import memory
 
 pytestmark = pytest.mark.mpi(min_size=2)
@@ -40,20 +40,42 @@ def table(session, tmp_path, monkeypatch):
     return write
 
 
-def slow_reader(monkeypatch, slow, joins=False):
-    """Let a rank read nothing before the others have ended, unless it joins. Return whether it has read, by attempt."""
-    read_until, has_read = HeldRows.read_until, []
+def slow_processor(monkeypatch, session, slow):
+    monkeypatch.setattr(slow_readers, "MIN_TIMED_BYTES", 1)
+    monkeypatch.setattr(slow_readers, "_time_processor", lambda *_: 10.0 if session.rank == slow else 1.0)
 
-    def read(rows, has_ended):
-        if rows.unread:
-            while not joins and not has_ended():
-                time.sleep(0.001)
-            read_until(rows, lambda: not joins)
-            has_read.append(not rows.unread)
 
-    monkeypatch.setattr(slow_readers, "_probe", lambda source, group: 100.0 if group.rank == slow else 1.0)
-    monkeypatch.setattr(HeldRows, "read_until", read)
-    return has_read
+@contextlib.contextmanager
+def stuck(session, folder, rank, owner, name):
+    """Hold a rank in its first call of a function until the others have trained. They give up on it at once."""
+    flag, gate, comm = session.comm.bcast(folder) / "stuck", [], session.comm.Dup()
+
+    def arrive():
+        if not gate:
+            gate.append(comm.Ibarrier())
+
+    def wait():
+        if not gate:
+            flag.touch()
+            arrive()
+            polling.wait(gate[0])
+
+    def prefix(owner, name, first):
+        function = getattr(owner, name)
+        patch.setattr(owner, name, lambda *given, **named: (first(), function(*given, **named))[1])
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(TimelyRanks, "_overdue", lambda _, awaited, *__: awaited & {rank} if flag.exists() else set())
+        if session.rank == rank:
+            prefix(owner, name, wait)
+        else:
+            prefix(Members, "meet", arrive)
+            prefix(Members, "together", arrive)
+        yield
+    arrive()
+    polling.wait(gate[0])
+    comm.Free()
+    assert flag.exists()
 
 
 ENTRIES = {
@@ -68,17 +90,68 @@ ENTRIES = {
 
 
 @pytest.mark.variants("all")
-@pytest.mark.parametrize(("slow", "joins"), [(0, False), (1, True)])
+@pytest.mark.parametrize("slow", [0, 1])
 @pytest.mark.parametrize("entry", ENTRIES)
-def test_training_ends_without_a_slow_reader(session, table, tmp_path, monkeypatch, entry, slow, joins):
+def test_training_ends_without_a_slow_rank_which_parses_nothing(session, table, tmp_path, monkeypatch, entry, slow):
     experiment, out = table(), session.comm.bcast(tmp_path) / "out"
     expected = ENTRIES[entry](experiment, None)
-    has_read, reads = slow_reader(monkeypatch, slow, joins), []
-    read = Samples.read
-    monkeypatch.setattr(Samples, "read", lambda *given, **named: (read(*given, **named), reads.append(1))[0])
-    np.testing.assert_array_equal(ENTRIES[entry](experiment, out), expected)
-    assert set(has_read) == ({joins} if session.rank == slow else set())
-    assert bool(reads) == (joins or session.rank != slow)
+    slow_processor(monkeypatch, session, slow)
+    if session.rank == slow:
+        monkeypatch.delattr(readers, "_reader")
+    needs_it = (entry, slow) == ("recorded fit", 0)
+    with contextlib.nullcontext() if needs_it else stuck(session, tmp_path, slow, TimelyRanks, "to_late"):
+        np.testing.assert_array_equal(ENTRIES[entry](experiment, out), expected)
+
+
+MOMENTS = {
+    "import": (readers, "_reader"),
+    "parsing": (TableSource, "parse"),
+    "sending": (TableSource, "part_of"),
+    "encoding": (TableSource, "encode"),
+    "closing": (TableSource, "close"),
+}
+
+
+@pytest.mark.variants(5)
+@pytest.mark.parametrize("moment", MOMENTS)
+@pytest.mark.parametrize(("entry", "rank"), [("run", 0), ("run", 1), ("fit", 0), ("recorded fit", 1)])
+def test_training_ends_without_a_stuck_rank(session, table, tmp_path, entry, rank, moment):
+    experiment, out = table(), session.comm.bcast(tmp_path) / "out"
+    expected = ENTRIES[entry](experiment, None)
+    with stuck(session, tmp_path, rank if session.size > 2 else 1, *MOMENTS[moment]):
+        np.testing.assert_array_equal(ENTRIES[entry](experiment, out), expected)
+
+
+def test_rank_0_sends_a_small_table_without_a_stuck_rank(session, table, tmp_path, monkeypatch):
+    monkeypatch.setattr(readers, "SMALL_BYTES", 1 << 20)
+    expected = train(experiment := table())
+    with stuck(session, tmp_path, 1, TimelyRanks, "scatter"):
+        found = train(experiment)
+    np.testing.assert_array_equal(found.x, expected.x)
+    assert found.history[-1]["test_score"] == pytest.approx(expected.history[-1]["test_score"])
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("rank", [0, 1])
+def test_a_run_resumes_without_a_stuck_rank(session, table, tmp_path, monkeypatch, rank):
+    def stop(round_, x):
+        if round_ >= 2:
+            raise StopIteration
+
+    monkeypatch.setattr(same_data, "stamp_of_files", lambda _: None)
+    expected, out, rounds = train(table()), session.comm.bcast(tmp_path) / "out", []
+    experiment = table() | {"checkpoint": {"every": 1}}
+    assert not train(experiment, out=out, callback=stop).success
+    with stuck(session, tmp_path, rank if session.size > 2 else 1, same_data, "_test_parts"):
+        found = train(experiment, out=out, resume=True, callback=lambda round_, x: rounds.append(round_))
+    np.testing.assert_allclose(found.x, expected.x, atol=1e-5)
+    assert 1 not in rounds
+
+
+def test_the_parameters_of_a_slow_rank_are_compared(session, table, monkeypatch):
+    slow_processor(monkeypatch, session, 1)
+    with pytest.raises(ValueError, match="rank 1 has C = 2"):
+        LogisticRegression(C=1 + (session.rank == 1)).fit(table()["data"]["source"], "label")
 
 
 @pytest.mark.parametrize("entry", ["run", "fit"])
@@ -90,32 +163,14 @@ def test_rows_beyond_the_memory_are_refused_before_they_are_read(table, monkeypa
         ENTRIES[entry](table(), None)
 
 
-def test_no_rank_leaves_a_fit_while_another_reads(session, table, monkeypatch):
-    experiment, read_until, together, calls = table(), HeldRows.read_until, FitRanks.together, []
-
-    def read(rows, has_ended):  # the late rank reads when the others have ended
-        while rows.unread and not has_ended():
-            time.sleep(0.001)
-        read_until(rows, lambda: False)
-        calls.append("read")
-
-    slow_reader(monkeypatch, 1)
-    monkeypatch.setattr(HeldRows, "read_until", read)
-    monkeypatch.setattr(FitRanks, "together", lambda *given: (together(*given), calls.append("meeting")))
-    found = ENTRIES["fit"](experiment, None)
-    Path(experiment["data"]["source"]).unlink(missing_ok=True)
-    assert calls[-2:] == ["read", "meeting"]
-    assert len(set(session.gather(found.tobytes()))) == 1
-
-
 @pytest.mark.medium
 @pytest.mark.parametrize(("slow", "joins", "rounds"), [(0, False, 100), (1, False, 4), (1, True, 100)])
 def test_a_late_rank_does_not_change_the_result(session, table, tmp_path, monkeypatch, slow, joins, rounds):
     experiment, out = table() | {"rounds": rounds}, session.comm.bcast(tmp_path) / "run"
     expected = train(experiment)
-    late = slow_reader(monkeypatch, slow, joins)
-    found = train(experiment, out=out)
-    assert late == [joins] * (session.rank == slow)
+    slow_processor(monkeypatch, session, slow)
+    with contextlib.nullcontext() if joins else stuck(session, tmp_path, slow, TimelyRanks, "to_late"):
+        found = train(experiment, out=out)
     assert found.status == expected.status
     np.testing.assert_array_equal(found.x, expected.x)
     for name in ("round", "loss", "test_score"):
@@ -127,7 +182,7 @@ def test_a_late_rank_does_not_change_the_result(session, table, tmp_path, monkey
 def test_a_rank_that_joins_late_computes_the_same_pieces(session, table, monkeypatch):
     experiment = table()
     expected = train(experiment)
-    monkeypatch.setattr(slow_readers, "_probe", lambda source, group: 100.0 * (group.rank == 1))
+    slow_processor(monkeypatch, session, 1)
 
     def after_round(round_, x):  # rank 0 stands still, so that the shards that it shares with rank 1 need that rank
         if (session.rank, round_) == (0, 1):
@@ -138,12 +193,12 @@ def test_a_rank_that_joins_late_computes_the_same_pieces(session, table, monkeyp
     np.testing.assert_array_equal(train(experiment, callback=after_round).x, expected.x)
 
 
-def test_a_late_rank_neither_sends_nor_receives_rows(session, table, monkeypatch):
+def test_the_others_parse_the_blocks_of_a_slow_reader_again(session, table, monkeypatch):
     experiment, parse, receive = table(), TableSource.parse, parsed_source.ParsedSource.receive
     parsed, groups = [], []
     monkeypatch.setattr(TableSource, "parse", lambda *given: (parsed.append(given[1]), parse(*given))[1])
     monkeypatch.setattr(TableSource, "receive", lambda *given: (groups.append(given[2].size), receive(*given))[1])
-    slow_reader(monkeypatch, 1)
+    monkeypatch.setattr(slow_readers, "_probe", lambda source, group: 100.0 if group.rank == 1 else 1.0)
     assert train(experiment).success
     assert groups == [session.size - 1] * (session.rank != 1)
     of_ranks = session.gather(parsed)
@@ -151,9 +206,9 @@ def test_a_late_rank_neither_sends_nor_receives_rows(session, table, monkeypatch
     assert sorted(of_others) == sorted({*of_others, *of_ranks[1]})  # each block once, also those of the late rank
 
 
-def test_the_only_holder_of_a_shard_is_never_late(table, monkeypatch):
-    monkeypatch.setattr(slow_readers, "_probe", lambda source, group: 100.0 * (group.rank == 1))
-    monkeypatch.delattr(HeldRows, "read_until")
+def test_the_only_holder_of_a_shard_is_never_late(session, table, monkeypatch):
+    slow_processor(monkeypatch, session, 1)
+    monkeypatch.setattr(TimelyRanks, "leave_out", None)
     assert train(table() | {"placement": {"replication": 1}}).success
 
 
@@ -179,11 +234,11 @@ def test_no_rank_waits_between_importing_arrow_and_parsing(table, monkeypatch):
         monkeypatch.setattr(module, name, noted)
 
     note(readers, "_reader")
-    note(large_messages, "all_values")
-    note(shared_tasks, "share_tasks")
+    note(TimelyRanks, "gather")
+    note(TimelyRanks, "share_tasks")
     monkeypatch.setattr(parsed_source, "TASK_BYTES", 100)
     train(experiment)
-    assert calls[calls.index("share_tasks") - 1] == "tables:TableSource"
+    assert "gather" not in calls[calls.index("tables:TableSource") : calls.index("share_tasks")]
 
 
 def test_a_slow_first_read_makes_a_rank_late(session, monkeypatch, capsys):
@@ -192,6 +247,6 @@ def test_a_slow_first_read_makes_a_rank_late(session, monkeypatch, capsys):
     clock = iter([0.0, 10.0 if session.rank == 1 else 1.0])
     monkeypatch.setattr(slow_readers, "time", SimpleNamespace(perf_counter=clock.__next__))
     monkeypatch.setattr(slow_readers, "MIN_PROBE_BYTES", 1)
-    monkeypatch.setattr(slow_readers, "notify", print)
+    monkeypatch.setattr(load, "notify", print)
     np.testing.assert_array_equal(train(experiment).x, expected.x)
     assert ("slow to read: rank 1." in capsys.readouterr().out) == session.root

@@ -19,7 +19,7 @@ def test_a_run_with_exposures_reaches_the_optimum(session, monkeypatch, reading)
     if reading != "on_root":
         monkeypatch.setattr(readers, "SMALL_BYTES", 0)
     if reading == "late":
-        monkeypatch.setattr(slow_readers, "late_ranks", lambda *_: frozenset([1]))
+        monkeypatch.setattr(slow_readers, "_probe", lambda _, group: 1 + 99 * (group.rank == 1))
     with common_directory(session) as directory:
         path, run = directory / "t.csv", directory / "run"
         session.from_root(lambda: TABLE.to_csv(path, index=False))

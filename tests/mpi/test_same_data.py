@@ -84,7 +84,7 @@ def test_every_row_counts_whichever_rank_reads_it(session, folder, monkeypatch):
     expected = resume(folder, data, 2).x  # rank 0 alone reads
     monkeypatch.setattr(readers, "SMALL_BYTES", 0)
     for slow in (None, 0, session.size - 1):
-        monkeypatch.setattr(slow_readers, "_probe", lambda _, group, slow=slow: 100.0 * (group.rank == slow))
+        monkeypatch.setattr(slow_readers, "_probe", lambda _, group, slow=slow: 1 + 99 * (group.rank == slow))
         session.from_root(lambda: write("csv", folder))
         np.testing.assert_array_equal(resume(folder, data, 2).x, expected)
         for row in (0, 1, 2, 147, 148, 149)[slow is None :: 2]:

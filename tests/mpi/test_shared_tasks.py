@@ -8,10 +8,8 @@ pytestmark = pytest.mark.mpi(min_size=2)
 
 
 def share(session, n_each, do):
-    from goco_mpi.mpi.shared_tasks import share_tasks
-
     holders = [(owner, (owner + 1) % session.size) for owner in range(session.size) for _ in range(n_each)]
-    return share_tasks(session, holders, do)
+    return session.share_tasks(holders, do)
 
 
 def test_every_task_has_exactly_one_result(session):

@@ -1,8 +1,8 @@
 """Runs and fits on files, with ranks that are frozen or killed while they load: make soak SOAK=loading.
 
 Each start of mpiexec has 2 to 16 ranks, which load some sorted tables in many small blocks. From outside a random rank
-is frozen now and then, and one rank stops within a random step of its loading. Sometimes a rank counts as a slow
-reader. scikit-learn judges each model.
+is frozen now and then, and one rank stops within a random step of its loading. In half of the runs the others
+give up on it. Sometimes a rank counts as slow. scikit-learn judges each model.
 
 With --kills (Open MPI 5), a rank is killed within such a step. The job must then end with a message.
 """
@@ -54,10 +54,10 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
     from goco_mpi.data.files import text_files
     from goco_mpi.data.readers.tables import TableSource
     from goco_mpi.data.tables import parquet_files
-    from goco_mpi.mpi import large_messages
+    from goco_mpi.mpi import timely_ranks
     from goco_mpi.mpi.session import Session
 
-    rng, late_ranks = np.random.default_rng(seed), slow_readers.late_ranks
+    rng, leave_out_slow = np.random.default_rng(seed), slow_readers.leave_out_slow_readers
     readers.SMALL_BYTES, text_files.BLOCK_BYTES, parsed_source.SENT_BLOCKS, split.SPAN_ROWS = 0, 500, 3, 256
     parquet_files.PART_CELLS, parquet_files.MIN_PART_ROWS, run_samples.ALWAYS_TILED_COLUMNS = 100, 1, 1
     plan = {}
@@ -72,13 +72,15 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
 
         return step
 
-    def with_slow_reader(source, placement, group):
-        source.reading_s = [100.0 if rank == plan["slow"] else 1.0 for rank in range(group.size)]
-        return late_ranks(source, placement, group)
+    def with_slow_reader(group, source):
+        source.reading_s = [100.0 if rank == plan["slow"] else 1.0 for rank in group.on_time]
+        leave_out_slow(group, source)
 
-    for owner, name in (TableSource, "parse"), (TableSource, "encode"), (large_messages, "exchange"):
+    for owner, name in (TableSource, "parse"), (TableSource, "encode"), (timely_ranks.TimelyRanks, "exchange"):
         setattr(owner, name, with_stop(getattr(owner, name)))
-    slow_readers.late_ranks = with_slow_reader
+    slow_readers.leave_out_slow_readers, slow_readers.MIN_TIMED_BYTES = with_slow_reader, 0
+    slow_readers._time_processor = lambda *_: 100.0 if plan["is_timed"] and session.rank == plan["slow"] else 1.0
+    timely_ranks.TimelyRanks._overdue = lambda _, awaited, waited_s, __: awaited if waited_s > plan["wait_s"] else set()
     with Session() as session:
         folder = Path(os.environ["GOCO_SOAK_FOLDER"])
         for run in range(n_runs):
@@ -88,6 +90,7 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
             n_steps = 60 // session.size + 4  # fewer than a rank takes: each table has 60 blocks or more
             plan |= {"steps": itertools.count(-int(rng.integers(n_steps))), "is_stopped": session.rank == stopped}
             plan["slow"] = slow if rng.random() < 0.4 else None
+            plan |= {"is_timed": rng.random() < 0.5, "wait_s": np.inf if kills or rng.random() < 0.5 else 0.1}
             parsed_source.TASK_BYTES = int(rng.choice([100, 1 << 22]))
             data = {"source": path, "target": "y", "weights": "weight"}
             if kills or rng.random() < 0.7:

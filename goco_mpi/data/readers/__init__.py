@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 from goco_mpi.config.data_source import BUNDLED, GENERATED, NO_TARGET
 from goco_mpi.config.schema import DataConfig, RunConfig
+from goco_mpi.data.files.listing import DataFile, unpacked_bytes
 from goco_mpi.data.readers.formats import PARSED, STORE, TABLES, find_files
 from goco_mpi.data.row_size import sampled_size
 from goco_mpi.data.source import Source
@@ -16,7 +17,6 @@ from goco_mpi.linear import objectives
 from goco_mpi.pieces.ranks import Ranks
 
 if TYPE_CHECKING:
-    from goco_mpi.data.files.listing import DataFile
     from goco_mpi.data.tables.reading import Identifiers
 
 OPENERS = {
@@ -40,10 +40,25 @@ For the formats in `PARSED` the function is collective, and takes (config, files
 A table takes the result of ``tables.describe`` instead of its files.
 """
 
-READ_BY_ALL = {*GENERATED, "npy", "hdf5"}
+READ_BY_ALL = {*GENERATED, STORE, "npy", "hdf5"}
 """Sources of which each rank reads the rows that it needs, besides large `PARSED` ones. Rank 0 reads the others."""
 SMALL_BYTES = 16 << 20
 """Rank 0 alone parses files up to this size: importing Arrow would take the other ranks longer."""
+MAX_GROWTH = 28
+"""Most bytes of memory for a byte of plain text, which may be a cell: 16 in CSR with its row, and 12 in tiles."""
+
+
+class Location(NamedTuple):
+    """The opener of a source, its files, and whether every rank reads the rows that it needs."""
+
+    kind: str
+    files: list[DataFile]
+    by_all: bool
+
+    @property
+    def shared_bytes(self) -> int:
+        """About the size of the files that all ranks read, without their compression."""
+        return unpacked_bytes(self.files) if self.by_all else 0
 
 
 class RootSource(Source):
@@ -69,6 +84,7 @@ def open_source(
     is_guess: bool = False,
     identifiers: Identifiers = "keep",
     is_regression: bool = False,
+    location: Location | None = None,
 ) -> Source:
     """Open the samples that ``config.source`` names. Collective.
 
@@ -89,6 +105,8 @@ def open_source(
         Whether a table is used without identifiers and unusable columns. The last keeps those of a table of numbers.
     is_regression : bool
         Whether the target of a table is known to be a quantity, so that 042 and 42 are the same.
+    location : Location, optional
+        The result of `locate`, if all ranks have it already.
 
     Raises
     ------
@@ -103,7 +121,7 @@ def open_source(
     """
     group = Ranks() if group is None else group
     # Rank 0 looks at the file for all ranks, to keep the load on the file system small.
-    kind, files, by_all = group.from_root(lambda: _choose(config))
+    kind, files, by_all = location or group.from_root(lambda: locate(config))
     if kind == STORE:
         return _reader("store_reader:open_store")(config, group)
     choices = is_guess, identifiers, is_regression
@@ -141,25 +159,32 @@ def open_source(
     return source
 
 
-def open_data(config: RunConfig, group: Ranks | None = None, streaming: bool = False) -> Source:
+def open_data(
+    config: RunConfig, group: Ranks | None = None, streaming: bool = False, location: Location | None = None
+) -> Source:
     """Open the samples of an experiment for its model, as `open_source` does. Collective."""
     is_regression = objectives.is_regression(config.model.kind)
-    return open_source(config.data, config.seed, group, streaming, is_regression=is_regression)
+    return open_source(config.data, config.seed, group, streaming, is_regression=is_regression, location=location)
 
 
-def shared_bytes(config: DataConfig, seed: int, may_be_compact: bool = False) -> int | None:
+def shared_bytes(config: DataConfig, seed: int, may_be_compact: bool = False, harmless: float = 0.0) -> int | None:
     """Return the memory for one copy of all features; None if rank 0 alone reads them, as they then fit into one node.
 
-    ``may_be_compact`` says whether a wide table is kept as `CategoricalRows`.
+    ``may_be_compact`` says whether a wide table is kept as `CategoricalRows`. For text that surely needs less than
+    ``harmless`` bytes, the result is an upper bound: all ranks would wait while this one parses a sample.
 
     Raises
     ------
     InputError
         If the source cannot be read.
     """
-    kind, files, by_all = _choose(config)
-    if kind != STORE and not by_all:
+    kind, files, by_all = locate(config)
+    if not by_all:
         return None
+    n_bytes = sum(file.size for file in files)
+    is_plain_text = kind in ("csv", "svmlight") and unpacked_bytes(files) == n_bytes
+    if is_plain_text and not files[0].constants and MAX_GROWTH * n_bytes <= harmless:
+        return MAX_GROWTH * n_bytes
     if kind in PARSED:
         from goco_mpi.data.readers.sizes import estimated_rows
 
@@ -179,10 +204,10 @@ def _open_parsed(
     sample: bool,
     choices: tuple[bool, Identifiers, bool],
 ) -> Source:
-    # The last collective call comes before the import of Arrow, so that fast ranks parse while a slow one imports it.
+    reader = _reader(FILE_OPENERS[kind])  # first, so that all ranks import Arrow at the same time
     arguments = kind, config, files, group, *choices
     given = group.from_root(lambda: _reader("tables:describe")(*arguments)) if kind in TABLES else files
-    return _reader(FILE_OPENERS[kind])(config, given, group, streaming, sample)
+    return reader(config, given, group, streaming, sample)
 
 
 def _reader(name: str) -> Callable[..., Source]:
@@ -204,13 +229,9 @@ def keys_of_source(source: str, target: str | None = None, /, **keys: object) ->
     return parse_config({"data": {"source": source, "target": target, **keys}}).data
 
 
-def _choose(config: DataConfig) -> tuple[str, list[DataFile], bool]:
-    """Return which opener to use, the files, and whether every rank reads the rows that it needs."""
+def locate(config: DataConfig) -> Location:
+    """Find the files of a source, or raise an `InputError`."""
     kind, files = find_files(config)
-    if kind not in PARSED:
-        return kind, files, kind in READ_BY_ALL
-    from goco_mpi.data.files.listing import unpacked_bytes
-
     if kind == "parquet":  # the test rows and the shards of recorded runs follow from this order
         files.sort()
-    return kind, files, unpacked_bytes(files) > SMALL_BYTES
+    return Location(kind, files, unpacked_bytes(files) > SMALL_BYTES if kind in PARSED else kind in READ_BY_ALL)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -11,22 +12,23 @@ from functools import partial
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import RowObjective
-from goco_mpi.data.load import HeldRows, load_rows
+from goco_mpi.data.load import HeldRows, load_rows, load_without_late
 from goco_mpi.data.problem import local_objective
-from goco_mpi.data.readers import open_data, shared_bytes
+from goco_mpi.data.readers import locate, open_data, shared_bytes
 from goco_mpi.data.run_samples import divide, may_be_compact
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.session import Session
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.memory import VECTORS_OF_RUN, check_model
 
 MEMORY_FOR_DATA = 0.75
 """Part of a rank's memory that its shards and copies may take by default."""
 
 
-def copies_in_memory(config: RunConfig, memory: int) -> float:
-    """Return how many copies of the data fit into the memory of all ranks together, without reading the data."""
+def copies_in_memory(config: RunConfig, memory: int, wanted: int) -> float:
+    """Return how many copies of the data fit into the memory of all ranks, or at least the ``wanted`` ones."""
     try:
-        size = shared_bytes(config.data, config.seed, may_be_compact(config))
+        size = shared_bytes(config.data, config.seed, may_be_compact(config), MEMORY_FOR_DATA * memory / wanted)
     except InputError:  # the run raises it again when it loads the data, after the other checks
         return math.inf
     return math.inf if not size else MEMORY_FOR_DATA * memory / size
@@ -53,18 +55,32 @@ class Loading:
         return None if self.rows is None else self.rows.sizes
 
     @property
+    def readers(self) -> Ranks | None:
+        """The ranks that have loaded the rows, and set up the run without waiting for the `late` ones."""
+        return None if self.rows is None else self.rows.readers
+
+    @property
+    def late(self) -> frozenset[int]:
+        """The ranks that were left out of the loading."""
+        return frozenset(() if self.rows is None else self.rows.readers.late)
+
+    @property
     def bytes_read(self) -> int:
         """Bytes that this rank has read from files so far."""
         return 0 if self.rows is None or self.rows.source is None else self.rows.source.bytes_read
 
 
 def load(
-    session: Session, layout: Layout, stack: ExitStack, keeps_first_scaling: bool = False
+    session: Session,
+    layout: Layout,
+    stack: ExitStack,
+    keeps_first_scaling: bool = False,
+    examine: Callable[[HeldRows], None] = lambda rows: None,
 ) -> tuple[RowObjective, Loading]:
     """Load the shards of this rank. Collective.
 
     If the copies of other ranks' shards are only needed when these ranks are late, they are read then. ``stack`` closes
-    the source at the end of the run.
+    the source at the end of the run. ``examine`` is the last collective step of the ranks that are on time.
 
     Raises
     ------
@@ -72,15 +88,21 @@ def load(
         If the data cannot be read, or do not fit the config; the same on every rank.
     """
     start, config, has_standby = time.perf_counter(), layout.config, layout.method.exchange == "standby"
-    try:
-        source = stack.enter_context(open_data(config, session))
-        source.keeps_first_scaling = keeps_first_scaling
-        skips_slow = has_standby and not config.record.optimum
-        rows = load_rows(source, session, layout.placement, partial(divide, config), skips_slow, has_standby)
-        local = local_objective(rows, layout, session.rank)
-        if source.on_root:  # rank 0 has only checked for itself
-            n_features = local.objective.n_features - config.data.intercept
-            check_model(n_features, local.objective.n_outputs, VECTORS_OF_RUN, session.gather)
-    except InputError as error:  # all ranks raise the same
-        raise session.agreed(error) from None
-    return local, Loading(rows, time.perf_counter() - start)
+
+    def load_on(readers: Ranks) -> HeldRows:
+        with ExitStack() as own:
+            source = own.enter_context(open_data(config, readers, location=location))
+            source.keeps_first_scaling = keeps_first_scaling
+            rows = load_rows(source, readers, layout.placement, partial(divide, config), has_standby)
+            if source.on_root and (model := rows.objective) is not None:  # rank 0 has only checked for itself
+                check_model(model.n_features - config.data.intercept, model.n_outputs, VECTORS_OF_RUN, readers.gather)
+            examine(rows)
+            stack.push(own.pop_all())
+        return rows
+
+    location = session.from_root(lambda: locate(config.data))
+    if has_standby and not (config.record.optimum or config.inject.freezes):  # the set-up of these needs every rank
+        rows = load_without_late(session, layout.placement, location, load_on)
+    else:
+        rows = session.on_all_ranks(lambda: load_on(session))
+    return local_objective(rows, layout, session.rank), Loading(rows, time.perf_counter() - start)

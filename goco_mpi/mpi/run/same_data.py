@@ -14,7 +14,6 @@ from goco_mpi.config.data_keys import DataConfig
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.store_manifest import MANIFEST
-from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.data.load import HeldRows
 from goco_mpi.data.readers.formats import STORE, TABLES, find_files
 from goco_mpi.data.split import parts_of_test
@@ -23,8 +22,6 @@ from goco_mpi.linear import checksums
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.objectives.categorical import CategoricalRows
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.run.loading import Loading
-from goco_mpi.mpi.session import Session
 from goco_mpi.record.data_identity import DataIdentity
 
 COARSEST_TIME_S = 2.0
@@ -62,8 +59,8 @@ def stamp_of_files(config: DataConfig) -> str | None:
     )
 
 
-def checked(session: Session, point: ResumePoint, layout: Layout, local: RowObjective, loading: Loading) -> ResumePoint:
-    """Return the resume point with the identity of the data that the ranks have loaded. Collective.
+def checked(point: ResumePoint, layout: Layout, held: HeldRows) -> DataIdentity:
+    """Return the identity of the data that the ranks have loaded. Collective over their readers.
 
     Raises
     ------
@@ -72,17 +69,17 @@ def checked(session: Session, point: ResumePoint, layout: Layout, local: RowObje
     """
     source, before = layout.config.data.source, point.data
     if before is not None and before.files is not None and before.files == point.stamp:
-        return point
-    now = _identity(session, (before and before.n_ranks) or session.size, local, loading, point.stamp)
+        return before
+    now = _identity(held, (before and before.n_ranks) or layout.n_workers, point.stamp)
     if before is not None and before.checksum != now.checksum:
-        raise session.agreed(
+        raise held.readers.agreed(
             InputError(
                 f"data.source {source!r} must have the same data as when the run began: {_difference(before, now)}. "
                 "Restore the data of that run, or start a new one: in another --out, where --warm-start can take over "
                 "the parameters, or in the same one with --force instead of --resume."
             )
         )
-    return replace(point, data=now)
+    return now
 
 
 def _difference(before: DataIdentity, now: DataIdentity) -> str:
@@ -92,47 +89,46 @@ def _difference(before: DataIdentity, now: DataIdentity) -> str:
     return f"{before.n_rows} rows. Got {got}"
 
 
-def _identity(session: Session, n_parts: int, local: RowObjective, loading: Loading, stamp: str | None) -> DataIdentity:
-    """Return the same identity, whichever ranks have read which rows. Late ranks have none, and add nothing."""
-    assert loading.rows is not None and loading.rows.source is not None
-    held, source = loading.rows, loading.rows.source
-    n_rows, known = session.comm.bcast((source.n_samples, source.checksum) if session.root else None)
+def _identity(held: HeldRows, n_parts: int, stamp: str | None) -> DataIdentity:
+    """Return the same identity, whichever ranks have read which rows."""
+    assert held.source is not None and held.objective is not None
+    ranks, source, prepared = held.readers, held.source, held.preparation
+    n_rows, known = ranks.broadcast((source.n_samples, source.checksum) if ranks.root else (0, None))
     own: dict[tuple[str, int], int] = {}
     if known is None:
-        rows = {("test", k): part for k, part in _test_parts(session, held, n_rows - sum(held.sizes), n_parts).items()}
-        rows |= {("shard", shard): held.piece(shard) for shard in held.summed if session.rank not in held.late}
+        rows = {("test", k): part for k, part in _test_parts(held, n_rows - sum(held.sizes), n_parts).items()}
+        rows |= {("shard", shard): held.piece(shard) for shard in held.summed}
         own = {name: checksums.of_rows(one) for name, one in rows.items()}
-    if session.root and (prepared := local.preparation) is not None:
+    if ranks.root:
         names = [None if array is None else array.tolist() for array in (prepared.labels, prepared.feature_names)]
         scaling = [array for array in (prepared.shift, prepared.scale) if array is not None]
         own["names", 0] = checksums.of_arrays(scaling, (names, (source.categories, known)))
-    session.barrier()
-    of_all = sorted(item for one in session.comm.allgather(own) for item in one.items())
-    return DataIdentity(_digest(of_all), n_rows, local.n_params, stamp, n_parts)
+    of_all = sorted(item for one in ranks.gather(own) for item in one.items())
+    return DataIdentity(_digest(of_all), n_rows, held.objective.n_params, stamp, n_parts)
 
 
-def _test_parts(session: Session, held: HeldRows, n_test: int, n_parts: int) -> dict[int, WeightedRows]:
+def _test_parts(held: HeldRows, n_test: int, n_parts: int) -> dict[int, WeightedRows]:
     """Return some of the equal parts of the test rows, so that one rank has each of them. Collective.
 
     Rows are only sent if the run began on another number of ranks.
     """
-    on_time, own = [rank for rank in range(session.size) if rank not in held.late], {}
-    if held.test is not None and session.rank in on_time:
-        parts = parts_of_test(n_test, session.size, on_time.index(session.rank), len(on_time))
-        first, n_own = min(part.start for part in parts.values()), held.test.n_rows
-        if n_parts != session.size:  # the parts that touch this rank's rows, so that an empty one has a rank too
-            of_all = parts_of_test(n_test, n_parts, 0, 1).items() if n_own or session.rank == on_time[0] else ()
-            parts = {k: part for k, part in of_all if first <= part.stop and part.start <= first + n_own}
-        own = {
-            k: held.test.part(slice(max(part.start - first, 0), min(part.stop - first, n_own)))
-            for k, part in parts.items()
-        }
-    if n_parts == session.size:
+    assert held.test is not None
+    ranks, n_own = held.readers, held.test.n_rows
+    n_workers = ranks.size + len(ranks.late)
+    parts = parts_of_test(n_test, n_workers, ranks.rank, ranks.size)
+    first = min(part.start for part in parts.values())
+    if n_parts != n_workers:  # the parts that touch this rank's rows, so that an empty one has a rank too
+        of_all = parts_of_test(n_test, n_parts, 0, 1).items() if n_own or ranks.root else ()
+        parts = {k: part for k, part in of_all if first <= part.stop and part.start <= first + n_own}
+    own = {
+        k: held.test.part(slice(max(part.start - first, 0), min(part.stop - first, n_own))) for k, part in parts.items()
+    }
+    if n_parts == n_workers:
         return own
     sent: dict[int, dict[int, WeightedRows]] = {}
     for k, rows in own.items():
-        sent.setdefault(k * session.size // n_parts, {})[k] = rows
-    received = [one for _, one in sorted(session.exchange(sent).items())]
+        sent.setdefault(k * ranks.size // n_parts, {})[k] = rows
+    received = [one for _, one in sorted(ranks.exchange(sent).items())]
     return {k: _joined([one[k] for one in received if k in one]) for k in set[int]().union(*received)}
 
 

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -46,6 +46,7 @@ from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI, thread_advice
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.mpi.stop.stop_requests import StopRequests
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.deadline import INTERRUPT_S, TIME_SLICES_S, Deadline
 from goco_mpi.protocol.exchange import VectorExchange
 from goco_mpi.protocol.observed_rounds import Rounds
@@ -63,6 +64,31 @@ if TYPE_CHECKING:
     from goco_mpi.mpi.run.tolerance_check import ToleranceCheck
 
 
+class Needs(NamedTuple):
+    """The facts for the set-up to which every rank adds, also one that will be late.
+
+    Attributes
+    ----------
+    loss, params : bool
+        Whether any rank needs them in each round.
+    clock_offset_s : float
+        As in `Run`.
+    """
+
+    loss: bool
+    params: bool
+    clock_offset_s: float
+
+
+def needs_of(session: Session, config: RunConfig, observers: Sequence[Observer]) -> Needs:
+    """Return the needs of a run with these observers. Collective."""
+    # A run that ends at a loss must have the parameters of exactly that round.
+    has_target = config.stop.target_loss is not None
+    own = [any(one.needs_loss for one in observers), any(one.needs_params for one in observers)]
+    loss, params = session.comm.allreduce(np.array(own, np.int64) + has_target).astype(bool).tolist()
+    return Needs(loss, params, session.clock_offset() if config.record.timeline else 0)
+
+
 @dataclass(frozen=True, eq=False)
 class RankInput:
     """The layout and the data of a run, as one rank has them.
@@ -77,12 +103,15 @@ class RankInput:
         First parameters, the same on every rank.
     loading : Loading
         Facts about the data, for the record.
+    needs : Needs or None
+        If they are known already.
     """
 
     layout: Layout
     local: LocalObjective
     start: Array
     loading: Loading = field(default_factory=Loading)
+    needs: Needs | None = None
 
 
 @dataclass(frozen=True, eq=False)
@@ -166,7 +195,7 @@ class Run:
 
 
 def set_up(session: Session, problem: RankInput, control: Control) -> Run:
-    """Set up this rank's run. Collective.
+    """Set up this rank's run. Collective, but it does not wait for the ranks that were late in the loading.
 
     Raises
     ------
@@ -174,26 +203,25 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
         If the run cannot begin; on every rank.
     """
     layout, local, config = problem.layout, problem.local, problem.layout.config
-    session.on_all_ranks(lambda: _check_options(config, local))
+    ranks, needs = problem.loading.readers or session, problem.needs or needs_of(session, config, control.observers)
+    ranks.on_all_ranks(lambda: _check_options(config, local))
     launcher.undo_openmp_binding()  # a reader or the objective may have imported scikit-learn
-    _announce_missing_kernels(session, local)
+    _announce_missing_kernels(ranks, local)
     resume_point = control.resume_point
     schedule = _step_schedule(session, problem, {} if resume_point is None else resume_point.metadata)
     context = layout.context(session.rank, local, sum(problem.loading.sizes or ()))
-    state = session.on_all_ranks(lambda: layout.method.start(problem.start, context))
-    beginning = begin(session, resume_point, layout, context, state, schedule)
+    state = ranks.on_all_ranks(lambda: layout.method.start(problem.start, context))
+    beginning = begin(session, ranks, resume_point, layout, context, state, schedule)
     resumed_from = beginning.resumed_from
     # Connect after everything that may fail: a transport has posted receives, which only its end completes.
-    with_loss = config.stop.target_loss is not None or any(observer.needs_loss for observer in control.observers)
-    with_loss = session.comm.allreduce(with_loss, MPI.LOR)
     answers.set_turn(False)  # the transports call MPI from now on
     recorders = _recorders(session, problem, beginning.writer, isinstance(state, SolverRun))
-    observers = [*recorders.observers(), StopConditions(config.stop, control.requests, with_loss), *control.observers]
+    observers = [*recorders.observers(), StopConditions(config.stop, control.requests, needs.loss), *control.observers]
     if freezer := Freezer(session, config.inject) if config.inject.freezes else None:
         observers.insert(0, freezer)
     if isinstance(state, SolverRun):
-        driver = SumDriver(session, layout.piece_holders, config.stop.sum_wait_s)
-        intervals = _join_intervals(session, config, control.observers)
+        driver = SumDriver(session, layout.piece_holders, config.stop.sum_wait_s, has_late_ranks=bool(ranks.late))
+        intervals = [1] if needs.params else _join_intervals(config)
         rank = SumRounds(
             state, driver.rules, layout.stragglers, context, config.rounds, observers, time.perf_counter, intervals
         )
@@ -201,19 +229,15 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
         run = Run(problem, rank, driver, schedule, recorders, resumed_from)
     else:
         rounds, transport, check = _vector_rounds(
-            session, problem, context, state, schedule, observers, with_loss, is_new=resumed_from is None
+            session, problem, context, state, schedule, observers, needs.loss, is_new=resumed_from is None
         )
         run = Run(problem, rounds, transport, rounds.worker.step_size, recorders, resumed_from, tolerance_check=check)
     beginning.load(run.rank)
-    return dataclasses.replace(run, freezer=freezer, clock_offset_s=session.clock_offset() if recorders.timeline else 0)
+    return dataclasses.replace(run, freezer=freezer, clock_offset_s=needs.clock_offset_s)
 
 
-def _join_intervals(session: Session, config: RunConfig, observers: Sequence[Observer]) -> list[int]:
-    """Return the numbers of rounds after which a solver in slices joins its parameters. Collective."""
-    # A run that ends at a loss must have the parameters of exactly that round.
-    is_needed = config.stop.target_loss is not None or any(one.needs_params for one in observers)
-    if session.comm.allreduce(is_needed, MPI.LOR):
-        return [1]
+def _join_intervals(config: RunConfig) -> list[int]:
+    """Return the numbers of rounds after which a solver in slices joins its parameters."""
     return [every for every in (config.record.every, *join_intervals(config.checkpoint)) if every is not None]
 
 
@@ -273,17 +297,17 @@ def _check_options(config: RunConfig, local: LocalObjective) -> None:
         )
 
 
-def _announce_missing_kernels(session: Session, local: LocalObjective) -> None:
+def _announce_missing_kernels(ranks: Ranks, local: LocalObjective) -> None:
     """Print one line for the job if a rank lacks the compiled kernels for a built-in model. Collective."""
     is_missing = bool(kernel_check.reasons) and isinstance(local, ModelObjective)
-    if not session.comm.allreduce(is_missing, MPI.LOR):
+    if not any(ranks.gather(is_missing)):
         return
     from goco_mpi.data import missing_kernels
 
-    if texts := session.comm.gather(missing_kernels.description() if is_missing else ""):
-        ranks = [rank for rank, text in enumerate(texts) if text]
-        where = "" if all(texts) else f"On {len(ranks)} of {len(texts)} ranks, such as rank {ranks[0]}: "
-        missing_kernels.announce(where + texts[ranks[0]])
+    if texts := ranks.gather_on_root(missing_kernels.description() if is_missing else ""):
+        lacking = [(rank, text) for rank, text in zip(ranks.on_time, texts, strict=True) if text]
+        where = "" if all(texts) else f"On {len(lacking)} of {len(texts)} ranks, such as rank {lacking[0][0]}: "
+        missing_kernels.announce(where + lacking[0][1])
 
 
 def _step_schedule(session: Session, problem: RankInput, stored: dict[str, Any]) -> StepSchedule:

@@ -9,8 +9,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
 
-import numpy as np
-
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.schema import RunConfig
@@ -27,7 +25,7 @@ from goco_mpi.mpi.run.driver import drive
 from goco_mpi.mpi.run.finish import evaluate_run
 from goco_mpi.mpi.run.first_save import FirstSave
 from goco_mpi.mpi.run.loading import Loading, load
-from goco_mpi.mpi.run.setup import Control, RankInput, Run, set_up
+from goco_mpi.mpi.run.setup import Control, RankInput, Run, needs_of, set_up
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI
@@ -36,9 +34,6 @@ from goco_mpi.protocol.actions import ComputePiece
 from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.outcome import Outcome
-
-LISTENING = 0.1
-"""Time in which a late rank takes in messages, relative to that in which it reads."""
 
 
 def train_experiment(
@@ -67,6 +62,9 @@ def train_experiment(
     RunError
         If the run diverged (on every rank), or cannot go on without silent ranks.
     """
+    # These steps need every rank, or the disk of rank 0. After the loading, some may be late.
+    needs = needs_of(session, config, control.observers)
+    warm = None if warm_start is None else resume.warm_start(session, warm_start)
     with contextlib.ExitStack() as stack:
         layout, local, loading, point = _load(session, config, control.resume_point, stack)
         control = dataclasses.replace(control, resume_point=point)
@@ -74,11 +72,12 @@ def train_experiment(
         if not (layout.method.has_standby_holders or config.method.preconditioned):  # these wait for no slow rank
             assert isinstance(local, ModelObjective)  # only exact sums read shards later
             dissimilarity = evaluate.gradient_dissimilarity(session, local, layout.placement.n_shards)
-        warm = None if warm_start is None else resume.warm_start(session, warm_start, local.n_params)
+        if warm_start is not None and warm is not None:
+            resume.check_warm_start(loading.readers or session, warm_start, warm, local.n_params)
         start = (local.preparation or Preparation()).first_params(local.n_params) if warm is None else warm
         return minimize_problem(
             session,
-            RankInput(layout, local, start, loading),
+            RankInput(layout, local, start, loading, needs),
             control,
             first_params=start if start.any() else warm,
             gradient_dissimilarity=dissimilarity,
@@ -103,9 +102,16 @@ def _load(
 ) -> tuple[Layout, RowObjective, Loading, ResumePoint | None]:
     layout = session.on_all_ranks(lambda: lay_out(config, session.size))
     session.check_identical("the layout", layout.fingerprint())
-    local, loading = load(session, layout, stack, point is not None and point.keeps_first_scaling)
-    if point is not None and config.data.source not in NO_PATHS:  # the experiment alone determines built-in data
-        point = same_data.checked(session, point, layout, local, loading)
+    identity = None if point is None else point.data
+
+    def identify(rows: HeldRows) -> None:
+        nonlocal identity
+        if point is not None and config.data.source not in NO_PATHS:  # the experiment alone determines built-in data
+            identity = same_data.checked(point, layout, rows)
+
+    local, loading = load(session, layout, stack, point is not None and point.keeps_first_scaling, identify)
+    if point is not None:
+        point = dataclasses.replace(point, data=(loading.readers or session).broadcast(identity))
     return layout, local, loading, point
 
 
@@ -150,7 +156,7 @@ def _go_through_rounds(session: Session, run: Run, save: FirstSave) -> None:
         with members.in_rounds():
             if isinstance(transport, SumDriver):
                 members.patience = dataclasses.replace(members.patience, save=save)
-                _take_sums(cast("SumRounds", rank), transport, run.problem)
+                _take_sums(cast("SumRounds", rank), transport)
             else:
                 has_thread = run.problem.layout.config.method.progress_thread
                 with ProgressThread(transport.take_in_all) if has_thread else contextlib.nullcontext() as thread:
@@ -162,11 +168,13 @@ def _go_through_rounds(session: Session, run: Run, save: FirstSave) -> None:
     save.note_end()
     if isinstance(transport, SumDriver):
         transport.close()
+        if run.problem.loading.late:
+            members.meet()  # no rank may take a message of the evaluation for one of the sums
     else:
         transport.close(rank.round, rank.counts.rounds, rank.diverged, members)
 
 
-def _take_sums(rank: SumRounds, driver: SumDriver, problem: RankInput) -> None:
+def _take_sums(rank: SumRounds, driver: SumDriver) -> None:
     """Go through the rounds of exact sums."""
 
     def run_callback(function: Callable[..., object], *arguments: object) -> object:
@@ -177,41 +185,20 @@ def _take_sums(rank: SumRounds, driver: SumDriver, problem: RankInput) -> None:
     def compute(action: ComputePiece) -> None:
         driver.compute(action, rank.computation.term, rank.piece_s())
 
-    rank.run_callback, rows = run_callback, problem.loading.rows
+    rank.run_callback = run_callback
     try:
-        if rows is not None and rank.context.worker in rows.late:
-            _read_late(rank, driver, rows)
         driver.drive(rank.run(), compute, survives_loss=True)
     finally:
         driver.stop_answering()
-    if rows is not None and rows.late and not rank.exchange.stopped:
-        rank.exchange.stop()  # also after the last round, as late ranks may still read
-
-
-def _read_late(rank: SumRounds, driver: SumDriver, rows: HeldRows) -> None:
-    """Read this rank's shards, while the others begin without it."""
-    sums, last_s = driver.rules.sums, time.perf_counter()
-
-    def has_ended() -> bool:
-        nonlocal last_s
-        # The message about the end may be behind others, each of which leaves when the one before has arrived.
-        until = time.perf_counter() + LISTENING * (time.perf_counter() - last_s)
-        while driver.transport.progress(until) and not sums.ended:
-            pass
-        last_s = time.perf_counter()
-        return rank.exchange.stopped or sums.ended
-
-    rows.read_until(has_ended)
 
 
 def _begin_together(session: Session, run: Run, requests: StopRequests | None) -> list[int]:
     """Cancel the rounds if a rank was asked to stop in the set-up; return the test rows of each rank. Collective."""
-    session.barrier()
+    ranks = run.problem.loading.readers or session
+    ranks.barrier()
     reason, local = None if requests is None else requests.pending(time.perf_counter()), run.problem.local
-    numbers = np.zeros(session.size + 1, dtype=np.int64)
-    numbers[session.rank] = local.test.n_rows if isinstance(local, RowObjective) and local.test is not None else 0
-    numbers[-1] = reason is not None
-    *n_test_rows, n_stopped = session.comm.allreduce(numbers).tolist()
-    if n_stopped:
+    n_own = local.test.n_rows if isinstance(local, RowObjective) and local.test is not None else 0
+    of_ranks = dict(zip(ranks.on_time, ranks.gather((n_own, reason is not None)), strict=True))
+    if any(is_stopped for _, is_stopped in of_ranks.values()):
         run.rank.cancel(reason)
-    return list(n_test_rows)
+    return [of_ranks[rank][0] if rank in of_ranks else 0 for rank in range(session.size)]

@@ -87,10 +87,6 @@ class FitRanks(Session):
                 self.end_job(error)
             raise
 
-    def have_finished(self) -> bool:
-        """See `Ranks`."""
-        return self.driver.rules.agreement.has_end(is_behind=lambda: True)
-
     def agree(self, name: str, value: T) -> T:
         """See `Ranks`."""
         try:

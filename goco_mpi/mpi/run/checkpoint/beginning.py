@@ -15,6 +15,7 @@ from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.checkpoint.sum_checkpoints import SumCheckpoints
 from goco_mpi.mpi.run.checkpoint.vector_checkpoints import VectorCheckpoints
 from goco_mpi.mpi.session import Session
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.record.checkpoint_files import CheckpointFiles, CompleteCheckpoint
 
@@ -37,6 +38,7 @@ class Beginning:
 
 def begin(
     session: Session,
+    on_time: Ranks,
     point: ResumePoint | None,
     layout: Layout,
     context: WorkerContext,
@@ -45,6 +47,8 @@ def begin(
 ) -> Beginning:
     """Check that checkpoints can be written, and read the newest one. ``state`` is a new state. Collective.
 
+    Only the ranks that are ``on_time`` are waited for.
+
     Raises
     ------
     InputError
@@ -52,28 +56,28 @@ def begin(
     """
     if point is None:
         return Beginning()
-    files = _checkpoint_files(session, layout.config, point, schedule, state)
+    files = _checkpoint_files(session, on_time, layout.config, point, schedule, state)
     resumed_from, stored = None, dict[str, Any]()
     if point.checkpoints:
         from goco_mpi.mpi.run.checkpoint.stored_state import read  # only a resumed run needs it
 
-        resumed_from, stored = read(session, point, layout, context, state)
+        resumed_from, stored = read(session, on_time, point, layout, context, state)
         files.protect(resumed_from)
     writer = SumCheckpoints if isinstance(state, SolverRun) else VectorCheckpoints
     return Beginning(writer(layout, files, session.prefix), point.newest_id, resumed_from, stored)
 
 
 def _checkpoint_files(
-    session: Session, config: RunConfig, resume_point: ResumePoint, schedule: StepSchedule, state: State
+    session: Session, on_time: Ranks, config: RunConfig, resume_point: ResumePoint, schedule: StepSchedule, state: State
 ) -> CheckpointFiles:
     """Return the run's checkpoint files, after a check that they can be written. Collective."""
     files = resume_point.files(config, session.size, {"size": float(schedule.size)})
 
     def check() -> None:
-        if session.root:  # the state has the same class on all ranks
+        if on_time.root:  # the state has the same class on all ranks
             check_storable(state)
         files.check_writable(session.rank)
 
     if config.checkpoint.every is not None or config.checkpoint.every_s is not None:
-        session.on_all_ranks(check)
+        on_time.on_all_ranks(check)
     return files

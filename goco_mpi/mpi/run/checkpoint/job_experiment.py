@@ -37,7 +37,8 @@ def _with_copies(
     if resumed is not None and (recorded := _recorded_copies(resumed, n_ranks)):
         copies = min(recorded, n_ranks)
     else:
-        copies, reason = default_copies(config, n_ranks, copies_in_memory(config, memory), ranks_per_node)
+        wanted, _ = default_copies(config, n_ranks, ranks_per_node=ranks_per_node)
+        copies, reason = default_copies(config, n_ranks, copies_in_memory(config, memory, wanted), ranks_per_node)
         if copies != 2 and verbose:
             ranks = "one rank" if copies == 1 else f"{copies} ranks"
             print(f"goco: each shard is on {ranks}, as {reason}.", file=sys.stderr, flush=True)

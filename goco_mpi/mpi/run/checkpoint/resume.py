@@ -17,6 +17,7 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import SOLVER_ENDS, UNFINISHED
 from goco_mpi.mpi.session import Session
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.checkpoint_files import (
     CheckpointFiles,
@@ -217,7 +218,7 @@ def print_beginning(out: Path, config: RunConfig, point: ResumePoint) -> None:
         notify(f"{str(out)!r} has no checkpoint: the run starts from the beginning{advice}")
 
 
-def warm_start(session: Session, source: Path, n_params: int) -> Array:
+def warm_start(session: Session, source: Path) -> Array:
     """Return the parameters that another run has reached, the same on every rank. Collective.
 
     Parameters
@@ -225,13 +226,11 @@ def warm_start(session: Session, source: Path, n_params: int) -> Array:
     session : Session
     source : Path
         A run directory, or a directory with checkpoints.
-    n_params : int
-        Number of parameters of this run.
 
     Raises
     ------
     InputError
-        If the directory has no parameters, or another number of them; on every rank.
+        If the directory has no parameters; on every rank.
     """
 
     def mean() -> Array:
@@ -252,15 +251,21 @@ def warm_start(session: Session, source: Path, n_params: int) -> Array:
                 "--warm-start must be a run directory, or a directory with checkpoints. Got "
                 f"{str(source)!r}, which has neither params.npy nor a complete checkpoint."
             )
-        if params.shape != (n_params,):
-            raise InputError(
+        return params
+
+    return session.from_root(mean)
+
+
+def check_warm_start(ranks: Ranks, source: Path, params: Array, n_params: int) -> None:
+    """Raise an `InputError` on every rank if the result of `warm_start` does not have the size of this run."""
+    if params.shape != (n_params,):
+        raise ranks.agreed(
+            InputError(
                 f"--warm-start needs as many parameters as the experiment has: {n_params}. Got {params.size} in "
                 f"{str(source)!r}. Use a run with the same data and model. For the table of an earlier release, set "
                 "data.table_rules."
             )
-        return params
-
-    return session.from_root(mean)
+        )
 
 
 def _new_run(error: OtherRanksError, out: Path, n_ranks: int) -> InputError:

@@ -15,9 +15,9 @@ from goco_mpi.core.received_weights import Tally
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.errors import InputError
 from goco_mpi.linear.solvers.solver_run import SolverRun
-from goco_mpi.mpi.large_messages import broadcast
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint, notify
 from goco_mpi.mpi.session import Session
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.checkpoint_files import LOOSE, CompleteCheckpoint, DamagedError, in_mean, read_rank, solver_round
 from goco_mpi.record.missing_parts import Stored, begun_again, without_counts
 
@@ -31,28 +31,28 @@ class _Summary(NamedTuple):
 
 
 def read(
-    session: Session, point: ResumePoint, layout: Layout, context: WorkerContext, like: State
+    session: Session, on_time: Ranks, point: ResumePoint, layout: Layout, context: WorkerContext, like: State
 ) -> tuple[CompleteCheckpoint, Stored]:
     """Return the newest checkpoint that all ranks can read, and the state of this rank. Collective.
 
-    ``like`` is a new state of the run's method.
+    ``like`` is a new state of the run's method. The first rank that is ``on_time`` also reads the files of late ones.
 
     Raises
     ------
     InputError
         If no checkpoint can be read on all ranks, or it is of other data; on every rank.
     """
-    checkpoint, stored, found = _newest_readable(session, point, like)
+    checkpoint, stored, found = _newest_readable(session, on_time, point, like)
     if sizes := {one.n_params for one in found.values()} - {like.params.size}:
-        raise session.agreed(_other_data(checkpoint, min(sizes), like.params.size))
+        raise on_time.agreed(_other_data(checkpoint, min(sizes), like.params.size))
     newest = max(found, key=lambda rank: found[rank].round)
     if isinstance(like, SolverRun):
-        if session.root and checkpoint.document["n_ranks"] <= context.n_shards < session.size:
+        if on_time.root and checkpoint.document["n_ranks"] <= context.n_shards < session.size:
             notify(
                 f"a resumed run keeps its shards, so that only {context.n_shards} of {session.size} ranks own rows. "
                 "A new run with --warm-start would use all"
             )
-        common = broadcast(session.comm, max(stored.values(), key=solver_round, default=None), newest)
+        common = on_time.broadcast(max(stored.values(), key=solver_round, default={}), newest)
         own = stored.get(session.rank) or _older_part(point, session.rank, like) or without_counts(common)
         own, rounds = own | {name: common[name] for name in ("round", "params", "state")}, [common["round"]]
     elif len(found) == session.size and not any(one.is_loose for one in found.values()):
@@ -64,26 +64,27 @@ def read(
 
 
 def _newest_readable(
-    session: Session, point: ResumePoint, like: State
+    session: Session, on_time: Ranks, point: ResumePoint, like: State
 ) -> tuple[CompleteCheckpoint, dict[int, Stored], dict[int, _Summary]]:
     """Return a checkpoint, the files that this rank has read, and a summary of each rank that has read a state."""
+    read_for = {session.rank, *(on_time.late if on_time.root else ())}
     for checkpoint in point.checkpoints:
         stored, problem, summary = dict[int, Stored](), None, None
         try:
-            ranks = range(session.rank, checkpoint.document["n_ranks"], session.size)
+            ranks = (rank for rank in range(checkpoint.document["n_ranks"]) if rank % session.size in read_for)
             stored = {rank: _part(checkpoint, rank, like) for rank in ranks if checkpoint.has(rank)}
         except DamagedError as error:
             problem = f"{session.prefix} {error}"
         if "state" in (best := max(stored.values(), key=solver_round, default={})):
             round_ = solver_round(best) if isinstance(like, SolverRun) else best["round"]
             summary = _Summary(round_, best["params"].size, LOOSE in best)
-        problems, summaries = zip(*session.comm.allgather((problem, summary)), strict=True)
+        problems, summaries = zip(*on_time.gather((problem, summary)), strict=True)
         if any(summaries) and not any(problems):
             return checkpoint, stored, {rank: one for rank, one in enumerate(summaries) if one}
-        if session.root:
+        if on_time.root:
             problem = next(filter(None, problems), f"{str(checkpoint.path)!r} has no file with a state")
             notify(f"{problem}; looking for an older checkpoint")
-    raise session.agreed(
+    raise on_time.agreed(
         InputError(
             f"No checkpoint in {str(point.directory)!r} can be read on all ranks. Check that all nodes see that "
             "directory, or start from the beginning with --force."
