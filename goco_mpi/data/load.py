@@ -191,11 +191,6 @@ class HeldRows:
     readers: Ranks = field(default_factory=Ranks)
     separate: dict[int, WeightedRows] = field(default_factory=dict)
 
-    @property
-    def slowness(self) -> dict[int, float]:
-        """The time of each late rank relative to the median rank; infinity if it could not be measured."""
-        return dict(self.readers.late)
-
     def piece(self, piece: int) -> WeightedRows:
         """Return a piece that this rank holds, always as the same object."""
         if isinstance(place := self.places.get(piece), slice):

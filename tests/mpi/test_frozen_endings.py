@@ -43,6 +43,17 @@ def test_a_run_without_rank_0_has_the_bits_of_a_calm_one(start):
 @pytest.mark.medium
 @pytest.mark.variants(2)
 @pytest.mark.parametrize(
+    ("entry", "rank", "moment"), [("lbfgs", 0, "parsing"), ("fit_file", 1, "parsing"), ("train", 2, "loading")]
+)
+def test_a_job_ends_without_a_rank_that_froze_in_the_loading(start, entry, rank, moment):
+    job = start(entry, rank, moment, n_ranks=3)
+    job.check_end_without(rank)
+    assert job.log.count(f"the loading begins again without rank {rank} on {HOST},") == 1
+
+
+@pytest.mark.medium
+@pytest.mark.variants(2)
+@pytest.mark.parametrize(
     ("entry", "rank", "moment"),
     [
         ("lbfgs", 0, "writing"),

@@ -134,14 +134,10 @@ def test_rank_0_sends_a_small_table_without_a_stuck_rank(session, table, tmp_pat
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("rank", [0, 1])
 def test_a_run_resumes_without_a_stuck_rank(session, table, tmp_path, monkeypatch, rank):
-    def stop(round_, x):
-        if round_ >= 2:
-            raise StopIteration
-
     monkeypatch.setattr(same_data, "stamp_of_files", lambda _: None)
     expected, out, rounds = train(table()), session.comm.bcast(tmp_path) / "out", []
     experiment = table() | {"checkpoint": {"every": 1}}
-    assert train(experiment, out=out, callback=stop).nit < expected.nit
+    assert train(experiment | {"rounds": 4}, out=out).nit < expected.nit
     with stuck(session, tmp_path, rank if session.size > 2 else 1, same_data, "_test_parts"):
         found = train(experiment, out=out, resume=True, callback=lambda round_, x: rounds.append(round_))
     np.testing.assert_allclose(found.x, expected.x, atol=1e-5)

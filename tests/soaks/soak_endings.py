@@ -1,4 +1,4 @@
-"""Jobs in which a rank freezes at a random moment after loading: make soak SOAK=endings.
+"""Jobs in which a rank freezes at a random moment in or after loading: make soak SOAK=endings.
 
 The rank wakes up at another moment, or never. Each job must end, and leave the model of scikit-learn on disk. With the
 default method that has the bits of a calm run. --table instead tries each entry, two ranks and three moments.
@@ -28,14 +28,11 @@ def drawn(seed, entries):
     rng = np.random.default_rng(seed)
     n_ranks, moment = int(rng.integers(3, 5)), str(rng.choice(["early", "late", "end", "end"]))
     pause_s = rng.choice([0.0, round(rng.uniform(0.1, LIMIT_S + 3.0), 2)], p=[0.4, 0.6])
-    return (
-        str(rng.choice(entries)),
-        n_ranks,
-        int(rng.integers(n_ranks)),
-        moment,
-        int(5000 ** rng.random()),
-        float(pause_s),
-    )
+    entry, rank = str(rng.choice(entries)), int(rng.integers(n_ranks))
+    n_calls = int(5000 ** rng.random())
+    loads_without_it = entry in ("lbfgs", "train") or (entry == "fit_file" and rank > 0)
+    moment = "parsing" if loads_without_it and rng.random() < 0.5 else moment
+    return entry, n_ranks, rank, moment, n_calls, float(pause_s)
 
 
 def main():

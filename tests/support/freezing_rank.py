@@ -15,6 +15,7 @@ import goco_mpi
 STEPS = "StandbySum._end_round", "RankRounds._current_encoding", "PartialMeans.average_with_note"
 MOMENTS = {
     "loading": (("load_rows",), 1),
+    "parsing": (("open_source",), 1),
     "early": (STEPS, 3),
     "late": (STEPS, 8),
     "end": (("Members.meet", "Members.together", "PartialMeans.finish"), 1),
@@ -38,6 +39,7 @@ def freeze_at(moment, n_calls, pause_s):
         n_left -= frame.f_code.co_qualname in names
         n_calls -= n_left <= 0
         is_last = moment != "never" and frame.f_code.co_name == "finalize_or_abort"  # a slow rank skips steps
+        is_last |= moment == "parsing" and frame.f_code.co_qualname == "ParsedSource.close"
         if n_calls < 0 or is_last:
             sys.setprofile(None)
             Path(f"frozen-{os.getpid()}").write_text(frame.f_code.co_qualname)
@@ -146,6 +148,10 @@ if __name__ == "__main__":
     entry, ranks, moment, n_calls, pause_s = [*sys.argv[1:], "0", "0"][:5]
     if entry.startswith("fit"):
         assert goco_mpi.LogisticRegressionCV  # its imports would be slow while calls are counted
+    if moment == "parsing":
+        from goco_mpi.data import readers
+
+        readers.SMALL_BYTES = 0
     if (os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"]) in ranks.split(","):
         freeze_at(moment, int(n_calls), float(pause_s))
     ENTRIES[entry]()

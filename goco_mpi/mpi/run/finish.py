@@ -155,7 +155,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         path=path,
         left_out=attendance.left_out([end.rank for end in ends], [end.attendance for end in ends]),
         absent=session.absent,
-        slow=find_slow(paces, getattr(problem.loading.rows, "slowness", {})),
+        slow=find_slow(paces, problem.loading.late),
         unscored={"ranks": failed, "rows": n_unscored, "of": sum(n_test_rows)} if n_unscored else None,
         overfitting=overfits,
         first_params=problem.start if problem.start.any() else None,

@@ -60,9 +60,9 @@ class Loading:
         return None if self.rows is None else self.rows.readers
 
     @property
-    def late(self) -> frozenset[int]:
-        """The ranks that were left out of the loading."""
-        return frozenset(() if self.rows is None else self.rows.readers.late)
+    def late(self) -> dict[int, float]:
+        """The ranks that were left out of the loading; see `Ranks`."""
+        return {} if self.rows is None else dict(self.rows.readers.late)
 
     @property
     def bytes_read(self) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from typing import cast
 
@@ -39,7 +38,6 @@ def _size(run: Run) -> tuple[float, float]:
         return local.n_rows or local.n_shards, local.load
     owner = run.problem.layout.piece_holders.owner
     own = {place: piece for place, piece in enumerate(context.shards) if owner(piece) == context.worker}
-    n_rows, n_bytes = sum(rows.sizes[piece] for piece in own.values()), math.nan
-    if context.worker not in rows.late:
-        n_bytes = sum(nbytes(local.rows_of(place).features) for place in own)
+    n_rows = sum(rows.sizes[piece] for piece in own.values())
+    n_bytes = sum(nbytes(local.rows_of(place).features) for place in own)
     return n_rows / max(len(own), 1), n_bytes / max(len(own), 1)

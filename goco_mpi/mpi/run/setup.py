@@ -221,6 +221,7 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
         observers.insert(0, freezer)
     if isinstance(state, SolverRun):
         driver = SumDriver(session, layout.piece_holders, config.stop.sum_wait_s, has_late_ranks=bool(ranks.late))
+        driver.rules.sums.expect_late(ranks.late)
         intervals = [1] if needs.params else _join_intervals(config)
         rank = SumRounds(
             state, driver.rules, layout.stragglers, context, config.rounds, observers, time.perf_counter, intervals

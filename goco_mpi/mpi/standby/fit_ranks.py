@@ -7,7 +7,7 @@ next one.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TypeVar
 
 from goco_mpi.compute import threads
@@ -86,6 +86,14 @@ class FitRanks(Session):
             if not computation.is_agreed:  # the next sum of this rank would not be that of the others
                 self.end_job(error)
             raise
+
+    def without_late(
+        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool]
+    ) -> tuple[Ranks, T | None]:
+        """See `Ranks`. The next sum does not wait for the late ranks either."""
+        ranks, result = super().without_late(action, can_spare)
+        self.driver.rules.sums.expect_late(ranks.late)
+        return ranks, result
 
     def agree(self, name: str, value: T) -> T:
         """See `Ranks`."""
