@@ -113,7 +113,7 @@ class ColumnSet:
 
 @dataclass(frozen=True, eq=False)
 class ColumnTerm:
-    """A vector with ``width`` numbers for each column, followed by a rest. Its arrays must never change.
+    """A vector with ``width`` numbers for each column, followed by a rest. Only `plus` may change its arrays.
 
     Attributes
     ----------
@@ -148,8 +148,9 @@ class ColumnTerm:
         return sum(values.nbytes for _, values in self.tables) + self.rest.nbytes
 
     def plus(self, other: ColumnTerm) -> ColumnTerm:
-        """Return the sum with the term of a further piece."""
-        return ColumnTerm(self.tables + other.tables, self.width, self.rest + other.rest, self.common)
+        """Return the sum with the term of a further piece. A sum of several pieces gives it the memory of its rest."""
+        rest = np.add(self.rest, other.rest, out=self.rest if len(self.tables) > 1 else None)
+        return ColumnTerm(self.tables + other.tables, self.width, rest, self.common)
 
     def add_into(self, out: Array) -> None:
         """Add the vector to an array."""

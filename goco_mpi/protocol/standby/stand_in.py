@@ -74,12 +74,15 @@ class StandIn:
         """
         self._add_waits(now_s)
         patience, found = self._patience, (math.inf, 0)
+        if not (pieces := sorted(now.missing.intersection(self._before))):
+            return found
         n_slow, last_sum_s = self._n_slow(now, self._owners - late), max(now.arrivals_s.values(), default=-math.inf)
         first_use_s = n_slow * self._limited(self._first_work_s) - patience.work_s
-        for piece in sorted(now.missing.intersection(self._before)):
+        further_s = self._further_s(n_slow)
+        for piece in pieces:
             before, due_s = self._before[piece], patience.end_of_own_s
             if n_before := sum(rank not in late for rank in before):
-                due_s += n_before * patience.work_s + self._further_s(n_slow)
+                due_s += n_before * patience.work_s + further_s
                 due_s = max(due_s, last_sum_s) + n_before * patience.transfer_s
                 if (left_s := first_use_s - self._waited_s.get(owner := before[0], math.inf)) > 0.0:
                     self._overdue_s[owner] = max(due_s, now_s)
