@@ -272,7 +272,7 @@ class StandbySum:
 
     def expect_late(self, ranks: Iterable[int]) -> None:
         """Stand in for some ranks from the next sum on, without waiting for them, until they are on time."""
-        self.late |= self._other_owners.intersection(ranks)
+        self.late = self.late | self._other_owners.intersection(ranks)  # a thread may read the old set
 
     def ranks_failed(self, ranks: Iterable[int]) -> None:
         """Continue without ranks that have failed."""
@@ -308,7 +308,7 @@ class StandbySum:
         pieces = (piece for owner in solved for piece in holders.own(owner))
         if any(len(solved.intersection(holders.holders(piece))) > 1 for piece in pieces):
             self._end()
-        elif not self._has_begun and self._rank not in solved:  # it may still read its rows
+        elif not self._has_begun and self._rank not in solved:  # it need not prepare its rows any more
             self.ended = True
 
     def _end(self) -> None:
