@@ -158,8 +158,9 @@ def _end_without_absent(code: int, is_first: bool) -> NoReturn:
 
 def _flush_files() -> None:
     """Write what the program has left in open files. Python would do that later, but an abort does not."""
+    kinds = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom
     for one in gc.get_objects():
-        if type(one) in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom):
+        if type(one) in kinds:
             with contextlib.suppress(OSError, ValueError):
                 if one.writable():
                     one.flush()

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import functools
 import platform
-import re
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -35,14 +35,21 @@ def software() -> dict[str, Any]:
 
 @functools.cache
 def _library_versions() -> dict[str, str]:
-    from importlib import metadata  # all ranks import this module, but only one calls this function
+    return {name: _version(name) for name in LIBRARIES}
 
-    def version(name: str) -> str:
-        # `metadata.version` parses whole licences and descriptions, while the other ranks wait.
-        line = re.search(r"^Version: (\S+)", metadata.distribution(name).read_text("METADATA") or "", re.MULTILINE)
-        return line[1] if line else metadata.version(name)
 
-    return {name: version(name) for name in LIBRARIES}
+def _version(name: str) -> str:
+    """Return the version of a library. `importlib.metadata` takes far longer, while the other ranks wait."""
+    if version := getattr(sys.modules.get(name), "__version__", None):
+        return str(version)
+    spec = find_spec("sklearn" if name == "scikit-learn" else name)
+    if spec is not None and spec.origin is not None:
+        folders = list(Path(spec.origin).parents[1].glob(f"{name.replace('-', '_')}-*.dist-info"))
+        if len(folders) == 1:
+            return folders[0].stem.partition("-")[2]
+    from importlib import metadata
+
+    return metadata.version(name)
 
 
 @functools.cache
