@@ -52,8 +52,12 @@ def history(
     rounds = sorted(set().union(*(own for own, _ in of_ranks)))
     # A rank that resumed in a later round than others has no older snapshot: its first one counts.
     newest = np.maximum(np.searchsorted(snapshots.rounds, rounds, side="right") - 1, 0)
-    median_times = np.median([times_s[np.searchsorted(own, rounds, side="left")] for own, times_s in of_ranks], axis=0)
-    counted = np.array([np.isin(rounds, own) | (not equal) for own, _ in of_ranks])
+    # np.median and np.isin would import numpy.ma, for which all ranks wait on a slow one.
+    reached_s = np.sort([times_s[np.searchsorted(own, rounds, side="left")] for own, times_s in of_ranks], axis=0)
+    median_times = (reached_s[(size - 1) // 2] + reached_s[size // 2]) / 2.0
+    counted = np.full((size, len(rounds)), not equal)
+    for place, (own, _) in enumerate(of_ranks):
+        counted[place, np.searchsorted(rounds, own)] = True
     errors = np.array([[own.get(round_, np.inf) for round_ in rounds] for *_, own in gathered])
     counted &= ~(errors > np.where(counted, errors, np.inf).min(axis=0))
     if not equal:
