@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import gc
 import io
 import json
 import math
@@ -83,6 +84,8 @@ def run(options: argparse.Namespace) -> int:
         notify(doubt)
     for line in _lines(found, flat(given), method):
         print(_escaped(line))
+    if options.ends_process:  # Python's last collections would take a tenth of the time
+        gc.freeze()
     return 0
 
 

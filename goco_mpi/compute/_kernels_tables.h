@@ -52,10 +52,11 @@ static PyObject *number_product(PyObject *module, PyObject *args)
         for (Py_ssize_t output = 0; output < width; output++) {
             const Py_ssize_t n = n_rows - first < ROWS_TOGETHER ? n_rows - first : ROWS_TOGETHER;
             double *rows = (double *)view[3].buf + first * width + output, *table = (double *)view[4].buf + output;
-            double *of_ones = table + 2 * n_numbers * width, total = 0.0;
-            union { pair pairs[ROWS_TOGETHER / 2]; double each[ROWS_TOGETHER]; } z = {.each = {0.0}};
+            double *of_ones = table + 2 * n_numbers * width;
+            union { pair pairs[ROWS_TOGETHER / 2]; double each[ROWS_TOGETHER]; } z;
+            pair total = z.pairs[(n - 1) / 2] = (pair){0.0, 0.0};
             for (Py_ssize_t i = 0; i < n; i++)
-                total += z.each[i] = power < 0 ? *of_ones : rows[i * width];
+                z.each[i] = power < 0 ? *of_ones : rows[i * width];
             for (Py_ssize_t k = 0; k < n_numbers; k++) {
                 /* The next rows are fetched in order, a part with each column. */
                 const Py_ssize_t ahead = (first + ROWS_TOGETHER) * n_numbers + k * ROWS_TOGETHER;
@@ -67,10 +68,14 @@ static PyObject *number_product(PyObject *module, PyObject *args)
                 power < 0 ? COLUMN(-1) : power == 0 ? COLUMN(0) : power == 1 ? COLUMN(1) : COLUMN(2);
 #undef COLUMN
             }
-            if (power >= 0)
-                *of_ones += total;
-            for (Py_ssize_t i = 0; power < 0 && i < n; i++)
-                rows[i * width] = z.each[i];
+            if (power < 0) {
+                for (Py_ssize_t i = 0; i < n; i++)
+                    rows[i * width] = z.each[i];
+                continue;
+            }
+            for (Py_ssize_t i = 0; 2 * i < n; i++)
+                total += z.pairs[i];
+            *of_ones += total[0] + total[1];
         }
     Py_END_ALLOW_THREADS
     return give_back(&buffers, Py_NewRef(Py_None));

@@ -130,8 +130,11 @@ def _drawn(seed: int, span: int, n_rows: int, n_test: int) -> NDArray[np.bool_]:
     return is_test
 
 
+_drawn_once = functools.lru_cache(maxsize=32)(_drawn)  # a rank needs a span for its test rows and for several pieces
+
+
 def _drawn_in_span(seed: int, bounds: NDArray[np.int64], n_before: NDArray[np.int64], span: int) -> NDArray[np.bool_]:
-    return _drawn(seed, span, int(bounds[span + 1] - bounds[span]), int(n_before[span + 1] - n_before[span]))
+    return _drawn_once(seed, span, int(bounds[span + 1] - bounds[span]), int(n_before[span + 1] - n_before[span]))
 
 
 def train_test_by_keys(

@@ -12,6 +12,7 @@ from goco_mpi.compute import threads
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.objectives.categorical import CategoricalRows
 from goco_mpi.linear.objectives.features import Features
+from goco_mpi.linear.objectives.matrix import is_narrow_table
 
 HASHED_LENGTH = 2048
 """Length to which the values are folded by addition before a checksum is taken."""
@@ -20,7 +21,7 @@ HASHED_ROW_STEP = 61
 
 def of_rows(rows: WeightedRows) -> int:
     """Return a checksum of rows that does not depend on how the indices of CSR features are stored."""
-    x = rows.features
+    x = rows.features.expanded() if is_narrow_table(rows.features) else rows.features
     if isinstance(x, CategoricalRows):
         return of_arrays([*per_row(rows), x.numbers, x.positions], x.shape)
     return of_arrays([*per_row(rows), x if isinstance(x, np.ndarray) else x.data], of_pattern(x))

@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import Objective, WeightedRows
+from goco_mpi.linear.objectives.features import entries_of
 
 WEAK_PENALTY = 0.1
 """Strength beside the sum of the losses below which a penalty does not hold such a coefficient back: C above 10."""
@@ -51,7 +52,7 @@ def value_counts(objective: Objective, rows: WeightedRows, n_features: int) -> A
     outcomes = (rows.targets if objective.n_outputs > 1 else rows.targets > 0.0).astype(np.intp)
     counts[:, -1] = np.bincount(outcomes[rows.weights > 0.0], minlength=counts.shape[2])
     for block in rows.blocks():
-        x, own, counted = rows.features[block], outcomes[block], rows.weights[block] > 0.0
+        x, own, counted = entries_of(rows.features, block), outcomes[block], rows.weights[block] > 0.0
         if isinstance(x, np.ndarray):
             for outcome in np.unique(own[counted]).tolist():
                 values = x[counted & (own == outcome), :n_features]

@@ -214,6 +214,8 @@ class Objective(ABC):
         """Return the `scores` of rows, whose weights are not used."""
         matrix, targets, scores = rows.matrix, rows.targets, np.empty(rows.n_rows)
         table, is_zero = params.reshape(self.n_features, -1), not params.any()
+        if matrix.has_table_tiles and self.n_outputs == 1 and not is_zero:
+            return self._scores(self.shaped(rows.add_offsets(matrix.times(table[matrix.columns]))), targets)
 
         def score(task: slice) -> bool:
             for block in matrix.blocks(task, matrix.bytes_for_outputs(self.block_bytes, self.n_outputs)):

@@ -35,6 +35,20 @@ class Layout(NamedTuple):
     intercept: bool = False
 
 
+class CsrArrays(NamedTuple):
+    """The arrays of CSR rows, for code that needs no more. The import of scipy takes a tenth of a short job."""
+
+    data: NDArray[Any]
+    indices: NDArray[Any]
+    indptr: NDArray[Any]
+    shape: tuple[int, int]
+
+    @property
+    def nnz(self) -> int:
+        """Number of entries."""
+        return len(self.data)
+
+
 class CategoricalRows:
     """A sparse matrix that is stored as the columns of a table. Any index returns a ``csr_array``.
 
@@ -87,9 +101,9 @@ class CategoricalRows:
         """Return some rows in the same form: views for a slice, otherwise a copy."""
         return CategoricalRows(self.layout, _rows_of(self.numbers, rows), _rows_of(self.positions, rows))
 
-    def sample(self, n_entries: int) -> Any:
-        """Return evenly spread rows with about so many entries, as a ``csr_array``."""
-        return self[:: 1 + self.nnz // n_entries]
+    def sample(self, n_entries: int) -> CsrArrays:
+        """Return evenly spread rows with about so many entries."""
+        return self.chosen(slice(None, None, 1 + self.nnz // n_entries)).expanded()
 
     def __getitem__(self, index: Any) -> Any:
         if not isinstance(index, tuple):
@@ -104,22 +118,23 @@ class CategoricalRows:
         """Return all rows as a ``csr_array`` without stored zeros."""
         import scipy.sparse as sp
 
-        (means, gaps, starts, intercept), n_rows = self.layout, self.shape[0]
-        width = len(means) + len(gaps) + self.positions.shape[1] + intercept
         matrix = sp.csr_array(self.shape, dtype=self.dtype)  # the constructor would check every index
-        if kernels.compiled is None or n_rows * width >= 2**31:
-            matrix.data, matrix.indices, matrix.indptr = self._with_zeros(width)
-            matrix.eliminate_zeros()
-            return matrix
-        data, indices = np.empty(n_rows * width, self.dtype), np.empty(n_rows * width, np.int32)
-        stored = (np.ascontiguousarray(one).reshape(-1) for one in (self.numbers, self.positions))
-        matrix.indptr = np.empty(n_rows + 1, np.int32)
-        kernels.compiled.expand_categories((*stored, means, gaps, starts, data, indices, matrix.indptr), intercept)
-        matrix.data, matrix.indices = data[: matrix.indptr[-1]], indices[: matrix.indptr[-1]]
+        matrix.data, matrix.indices, matrix.indptr, _ = self.expanded()
         return matrix
 
-    def _with_zeros(self, width: int) -> tuple[NDArray[Any], ...]:
-        """Return the data, indices and indptr of rows that all have ``width`` entries."""
+    def expanded(self) -> CsrArrays:
+        """Return the arrays of `tocsr`."""
+        (means, gaps, starts, intercept), n_rows = self.layout, self.shape[0]
+        width = len(means) + len(gaps) + self.positions.shape[1] + intercept
+        if kernels.compiled is None or n_rows * width >= 2**31:
+            return self._expanded_by_numpy(width)
+        data, indices = np.empty(n_rows * width, self.dtype), np.empty(n_rows * width, np.int32)
+        stored = (np.ascontiguousarray(one).reshape(-1) for one in (self.numbers, self.positions))
+        indptr = np.empty(n_rows + 1, np.int32)
+        kernels.compiled.expand_categories((*stored, means, gaps, starts, data, indices, indptr), intercept)
+        return CsrArrays(data[: indptr[-1]], indices[: indptr[-1]], indptr, self.shape)
+
+    def _expanded_by_numpy(self, width: int) -> CsrArrays:
         (means, gaps, starts, _), n_rows = self.layout, self.shape[0]
         is_gap, categorical = np.isnan(self.numbers), slice(starts[0], starts[0] + self.positions.shape[1])
         index_type = np.int32 if n_rows * width < 2**31 else np.int64
@@ -133,7 +148,9 @@ class CategoricalRows:
             self.positions >= 0,
             np.maximum(self.positions, 0) + starts[:-1],
         )
-        return values.ravel(), indices.ravel(), np.arange(n_rows + 1, dtype=index_type) * width
+        is_stored = values != 0
+        indptr = np.append(0, is_stored.sum(axis=1)).cumsum(dtype=index_type)
+        return CsrArrays(values[is_stored], indices[is_stored], indptr, self.shape)
 
 
 def _rows_of(table: NDArray[Any], rows: Any) -> NDArray[Any]:

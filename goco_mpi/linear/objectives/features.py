@@ -104,6 +104,11 @@ def copy_of(features: Features, rows: Any) -> Features:
     return features.chosen(rows) if isinstance(features, CategoricalRows) else features[rows]
 
 
+def entries_of(features: Features, rows: Any) -> Any:
+    """Return some rows as an ndarray, or as an object with the attributes of `CsrArrays`."""
+    return features.chosen(rows).expanded() if isinstance(features, CategoricalRows) else features[rows]
+
+
 def sample_of(features: Features, n_entries: int) -> Features:
     """Return CSR rows from which to draw a sample of sparse ones: all, or if they are stored compactly, a few."""
     return features.sample(n_entries) if isinstance(features, CategoricalRows) else features

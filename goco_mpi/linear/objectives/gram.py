@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute import kernels, threads, vectors
 from goco_mpi.compute.abandoning import optional
-from goco_mpi.linear.objectives.features import Array, sample_of
+from goco_mpi.linear.objectives.features import Array, entries_of, sample_of
 from goco_mpi.linear.objectives.matrix import CACHED_BYTES, Matrix, raised
 
 Index = NDArray[np.intp]
@@ -93,7 +93,9 @@ def gram(
     def of_sparse(task: slice) -> Array:
         total = zeros(task)
         for part in matrix.blocks(task, 8 * CACHED_BYTES) if matrix.is_compact else [task]:
-            own, numbers = (x[rows[part]], np.arange(part.stop - part.start)) if matrix.is_compact else (x, rows[part])
+            own, numbers = x, rows[part]
+            if matrix.is_compact:
+                own, numbers = entries_of(x, numbers), np.arange(len(numbers))
             arrays = own.data, own.indices, own.indptr, slots, numbers, weights[part], shift, total
             kernels.compiled.sparse_gram(arrays, size, len(stored) < size)
         return total

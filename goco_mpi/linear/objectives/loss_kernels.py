@@ -77,7 +77,7 @@ def add(
     x, matrix, common = rows.features, rows.matrix, (params, out, with_loss, rows.intercept)
     if matrix.is_compact:  # only rows that count are expanded
         own = block.start + np.flatnonzero(rows.weights[block])
-        x = x[own]
+        x = x.chosen(own).expanded()
         stored = x.data, x.indices, x.indptr, False, 0, *x.shape, rows.targets[own], rows.weights[own]
         return float(kernels.compiled.csr(number, *stored, *common, rows.offsets_of(own))) if len(own) else 0.0
     if not matrix.is_dense:

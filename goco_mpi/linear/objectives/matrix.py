@@ -26,6 +26,8 @@ MIN_TILED_COLUMNS, MIN_TILED_ENTRIES = 1 << 11, 1 << 16
 """Size from which sparse rows are multiplied as `Tiles`."""
 ALWAYS_TILED_COLUMNS = 1 << 14
 """Width from which a few rows are, too. Their vectors then only have the columns that they use."""
+NARROW_TABLES = range(1 << 11, 1 << 14)
+"""Stored checksums depend on these widths, so that they must not change."""
 
 _buffers = Buffers()
 
@@ -49,6 +51,8 @@ class Matrix:
 
     def __init__(self, features: Features, intercept: bool = False, shift: Array | None = None) -> None:
         features = with_readable_parts(features)
+        if kernels.compiled is None and is_narrow_table(features):  # numpy would expand it in each pass
+            features = features.tocsr()
         self.features, self.intercept, self.shift = features, intercept, shift
         self.n_rows, self.n_features = map(int, features.shape)
         self.is_dense = isinstance(features, np.ndarray)
@@ -89,7 +93,7 @@ class Matrix:
     def _is_tiled(self) -> bool:
         if not self.is_plain_csr:
             return False
-        is_wide = self.n_features >= MIN_TILED_COLUMNS and self.features.nnz >= MIN_TILED_ENTRIES
+        is_wide = self.n_features >= MIN_TILED_COLUMNS and (self.is_compact or self.features.nnz >= MIN_TILED_ENTRIES)
         return is_wide or self.n_features >= ALWAYS_TILED_COLUMNS or self.shift is not None
 
     def mark_columns(self, marks: NDArray[np.bool_]) -> None:
@@ -247,6 +251,11 @@ class Matrix:
 
         is_compiled, tasks = self._has_class_kernel(shape[2]) and all(powers), self.tasks(8 * shape[1] * shape[2])
         return np.asarray(threads.added(optional(of_classes if is_compiled else multiply), tasks, not is_compiled))
+
+
+def is_narrow_table(features: Features) -> bool:
+    """Return whether features are `CategoricalRows` of a width for which 0.3.0 kept CSR rows."""
+    return isinstance(features, CategoricalRows) and int(features.layout.starts[-1]) in NARROW_TABLES
 
 
 def raised(block: Features, power: int) -> Features:

@@ -20,9 +20,10 @@ from goco_mpi.linear.objectives.tiles import SIDE, Tiles, Wave
 
 
 def supports(rows: CategoricalRows, shift: Array | None) -> bool:
-    """Return whether all positions have 2 bytes, and only numbers are shifted."""
+    """Return whether all positions have 2 bytes, only numbers are shifted, and the rows are not mostly zeros."""
     shifts_ones = shift is not None and shift[len(rows.layout.means) :].any()
-    return rows.positions.dtype == np.uint16 and rows.positions.size > 0 and not shifts_ones
+    has_short_positions = rows.positions.dtype == np.uint16 and rows.positions.size > 0
+    return has_short_positions and not shifts_ones and rows.numbers.size <= 2 * rows.nnz
 
 
 def used_columns(rows: CategoricalRows, shift: Array | None) -> NDArray[np.bool_]:
