@@ -225,6 +225,11 @@ class RunConfig(Table, frozen=True):
         """The key of [model] that a search or a path chooses."""
         return "l2" if self.searches else self.path.penalty
 
+    @property
+    def sets_zeros(self) -> bool:
+        """Whether an L1 penalty or a bound sets coefficients to exactly 0."""
+        return bool(self.model.l1 or self.model.positive or self.path.penalty == "l1")
+
 
 def builtin(value: Any) -> Any:
     """Return a value from Python with the types of a file: numpy's scalars as numbers, arrays and tuples as lists.

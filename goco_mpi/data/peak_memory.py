@@ -15,6 +15,7 @@ from goco_mpi.data.row_size import RowSize, sampled_size
 from goco_mpi.data.run_samples import RunSamples
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import PARTITIONS_BY_TARGET
+from goco_mpi.linear.objectives.categorical import position_type
 from goco_mpi.linear.solvers.hessian_plan import WORK_PER_PARAMETER, head_size
 from goco_mpi.linear.solvers.step_history import StepHistory
 from goco_mpi.pieces.slices import planned_slices
@@ -50,8 +51,12 @@ def peak_memory(source: Source, samples: RunSamples, layout: Layout) -> PeakMemo
     if source.stored_encoding is not None and isinstance(source, ParsedSource):
         fixed += ARROW_BYTES + WORD_BYTES * sum(map(len, source.categories))
 
+    tiled = row.tiled
+    if samples.is_compact and source.layout and not layout.config.sets_zeros and position_type(source.layout) == "u2":
+        tiled = 2 * row.n_ones * (n_ranks > 1)  # see TableTiles
+
     def training(n_read: float, n_computed: float) -> float:
-        return (n_read + n_test) * (row.stored + ROW_BYTES) + n_computed * row.tiled + _method(row, samples, layout)
+        return (n_read + n_test) * (row.stored + ROW_BYTES) + n_computed * tiled + _method(row, samples, layout)
 
     n_read = n_own if defers_copies else n_held
     loading = _loading(source, row, n_read + n_test, n_ranks)

@@ -27,7 +27,7 @@ class RowSize(NamedTuple):
     Examples
     --------
     >>> [(row.stored, row.tiled) for row in (RowSize(10**6, 8, 13, 26, form) for form in ("csr", "compact"))]
-    [(472, 234), (156, 52)]
+    [(472, 234), (156, 234)]
     """
 
     n_features: int
@@ -41,17 +41,11 @@ class RowSize(NamedTuple):
         """Bytes of the features."""
         if self.form == "csr":
             return (self.value_bytes + 4) * (self.n_values + self.n_ones) + 4
-        return self.value_bytes * self.n_values + self._position_bytes * self.n_ones
-
-    @property
-    def _position_bytes(self) -> int:
-        return 2 if self.n_features <= self.n_ones * 2**16 else 4
+        return self.value_bytes * self.n_values + (2 if self.n_features <= self.n_ones * 2**16 else 4) * self.n_ones
 
     @property
     def tiled(self) -> float:
-        """Bytes of the further copy that a rank makes of wide sparse rows when it first computes them."""
-        if self.form == "compact" and self._position_bytes == 2:  # large pieces do not even need these
-            return self._position_bytes * self.n_ones
+        """Bytes of the further copy that a rank makes of wide sparse rows when it first computes them, at most."""
         is_tiled = self.form != "dense" and self.n_features >= MIN_TILED_COLUMNS
         return is_tiled * (TILED_VALUE_BYTES * self.n_values + TILED_ONE_BYTES * self.n_ones)
 

@@ -26,6 +26,7 @@ def software() -> dict[str, Any]:
         "platform": platform.platform(),
         "libraries": dict(_library_versions()),
         "gradients": kernels.name(),
+        "table_tiles": True,  # a replay must round as the run did
         "solver": SOLVER_VERSION,
         "solver_state": STATE_VERSION,
         "stated_rates": RATES_VERSION,

@@ -26,6 +26,7 @@ from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.linear.objectives.matrix import with_csr_sums
 from goco_mpi.linear.problem import Problem
 from goco_mpi.record.checkpoint_files import LOOSE, DamagedError, in_mean, ranks_in, read_rank, solver_round
 from goco_mpi.record.events import Events
@@ -128,6 +129,8 @@ def replay(run: RunRecord) -> Replay:
     result = run.run["result"]
     schedule = _recorded_schedule(config, result["step_size"])
     problem = load_problem(config, _recorded_scaling(run))
+    if not run.run["environment"].get("table_tiles"):
+        problem.train = dataclasses.replace(problem.train, features=with_csr_sums(problem.train.features))
     shape = len(tables), problem.objective.n_params
     if recorded.shape != shape:
         raise RunError(

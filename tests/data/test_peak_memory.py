@@ -11,6 +11,7 @@ from goco_mpi.data import readers
 from goco_mpi.data.problem import load_problem
 from goco_mpi.data.run_samples import may_be_compact
 from goco_mpi.linear.objectives.features import nbytes
+from goco_mpi.linear.objectives.matrix import Matrix, with_csr_sums
 
 
 @pytest.mark.parametrize("edition", [1, 2])
@@ -20,7 +21,7 @@ def test_the_choice_of_copies_knows_the_size_of_rows(tmp_path, monkeypatch, edit
     config = parse_config({"edition": edition, "data": {"source": str(path), "test_fraction": 0.0}})
     rows = load_problem(config).train
     stored = nbytes(rows.features) if edition == 1 else rows.features.numbers.nbytes + rows.features.positions.nbytes
-    expected = stored + sum(rows.part(slice(at, at + 2500)).matrix.tiles.n_bytes for at in range(0, 10_000, 2500))
+    expected = stored + Matrix(with_csr_sums(rows.features)).tiles.n_bytes  # as with an L1 penalty
     assert readers.shared_bytes(config.data, 0, may_be_compact(config)) == pytest.approx(expected, rel=0.15)
 
 

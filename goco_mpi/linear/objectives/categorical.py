@@ -27,12 +27,15 @@ class Layout(NamedTuple):
         The first feature of each categorical column, and the number of features.
     intercept : bool
         Whether a column of ones follows.
+    sums_as_csr : bool
+        Whether passes add the entries in the order of CSR rows. See `matrix.with_csr_sums`.
     """
 
     means: NDArray[np.float64]
     gaps: NDArray[np.int32]
     starts: NDArray[np.int32]
     intercept: bool = False
+    sums_as_csr: bool = False
 
 
 class CsrArrays(NamedTuple):
@@ -124,7 +127,7 @@ class CategoricalRows:
 
     def expanded(self) -> CsrArrays:
         """Return the arrays of `tocsr`."""
-        (means, gaps, starts, intercept), n_rows = self.layout, self.shape[0]
+        (means, gaps, starts, intercept, _), n_rows = self.layout, self.shape[0]
         width = len(means) + len(gaps) + self.positions.shape[1] + intercept
         if kernels.compiled is None or n_rows * width >= 2**31:
             return self._expanded_by_numpy(width)
@@ -135,7 +138,7 @@ class CategoricalRows:
         return CsrArrays(data[: indptr[-1]], indices[: indptr[-1]], indptr, self.shape)
 
     def _expanded_by_numpy(self, width: int) -> CsrArrays:
-        (means, gaps, starts, _), n_rows = self.layout, self.shape[0]
+        (means, gaps, starts, *_), n_rows = self.layout, self.shape[0]
         is_gap, categorical = np.isnan(self.numbers), slice(starts[0], starts[0] + self.positions.shape[1])
         index_type = np.int32 if n_rows * width < 2**31 else np.int64
         values, indices = np.ones((n_rows, width), self.dtype), np.full((n_rows, width), starts[-1], index_type)

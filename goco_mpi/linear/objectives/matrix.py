@@ -258,6 +258,19 @@ def is_narrow_table(features: Features) -> bool:
     return isinstance(features, CategoricalRows) and int(features.layout.starts[-1]) in NARROW_TABLES
 
 
+def with_csr_sums(features: Features) -> Features:
+    """Return features whose passes add the entries in the order of CSR rows, as 0.3.0 did for all tables.
+
+    The replay of its runs needs these bits. An L1 penalty needs that equal columns get equal sums: otherwise rounding
+    decides how they share their coefficient.
+    """
+    if is_narrow_table(features):
+        return features.tocsr()
+    if isinstance(features, CategoricalRows):
+        return CategoricalRows(features.layout._replace(sums_as_csr=True), features.numbers, features.positions)
+    return features
+
+
 def raised(block: Features, power: int) -> Features:
     """Return a power of the stored entries. It is finite for all numbers, so that a weight of 0 removes it."""
     if power == 1:

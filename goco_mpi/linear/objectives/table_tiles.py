@@ -21,6 +21,8 @@ from goco_mpi.linear.objectives.tiles import SIDE, Tiles, Wave
 
 def supports(rows: CategoricalRows, shift: Array | None) -> bool:
     """Return whether all positions have 2 bytes, only numbers are shifted, and the rows are not mostly zeros."""
+    if rows.layout.sums_as_csr:
+        return False
     shifts_ones = shift is not None and shift[len(rows.layout.means) :].any()
     has_short_positions = rows.positions.dtype == np.uint16 and rows.positions.size > 0
     return has_short_positions and not shifts_ones and rows.numbers.size <= 2 * rows.nnz
@@ -118,7 +120,7 @@ class TableTiles(Tiles):
 
 def _slots(rows: CategoricalRows) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
     """Return the features that are no categories, and their rows in the table of ``number_product``."""
-    means, gaps, starts, intercept = rows.layout
+    means, gaps, starts, intercept, _ = rows.layout
     features = np.append(np.arange(starts[0]), starts[-1])
     slots = np.concatenate([np.arange(len(means)), len(means) + gaps, [2 * len(means)]])
     return (features, slots) if intercept else (features[:-1], slots[:-1])
