@@ -154,7 +154,7 @@ class PathPlan:
         if self.is_short:
             order = np.argsort(-scores.strengths[0])
             tables = {name: table[..., order] for name, table in tables.items()}
-        about |= {name: np.ma.masked_invalid(one).tolist() for name, one in tables.items()}
+        about |= {name: np.where(np.isfinite(one), one, np.array(None)).tolist() for name, one in tables.items()}
         if scores.is_complete:
             ratio, place = scores.best()
             place = order.tolist().index(place) if self.is_short else place
