@@ -64,7 +64,7 @@ def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = F
     raw = read_toml(path, "experiment")
     if not raw and not overrides:  # perhaps goco init has failed
         raise InputError(f"The experiment file {str(path)!r} has no keys. goco init DATA writes one for your data.")
-    dropped = change_keys(raw, dict(map(parse_override, overrides)), "--set ")
+    dropped = change_keys(raw, dict(map(parse_override, overrides)), "--set ") if overrides else []
     resolve_paths(raw, path.parent)
     config = parse_config(raw)
     if dropped and not quiet:
