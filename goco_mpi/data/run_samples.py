@@ -22,7 +22,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
 from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.linear.objectives.base import offset_error
-from goco_mpi.linear.objectives.matrix import ALWAYS_TILED_COLUMNS
+from goco_mpi.linear.objectives.matrix import ALWAYS_TILED_COLUMNS, MIN_TILED_COLUMNS, with_csr_sums
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.scores import best_intercept
 from goco_mpi.linear.without_events import is_unbounded, value_counts
@@ -63,6 +63,8 @@ class RunSamples(Samples):
                 f"The targets of model.kind = '{self.objective.name}' {error} Leave out these samples, or use "
                 "'least_squares'."
             )
+        if self.config.sets_zeros:
+            rows = replace(rows, features=with_csr_sums(rows.features))
         targets = rows.targets if self.labels is None else self.labels.encode(rows.targets)
         return replace(rows, targets=targets, weights=rows.weights * (n_train / self.total_weight) * (1.0 / n_train))
 
@@ -177,7 +179,7 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
         split=rows,
         has_fold_keys=bool(config.data.held_out_by and config.chosen_penalty),
         intercept=config.data.intercept,
-        is_compact=may_be_compact(config) and source.layout is not None and source.n_features >= ALWAYS_TILED_COLUMNS,
+        is_compact=may_be_compact(config) and _is_wide_table(source, config),
         objective=objective,
         config=config,
         labels=found,
@@ -219,6 +221,14 @@ def may_be_compact(config: RunConfig) -> bool:
     """Return whether a wide table is kept as `CategoricalRows`. Only exact sums take their passes from tiles."""
     is_exact = method_class(config.method.kind).exchange == "standby"
     return config.edition > FIRST_EDITION and is_exact and not config.data.standardize
+
+
+def _is_wide_table(source: Source, config: RunConfig) -> bool:
+    """Return whether `CategoricalRows` pay. Many numbers may be mostly zeros, which CSR rows do not store."""
+    if (layout := source.layout) is None:
+        return False
+    may_be_narrow = len(layout.means) < 2 * len(layout.starts) and not config.sets_zeros
+    return source.n_features >= ALWAYS_TILED_COLUMNS or (may_be_narrow and source.n_features >= MIN_TILED_COLUMNS)
 
 
 def _check_offsets(objective: Objective, source: Source) -> None:

@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.data.row_numbers import Rows, count
 from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.objectives.features import entries_of
 from goco_mpi.pieces.ranks import Ranks, equal_part
 
 Array = NDArray[np.float64]
@@ -153,13 +154,18 @@ def sampled_deviations(
         numbers = np.arange(np.ceil(fraction * count(own)))
         places = np.minimum((numbers + numbers * 2**0.5 % 1.0) / fraction, count(own) - 1).astype(np.intp)
         places = own.start + places if isinstance(own, slice) else own[places]
-        x = rows.features[places[rows.weights[places] > 0.0]][:, :n_features].astype(np.float64, copy=False)
+        x = entries_of(rows.features, places[rows.weights[places] > 0.0])
         if isinstance(x, np.ndarray):
+            x = x[:, :n_features].astype(np.float64, copy=False)
             x -= (sums := x.sum(axis=0)) / max(len(x), 1)
             return len(x), slice(None), len(x), sums, np.einsum("ij,ij->j", x, x)
-        columns, at, n_stored = np.unique(x.indices, return_inverse=True, return_counts=True)
-        sums = np.bincount(at, x.data)
-        return x.shape[0], columns, n_stored, sums, np.bincount(at, (x.data - (sums / n_stored)[at]) ** 2)
+        indices, values = x.indices[x.indices < n_features], x.data[x.indices < n_features]
+        columns, n_stored = np.unique(indices, return_counts=True)  # with the inverse it would take far longer
+        of_features = np.empty(n_features, np.int32)
+        of_features[columns] = np.arange(len(columns))
+        at = of_features.take(indices)
+        sums = np.bincount(at, values)
+        return x.shape[0], columns, n_stored, sums, np.bincount(at, (values - (sums / n_stored)[at]) ** 2)
 
     with np.errstate(all="ignore"):  # the solver refuses values that are not finite
         found = [one for of_rank in gather([moments(*part) for part in parts]) for one in of_rank if one[0]]

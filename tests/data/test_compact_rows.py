@@ -1,8 +1,12 @@
 """Wide tables are stored without their ones, and give the same models."""
 
+import subprocess
+import sys
+
 import numpy as np
 import pandas as pd
 import pytest
+import scipy.sparse as sp
 import sklearn.linear_model
 from sklearn.preprocessing import OneHotEncoder
 
@@ -58,6 +62,19 @@ def test_the_checksum_sees_numbers_and_categories():
     assert len({checksums.of_rows(WeightedRows(x, np.ones(1), np.ones(1))) for x in rows}) == 3
 
 
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("is_compiled", [True, False])
+def test_narrow_tables_keep_the_checksum_of_csr_rows(monkeypatch, is_compiled):
+    if not is_compiled:
+        monkeypatch.setattr(kernels, "compiled", None)
+    for width in 2048, 16383, 16384:  # 0.3.0 kept CSR rows below the last one
+        layout = Layout(np.array([4.0]), np.zeros(1, np.int32), np.array([2, width], np.int32), True)
+        rows = CategoricalRows(layout, np.array([[np.nan], [0.0]]), np.array([[5], [0]], "u2"))
+        csr = sp.csr_array(([4.0, 1, 1, 1, 1, 1], [0, 1, 7, width, 2, width], [0, 4, 6]))
+        found, of_csr = (checksums.of_rows(WeightedRows(x, np.ones(2), np.ones(2))) for x in (rows, csr))
+        assert (found == of_csr) == (width < 16384)
+
+
 MODELS = {
     "logistic": ({"kind": "logistic"}, SCORE > 0, {}),
     "softmax": ({"kind": "softmax"}, np.digitize(SCORE, [-1, 1]), {}),
@@ -91,6 +108,25 @@ def test_compact_rows_give_the_model_of_scikit_learn(tmp_path, monkeypatch, name
     assert isinstance(load_problem(config).train.features, CategoricalRows)
     found = simulate_experiment(config, 2).params.reshape(FEATURES.shape[1] + 1, -1)[:-1].T
     np.testing.assert_allclose(found, np.atleast_2d(reference(name, N).fit(FEATURES, targets).coef_), atol=1e-4)
+
+
+def test_equal_columns_get_equal_sums_with_an_l1_penalty(tmp_path, monkeypatch):
+    monkeypatch.setattr(run_samples, "ALWAYS_TILED_COLUMNS", 1)
+    monkeypatch.setattr(matrix, "ALWAYS_TILED_COLUMNS", 1)
+    TABLE.assign(b=1 * (TABLE.d == "w"), target=SCORE).to_csv(path := tmp_path / "t.csv", index=False)
+    model = {"kind": "least_squares", "l1": 0.004}
+    rows = load_problem(parse_config({"edition": 2, "data": {"source": str(path)}, "model": model})).train
+    (sums,) = rows.matrix.pull_back(np.random.default_rng(0).normal(size=(rows.n_rows, 5)))
+    np.testing.assert_array_equal(sums[1], sums[-2])
+
+
+@pytest.mark.medium
+def test_a_run_on_a_wide_table_imports_no_scipy(tmp_path):
+    table = pd.concat([TABLE.assign(target=SCORE > 0)] * 10)
+    table.assign(e=[f"e{k % 3001}" for k in range(10 * N)]).to_csv(tmp_path / "t.csv", index=False)
+    keys = {"edition": 2, "data": {"source": "t.csv"}, "model": {"kind": "logistic", "search": "auto"}}
+    program = f"import sys, goco_mpi; goco_mpi.train({keys}, out='run'); assert 'scipy' not in sys.modules"
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True, timeout=100)
 
 
 @pytest.mark.parametrize("keys", [{"edition": 1}, {"method": {"kind": "goco"}}])
