@@ -6,6 +6,7 @@ from network import LONG_S, Schedule, Stop
 from sum_runs import Choices, ChoicesInRounds, Totals
 
 from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.sums import Share
 from goco_mpi.protocol.standby.sum_messages import Kind
 
 HALF = 4, 5, 6, 7
@@ -121,3 +122,21 @@ def test_the_end_sends_no_old_rounds_to_a_late_rank(late, stops_run):
         script.before_round = lambda rank: rank.round == 8 and rank.stop("signal")
     script.run()
     assert Kind.END in kinds and not {Kind.SHARE, Kind.SUM, Kind.PIECE}.intersection(kinds)
+
+
+def test_a_silent_member_of_a_team_is_awaited_once_per_step():
+    asked = []
+
+    def note(sender, receiver, message):
+        if (sender, receiver, message.kind) == (3, 0, Kind.SHARE_REQUEST):
+            asked.append(message.number)
+        return 0.0
+
+    class OneStep(Choices):
+        def _algorithm(self, number, found):
+            for step in range(self.n_steps):
+                assert np.concatenate((yield Share("numbers", np.full(1, float(step))))).tolist() == [step, step]
+            return tuple(range(self.n_steps))
+
+    OneStep(Schedule(4, (Stop(2, LONG_S, at_s=0.0),), delay=note), "equal", "sliced", n_steps=20).run().check()
+    assert asked == [0]

@@ -1,7 +1,8 @@
 """Pass a value of each team to all ranks of its group, without waiting for a slow member: the rules of one rank.
 
 All members of a team compute the value. Each sends it to the ranks that have its place in the other teams, and to those
-of late members. A rank that misses a value for too long asks the whole team.
+of late members. A rank that misses a value for too long asks the whole team. It then gets the further values
+before the next sum from all members, without asking.
 
 Shares happen between two sums, and are numbered by the round of the next one. A rank keeps its values until all ranks
 of its group are past that round. A rank that fell behind can repeat the steps, unless the sums have dropped that round.
@@ -64,6 +65,7 @@ class Shares:
         self._offers: dict[Key, _Offer] = {}
         self._arrived: dict[Key, dict[int, Message]] = defaultdict(dict)
         self._askers: dict[Key, set[int]] = defaultdict(set)
+        self._asked_in: dict[int, int] = {}  # the last round in which each rank has asked
         self._wanted: tuple[Key, object] = self._next, None
         self._masks: dict[int, tuple[Key, Mask]] = {}
         self.silent: list[int] = []
@@ -112,6 +114,7 @@ class Shares:
         own = self._teams[self._part]
         places = served_places(self._rank, own, self._sums.late)
         served = [rank for _, team in others for place in places for rank in team[place :: len(own)]]
+        served += [rank for rank, round_ in self._asked_in.items() if round_ == key[0]]
         for rank in (*served, *self._askers.pop(key, ())):
             self._serve(offer, rank)
         return whole
@@ -164,8 +167,12 @@ class Shares:
         elif message.kind == Kind.WANTED and message.value is not None:
             self._masks[sender] = key, message.value.view(np.uint8)
         elif key in self._offers:
-            self._serve(self._offers[key], sender)
+            self._asked_in[sender] = key[0]
+            while key in self._offers:
+                self._serve(self._offers[key], sender)
+                key = key[0], key[1] + 1
         elif key >= self._next:
+            self._asked_in[sender] = key[0]
             self._askers[key].add(sender)
         elif key >= max((self._sums.oldest_needed, 0), self._skipped_to) or not self._sums.is_in_series(key[0]):
             self._send(Message(Kind.CONFLICT, key[0]), [sender])
