@@ -6,7 +6,7 @@ from network import LONG_S, Schedule, Stop
 from sum_runs import Choices, ChoicesInRounds, Totals
 
 from goco_mpi.pieces.piece_holders import PieceHolders
-from goco_mpi.pieces.sums import Share
+from goco_mpi.pieces.sums import Share, Sum
 from goco_mpi.protocol.standby.sum_messages import Kind
 
 HALF = 4, 5, 6, 7
@@ -116,8 +116,13 @@ def test_the_end_sends_no_old_rounds_to_a_late_rank(late, stops_run):
             kinds.append(Kind(message.kind))
         return 0.0
 
+    class InSlices(ChoicesInRounds):
+        def _algorithm(self, number, found):
+            yield Sum("first", lambda piece: np.ones(1))  # a run knows its team only after that
+            return (yield from super()._algorithm(number, found))
+
     schedule = Schedule(4, (Stop(late, LONG_S, at_s=0.0),), delay=note)
-    script = ChoicesInRounds(schedule, "equal", "sliced", n_steps=10)
+    script = InSlices(schedule, "equal", "sliced", n_steps=10)
     if stops_run:
         script.before_round = lambda rank: rank.round == 8 and rank.stop("signal")
     script.run()
