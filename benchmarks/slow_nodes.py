@@ -32,7 +32,8 @@ def measure(setup: Setup) -> Iterator[Row]:
     known, seeds = cases.read(setup.results), setup.seeds or range(setup.repeats)
     wanted = dict.fromkeys(
         Case(job, data_name(setup, job), setup.n_ranks, scenario, seed, way)
-        for job, seed, scenario, way in itertools.product(setup.jobs, seeds, setup.scenarios, cases.WAYS)
+        for job, seed, scenario in itertools.product(setup.jobs, seeds, setup.scenarios)
+        for way in cases.WAYS[:: -1 if seed % 2 else 1]  # so that neither is always the first
     )
     if known:
         print(f"The {len(known)} runs in {setup.results} are kept. Delete it if the code has changed.", file=sys.stderr)
