@@ -21,9 +21,9 @@ MIN_GAIN = 1.15
 """The loading must be so much faster without the slow ranks, although the others then have more rows."""
 MIN_TIMED_BYTES = 4 << 20
 """Size of a rank's part of the files from which its processor is timed."""
-MIN_TIMING_S, MAX_TIMING_S, TIMING_S_PER_BYTE = 0.015, 1.0, 2e-10
+MIN_TIMING_S, MAX_TIMING_S, TIMING_S_PER_BYTE = 0.01, 1.0, 2e-10
 """Duration of that timing: about a hundredth of the loading."""
-SECOND_TIMING = 3.0
+SECOND_TIMING = 4.0
 """Relative duration of the timing that must confirm a slow processor, as a healthy one may have stalled."""
 SLOW_READING, MIN_DELAY_S = 3.0, 2.0
 """A rank reads slowly if it takes this many times as long as the median rank, and so much longer. Rows differ, too."""

@@ -149,26 +149,30 @@ def sampled_deviations(
     n_rows, n_entries = np.sum([size for of_rank in gather(sizes) for size in of_rank], axis=0)
     fraction = min(max(SAMPLED_ENTRIES / max(n_entries, 1), MIN_SAMPLED_ROWS / n_rows), 1.0)
 
-    def moments(rows: WeightedRows, own: Rows) -> tuple[Any, ...]:
-        """Return the size of a sample and its columns; and for each the number, sum and scatter of its entries."""
+    def sample(rows: WeightedRows, own: Rows) -> Any:
         numbers = np.arange(np.ceil(fraction * count(own)))
         places = np.minimum((numbers + numbers * 2**0.5 % 1.0) / fraction, count(own) - 1).astype(np.intp)
         places = own.start + places if isinstance(own, slice) else own[places]
-        x = entries_of(rows.features, places[rows.weights[places] > 0.0])
-        if isinstance(x, np.ndarray):
-            x = x[:, :n_features].astype(np.float64, copy=False)
+        return entries_of(rows.features, places[rows.weights[places] > 0.0])
+
+    def moments(samples: list[Any]) -> tuple[Any, ...]:
+        """Return the size of samples and their columns; and for each the number, sum and scatter of its entries."""
+        if isinstance(samples[0], np.ndarray):
+            x = np.concatenate([one[:, :n_features] for one in samples], dtype=np.float64)
             x -= (sums := x.sum(axis=0)) / max(len(x), 1)
             return len(x), slice(None), len(x), sums, np.einsum("ij,ij->j", x, x)
-        indices, values = x.indices[x.indices < n_features], x.data[x.indices < n_features]
+        indices, values = np.concatenate([x.indices for x in samples]), np.concatenate([x.data for x in samples])
+        indices, values = indices[indices < n_features], values[indices < n_features]
         columns, n_stored = np.unique(indices, return_counts=True)  # with the inverse it would take far longer
         of_features = np.empty(n_features, np.int32)
         of_features[columns] = np.arange(len(columns))
         at = of_features.take(indices)
         sums = np.bincount(at, values)
-        return x.shape[0], columns, n_stored, sums, np.bincount(at, (values - (sums / n_stored)[at]) ** 2)
+        scatter = np.bincount(at, (values - (sums / n_stored)[at]) ** 2)
+        return sum(x.shape[0] for x in samples), columns, n_stored, sums, scatter
 
     with np.errstate(all="ignore"):  # the solver refuses values that are not finite
-        found = [one for of_rank in gather([moments(*part) for part in parts]) for one in of_rank if one[0]]
+        found = [one for one in gather(moments([sample(*part) for part in parts]) if parts else (0,)) if one[0]]
         n_sampled, (means, n_all_stored, squares) = sum(one[0] for one in found), np.zeros((3, n_features))
         for _, columns, n_stored, sums, _ in found:
             means[columns] += sums / n_sampled

@@ -13,7 +13,7 @@ from goco_mpi.mpi.start import MPI
 
 PART_BYTES = 1 << 28
 """Size of the largest message."""
-MIN_PART_BYTES = 1 << 12
+MIN_PART_BYTES = 1 << 15
 """Size from which an array is a message of its own."""
 TAG = 32001
 

@@ -16,6 +16,8 @@ from goco_mpi.pieces.meetings import Missing
 HEADER_TAG, PART_TAG = 32002, 32005
 MAX_OPEN_SENDS = 16
 """Messages on their way to one rank. A frozen rank must not take all buffers of MPI, of which MPICH has 64."""
+MAX_SHORT_BYTES = 1 << 12
+"""Size up to which an object is in its header."""
 
 Label = tuple[Any, ...]
 
@@ -61,7 +63,7 @@ class Mailbox:
             return
         buffers = [memoryview(pickle.dumps(value, protocol=5))] if copies else large_messages.packed(value)
         sizes = list(map(len, buffers))
-        is_short = sum(sizes) < large_messages.MIN_PART_BYTES
+        is_short = len(sizes) == 1 and sizes[0] <= MAX_SHORT_BYTES
         messages: list[tuple[Any, int]] = [
             (pickle.dumps((label, bytes(buffers[0]) if is_short else sizes)), HEADER_TAG)
         ]

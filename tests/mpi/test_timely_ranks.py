@@ -21,7 +21,7 @@ def of_all_kinds(ranks, own):
     assert ranks.gather(own) == on_time
     assert ranks.from_root(lambda: own) == on_time[0]
     assert ranks.broadcast(own, ranks.size - 1) == on_time[-1]
-    sent = {place: [np.full(1000, 100 * own + rank) for _ in range(20)] for place, rank in enumerate(on_time)}
+    sent = {place: [np.full(5000, 100 * own + rank) for _ in range(20)] for place, rank in enumerate(on_time)}
     received = [np.unique(arrays).tolist() for arrays in ranks.exchange(sent).values()]
     assert received == ([] if ranks.is_late else [[100 * rank + own] for rank in on_time])
 

@@ -102,7 +102,11 @@ class TableRows(Parsed):
         if (n_rows := count(rows)) == self.n_rows and isinstance(rows, slice):
             return self
         numbers, positions = (returnable((len(one), n_rows), one.dtype) for one in (self.numbers, self.positions))
-        numbers[:], positions[:] = self.numbers[:, rows], self.positions[:, rows]
+        for table, out in ((self.numbers, numbers), (self.positions, positions)):
+            if isinstance(rows, slice):
+                out[:] = table[:, rows]
+            else:
+                table.take(rows, axis=1, out=out, mode="clip")  # other modes write to a buffer first
         counts = np.where(self.counts == self.n_rows, n_rows, 0)  # they only show the columns without gaps
         return TableRows(n_rows, 0, self.targets.chosen(rows), numbers, [], self.sums, counts, [], positions=positions)
 
