@@ -1,4 +1,4 @@
-"""The local objective of a rank that reads some of its shards only when it first needs them."""
+"""The local objective of a rank whose shards are separate, and may be read only when it first needs them."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ import math
 import threading
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 import numpy as np
 
@@ -33,6 +33,11 @@ from goco_mpi.record.memory import check_rows
 
 Divide = Callable[[Source, Ranks], Samples]
 """Finds the pieces of a source. It is collective over the readers."""
+Copies = Literal["joined", "separate", "deferred"]
+"""The place of the pieces of other ranks: in `HeldRows.train`; anywhere; or even in the source until their first use.
+
+Separate pieces that are costly to read come finished from the rank that sums them.
+"""
 
 _reading = threading.Lock()  # threads compute several pieces at once
 
@@ -54,14 +59,14 @@ def load_without_late(
         slow_readers.leave_out_slow_processors(readers, location.shared_bytes)
         return load(readers)
 
-    def pieces_for(late: int) -> dict[int, WeightedRows]:
+    def part_for(late: int) -> tuple[dict[int, WeightedRows], HeldRows | None]:
         assert rows is not None
-        return {piece: rows.piece(piece) for piece in rows.summed if placement.held[late, piece]}
+        return rows.copies_for(late, placement), rows.without_rows() if readers.root else None
 
     readers, rows = ranks.without_late(load_on, can_spare)
     if readers.root and (slow := sorted(rank for rank, factor in readers.late.items() if factor < math.inf)):
         notify(f"slow to read: {ranks_text(slow)}. The others begin with their copies.")
-    parts = readers.to_late(lambda late: (pieces_for(late), rows.without_rows() if rows and readers.root else None))
+    parts = readers.to_late(part_for)
     if rows is None:
         received = {piece: own for pieces, _ in parts for piece, own in pieces.items()}
         rows = replace(cast("HeldRows", parts[0][1]), separate=received)
@@ -69,7 +74,7 @@ def load_without_late(
 
 
 def load_rows(
-    source: Source, ranks: Ranks, placement: Placement, divide: Divide, defers_copies: bool = False
+    source: Source, ranks: Ranks, placement: Placement, divide: Divide, copies: Copies = "joined"
 ) -> HeldRows:
     """Return the rows of this rank. Collective.
 
@@ -81,8 +86,7 @@ def load_rows(
     placement : Placement
         The holders of each piece.
     divide : callable (source, readers) -> Samples
-    defers_copies : bool
-        Whether the pieces that others own may be read when they are first used.
+    copies : Copies
 
     Raises
     ------
@@ -93,24 +97,29 @@ def load_rows(
         n_rows = source.n_samples if source.split is None else source.split.n_train
         check_rows(source.name, source.row_bytes * n_rows // (1 + source.sparse), ranks.gather)
     slow_readers.leave_out_slow_readers(ranks, source)
-    worker = ranks.on_time[ranks.rank]
+    worker = (on_time := ranks.on_time)[ranks.rank]
     held, summed = placement.shards_of(worker), slow_readers.summed_pieces(placement, worker, ranks.late)
 
     def read_together() -> HeldRows:
         samples = divide(source, ranks)
-        is_quick = (
-            source.quick_to_read and not source.sparse and all(map(are_close, map(samples.split.shard_rows, held)))
+        is_costly = source.sparse or not source.quick_to_read
+        sends = is_costly and copies != "joined" and placement.held.sum() > placement.n_shards
+        defers = not is_costly and copies == "deferred" and all(are_close(samples.split.shard_rows(k)) for k in held)
+        own = read(
+            source, samples, ranks, summed if summed and (sends or defers) else held, summed, placement.n_workers
         )
-        defers = defers_copies and is_quick and summed
-        return read(source, samples, ranks, summed if defers else held, summed, placement.n_workers)
+        if sends:
+            sent = {rank: own.copies_for(other, placement) for rank, other in enumerate(on_time) if other != worker}
+            for pieces in ranks.exchange(sent).values():
+                own.separate.update(pieces)
+        return own
 
     if source.on_root:
         whole = ranks.on_all_ranks(lambda: read(source, divide(source, Ranks()), Ranks()) if ranks.root else None)
-        on_time = ranks.on_time
         rows = ranks.scatter(lambda rank: cast("HeldRows", whole).of_worker(placement, on_time[rank], on_time))
     else:
         rows = ranks.on_all_ranks(read_together)
-    unread = [piece for piece in held if piece not in rows.places]
+    unread = [piece for piece in held if piece not in rows.places and piece not in rows.separate]
     if not unread:
         source.close()
     return replace(
@@ -146,7 +155,7 @@ def read(
     if pieces is None:
         source.close()
     preparation = samples.prepare(source, train, test, {piece: places[piece] for piece in summed}, readers)
-    return HeldRows(train, test, places, split.sizes, preparation, samples.objective, samples)
+    return HeldRows(train, test, places, split.sizes, preparation, samples.objective, samples, summed=summed)
 
 
 @dataclass(frozen=True, eq=False)
@@ -175,7 +184,7 @@ class HeldRows:
     readers : Ranks
         The ranks that have loaded together, and that can meet without waiting for the late ones.
     separate : dict of int to WeightedRows
-        The pieces outside of ``train``: those that were read later, and all those of a late rank.
+        The pieces outside of ``train``: those that were read later, or have come from other ranks.
     """
 
     train: WeightedRows
@@ -208,6 +217,10 @@ class HeldRows:
         if prepared.shift is not None and prepared.scale is not None:
             standardize.apply(standardize.Scaling(prepared.shift, prepared.scale), rows.features)
         return rows
+
+    def copies_for(self, worker: int, placement: Placement) -> dict[int, WeightedRows]:
+        """Return the pieces that this rank sums and another one holds."""
+        return {piece: self.piece(piece) for piece in self.summed if placement.held[worker, piece]}
 
     def without_rows(self) -> HeldRows:
         """Return what a late rank needs beside its pieces."""

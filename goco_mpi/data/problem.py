@@ -38,7 +38,7 @@ def local_objective(rows: HeldRows, layout: Layout, worker: int) -> RowObjective
         return held.weights if (of_shards == 1).all() else held.weights * np.repeat(of_shards, lengths)
 
     local: RowObjective
-    if rows.unread or rows.test is None:
+    if rows.unread or rows.separate or rows.test is None:
         local = PieceObjective(rows.objective, lengths, weights, lambda k: rows.piece(shards[k]), n_shards, rows.test)
         local = local.owning(owned, n_shards)
     else:

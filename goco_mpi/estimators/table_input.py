@@ -91,7 +91,7 @@ def load_source(
         ) as opened:
             if opened.unused_columns and readers.root:
                 notify(f"not used as features: {', '.join(map(repr, opened.unused_columns))}.")
-            return load_rows(opened, readers, placement, divide)
+            return load_rows(opened, readers, placement, divide, "separate")
 
     needs_all = getattr(model, "solver", None) == "goco"
     rows = load_on(ranks) if needs_all else load_without_late(ranks, placement, location, load_on)

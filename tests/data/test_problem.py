@@ -68,7 +68,7 @@ def arrays(local):
 
 
 def load_share(source, layout, worker, group, defer=False):
-    rows = load_rows(source, group, layout.placement, partial(divide, layout.config), defers_copies=defer)
+    rows = load_rows(source, group, layout.placement, partial(divide, layout.config), "deferred" if defer else "joined")
     return local_objective(rows, layout, worker), rows.sizes
 
 

@@ -93,7 +93,9 @@ def load(
         with ExitStack() as own:
             source = own.enter_context(open_data(config, readers, location=location))
             source.keeps_first_scaling = keeps_first_scaling
-            rows = load_rows(source, readers, layout.placement, partial(divide, config), has_standby)
+            rows = load_rows(
+                source, readers, layout.placement, partial(divide, config), "deferred" if has_standby else "joined"
+            )
             if source.on_root and (model := rows.objective) is not None:  # rank 0 has only checked for itself
                 check_model(model.n_features - config.data.intercept, model.n_outputs, VECTORS_OF_RUN, readers.gather)
             examine(rows)

@@ -24,7 +24,7 @@ from goco_mpi.config.layout import (
 )
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.custom_objective import CustomObjective
-from goco_mpi.core.local_objective import LocalObjective, ModelObjective
+from goco_mpi.core.local_objective import LocalObjective, ModelObjective, RowObjective
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.step_size import StepSchedule, noisy_curvature
@@ -300,7 +300,7 @@ def _check_options(config: RunConfig, local: LocalObjective) -> None:
 
 def _announce_missing_kernels(ranks: Ranks, local: LocalObjective) -> None:
     """Print one line for the job if a rank lacks the compiled kernels for a built-in model. Collective."""
-    is_missing = bool(kernel_check.reasons) and isinstance(local, ModelObjective)
+    is_missing = bool(kernel_check.reasons) and isinstance(local, RowObjective)
     if not any(ranks.gather(is_missing)):
         return
     from goco_mpi.data import missing_kernels
