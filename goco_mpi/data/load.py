@@ -1,9 +1,9 @@
 """The loader for training: from an open source to the rows that each rank holds, for fits, runs and simulations.
 
 The *readers* divide the samples, read their pieces and prepare them together. Each block of a table is parsed by one
-reader, which sends its rows to the ranks that need them. Usually all ranks are readers. If only rank 0 can read a source, it sends
-the others their rows. A slow or frozen rank is no reader: it gets its finished pieces from their other holders, while
-these begin to train. A piece has the same bits in each of these cases.
+reader, which sends its rows to the ranks that need them. Usually all ranks are readers. If only rank 0 can read a
+source, it sends the others their rows. A slow or frozen rank is no reader: it gets its finished pieces from their other
+holders, while these begin to train. A piece has the same bits in each of these cases.
 """
 
 from __future__ import annotations
