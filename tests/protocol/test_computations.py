@@ -10,6 +10,7 @@ from small_problems import PROBLEMS
 from sum_runs import SumRun
 
 from goco_mpi.errors import RunError
+from goco_mpi.linear.solvers.line_search import LineSearch
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Computation, Sum, agreed, checksum
 
@@ -26,10 +27,20 @@ def test_random_schedules_end_at_the_optimum_with_equal_bits(name, draw):
     judge(zlib.crc32(name.encode()) + draw, [name, "lasso", "wide", "in slices"], max_ranks=9)
 
 
-@pytest.mark.medium
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the solver stalls, and then accepts an error of 1e-10")
-def test_few_rows_in_slices_reach_the_whole_tolerance():
-    judge(40, ["few rows in slices"], max_ranks=9)
+def test_mixed_ranks_reach_the_tolerance_after_a_stall_in_slices(monkeypatch):
+    """The members of a team drift apart, so that one loss can be too low. All later steps are then rejected."""
+    try_step, lowered = LineSearch.try_step, []
+
+    def with_low_loss(search, gradient_at, l2, noise, quadratic, slices):
+        is_accepted = yield from try_step(search, gradient_at, l2, noise, quadratic, slices)
+        if is_accepted and not slices.are_whole and (yield from agreed(abs(search.slope) < 2e-9)):
+            search.value -= 1e-7
+            lowered.append(search.value)
+        return is_accepted
+
+    monkeypatch.setattr(LineSearch, "try_step", with_low_loss)
+    solve([PROBLEMS["few rows in slices"](40)], 4, mixed=True)
+    assert lowered
 
 
 @pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])

@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.solvers.checks import IdleCount
 from goco_mpi.linear.solvers.lbfgs import LbfgsState
 from goco_mpi.linear.solvers.start import Start
 from goco_mpi.linear.solvers.state import SolverState, Watch
@@ -87,7 +88,9 @@ class SlicedState(SolverState):
         state = replace(self, local=local, n_passes=local.n_passes, has_moved=has_moved)
         if local.ending is not None:
             if local.ending.converged and (yield Team()).is_mixed:
-                return (yield from state._joined(replace(local, ending=None, search=local.search.restarted())))
+                course = replace(local.course, idle=IdleCount())  # their differences may have stalled the steps
+                again = replace(local, ending=None, search=local.search.restarted(), course=course)
+                return (yield from state._joined(again))
             matrix = local.matrix if self.watch.needs_matrix else None
             return (yield from state._joined(replace(local, matrix=matrix, search=local.search.only_point())))
         if self.watch.is_due is not None and (yield from agreed(self.watch.is_due(), is_own=True)):
