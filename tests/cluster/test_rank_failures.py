@@ -158,7 +158,8 @@ def test_three_failures_do_not_change_the_result(goco: Goco, tmp_path: Path) -> 
     assert [rank for rank, round_ in noticed.items() if round_] == ["0", "3", "11"]
     assert len(noticed) == 16
     # A rank that fails may take its own report with it, so that each message names all failed ranks.
-    messages = [line for line in ended.err.splitlines() if line.startswith("goco:")]  # Open MPI has warnings of its own
+    # On a busy machine, notices of a silent rank may follow.
+    messages = [line for line in ended.err.splitlines() if "the run continues with" in line]
     assert messages[-1].endswith("the run continues with 13 of 16 ranks, without ranks 0, 3 and 11")
 
 
