@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives.gram import MATRIX_SPEED, row_cost
 from goco_mpi.linear.problem import MAX_WHOLE, Columns
@@ -156,12 +157,17 @@ def _heaviest(columns: Columns, l2: Array, size: int) -> NDArray[np.intp]:
     """Return the columns with the most entries, except those so small that their penalty outweighs them."""
     if size == len(columns.used):
         return np.arange(size)
-    data = columns.squares * columns.weight
-    scores = data / (data + l2) * (columns.counts if len(columns.counts) else 1.0)
+
+    def score(squares: Array, l2: Array, counts: Array | float = 1.0) -> Array:
+        data = squares * columns.weight
+        return data / (data + l2) * counts
+
+    scores = vectors.mapped(score, columns.squares, l2, *([columns.counts] if len(columns.counts) else []))
     if columns.has_intercept:
         scores[-1] = math.inf
     # A sample gives a lower bound first, as a partition is slow with many equal scores.
     # The order of equal scores in a partition depends on the processor, which a replay must not.
     candidates = np.flatnonzero(scores >= np.sort(scores[:: len(scores) // (32 * size) + 1])[-size])
     candidates = candidates[scores[candidates] >= np.partition(scores[candidates], -size)[-size]]
-    return np.sort(candidates[np.lexsort((data[candidates], scores[candidates]))[-size:]])
+    order = np.lexsort((columns.squares[candidates] * columns.weight, scores[candidates]))
+    return np.sort(candidates[order[-size:]])
