@@ -147,7 +147,7 @@ def _toml(value: Any) -> str:
 
 
 def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> Iterator[str]:
-    from goco_mpi.config.schema import EDITION
+    from goco_mpi.config.switches import EDITION
     from goco_mpi.linear.objectives import is_regression
 
     labels = "" if is_regression(found.model) else ", labels " + _some(list(found.labels), SHOWN_LABELS)

@@ -9,7 +9,6 @@ import numpy as np
 
 from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.schema import (
-    FIRST_EDITION,
     CheckpointConfig,
     PathConfig,
     PlacementConfig,
@@ -47,7 +46,7 @@ def resolve(config: RunConfig) -> RunConfig:
         section = config.placement
         placement = PlacementConfig(replication=section.replication, ranks_per_node=section.ranks_per_node)
         config = replace(config, placement=placement)
-    if method.in_step and config.checkpoint.every_s is not None and config.edition > FIRST_EDITION:
+    if method.in_step and config.checkpoint.every_s is not None and config.switches.saves_by_rounds_instead:
         config = replace(config, checkpoint=CheckpointConfig(config.checkpoint.every or ROUNDS_IN_PLACE_OF_SECONDS))
     _check_data(config)
     _check_deadlines(config)

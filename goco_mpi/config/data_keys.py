@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import msgspec
 
 from goco_mpi.config.data_source import SYNTHETIC
+from goco_mpi.config.switches import BY_ALL_ROWS, BY_FIRST_ROWS, ONLY_NUMBERS, TABLE_RULES, TableSwitches
 from goco_mpi.core.table import (
     COUNT,
     FRACTION,
@@ -28,8 +29,6 @@ TABLE_KEYS = (
     *("first_year", "groups", "time", "backslashes"),
 )
 """Keys that only CSV and Parquet files have."""
-ONLY_NUMBERS, BY_FIRST_ROWS, BY_ALL_ROWS, WITH_AMOUNTS, IN_WHOLE_GROUPS, TABLE_RULES = range(6)
-"""Values of ``data.table_rules``. The last is the present one. Add one whenever a table may give other rows."""
 ALL_FEATURES = "*"
 """Stands for all features in a table in ``data.missing``."""
 SEPARATOR_NAMES = {"comma": ",", "semicolon": ";", "tab": "\t", "space": " "}
@@ -144,6 +143,11 @@ class DataConfig(Table, frozen=True):
     backslashes: bool | None = None
     """CSV: whether a backslash escapes quotes and backslashes within quoted cells, as Spark writes them. Default: found
     from all rows."""
+
+    @property
+    def switches(self) -> TableSwitches:
+        """The behaviour that follows from ``table_rules``."""
+        return TableSwitches(self.table_rules)
 
     @property
     def held_out_by(self) -> str | None:

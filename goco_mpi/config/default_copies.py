@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from goco_mpi.config.schema import FIRST_EDITION, RunConfig
+from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class
 from goco_mpi.pieces import piece_holders
 
@@ -39,7 +39,7 @@ def default_copies(
     >>> default_copies(RunConfig(), 8, max_copies=1.9)
     (1, 'more copies do not fit into the memory of the nodes; all ranks wait for the slowest')
     """
-    per_node = 1 if config.edition == FIRST_EDITION else config.placement.ranks_per_node or ranks_per_node
+    per_node = (config.placement.ranks_per_node or ranks_per_node) if config.switches.knows_nodes else 1
     wanted = piece_holders.default_copies(n_ranks, per_node)
     copies = max(1, int(min(wanted, max_copies)))
     if copies < wanted:

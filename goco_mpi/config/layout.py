@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.compatibility import has_own_steps, with_ranks
 from goco_mpi.config.late_ranks import check_freezes, injection, with_deadlines
-from goco_mpi.config.schema import FIRST_EDITION, RunConfig
+from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import codes, encoding, mixing, mixing_matrix, placement, step_size, topology
 from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
@@ -311,7 +311,7 @@ def _piece_holders(config: RunConfig, n_workers: int) -> PieceHolders:
         n_workers,
         section.replication or default_copies(n_workers),
         ranks_per_node=section.ranks_per_node or 1,
-        spreads_nodes=config.edition > FIRST_EDITION,
+        spreads_nodes=config.switches.knows_nodes,
     )
 
 

@@ -14,6 +14,7 @@ import msgspec
 import numpy as np
 
 from goco_mpi.config.data_keys import DataConfig, SyntheticConfig
+from goco_mpi.config.switches import EDITION, FIRST_EDITION, EditionSwitches
 from goco_mpi.core import placement, topology
 from goco_mpi.core.methods.lbfgs import LbfgsOptions
 from goco_mpi.core.methods.options import MethodOptions
@@ -38,8 +39,6 @@ from goco_mpi.core.table import (
 from goco_mpi.linear import objectives
 
 ROUNDS_OF_EXACT_GOCO, ROUNDS_OF_SEARCH = 1000, 3400
-FIRST_EDITION, EDITION = 1, 2
-"""Values of ``edition``. The last is the one that ``goco init`` writes."""
 
 
 class ModelConfig(Table, frozen=True):
@@ -209,6 +208,11 @@ class RunConfig(Table, frozen=True):
     edition: Annotated[int, unit("version"), msgspec.Meta(ge=FIRST_EDITION, le=EDITION)] = FIRST_EDITION
     """Selects a set of defaults. ``goco init`` writes the newest, with which large jobs need less time and memory.
     Edition 2 has other test rows than edition 1."""
+
+    @property
+    def switches(self) -> EditionSwitches:
+        """The defaults that follow from ``edition``."""
+        return EditionSwitches(self.edition)
 
     @property
     def searches(self) -> bool:

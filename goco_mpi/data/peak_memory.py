@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 from goco_mpi.compute import threads
 from goco_mpi.config.layout import Layout
-from goco_mpi.config.schema import FIRST_EDITION
 from goco_mpi.data.parsed_source import ParsedSource
 from goco_mpi.data.row_size import RowSize, sampled_size
 from goco_mpi.data.run_samples import RunSamples
@@ -77,10 +76,10 @@ def _row_size(source: Source, samples: RunSamples) -> RowSize:
 
 def _lists_all(source: Source, layout: Layout) -> bool:
     """Return whether each rank has arrays over all rows while it finds its own."""
-    data, is_first = layout.config.data, layout.config.edition == FIRST_EDITION
+    data, lists_own = layout.config.data, layout.config.switches.lists_own_rows
     is_drawn = data.partition_kind == "iid" or (data.test_fraction > 0.0 and not data.held_out_by)
     return source.split is None and (
-        data.partition_kind in (*PARTITIONS_BY_TARGET, "column") or (is_first and is_drawn)
+        data.partition_kind in (*PARTITIONS_BY_TARGET, "column") or (is_drawn and not lists_own)
     )
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.schema import FIRST_EDITION, RunConfig
+from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class
 from goco_mpi.data import labels, standardize
 from goco_mpi.data.labels import Labels
@@ -160,7 +160,7 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
     found = labels.find(local_targets, n_samples, kind, group, source.words is not None) if is_classification else None
     by_keys = None if source.split else train_test_by_keys(config.data, source, config.seed, group)
     rows = source.split or split(config.data, n_samples, config.seed, targets, groups, by_keys, config.edition)
-    total_weight = _total_weight(source, rows, config.edition, group) if source.has_weights else rows.n_train
+    total_weight = _total_weight(source, rows, config, group) if source.has_weights else rows.n_train
     if found is not None and len(found.values) * source.n_features > MAX_PARAMS:
         raise InputError(
             f"A model must have at most {MAX_PARAMS} parameters. Got {len(found.values)} classes and "
@@ -203,7 +203,7 @@ def _in_order(parts: Iterable[Mapping[int, Array]]) -> Array:
     return np.concatenate([np.empty(0), *(found[start] for start in sorted(found))])
 
 
-def _total_weight(source: Source, rows: Split, edition: int, group: Ranks) -> float:
+def _total_weight(source: Source, rows: Split, config: RunConfig, group: Ranks) -> float:
     """Return the weight of the training rows, with the same bits for any number of ranks. Collective.
 
     Edition 1 has the rounding of one sum over all weights, which the first rank takes.
@@ -211,7 +211,7 @@ def _total_weight(source: Source, rows: Split, edition: int, group: Ranks) -> fl
 
     def of_training(weights: Array, part: slice) -> Array:
         own = weights[rows.train_rows_in(part)]
-        return own if edition == FIRST_EDITION else own.sum(keepdims=True)
+        return own.sum(keepdims=True) if config.switches.adds_weights_in_parts else own
 
     parts = group.exchange({0: _of_own_ranges(source, group, "weights", of_training)})
     return group.broadcast(float(_in_order(parts.values()).sum()))
@@ -220,7 +220,7 @@ def _total_weight(source: Source, rows: Split, edition: int, group: Ranks) -> fl
 def may_be_compact(config: RunConfig) -> bool:
     """Return whether a wide table is kept as `CategoricalRows`. Only exact sums take their passes from tiles."""
     is_exact = method_class(config.method.kind).exchange == "standby"
-    return config.edition > FIRST_EDITION and is_exact and not config.data.standardize
+    return config.switches.keeps_tables_compact and is_exact and not config.data.standardize
 
 
 def _is_wide_table(source: Source, config: RunConfig) -> bool:

@@ -13,7 +13,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.random_streams import Purpose, stream
-from goco_mpi.config.schema import FIRST_EDITION, DataConfig
+from goco_mpi.config.schema import DataConfig
+from goco_mpi.config.switches import FIRST_EDITION, EditionSwitches
 from goco_mpi.data.partition import check_shards, partition
 from goco_mpi.data.row_numbers import MarkedRows, Rows, Selection, ShuffledRows, as_slice, count, listed, select
 from goco_mpi.errors import InputError
@@ -115,13 +116,17 @@ def train_test(
         )
     if not n_test:
         return slice(0, n_samples), slice(0, 0)
-    if edition == FIRST_EDITION or n_samples <= SPAN_ROWS:
+    if not _is_in_spans(n_samples, edition):
         is_test = _drawn(seed, 0, n_samples, n_test)
         return np.flatnonzero(~is_test), np.flatnonzero(is_test)
     bounds = np.append(np.arange(0, n_samples, SPAN_ROWS), n_samples)
     n_before = np.round(bounds * test_fraction).astype(np.int64)
     marks = functools.partial(_drawn_in_span, seed, bounds, n_before)
     return MarkedRows(bounds, n_before, marks, False), MarkedRows(bounds, n_before, marks, True)
+
+
+def _is_in_spans(n_samples: int, edition: int) -> bool:
+    return EditionSwitches(edition).lists_own_rows and n_samples > SPAN_ROWS
 
 
 def _drawn(seed: int, span: int, n_rows: int, n_test: int) -> NDArray[np.bool_]:
@@ -211,7 +216,7 @@ def split(
     parts = itertools.starmap(slice, itertools.pairwise(k * size + min(k, n_larger) for k in range(n_shards + 1)))
     if kind == "in_order":
         return Split(train, test, tuple(parts))
-    if kind == "iid" and edition > FIRST_EDITION and n_samples > SPAN_ROWS:
+    if kind == "iid" and _is_in_spans(n_samples, edition):
         return Split(train, test, tuple(ShuffledRows(n_train, seed, part) for part in parts))
     train = listed(train)
     shards = partition(

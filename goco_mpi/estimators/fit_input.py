@@ -18,7 +18,7 @@ from sklearn.utils.validation import check_is_fitted, validate_data
 
 from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
-from goco_mpi.config.data_keys import TABLE_RULES
+from goco_mpi.config.switches import TABLE_RULES
 from goco_mpi.data import missing_kernels
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.load import HeldRows

@@ -13,7 +13,7 @@ import numpy as np
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import parse_config
-from goco_mpi.config.schema import EDITION
+from goco_mpi.config.switches import EDITION
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.piece_objective import PieceObjective
 from goco_mpi.core.share_models.held_shares import check_size

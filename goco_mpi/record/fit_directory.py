@@ -30,7 +30,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS, BY_FIRST_ROWS, TABLE_RULES
+from goco_mpi.config.switches import BY_ALL_ROWS, BY_FIRST_ROWS, TABLE_RULES
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record.atomic_files import atomic_file, refresh

@@ -173,7 +173,7 @@ class Outcome:
 
 def stores_one_row(config: RunConfig) -> bool:
     """Return whether the parameters are stored once for all ranks, which end with the same ones."""
-    return config.edition > 1 and method_class(config.method.kind).has_standby_holders
+    return config.switches.stores_one_row and method_class(config.method.kind).has_standby_holders
 
 
 def needs_more_rounds(stopped_by: str, config: Mapping[str, Any]) -> bool:

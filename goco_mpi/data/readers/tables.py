@@ -17,7 +17,6 @@ from msgspec.structs import asdict, replace
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import release_freed
-from goco_mpi.config.data_keys import BY_ALL_ROWS
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
@@ -202,7 +201,7 @@ class TableSource(ParsedSource[Any]):
 
         R puts quotes around all words, but not around its mark for a gap.
         """
-        if not marks or self._config.table_rules < BY_ALL_ROWS or not any(map(_CODE.fullmatch, labels)):
+        if not (marks and self._config.switches.finds_marks_among_classes and any(map(_CODE.fullmatch, labels))):
             return False
         own = list(self._lines)[self._group.local_slice(len(self._lines))]
         name, words = self._reading.target, [*marks, *labels]

@@ -10,9 +10,10 @@ from functools import cached_property
 
 import msgspec
 
-from goco_mpi.config.data_keys import ALL_FEATURES, BY_ALL_ROWS, TABLE_RULES
+from goco_mpi.config.data_keys import ALL_FEATURES
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
+from goco_mpi.config.switches import TABLE_RULES, TableSwitches
 from goco_mpi.data.tables import cells
 from goco_mpi.errors import InputError
 
@@ -93,6 +94,11 @@ class Plan(msgspec.Struct, frozen=True):
     groups: Column | None = None
     time: Column | None = None
 
+    @property
+    def switches(self) -> TableSwitches:
+        """The behaviour that follows from ``table_rules``."""
+        return TableSwitches(self.table_rules)
+
     def columns(self) -> list[Column]:
         """Return all columns to read."""
         others = self.target, self.weights, self.offset, self.exposure, self.groups, self.time
@@ -115,7 +121,7 @@ class Plan(msgspec.Struct, frozen=True):
         marks = self.marks(column)
         usual = [mark for mark in cells.NO_WORD if mark not in column.kept_marks]
         codes = [f"{mark}.0" for mark in marks if mark.lstrip("-").isdigit() and mark not in column.words]
-        return (*usual, *marks, *(codes if self.table_rules >= BY_ALL_ROWS else ()))
+        return (*usual, *marks, *(codes if self.switches.marks_by_value else ()))
 
 
 def folded(name: str) -> str:

@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.csv
 from msgspec.structs import asdict
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS, SEPARATOR_NAMES, WITH_AMOUNTS
+from goco_mpi.config.data_keys import SEPARATOR_NAMES
 from goco_mpi.config.schema import DataConfig, replace
 from goco_mpi.data.compiled_text import compiled
 from goco_mpi.data.files import text_files
@@ -53,14 +53,14 @@ class CsvFiles(text_files.TextFiles, TableFiles):
             config = replace(
                 config, table_rules=trained.table_rules, **_inherited(trained, config, ("encoding", "quotes"))
             )
-        if config.table_rules == ONLY_NUMBERS:
+        if not config.switches.finds_layout:
             config = replace(config, header=True, skip_rows=0, separator=config.separator or ",")
         self.config, self.notices, self._has_switched = config, [], False
         assumed = _inherited(trained, config, ["backslashes"]) if trained else {}
         self.backslashes = config.quotes and bool(assumed.get("backslashes", config.backslashes))
         lacks_rules = trained is not None and trained.grouped is None and trained.is_plain  # as a model of an array
         if config.quotes and config.backslashes is None and assumed.get("backslashes", True):
-            self.checks_backslashes = config.table_rules > WITH_AMOUNTS or lacks_rules
+            self.checks_backslashes = config.switches.finds_backslashes or lacks_rules
         try:
             decoded(b"a", config.encoding)
         except (LookupError, ValueError):
@@ -244,7 +244,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         layout, table = self._layout(block.file), None
         with as_input_error(f"{self.subject(block.file)} is not a CSV file", CellError):
             text = content if content.isascii() else decoded(content, self.config.encoding).encode()
-            if self.config.table_rules >= BY_ALL_ROWS:
+            if self.config.switches.refuses_second_header:
                 self._check_one_header(text, layout)
             if any(places.values()):
                 with contextlib.suppress(pa.ArrowInvalid):

@@ -16,8 +16,8 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute import threads
 from goco_mpi.compute.vectors import returnable
-from goco_mpi.config.data_keys import BY_FIRST_ROWS, WITH_AMOUNTS
 from goco_mpi.config.schema import DataConfig
+from goco_mpi.config.switches import BY_FIRST_ROWS, WITH_AMOUNTS
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import WordIndex, take, text_of, texts

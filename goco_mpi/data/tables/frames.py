@@ -14,9 +14,9 @@ import scipy.sparse as sp
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS, TABLE_RULES, WITH_AMOUNTS
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
+from goco_mpi.config.switches import TABLE_RULES, TableSwitches
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
@@ -49,7 +49,8 @@ def encoding_of(frame: Any, group: Ranks, rules: int = TABLE_RULES) -> Encoding:
 
     def first_rows() -> Findings:
         with as_input_error("X cannot be read"):
-            first = table if rules < BY_ALL_ROWS else _rows(table, 0, FIRST_ROWS)  # frames had no later rows then
+            # By the earlier rules, all rows of a frame count as its first ones.
+            first = _rows(table, 0, FIRST_ROWS) if config.switches.decides_by_all_rows else table
             return Findings(evidence=reading.of_first_rows(first))
 
     def summarize(summary: TableSummary) -> tuple[str, Sequence[str]] | None:
@@ -205,7 +206,9 @@ def _columns(frame: Any, wanted: Sequence[str] | None, rules: int = TABLE_RULES)
     for name, place in zip(wanted, names.places(wanted), strict=True):
         with as_input_error(f"X: column {name!r} cannot be read"):
             values = _array(frame[labels[place]])
-            table[name] = as_printed(values, _metadata(frame, place)) if rules > WITH_AMOUNTS else values
+            table[name] = (
+                as_printed(values, _metadata(frame, place)) if TableSwitches(rules).reads_as_printed else values
+            )
     return table
 
 

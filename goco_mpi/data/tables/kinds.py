@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 import msgspec
 import numpy as np
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, text_of, texts
@@ -87,11 +86,6 @@ class Rules(NamedTuple):
     is_target: bool = False
     is_regression: bool = False
 
-    @property
-    def are_early(self) -> bool:
-        """Whether these are the rules of a release before 0.2.0."""
-        return self.config.table_rules < BY_ALL_ROWS
-
 
 def infer(name: str, evidence: Evidence, rules: Rules) -> Verdict:
     """Return the kind of a column.
@@ -146,11 +140,11 @@ def _of_digits(name: str, words: list[str], evidence: Evidence, rules: Rules) ->
     # A reader such as pandas leaves numbers as text if it does not know their mark for gaps.
     odd = sorted(mark for mark in evidence.marks if mark not in cells.NO_WORD and not mark.lstrip("-").isdigit())
     is_text = rules.is_typed and not +evidence.types
-    if rules.are_early:
+    if not rules.config.switches.finds_codes:
         return Verdict(Column(name, "category" if is_text else "number"))
     padded = [word for word in words if word[0] == "0" and len(word) > 1]
     if is_text and not odd:
-        if not padded and rules.config.table_rules > BY_ALL_ROWS and _are_amounts(name, words, evidence):
+        if not padded and rules.config.switches.finds_amounts and _are_amounts(name, words, evidence):
             doubt = "stores digits as text, and is read as numbers, as they hardly repeat"
             return Verdict(Column(name, "number"), doubt, as_codes)
         return Verdict(Column(name, "category"), "stores digits as text, and is read as categories", as_numbers)
@@ -189,14 +183,14 @@ def _as_labels(name: str, evidence: Evidence, rules: Rules) -> Verdict | None:
     marks = {mark for mark in evidence.marks if mark}
     if rules.is_typed and not +evidence.types and (marks or sample.n_rows):
         return Verdict(column)
-    if rules.config.table_rules == ONLY_NUMBERS and not +evidence.types:
+    if not rules.config.switches.cleans_labels and not +evidence.types:
         is_number = cells.matching(sample.read()[0], r"^[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?$")
         is_boolean = cells.among(sample.read()[0], (*cells.TRUE, *cells.FALSE, "0", "1"))
         return Verdict(column) if marks or not (is_number.all() or is_boolean.all()) else None
     if not sample.n_rows:
         named = marks.intersection(cells.NO_NUMBER).difference(cells.NO_LABEL, rules.config.marks_of_all)
         return Verdict(column) if len(named) > 1 and not +evidence.types else None  # such as "none" and "missing"
-    if rules.are_early or rules.is_regression:
+    if rules.is_regression or not rules.config.switches.finds_codes:
         return None
     words = sample.read()[0].to_pylist()
     if not all(re.fullmatch(r"(?!-0$)-?[0-9]+([eE][0-9]{1,3})?", word) for word in words):
@@ -240,7 +234,7 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
         read = (f"{words[at].as_py()!r} as {np.datetime64(int(days[at] // 1), 'D')}" for at in sorted({first, last}))
         years = np.sort(days[is_date]) / 365.25  # other centuries may put them closer together
         is_far = 1970 + years[-1] > FAR_YEAR and np.ptp(years) > 100 - np.diff(years).max(initial=0)
-        is_refused = bool(is_far or np.ptp(years) > MAX_YEARS) and not rules.are_early
+        is_refused = bool(is_far or np.ptp(years) > MAX_YEARS) and rules.config.switches.doubts_dates
         doubt = f"has years of two digits, which {'would be' if is_refused else 'are'} read from 1969 to 2068: "
         advice = "Set data.first_year to the first of the hundred years that are meant."
         advice += " For one effect per value, name it in data.categories." * may_be_categories
@@ -255,12 +249,13 @@ def _date_formats(words: Any, rules: Rules) -> list[str]:
     """Return the formats in which the most words are dates, if these are more than half."""
     if not len(words):
         return []
-    given, with_rare = rules.config.date_format, not (rules.is_target or rules.are_early)
+    given, switches = rules.config.date_format, rules.config.switches
+    with_rare = switches.finds_rare_dates and not rules.is_target
     are_months = with_rare and cells.matching(words, _LIKE_MONTH).mean() > 0.5 and not _are_seasons(words)
     if given is None and not are_months and cells.matching(words, _LIKE_DATE).mean() <= 0.5:
         return []
     is_iso = np.isfinite(cells.read_dates(words, cells.ISO))
-    if rules.are_early and is_iso.mean() > 0.5:
+    if not switches.finds_rare_dates and is_iso.mean() > 0.5:
         return [cells.ISO]
     if given:
         n_dates = np.isfinite(cells.read_dates(words, given)).sum()

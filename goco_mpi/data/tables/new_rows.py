@@ -7,8 +7,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS
 from goco_mpi.config.schema import DataConfig
+from goco_mpi.config.switches import with_marks_by_value
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.columns import Column, Names, Plan, marks_by_column
 from goco_mpi.data.tables.encoding import Encoding
@@ -36,7 +36,7 @@ def with_keys(plan: Plan, config: DataConfig, names: Names) -> Plan:
         role: changed(one) for role in ("target", "weights", "offset", "exposure") if (one := getattr(plan, role))
     }
     features = tuple(changed(column, of_features) for column in plan.features)
-    rules = max(plan.table_rules, BY_ALL_ROWS) if config.missing else plan.table_rules
+    rules = with_marks_by_value(plan.table_rules) if config.missing else plan.table_rules
     return replace(plan, features=features, missing=plan.missing + config.marks_of_all, table_rules=rules, **others)
 
 

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS, IN_WHOLE_GROUPS, ONLY_NUMBERS, WITH_AMOUNTS
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile
@@ -52,18 +51,17 @@ class ParquetFiles(TableFiles):
     def __init__(self, config: DataConfig, files: Sequence[DataFile], trained: Encoding | None = None) -> None:
         super().__init__(files)
         self.config, self.notices = config, []
-        # As nanoseconds, the INT96 timestamps of Spark wrap around outside the years 1677 to 2262.
-        self._unit = "ns" if (trained or config).table_rules < BY_ALL_ROWS else "us"
-        self._is_early = (trained or config).table_rules <= WITH_AMOUNTS
+        self._switches = (trained.plan if trained else config).switches
+        self._unit = "us" if self._switches.reads_microseconds else "ns"
         # The last bits of the means depend on the blocks. New rows have no means, and are always read in parts.
-        self._divides, self._groups = config.table_rules > IN_WHOLE_GROUPS, RowGroups()
+        self._divides, self._groups = config.switches.divides_row_groups, RowGroups()
         self._footers: dict[int, tuple[Any, Any, list[str], list[_Rows]]] = {}
-        if config.table_rules == ONLY_NUMBERS:  # an index is a feature
+        if not config.switches.leaves_out_index:
             return
         with as_input_error(f"{self.subject(0)} is damaged"):
             written = self._footer(0)[1].pandas_metadata or {}
             self.index = [name for name in written.get("index_columns", ()) if isinstance(name, str)]
-            self.declared = None if self._is_early else self._declared(written.get("columns", ()))
+            self.declared = self._declared(written.get("columns", ())) if self._switches.reads_as_printed else None
         if self.index and not config.columns and not self.index[0].startswith("__"):
             self.notices.append(f"the index {self.index[0]!r} is no feature. To use it, list it in data.columns.")
         self.index += [name for name in self.stored_names(0) if name.startswith("__index_level_")]
@@ -103,7 +101,7 @@ class ParquetFiles(TableFiles):
     def _blocks(self, metadata: Any) -> Iterator[_Rows]:
         for number in range(metadata.num_row_groups):
             group, n_bytes = metadata.row_group(number), 0
-            if group.total_byte_size > MAX_TEXT_BYTES and not self._is_early:
+            if group.total_byte_size > MAX_TEXT_BYTES and self._switches.divides_long_text:
                 n_bytes = max(group.column(place).total_uncompressed_size for place in range(group.num_columns))
             n_parts = min(1 + 3 * max(0, n_bytes // MAX_TEXT_BYTES), MAX_TEXT_PARTS)
             by_cells = min(group.num_rows * group.num_columns // PART_CELLS, group.num_rows // MIN_PART_ROWS)
@@ -188,7 +186,7 @@ class ParquetFiles(TableFiles):
     def _usable(self, values: Any, field: Any, as_numbers: bool = False) -> Any:
         if is_long_text(values):
             return values.cast(pa.large_string())
-        return values if self._is_early else as_printed(values, field.metadata, as_numbers)
+        return as_printed(values, field.metadata, as_numbers) if self._switches.reads_as_printed else values
 
     def first_rows(self, names: Sequence[str]) -> dict[str, Any]:
         """See `TableFiles`."""

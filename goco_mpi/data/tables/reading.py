@@ -18,7 +18,6 @@ from typing import Any, Literal
 import numpy as np
 from msgspec.structs import replace
 
-from goco_mpi.config.data_keys import BY_ALL_ROWS
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells, kinds
@@ -98,8 +97,8 @@ class Reading:
         has_keys: bool = True,
         declared: Mapping[str, str] | None = None,
     ) -> None:
-        self._is_early = config.table_rules < BY_ALL_ROWS
-        if self._is_early and is_typed:
+        self._switches = config.switches
+        if is_typed and not self._switches.decides_by_all_rows:
             config = replace(config, decimal=config.decimal or ".")
         self._config, self._subject, self._is_typed, self._untyped = config, names.subject, is_typed, set(untyped)
         self._identifiers, self._has_keys = identifiers, has_keys
@@ -183,7 +182,7 @@ class Reading:
         examine : callable (names) -> Findings
             Applies `findings_of` to these columns of all blocks.
         """
-        if self._is_early:
+        if not self._switches.decides_by_all_rows:
             self._config, self.voters = replace(self._config, decimal=self.plan.decimal), []
             self._keep_categories([column.name for column in self.plan.columns() if column.kind == "category"])
         self._answer((), examine)
@@ -194,7 +193,7 @@ class Reading:
             except MisfitError as error:
                 empty = [column.name for column in plan.features if column.kind == "empty"]
                 self._answer([*error.columns, *empty] if error.columns else [], examine)
-                if self.plan == plan and self._is_early:
+                if self.plan == plan and not self._switches.decides_by_all_rows:
                     self._keep_categories(error.columns)
                 if self.plan == plan:
                     raise InputError(str(error)) from None
@@ -291,7 +290,7 @@ class Reading:
         if not evidence.n_rows and evidence.types.get("number") and name not in self._fixed:  # quickly, for wide tables
             return kinds.Verdict(self._marked(Column(name, "number")))
         fixed = self._fixed.get(name, "category" if name in self._categories else None)
-        is_typed = self._has_type(name) and (self._has_keys or not self._is_early)  # frames were read like text
+        is_typed = self._has_type(name) and (self._has_keys or self._switches.trusts_types)
         rules = kinds.Rules(self._config, decimal, is_typed, fixed, is_target, self.is_regression)
         verdict = kinds.infer(name, evidence, rules)
         column = self._marked(verdict.column)
@@ -301,7 +300,7 @@ class Reading:
         if column.kind == "other":
             doubt = f"must hold real numbers, words or dates. Got {_OTHER}"
             return kinds.Verdict(column, doubt, "Name it in data.ignore.", is_refused=True)
-        keeps_marks = (is_typed and not self._is_early) or name in self._own_marks
+        keeps_marks = (is_typed and self._switches.trusts_types) or name in self._own_marks
         if column.kind == "category" and not is_target and keeps_marks:
             column = replace(column, kept_marks=cells.NO_WORD[1:])
         return verdict if column is verdict.column else replace(verdict, column=column)
@@ -328,8 +327,10 @@ class Reading:
         return self._fixed.get(self.target) == "category"
 
     def _marks_are_classes(self, decimal: str) -> bool:
-        if self._is_typed or self.target in self._own_marks or not self.has_named_classes or self._is_early:
-            return self._is_typed or self.target in self._own_marks
+        if self._is_typed or self.target in self._own_marks:
+            return True
+        if not (self.has_named_classes and self._switches.finds_marks_among_classes):
+            return False
         free = kinds.infer(
             self.target, self._evidence[self.target], kinds.Rules(self._config, decimal, False, None, True)
         )
@@ -446,7 +447,7 @@ class Reading:
                 n_digits = n_digits_of(evidence.words.read()[0].to_pylist()) if column.n_hashes else 0
                 column = replace(column, kept_marks=kept, n_digits=n_digits)
             columns.append(column)
-        grouped = None if self._is_early else tuple(sorted(self._grouped))
+        grouped = tuple(sorted(self._grouped)) if self._switches.decides_by_all_rows else None
         return replace(encoding, columns=tuple(columns), grouped=grouped, rules=self._config.table_rules)
 
     def notices(self, encoding: Encoding, n_rows: int) -> list[str]:
@@ -487,7 +488,7 @@ class Reading:
         marks = [mark for mark in cells.NO_WORD if mark in self._evidence[name].marks and mark not in given]
         if name in self._own_marks or not any(marks):
             return []
-        if self._has_type(name) and not self._is_early:
+        if self._has_type(name) and self._switches.trusts_types:
             doubt = f"has the text {listed(filter(None, marks))}, which is read as a category"
             return [self._text(name, doubt, "If it marks a gap, name it in data.missing.")]
         doubt = f"has {listed(marks)}, which are all read as gaps"

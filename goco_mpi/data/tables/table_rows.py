@@ -12,7 +12,6 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import returnable
-from goco_mpi.config.data_keys import BY_ALL_ROWS, ONLY_NUMBERS, WITH_AMOUNTS
 from goco_mpi.data.parsed_source import CellError, Parsed
 from goco_mpi.data.row_numbers import Rows, count
 from goco_mpi.data.tables import cells
@@ -149,7 +148,7 @@ def convert(table: Mapping[str, Any], plan: Plan, dtype: Any, text: Mapping[str,
             rule = f": column {column.name!r} must hold its codes as text, as numbers lose their zeros. Got numbers"
             raise CellError(rule, 0, ".")
         found = text.get(column.name) or _words_of(values, column)
-        found = cells.categories_of(found, plan.word_marks(column), plan.table_rules > WITH_AMOUNTS)
+        found = cells.categories_of(found, plan.word_marks(column), plan.switches.reads_as_printed)
         categories.append(Words(found.codes[rows], found.words))
     categories = _packed(categories, n_rows)
     used = [words.used() for words in categories]
@@ -225,7 +224,7 @@ def marked_days(column: Column, marks: tuple[str, ...]) -> list[tuple[float, flo
 
 
 def _is_marked(numbers: Array, kind: Any, column: Column, plan: Plan) -> NDArray[np.bool_]:
-    if plan.table_rules < BY_ALL_ROWS:
+    if not plan.switches.marks_by_value:
         return np.isin(numbers, cells.read_numbers(texts(plan.marks(column)), plan.decimal)) & (column.kind == "number")
     if column.kind == "number":
         marks = marked_numbers(plan.marks(column), plan.decimal)
@@ -292,7 +291,7 @@ def _targets(
     array, spellings, unlabelled, weights = whole(table[plan.target.name]), {}, None, None
     values: Array | Words
     marks, own = plan.marks(plan.target), text.get(plan.target.name)
-    if plan.target.kind == "category" and plan.table_rules == ONLY_NUMBERS and not array.null_count:
+    if plan.target.kind == "category" and not plan.switches.cleans_labels and not array.null_count:
         written = array.cast(pa.string()).dictionary_encode()  # each text is a class, with its spaces
         values, skipped = Words(to_numpy(written.indices, np.int32), written.dictionary), np.zeros(len(array), bool)
     elif plan.target.kind == "category":

@@ -359,7 +359,9 @@ def _recorders(session: Session, problem: RankInput, writer: CheckpointWriter | 
 
         failures = RankFailureHandler(layout, problem.local, problem.loading.sizes)
     return Recorders(
-        snapshots=Snapshots(config.record.every, keeps_params=not takes_sums or config.edition == 1),
+        snapshots=Snapshots(
+            config.record.every, keeps_params=not (takes_sums and config.switches.keeps_only_last_params)
+        ),
         events=EventRecorder(len(layout.graph.neighbors(session.rank)), problem.local.n_shards if single else 0),
         timeline=TimelineRecorder() if config.record.timeline else None,
         checkpoints=writer,

@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.compatibility import with_ranks
-from goco_mpi.config.data_keys import TABLE_RULES, recorded_rules
+from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.default_copies import chooses_copies, default_copies
 from goco_mpi.config.penalty_search import as_recorded
 from goco_mpi.config.schema import PathConfig, RunConfig, replace
+from goco_mpi.config.switches import TABLE_RULES
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.run.loading import copies_in_memory
 from goco_mpi.record import checkpoint_files

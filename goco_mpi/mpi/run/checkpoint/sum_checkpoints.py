@@ -81,7 +81,7 @@ class SumCheckpoints(CheckpointWriter):
         self._write(rank, max(ids.values()) + 1, math.inf if rank.context.worker == keeper else None)
 
     def _may_continue_after(self, stopped_by: str) -> bool:
-        return self._layout.config.edition == 1 or stopped_by not in SOLVER_ENDS
+        return not (self._layout.config.switches.keeps_only_last_params and stopped_by in SOLVER_ENDS)
 
     def _n_by_rounds(self, rank: Rounds) -> int:
         return 0 if self._config.every is None else rank.round // self._config.every
