@@ -1,4 +1,4 @@
-"""The command ``goco report``: compare runs, or the variants of a sweep."""
+"""The command ``goco report``: show the model of a run, or compare runs or the variants of a sweep."""
 
 from __future__ import annotations
 
@@ -91,14 +91,19 @@ def run(options: argparse.Namespace) -> int:
         _write_page(options)
         if not needs_times and any(run.run["result"]["wall_s"] is None for run in runs):
             return 0  # the table needs times, which a simulation may lack
-    reference = read_run(options.reference) if options.reference else None
-    run_table.print_runs(runs, reference, options.gap)
-    if note := resolution(run.history for run in runs if run.run["result"]["suboptimality"] is not None):
-        print(note)
-    print("".join(split_code(headline([run_report.read(path) for path in options.runs], options.gap))))
-    for one in runs:
-        penalty_path.print_path(one.path)
-    coefficients.print_shown(shown)
+    reports = [run_report.read(path) for path in options.runs]
+    outcome = "".join(split_code(headline(reports, options.gap)))
+    if run_report.is_about_model(reports) and not options.reference:
+        run_table.print_model(reports[0], shown, options.gap)
+        print(outcome)
+    else:
+        run_table.print_runs(runs, read_run(options.reference) if options.reference else None, options.gap)
+        if note := resolution(run.history for run in runs if run.run["result"]["suboptimality"] is not None):
+            print(note)
+        print(outcome)
+        for one in runs:
+            penalty_path.print_path(one.path)
+        coefficients.print_shown(shown)
     if options.timeline:
         timeline.write(runs[0], options.timeline)
         print(f"timeline in {options.timeline}: open it with https://ui.perfetto.dev or chrome://tracing")

@@ -49,6 +49,8 @@ class Coefficients:
     is_category : ndarray of bool, shape (n_rows,)
     deviations : ndarray of shape (n_rows,) or None
         The scale of each feature in training, if it is stored.
+    if_missing : ndarray of shape (n_rows,)
+        The value of each feature in a row that has a gap in its column. NaN if the model accepts no gaps.
     notes : list of str
     bases : tuple of str
         The categories that `relative_to` has set to 0.
@@ -64,6 +66,7 @@ class Coefficients:
     has_intercept: bool
     is_category: NDArray[np.bool_]
     deviations: NDArray[np.float64] | None
+    if_missing: NDArray[np.float64]
     notes: list[str]
     bases: tuple[str, ...] = ()
 
@@ -87,7 +90,7 @@ class Coefficients:
     @property
     def titles(self) -> list[str]:
         """The titles of the columns of `parts`."""
-        return ["name", "column", "value", *[self.output_title] * bool(self.outputs), "coefficient"]
+        return ["name", "column", "value", *[self.output_title] * bool(self.outputs), "coefficient", "if_missing"]
 
     def parts(self) -> Iterator[list[NDArray[Any]]]:
         """Yield all coefficients as columns with a row for each, in parts of a bounded size."""
@@ -96,7 +99,8 @@ class Coefficients:
             places = np.arange(start, min(start + ROWS_PER_PART, self.table.size))
             rows, output = np.divmod(places, self.table.shape[1])
             texts = [self.names[rows], self.columns[rows], self.values[rows]]
-            yield [*texts, *([outputs[output]] if self.outputs else []), self.table[rows, output]]
+            texts += [outputs[output]] if self.outputs else []
+            yield [*texts, self.table[rows, output], self.if_missing[rows]]
 
     def shown(self) -> Shown:
         """Return all coefficients if they are few, and otherwise the largest."""
@@ -175,6 +179,7 @@ def read(directory: Path) -> Coefficients:
         notes.append(str(prepared.warning))
     if hasattr(model, "encoding_"):
         names, (columns, values, n_numbers) = model.encoding_.feature_names(), _origins(model.encoding_)
+        if_missing = _features_of_gaps(model.encoding_)
         if any(column.kind in ("date", "duration") for column in model.encoding_.numeric):
             notes.append("Dates are days since 1970, and durations are days.")
         if any(column.n_hashes for column in model.encoding_.categorical):
@@ -187,6 +192,7 @@ def read(directory: Path) -> Coefficients:
         else:
             names = prepared.feature_names.tolist()
         columns, values, n_numbers = names, [""] * n_features, n_features
+        if_missing = np.full(n_features, np.nan)
     outputs = trained.labels or [str(number) for number in range(table.shape[1])]
     deviations = prepared.deviations if prepared.scale is None else prepared.scale
     return Coefficients(
@@ -200,6 +206,7 @@ def read(directory: Path) -> Coefficients:
         has_intercept=bool(first),
         is_category=np.arange(len(table)) >= first + n_numbers,
         deviations=None if deviations is None else np.append(np.ones(first), deviations),
+        if_missing=np.append(np.ones(first), if_missing),
         notes=notes,
     )
 
@@ -213,6 +220,19 @@ def _origins(encoding: Any) -> tuple[list[str], list[str], int]:
         values += [*column.words, *[""] * column.n_hashes]
         columns += [column.name] * (len(values) - len(columns))
     return columns, values, n_numbers
+
+
+def _features_of_gaps(encoding: Any) -> NDArray[np.float64]:
+    """Return the features of a row that has a gap in every column."""
+    from goco_mpi.data.tables.arrays import texts
+    from goco_mpi.data.tables.cells import Words
+    from goco_mpi.data.tables.table_rows import TableRows, Targets
+
+    n_numbers = len(encoding.numeric)
+    words = [Words(np.zeros(1, np.int32), texts([""]))] * len(encoding.categorical)
+    numbers, sums, counts = np.full((n_numbers, 1), np.nan), np.zeros(n_numbers), np.zeros(n_numbers, np.int64)
+    features = encoding.features(TableRows(1, 0, Targets(), numbers, words, sums, counts, []))
+    return np.ravel(features if isinstance(features, np.ndarray) else features.toarray())
 
 
 def _meaning(labels: list[str], has_log_link: bool) -> str:

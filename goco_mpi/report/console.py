@@ -1,7 +1,8 @@
-"""Print tables on standard output."""
+"""Put together tables of texts, and print them on standard output."""
 
 from __future__ import annotations
 
+import math
 import re
 import sys
 from collections.abc import Sequence
@@ -9,6 +10,10 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from rich.console import Console
+
+UNKNOWN = "-"
+Cells = tuple[list[str], list[list[str]]]
+"""The titles and the rows of a table."""
 
 
 def split_code(text: str) -> list[str]:
@@ -30,6 +35,23 @@ def table_console(width: int = 120) -> Console:
     from rich.console import Console
 
     return Console(markup=False, width=None if sys.stdout.isatty() else width)
+
+
+def without_empty_columns(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> Cells:
+    """Return a table without the columns in which every cell is `UNKNOWN`.
+
+    Examples
+    --------
+    >>> without_empty_columns(["run", "score", "time"], [["a", "-", "-"], ["b", "-", "2 s"]])
+    (['run', 'time'], [['a', '-'], ['b', '2 s']])
+    """
+    kept = [place for place in range(len(titles)) if any(row[place] != UNKNOWN for row in rows)]
+    return [titles[place] for place in kept], [[row[place] for place in kept] for row in rows]
+
+
+def number_cell(value: float | None, form: str) -> str:
+    """Return a number in a format such as ``{:.3g} s``; `UNKNOWN` for None and NaN."""
+    return UNKNOWN if value is None or math.isnan(value) else form.format(value)
 
 
 def print_table(titles: Sequence[str], rows: Sequence[Sequence[object]], n_texts: int = 0) -> None:

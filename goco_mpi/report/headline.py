@@ -5,13 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
+from goco_mpi.core.survivors import ranks_text
 from goco_mpi.errors import shell_word
 from goco_mpi.record.problems import absence_text
-from goco_mpi.record.run_directory import absent_ranks
+from goco_mpi.record.run_directory import ASKED_TO_STOP, absent_ranks
 from goco_mpi.report.curves import cost_to, percent
 from goco_mpi.report.findings.convergence import progress
 from goco_mpi.report.findings.overfitting import overfitting, sentence
-from goco_mpi.report.run_report import RunReport
+from goco_mpi.report.run_report import RunReport, searches
 
 
 def headline(runs: Sequence[RunReport], gap: float) -> str:
@@ -33,12 +34,12 @@ def _fastest(runs: Sequence[RunReport], gap: float) -> str:
     compared = [run for run in runs if run.timed and run.measure == "suboptimality"]
     times = sorted((cost_to(run.record.history, "wall_s", gap), run.name) for run in compared)
     finished = [(seconds, name) for seconds, name in times if math.isfinite(seconds)]
+    if not compared and any(searches(run.record) for run in runs):
+        return "The speed of these runs cannot be compared, as a search for the penalty is part of it."
+    if not compared:
+        return "The speed of these runs cannot be compared. Record them with `record.optimum = true`."
     if not finished:
-        names = (
-            "These runs cannot be compared" if not compared else f"No run reached a remaining error of {percent(gap)}"
-        )
-        way = "Record them with `record.optimum = true`." if not compared else "Give them more `rounds`."
-        return f"{names}. {way}"
+        return f"No run reached a remaining error of {percent(gap)}. Give them more `rounds`."
     (best_s, best), *others = finished
     reached = f"reached a remaining error of {percent(gap)} in {best_s:.3g} s"
     if not others:
@@ -65,3 +66,44 @@ def _outcome(run: RunReport) -> str:
         simulated = f"{time} of simulated time" if time else " in the simulation"
         return f"{found.title}{simulated}. Start it on real ranks with `goco run`."
     return f"{found.title}{time}. Apply the model to new data with `goco predict {shell_word(run.path)} DATA`."
+
+
+def description(run: RunReport) -> str:
+    """Return one sentence about a run."""
+    config, result = run.record.run["config"], run.result
+    method, source = config.get("method", {}).get("kind", "a method"), config.get("data", {}).get("source", "data")
+    ranks = f"{run.n_ranks} {'simulated worker' if run.simulated else 'rank'}{'s' * (run.n_ranks > 1)}"
+    rounds = f"{run.record.history['round'][-1]:.0f} rounds"
+    time = f" in {result['wall_s']:.3g}{' simulated' if run.simulated else ''} s" if run.timed else ""
+    return f"{method} on {source}, {ranks}, {rounds}{time}; {_end(run)}. {run.record.rank_error_text}".strip()
+
+
+def progress_text(run: RunReport, gap: float) -> str:
+    """Return the last loss of a run, and its remaining error if known; empty if its penalty is not chosen yet."""
+    if "path" in run.result and run.result["path"]["chosen"] is None:
+        return ""
+    text = f"The training loss is {run.result['loss']:.6g}"
+    if (error := run.result["suboptimality"]) is None:
+        return f"{text}."
+    rounds = cost_to(run.record.history, "round", gap)
+    reached = f" It was at most {percent(gap)} by round {rounds:.0f}." if math.isfinite(rounds) else ""
+    return f"{text}, and the remaining error is {percent(error)}.{reached}"
+
+
+def _end(run: RunReport) -> str:
+    stopped_by = run.result.get("stopped_by", "rounds")
+    failed = [failure["rank"] for failure in run.result.get("failed_ranks", [])]
+    texts = {
+        "rounds": "all rounds done",
+        "target_loss": "target loss reached",
+        "gradient_norm": "gradient norm reached",
+        "tolerance": "converged",
+        "no_progress": "ended before the optimum, as the loss no longer fell",
+        "time_limit_s": "stopped by its time limit",
+        "callback": "stopped by a callback",
+        **{name: f"stopped {text}" for name, text in ASKED_TO_STOP.items()},
+    }
+    end = texts.get(stopped_by, str(stopped_by).replace("_", " "))
+    if left_out := run.result.get("left_out"):
+        end += f"; far behind and left out: {ranks_text(left_out)}"
+    return end + (f"; failed: {', '.join(f'rank {rank}' for rank in failed)}" if failed else "")

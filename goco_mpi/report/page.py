@@ -8,28 +8,30 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from goco_mpi import __version__
-from goco_mpi.core.survivors import ranks_text
+from goco_mpi.config.default_method import ONLY_GOSSIP
 from goco_mpi.errors import InputError
 from goco_mpi.record import fit_directory
 from goco_mpi.record.atomic_files import atomic_file
-from goco_mpi.record.run_directory import ASKED_TO_STOP, score_number, score_text
+from goco_mpi.record.run_directory import score_number, score_text
 from goco_mpi.record.slow_ranks import slow_text
-from goco_mpi.report import coefficients, fit_table, penalty_path, sections
-from goco_mpi.report.console import split_code
+from goco_mpi.report import coefficients, fit_table, model_summary, penalty_path, sections
+from goco_mpi.report.console import UNKNOWN, Cells, number_cell, split_code, without_empty_columns
 from goco_mpi.report.curves import cost_to, percent
 from goco_mpi.report.figures import line_style
 from goco_mpi.report.findings import find
 from goco_mpi.report.findings.overfitting import overfitting
-from goco_mpi.report.headline import headline
-from goco_mpi.report.run_report import RunReport, changed_keys
+from goco_mpi.report.headline import description, headline, progress_text
+from goco_mpi.report.model_summary import refit_text
+from goco_mpi.report.run_report import RunReport, changed_keys, is_about_model
 
 if TYPE_CHECKING:
     from jinja2 import Template
     from markupsafe import Markup
 
-UNKNOWN = "-"
 LABELS = {"goco_mpi": "goco_mpi", "n_ranks": "ranks", "mpi_library": "MPI library", "mpi_standard": "MPI standard"}
 """Names for entries of the environment, where these are not the key with spaces for underscores."""
+EXACT_COUNTERS = ("rank", "host", "threads", "rows", "rounds", "wait_s", "wall_s", "load_s", "peak_mib", "failed")
+"""The columns of ``ranks.csv`` that the page shows for the default method."""
 
 
 def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> str:
@@ -48,19 +50,30 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
     InputError
         If matplotlib or jinja2 is missing.
     """
+    first, model = runs[0], None
+    if is_about_model(runs):
+        model = {
+            "entries": model_summary.entries(first.record.run),
+            "notes": model_summary.notes(first.record.run),
+            "progress": progress_text(first, gap),
+        }
+    titles, rows = without_empty_columns(_titles(gap), [_summary(run, gap) for run in runs])
     return _template("page.html").render(
         title=", ".join(run.name for run in runs),
         version=__version__,
         headline=headline(runs, gap),
-        gap=percent(gap),
+        model=model,
+        titles=titles,
+        all_exact=all(run.is_exact for run in runs),
         runs=[
             {
                 "name": run.name,
                 "color": line_style(place)["color"],
                 "path": str(run.path),
-                "description": _description(run),
+                "description": description(run),
                 "slow": slow_text(run.result),
-                "summary": _summary(run, gap),
+                "summary": rows[place],
+                "refit": refit_text(run.result),
                 "coefficients": coefficients.shown_of(run.path, bases),
                 "penalty": penalty_path.read(run.path),
                 "resources": _resources(run),
@@ -135,37 +148,14 @@ def _code(text: str) -> Markup:
     return Markup("".join(f"<code>{escape(part)}</code>" if number % 2 else escape(part) for number, part in parts))
 
 
-def _description(run: RunReport) -> str:
-    """Return one sentence about a run."""
-    config, result = run.record.run["config"], run.result
-    method, source = config.get("method", {}).get("kind", "a method"), config.get("data", {}).get("source", "data")
-    ranks = f"{run.n_ranks} {'simulated workers' if run.simulated else 'ranks'}"
-    rounds = f"{run.record.history['round'][-1]:.0f} rounds"
-    time = f" in {result['wall_s']:.3g}{' simulated' if run.simulated else ''} s" if run.timed else ""
-    return f"{method} on {source}, {ranks}, {rounds}{time}; {_end(run)}. {run.record.rank_error_text}".strip()
-
-
-def _end(run: RunReport) -> str:
-    stopped_by = run.result.get("stopped_by", "rounds")
-    failed = [failure["rank"] for failure in run.result.get("failed_ranks", [])]
-    texts = {
-        "rounds": "all rounds done",
-        "target_loss": "target loss reached",
-        "gradient_norm": "gradient norm reached",
-        "tolerance": "converged",
-        "no_progress": "ended before the optimum, as the loss no longer fell",
-        "time_limit_s": "stopped by its time limit",
-        "callback": "stopped by a callback",
-        **{name: f"stopped {text}" for name, text in ASKED_TO_STOP.items()},
-    }
-    end = texts.get(stopped_by, str(stopped_by).replace("_", " "))
-    if left_out := run.result.get("left_out"):
-        end += f"; far behind and left out: {ranks_text(left_out)}"
-    return end + (f"; failed: {', '.join(f'rank {rank}' for rank in failed)}" if failed else "")
+def _titles(gap: float) -> list[str]:
+    """Return the titles of the cells of `_summary`."""
+    progress = ["loss", "remaining error", f"rounds to {percent(gap)}", f"time to {percent(gap)}", "consensus"]
+    return ["ranks", "rounds", "time", *progress, "test score", "baseline", "waiting", "rounds/s"]
 
 
 def _summary(run: RunReport, gap: float) -> list[str]:
-    """Return the row of a run in the first table, in the order of the template's columns."""
+    """Return the row of a run in the first table."""
     result, history = run.result, run.record.history
     facts = run.facts()
     rounds, seconds = cost_to(history, "round", gap), cost_to(history, "wall_s", gap)
@@ -174,16 +164,16 @@ def _summary(run: RunReport, gap: float) -> list[str]:
     return [
         str(run.n_ranks),
         f"{history['round'][-1]:.0f}",
-        _number(result.get("wall_s"), "{:.3g} s"),
-        _number(result.get("loss"), "{:.6g}"),
+        number_cell(result.get("wall_s"), "{:.3g} s"),
+        number_cell(result.get("loss"), "{:.6g}"),
         UNKNOWN if error is None else percent(error),
         _to_target(rounds, "{:.0f}") if known else UNKNOWN,
         _to_target(seconds, "{:.3g} s") if known else UNKNOWN,
-        _number(result.get("consensus_distance"), "{:.2g}"),
+        UNKNOWN if run.is_exact else number_cell(result.get("consensus_distance"), "{:.2g}"),
         score_text(run.record.run["config"], result.get("test_score")) or UNKNOWN,
         score_number(run.record.run["config"], result.get("test_baseline")) or UNKNOWN,
-        _number(100 * facts.waiting, "{:.0f} %"),
-        _number(1.0 / facts.seconds_per_round if facts.seconds_per_round > 0.0 else None, "{:.3g}"),
+        number_cell(100 * facts.waiting if run.n_ranks > 1 else None, "{:.0f} %"),
+        number_cell(1.0 / facts.seconds_per_round if facts.seconds_per_round > 0.0 else None, "{:.3g}"),
     ]
 
 
@@ -198,11 +188,7 @@ def _resources(run: RunReport) -> str:
 
 
 def _to_target(cost: float, form: str) -> str:
-    return "not reached" if cost == float("inf") else _number(cost, form)
-
-
-def _number(value: float | None, form: str) -> str:
-    return UNKNOWN if value is None or value != value else form.format(value)
+    return "not reached" if cost == float("inf") else number_cell(cost, form)
 
 
 def _notes(runs: Sequence[RunReport]) -> list[str]:
@@ -226,33 +212,34 @@ def _missing(run: RunReport) -> list[str]:
     }
     _ = run.activity, run.age_fractions  # these properties fill run.missing
     notes = [f"{names[key]}: {reason}" for key, reason in run.missing.items() if key in names]
-    if run.measure == "loss":
+    if run.measure == "loss" and not run.is_exact:
         asked = run.record.run["config"].get("record", {}).get("optimum")
         reason = "The optimum was not found." if asked else "The run was made with record.optimum = false."
         notes.append(f"Remaining error: {reason}")
     return notes
 
 
-def _ranks(run: RunReport) -> dict[str, Any]:
+def _ranks(run: RunReport) -> Cells:
     """Return the table of the ranks of a run."""
     rows = run.record.ranks
-    columns = list(rows[0]) if rows else []
-    return {
-        "columns": [column.replace("_", " ") for column in columns],
-        "rows": [[_cell(row.get(column)) for column in columns] for row in rows],
-    }
+    columns = [name for row in rows[:1] for name in row if name in EXACT_COUNTERS or not run.is_exact]
+    cells = [[_cell(row.get(name)) for name in columns] for row in rows]
+    return without_empty_columns([name.replace("_", " ") for name in columns], cells)
 
 
 def _cell(value: Any) -> str:
     if isinstance(value, float):
-        return f"{value:.0f}" if value.is_integer() else f"{value:.4g}"
-    return "" if value is None else str(value)
+        return number_cell(value, "{:.0f}" if value.is_integer() else "{:.4g}")
+    return UNKNOWN if value in (None, "") else str(value)
 
 
 def _keys(runs: Sequence[RunReport]) -> list[dict[str, Any]]:
     """Return all keys of the experiments with their values. Keys that are not at their default come first."""
     configs = [changed_keys(run.record.run["config"]) for run in runs]
     names = list(dict.fromkeys(name for config in configs for name in config))
+    if is_about_model(runs):
+        chosen = runs[0].result.get("path", {}).get("parameter")  # its value in the config is not used
+        names = [name for name in names if name != chosen and not name.startswith(ONLY_GOSSIP)]
     found = []
     for name in names:
         cells = [config.get(name) for config in configs]

@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 from goco_mpi.linear.objectives import is_regression
 from goco_mpi.record import fit_directory
 from goco_mpi.record.run_directory import read_run
+from goco_mpi.report.console import UNKNOWN, Cells, print_table, without_empty_columns
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 Array = NDArray[np.float64]
 
 MAX_ROWS, BAR = 25, 20
+MAX_LABELLED_VALUES = 6
 SCORE_NAMES = {"accuracy": "accuracy", "auc": "AUC", "r2": "R2"}
 
 
@@ -55,7 +57,8 @@ class PenaltyPath:
         if self.record["best"] is not None:  # a fold without a finite score then has an infinite loss
             table = table[~np.isnan(table).all(axis=(1, 2)) | np.isnan(table).all()]
             return table.mean(axis=0), table.std(axis=0) / np.sqrt(len(table) - 1 or np.nan)
-        return table[: max(self.record["scored"] // table[0].size, 1)].mean(axis=0), np.full(table.shape[1:], np.nan)
+        n_scored = np.isfinite(table).sum(axis=(1, 2))  # only folds with the same fits can be averaged
+        return table[n_scored == n_scored.max()].mean(axis=0), np.full(table.shape[1:], np.nan)
 
     def sentence(self) -> str:
         """Return the choice, or the progress towards it."""
@@ -69,7 +72,7 @@ class PenaltyPath:
             f"{self.curve()[0][ratio, place]:.5g} on {f'{n_folds} folds' if n_folds > 1 else 'the held-out rows'}"
         )
 
-    def table(self) -> tuple[list[str], list[list[str]]]:
+    def table(self) -> Cells:
         """Return the titles and some rows of the path of the best ratio. A bar shows the distance from the best row."""
         if not self.record["scored"]:
             return [], []
@@ -88,7 +91,8 @@ class PenaltyPath:
             for place in range(n)
             if place % -(-n // MAX_ROWS) == 0 or place in (best, n - 1)
         ]
-        return [self.record["parameter"], f"held-out {self.measure}", "standard error", "not 0", "worse by"], rows
+        titles = [self.record["parameter"], f"held-out {self.measure}", "standard error", "not 0", "worse by"]
+        return without_empty_columns(titles, [row for row in rows if best >= 0 or row[1] != UNKNOWN])
 
     def draw(self, axes: Axes) -> None:
         """Draw the curve of each ratio with its standard error, and mark the best value."""
@@ -105,6 +109,8 @@ class PenaltyPath:
             axes.set_xscale("log")
         elif values.any():
             axes.set_xscale("symlog", linthresh=values[values > 0.0].min())
+        if values.size <= MAX_LABELLED_VALUES:  # they may lie between two powers of 10
+            axes.set_xticks(values.ravel(), [f"{value:.2g}" for value in values.ravel()])
         axes.minorticks_off()
         axes.set(xlabel=self.record["parameter"], ylabel=f"held-out {self.measure}")
         if len(ratios) > 1:
@@ -119,7 +125,9 @@ class PenaltyPath:
 
         if not self.record["scored"]:
             return PageFigure(None, "No fit is scored yet.")
-        caption = f"The held-out {self.measure} of each penalty. The band is the standard error of the folds' mean."
+        caption = f"The held-out {self.measure} of each penalty."
+        if np.isfinite(self.curve()[1]).any():
+            caption += " The band is the standard error of the folds' mean."
         return PageFigure(Markup(inline_svg(name, self.draw)), caption, self.sentence())
 
 
@@ -141,12 +149,10 @@ def read(directory: Path) -> PenaltyPath | None:
 
 def print_path(directory: Path) -> None:
     """Print the sentence and the table of a run or a fit, if it has a path."""
-    from goco_mpi.report.console import print_table
-
     if (path := read(directory)) is not None:
         print(path.sentence())
         print_table(*path.table())
 
 
 def _text(number: float, form: str) -> str:
-    return format(number, form) if np.isfinite(number) else "-"
+    return format(number, form) if np.isfinite(number) else UNKNOWN

@@ -97,19 +97,14 @@ def _label_ranks(axes: Axes, n_ranks: int) -> None:
 
 
 def time_use(run: RunReport, name: str) -> str:
-    """Draw how each rank spent its time: computing, waiting, or messages and mixing."""
+    """Draw how each rank spent its time."""
     rows = run.record.ranks
-    compute, wait, wall = (np.array([row[key] for row in rows]) for key in ("compute_s", "wait_s", "wall_s"))
-    other = np.maximum(wall - compute - wait, 0.0)
+    colors = STATES[RankState.WORKING][0], STATES[RankState.WAITING][0], "#8d99a6"
 
     def fill(axes: Axes) -> None:
         ranks = [int(row["rank"]) for row in rows]
         left = np.zeros(len(rows))
-        for values, color, label in (
-            (compute, STATES[RankState.WORKING][0], "computing"),
-            (wait, STATES[RankState.WAITING][0], "waiting"),
-            (other, "#8d99a6", "messages, mixing"),
-        ):
+        for (label, values), color in zip(run.seconds.items(), colors, strict=False):
             axes.barh(ranks, values, left=left, color=color, label=label, height=_bar_height(len(rows)))
             left = left + values
         axes.grid(axis="y", visible=False)

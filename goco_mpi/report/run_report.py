@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -13,6 +14,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.config.default_method import EXACT
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import flat, parse_config
 from goco_mpi.config.schema import RunConfig, to_dict
@@ -91,6 +93,11 @@ class RunReport:
     def timed(self) -> bool:
         """Whether times are known. This is False for a simulation in rounds."""
         return self.result.get("wall_s") is not None
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the run has the default method, in which all ranks have the same parameters."""
+        return bool(self.record.run["config"].get("method", {}).get("kind") == EXACT)
 
     @property
     def exchange(self) -> str:
@@ -206,6 +213,16 @@ class RunReport:
             return None
         return np.asarray(self.completion @ self.layout.placement.held)
 
+    @cached_property
+    def seconds(self) -> dict[str, Array]:
+        """The seconds that each rank spent on each activity. The solver of the default method counts as computing."""
+        columns = ("compute_s", "wait_s", "wall_s")
+        computing, waiting, total = (np.array([row[key] for row in self.record.ranks]) for key in columns)
+        if self.is_exact:
+            return {"computing": total - waiting, "waiting": waiting}
+        rest = np.maximum(total - computing - waiting, 0.0)
+        return {"computing": computing, "waiting": waiting, "messages, mixing": rest}
+
     def facts(self) -> RunFacts:
         """Return the input of `goco_mpi.report.findings.find`."""
         history, result = self.record.history, self.result
@@ -220,7 +237,10 @@ class RunReport:
             "converged": result.get("converged"),
             "warning": result.get("warning", ""),
             "biased": result.get("biased", False),
+            "searches": searches(self.record),
         }
+        if self.is_exact:
+            facts["exchange"] = "standby"  # also if the config cannot be read
         start, optimum = result.get("loss_reference", result.get("loss_start")), result.get("loss_optimum")
         if start is not None and optimum is not None:
             facts["scale"] = start - optimum
@@ -229,6 +249,9 @@ class RunReport:
         if self.timed:
             facts["waiting"] = median_rate(self.record, "wait_s")
             facts["computing"] = median_rate(self.record, "compute_s")
+            if self.is_exact:
+                facts["solving"] = 1.0 - facts["waiting"] - facts["computing"]
+                facts["computing"] = 1.0 - facts["waiting"]
             rounds = history["round"][-1] - history["round"][0]
             facts["seconds_per_round"] = float((history["wall_s"][-1] - history["wall_s"][0]) / max(rounds, 1.0))
             facts |= self._slow_facts()
@@ -248,12 +271,13 @@ class RunReport:
 
     def _config_facts(self, config: RunConfig, layout: Layout) -> dict[str, Any]:
         """Return the facts that follow from the config."""
+        waits = layout.method.exchange == "allreduce" or config.method.message_deadline_s == math.inf
         facts: dict[str, Any] = {
             "exchange": self.exchange,
             "method": config.method.kind,
             "late": config.method.late_gradients,
             "solver": config.method.solver,
-            "waits": layout.method.exchange == "allreduce" or config.method.message_deadline_s == math.inf,
+            "waits": bool(layout.placement.replication.max() == 1) if self.is_exact else waits,
             "n_shards": layout.placement.n_shards,
             "replication": round(float(layout.placement.replication.mean())),
             "minibatches": config.method.batch_size is not None,
@@ -307,6 +331,16 @@ def read(path: Path) -> RunReport:
     except InputError as error:
         report.missing["layout"] = f"This version of goco cannot read the experiment: {error}"
     return report
+
+
+def is_about_model(runs: Sequence[RunReport]) -> bool:
+    """Return whether the report of some runs begins with a model, and not with their speed."""
+    return len(runs) == 1 and runs[0].is_exact
+
+
+def searches(run: RunRecord) -> bool:
+    """Return whether ``model.search`` chose the penalty of a run. Keys such as ``record.optimum`` may prevent that."""
+    return run.run["config"].get("model", {}).get("search") is True
 
 
 def median_rate(run: RunRecord, column: str) -> float:

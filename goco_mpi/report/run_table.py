@@ -1,4 +1,4 @@
-"""Print tables that compare finished runs, or the variants of an experiment."""
+"""Print the report of a single run, and tables that compare runs or the variants of an experiment."""
 
 from __future__ import annotations
 
@@ -8,12 +8,29 @@ from collections.abc import Sequence
 from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import RunRecord, score_number, score_text
 from goco_mpi.record.slow_ranks import slow_text
+from goco_mpi.report import coefficients, model_summary, penalty_path
 from goco_mpi.report.comparison import Variant, best, measure_variants, median_cost
-from goco_mpi.report.console import table_console
+from goco_mpi.report.console import UNKNOWN, number_cell, table_console, without_empty_columns
 from goco_mpi.report.curves import COSTS, LABELS, cost_to, has_cost, percent
-from goco_mpi.report.run_report import median_rate
+from goco_mpi.report.headline import description, progress_text
+from goco_mpi.report.model_summary import refit_text
+from goco_mpi.report.run_report import RunReport, median_rate, searches
 
 TARGETS = (1e-1, 1e-2, 1e-3, 1e-6)
+
+
+def print_model(run: RunReport, shown: coefficients.Shown | None, gap: float) -> None:
+    """Print the score, the penalty and the coefficients of a run, and then how it went."""
+    print(run.name)
+    for name, text in model_summary.entries(run.record.run):
+        print(f"  {name:<12}{text}")
+    for note in model_summary.notes(run.record.run):
+        print(note)
+    coefficients.print_shown(shown)
+    penalty_path.print_path(run.path)
+    print(f"{description(run)} {progress_text(run, gap)}".rstrip())
+    if slow := slow_text(run.result):
+        print(slow)
 
 
 def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: float) -> None:
@@ -41,44 +58,42 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
                 f"{str(run.path)!r} was simulated without time. Simulate with --time, or compare rounds with --targets "
                 "or --figure. For its coefficients, add --html or --coefficients."
             )
-    table = Table(header_style="bold", row_styles=["bold"] + [""] * len(runs))
-    table.add_column("run", no_wrap=True)
-    for title in (
-        f"time to {percent(gap)}",
-        "times as fast",
-        f"rounds to {percent(gap)}",
-        "rounds/s",
-        "waiting",
-        "remaining error",
-        "loss",
-        "test score",
-    ):
-        table.add_column(title, justify="right", no_wrap=title == "times as fast")
-    times = [cost_to(run.history, "wall_s", gap) for run in runs]
+    titles = ["run", f"time to {percent(gap)}", "times as fast", f"rounds to {percent(gap)}", "rounds/s", "waiting"]
+    titles += ["remaining error", "loss", "test score"]
+    times, rows = [cost_to(run.history, "wall_s", gap) for run in runs], []
     for run, seconds in zip(runs, times, strict=True):
         result = run.run["result"]
         reached, known = math.isfinite(seconds), result["suboptimality"] is not None
-        table.add_row(
-            run.name,
-            f"{seconds:.2f} s" if reached else "not reached" if known else "unknown",
-            f"{times[0] / seconds:.{1 + (times[0] < seconds)}f}"
-            if math.isfinite(times[0] + seconds) and seconds
-            else "-",
-            f"{cost_to(run.history, 'round', gap):.0f}" if reached else "-",
-            _number(median_rate(run, "rounds"), "{:.1f}"),
-            _percent(median_rate(run, "wait_s")),
-            _percent(result["suboptimality"]),
-            _number(result["loss"], "{:.4g}"),
-            score_text(run.run["config"], result["test_score"]) or "-",
+        has_ratio = math.isfinite(times[0] + seconds) and seconds
+        rows.append(
+            [
+                run.name,
+                f"{seconds:.2f} s" if reached else "not reached" if known else UNKNOWN,
+                f"{times[0] / seconds:.{1 + (times[0] < seconds)}f}" if has_ratio else UNKNOWN,
+                f"{cost_to(run.history, 'round', gap):.0f}" if reached else UNKNOWN,
+                number_cell(median_rate(run, "rounds"), "{:.1f}"),
+                _percent(median_rate(run, "wait_s") if len(run.ranks) > 1 else None),
+                _percent(result["suboptimality"]),
+                number_cell(result["loss"], "{:.4g}"),
+                score_text(run.run["config"], result["test_score"]) or UNKNOWN,
+            ]
         )
+    titles, rows = without_empty_columns(titles, rows)
+    table = Table(header_style="bold", row_styles=["bold"] + [""] * len(runs))
+    for title in titles:
+        table.add_column(
+            title, justify="left" if title == "run" else "right", no_wrap=title in ("run", "times as fast")
+        )
+    for row in rows:
+        table.add_row(*row)
     console = table_console(140)
     console.print(table)
     for sentence in filter(None, (run.rank_error_text for run in runs)):
         console.print(sentence, soft_wrap=True)
     for run in runs:
-        for sentence in filter(None, (run.bias, slow_text(run.run["result"]))):
+        for sentence in filter(None, (refit_text(run.run["result"]), run.bias, slow_text(run.run["result"]))):
             print(f"{run.name}. {sentence}")
-    if any(run.run["result"]["suboptimality"] is None for run in runs):
+    if any(run.run["result"]["suboptimality"] is None for run in runs) and not any(map(searches, runs)):
         console.print(
             "The remaining error is unknown if a run has not computed the optimum. Start it with "
             "--set record.optimum=true.",
@@ -99,9 +114,9 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
     if reference is not None:
         rate, full = median_rate(runs[0], "rounds"), median_rate(reference, "rounds")
         console.print(
-            f"{runs[0].name}: the fast ranks do {_number(rate, '{:.1f}')} rounds/s. Without stragglers they do "
-            f"{_number(full, '{:.1f}')} rounds/s, so this is {_percent(rate / full if full > 0.0 else None)} of full "
-            "speed.",
+            f"{runs[0].name}: the fast ranks do {number_cell(rate, '{:.1f}')} rounds/s. Without stragglers they do "
+            f"{number_cell(full, '{:.1f}')} rounds/s, so this is {_percent(rate / full if full > 0.0 else None)} of "
+            "full speed.",
             soft_wrap=True,
         )
 
@@ -134,7 +149,7 @@ def print_costs(variants: Sequence[Variant], targets: Sequence[float], best_of: 
             medians = [median_cost(variant, cost, target, column)[0] for cost in costs]
             n_reached = median_cost(variant, "round", target, column)[1]
             n_runs = len(variant.histories) + variant.n_failed
-            cells = [_cost(cost, value) if n_runs else "-" for cost, value in zip(costs, medians, strict=True)]
+            cells = [_cost(cost, value) if n_runs else UNKNOWN for cost, value in zip(costs, medians, strict=True)]
             table.add_row("" if number else percent(target), variant.label, *cells, f"{n_reached} of {n_runs}")
         table.add_section()
     console = table_console()
@@ -154,15 +169,11 @@ def _cost(cost: str, value: float) -> str:
     if math.isinf(value):
         return "never"
     if math.isnan(value):
-        return "-"
+        return UNKNOWN
     if cost == "wall_s":
         return f"{value:.2f}"
     return f"{value / 1e6:.3g}" if cost == "bytes_sent" else f"{value:.3g}" if value < 100 else f"{value:.0f}"
 
 
-def _number(value: float | None, form: str) -> str:
-    return "-" if value is None or math.isnan(value) else form.format(value)
-
-
 def _percent(value: float | None) -> str:
-    return "-" if value is None or math.isnan(value) else percent(value)
+    return UNKNOWN if value is None or math.isnan(value) else percent(value)

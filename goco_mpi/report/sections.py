@@ -14,7 +14,7 @@ from goco_mpi.report.activity import SLOW_GRADIENT_RATIO, RankState
 from goco_mpi.report.comparison import history_of
 from goco_mpi.report.curves import COSTS, LABELS, has_cost, measure, relative
 from goco_mpi.report.figures import WIDTH, inline_svg, plot_curves
-from goco_mpi.report.run_report import RunReport
+from goco_mpi.report.run_report import RunReport, is_about_model
 
 if TYPE_CHECKING:
     from markupsafe import Markup
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 MIN_FRACTION = 0.1
 """Fraction of its time in a state from which the description of the activity map mentions a rank."""
 MAX_DESCRIBED_RANKS = 12
+MIN_POINTS = 5
+"""Rows of the history from which a run of the default method gets a curve."""
 
 
 @dataclass(frozen=True)
@@ -59,12 +61,21 @@ class RunFigures:
 def progress(runs: Sequence[RunReport]) -> list[PageFigure]:
     """Return the progress of all runs against each cost, and their consensus distance."""
     column = measure(run.record.history for run in runs)
+    if all(run.is_exact for run in runs) and not any(map(_has_curve, runs)):
+        return []
+    costs = ["round", *["wall_s"] * runs[0].timed] if is_about_model(runs) else list(COSTS)
     figures = [
-        _progress(runs, cost, column, f"{LABELS[column].capitalize()} against {title}")
-        for cost, (title, _) in COSTS.items()
+        _progress(runs, cost, column, f"{LABELS[column].capitalize()} against {COSTS[cost][0]}") for cost in costs
     ]
+    if all(run.is_exact for run in runs):
+        return figures
     caption = "Consensus distance: root mean square distance of the ranks' parameters from their mean"
     return [*figures, _progress(runs, "round", "consensus_distance", caption)]
+
+
+def _has_curve(run: RunReport) -> bool:
+    """Return whether the history has enough rows, and belongs to a single fit."""
+    return len(run.record.history["round"]) >= MIN_POINTS and not {"path", "refit"} & run.result.keys()
 
 
 def _progress(runs: Sequence[RunReport], cost: str, column: str, caption: str) -> PageFigure:
@@ -89,34 +100,42 @@ def _progress(runs: Sequence[RunReport], cost: str, column: str, caption: str) -
 
 
 def activity(run: RunReport, place: int) -> RunFigures:
-    """Return the activity of the ranks, their use of time and their completion rates."""
+    """Return the activity of the ranks, their use of time, and their completion rates if these can differ."""
+    if run.is_exact and (run.n_ranks == 1 or not run.timed):
+        return RunFigures(run.name, place, [], [])
     figures, legend = [], []
     found = run.activity
-    if found is None:
-        figures.append(PageFigure(None, f"The activity of the ranks is unknown. {run.missing['activity']}"))
-    else:
+    if found is not None and (found.timed or not run.is_exact):
         figures.append(_activity_map(run, place))
         states = set(np.unique(found.states).tolist())
         legend = [rank_figures.STATES[state] for state in rank_figures.STATES if int(state) in states]
         legend += [rank_figures.SUSPECTED] if found.suspected.any() else []
-    if run.timed:
-        facts = run.facts()
-        alt = f"Median rank: computing {100 * facts.computing:.0f} %, waiting {100 * facts.waiting:.0f} %."
-        caption = "Use of time. Computing includes the messages that are handled during a gradient."
-        figures.append(PageFigure(_markup(rank_figures.time_use(run, f"time-{place}")), caption, alt))
-    else:
-        figures.append(PageFigure(None, f"The use of time is unknown. {run.missing['seconds']}"))
-    rates = run.completion
-    if np.isfinite(rates).any():
-        low = int(np.nanargmin(rates))
-        rank = int(run.record.ranks[low]["rank"])
-        alt = f"From {np.nanmin(rates):.2f} (rank {rank}) to {np.nanmax(rates):.2f} gradients per round."
-        caption = "Completion rates: finished gradients per round."
-        picture = _markup(rank_figures.completion(run, f"completion-{place}"))
-        figures.append(PageFigure(picture, caption + _weights(run), alt))
-    else:
-        figures.append(PageFigure(None, "The completion rates are unknown. The run was simulated without time."))
+    elif not run.is_exact:
+        figures.append(PageFigure(None, f"The activity of the ranks is unknown. {run.missing['activity']}"))
+    figures.append(_time_use(run, place))
+    if not run.is_exact:
+        figures.append(_completion(run, place))
     return RunFigures(run.name, place, figures, legend)
+
+
+def _time_use(run: RunReport, place: int) -> PageFigure:
+    if not run.timed:
+        return PageFigure(None, f"The use of time is unknown. {run.missing['seconds']}")
+    facts = run.facts()
+    alt = f"Median rank: computing {100 * facts.computing:.0f} %, waiting {100 * facts.waiting:.0f} %."
+    included = "the solver" if run.is_exact else "the messages that are handled during a gradient"
+    caption = f"Use of time. Computing includes {included}."
+    return PageFigure(_markup(rank_figures.time_use(run, f"time-{place}")), caption, alt)
+
+
+def _completion(run: RunReport, place: int) -> PageFigure:
+    rates = run.completion
+    if not np.isfinite(rates).any():
+        return PageFigure(None, "The completion rates are unknown. The run was simulated without time.")
+    rank = int(run.record.ranks[int(np.nanargmin(rates))]["rank"])
+    alt = f"From {np.nanmin(rates):.2f} (rank {rank}) to {np.nanmax(rates):.2f} gradients per round."
+    caption = f"Completion rates: finished gradients per round.{_weights(run)}"
+    return PageFigure(_markup(rank_figures.completion(run, f"completion-{place}")), caption, alt)
 
 
 def _activity_map(run: RunReport, place: int) -> PageFigure:
@@ -141,13 +160,15 @@ def _activity_map(run: RunReport, place: int) -> PageFigure:
         caption = "Activity of the ranks. "
         if run.n_ranks <= rank_figures.MAX_LABELLED_RANKS:
             caption += "If a rank was in several states in an interval, the height of the row is divided among them. "
-        caption += (
-            f"Slow: a gradient took more than {SLOW_GRADIENT_RATIO:g} times as long as usual. Skipped: most neighbours "
-            "mixed without its vector of the round. Suspected (the stripe below): most neighbours did not wait for it."
-        )
+        caption += f"Slow: a gradient took more than {SLOW_GRADIENT_RATIO:g} times as long as usual."
+        if not run.is_exact:
+            caption += (
+                " Skipped: most neighbours mixed without its vector of the round. Suspected (the stripe below): most "
+                "neighbours did not wait for it."
+            )
     n_more = len(described) - MAX_DESCRIBED_RANKS
     more = [f"and {n_more} more"] if n_more > 0 else []
-    alt = "; ".join(described[:MAX_DESCRIBED_RANKS] + more) or "No rank was slow, skipped or suspected for long"
+    alt = "; ".join(described[:MAX_DESCRIBED_RANKS] + more) or "No rank was late for long"
     wide = _markup(rank_figures.activity_map(run, f"activity-{place}"))
     narrow = _markup(rank_figures.activity_map(run, f"activity-narrow-{place}", WIDTH))
     return PageFigure(wide, caption, alt, narrow)
@@ -169,6 +190,8 @@ def _weights(run: RunReport) -> str:
 
 def ages(runs: Sequence[RunReport]) -> list[PageFigure]:
     """Return the ages of the vectors that were mixed."""
+    if all(run.is_exact for run in runs):
+        return []
     described, figures = [], []
     for run in runs:
         if run.age_fractions is None:
@@ -188,6 +211,8 @@ def ages(runs: Sequence[RunReport]) -> list[PageFigure]:
 
 def layouts(runs: Sequence[RunReport]) -> list[RunFigures]:
     """Return graph, placement and coverage of each run."""
+    if all(run.is_exact for run in runs):
+        return []
     return [RunFigures(run.name, place, _layout(run, place), []) for place, run in enumerate(runs)]
 
 

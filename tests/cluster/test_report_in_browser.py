@@ -67,7 +67,7 @@ CONTRASTS = """() => {
             if (found.length === 3 || found[3] === 1) return found;
         }
     };
-    return [...document.querySelectorAll('h1, h2, h3, h4, p, li, a, th, td, figcaption, summary, code, small')]
+    return [...document.querySelectorAll('h1, h2, h3, h4, p, li, a, th, td, figcaption, summary, code, small, dt, dd')]
         .filter(element => element.getClientRects().length && element.textContent.trim())
         .map(element => {
             const [a, b] = [light(channels(getComputedStyle(element).color)), light(ground(element))];
@@ -109,9 +109,23 @@ def file(run_experiment: Callable[..., Path]) -> Path:
     return page
 
 
+@pytest.fixture(scope="module")
+def default_file(run_experiment: Callable[..., Path]) -> Path:
+    """The page of one run with the default method, which chooses its penalty."""
+    settings = ["method.kind=lbfgs", "inject={}", "record.optimum=false", "rounds=2000"]
+    run = run_experiment("default", *settings, "path={penalty='l2', values=[0.01, 0.1, 1.0], folds=2}")
+    page = run.with_name("default.html")
+    assert main(["report", str(run), "--html", str(page)]) == 0
+    return page
+
+
+@pytest.mark.parametrize(("fixture", "n_figures"), [("file", 15), ("default_file", 3)])
 @pytest.mark.parametrize("scheme", ["light", "dark"])
 @pytest.mark.parametrize("width", [1280, 400])
-def test_the_page_is_readable_and_has_no_errors(browser: Any, file: Path, width: int, scheme: str) -> None:
+def test_the_page_is_readable_and_has_no_errors(
+    browser: Any, request: pytest.FixtureRequest, fixture: str, n_figures: int, width: int, scheme: str
+) -> None:
+    file = request.getfixturevalue(fixture)
     page = browser.new_page(viewport={"width": width, "height": 900}, color_scheme=scheme)
     complaints: list[str] = []
     requests: list[str] = []
@@ -124,7 +138,7 @@ def test_the_page_is_readable_and_has_no_errors(browser: Any, file: Path, width:
 
     assert page.evaluate("document.documentElement.scrollWidth") == width
     figures = page.evaluate(FIGURES)
-    assert len(figures) >= 15
+    assert len(figures) >= n_figures
     for figure in figures:
         assert 0 <= figure["left"] < figure["right"] <= width
         assert figure["width"] > 0.7 * min(width, 400)

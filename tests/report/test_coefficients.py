@@ -51,7 +51,7 @@ def test_coefficients_have_names_and_units_of_the_data(goco, run):
     assert "relative to zip==A1" in printed
     goco(f"report {run} --base zip==A1 --coefficients c.csv")
     titles, *found = rows("c.csv")
-    assert titles == ["name", "column", "value", "coefficient"]
+    assert titles == ["name", "column", "value", "coefficient", "if_missing"]
     assert [row[:3] for row in found[:4]] == [
         ["intercept", "", ""],
         ["year", "year", ""],
@@ -64,11 +64,40 @@ def test_coefficients_have_names_and_units_of_the_data(goco, run):
 
 
 def test_record_without_a_baseline_still_opens(goco, run):
-    assert "Baseline of a constant on the test data: 0.000" in goco(f"report {run}")
+    assert "baseline 0.000, the score of the best constant" in goco(f"report {run}")
     document = json.loads(Path(run, "run.json").read_text())
     del document["result"]["test_baseline"]
     Path(run, "run.json").write_text(json.dumps(document))
-    assert "Baseline" not in goco(f"report {run}")
+    assert "baseline" not in goco(f"report {run}")
+
+
+def test_rows_with_gaps_are_scored_from_the_file(goco):
+    rng, n = np.random.default_rng(0), 200
+    numbers, words = ["age", "height", "day"], ["city", "plan"]
+    frame = pd.DataFrame({"age": rng.normal(40, 9, n), "height": rng.normal(170, 9, n), "day": rng.integers(0, 900, n)})
+    frame = frame.assign(city=rng.choice(["Rome", "Oslo"], n), plan=rng.choice(["free", "paid"], n))
+    frame["y"] = frame[numbers] @ [1.0, 2.0, 0.1] + 5 * (frame.city == "Rome") + 9 * (frame.index % 7 == 0)
+    frame["day"] = pd.Timestamp("2020-01-01") + pd.to_timedelta(frame.day, "D")
+    for step, column in ((5, "age"), (6, "day"), (7, "city")):  # height and plan have no gaps in training
+        frame[column] = frame[column].mask(frame.index % step == 0)
+    frame.to_csv("t.csv", index=False)
+    new = frame[numbers + words].dropna()[:7].reset_index(drop=True)
+    new = new.mask(np.vstack([np.eye(5), np.ones(5), np.zeros(5)]).astype(bool))
+    new.to_csv("new.csv", index=False)
+    Path("e.toml").write_text('[data]\nsource = "t.csv"\ntarget = "y"\n[model]\nkind = "least_squares"\nl2 = 0.01\n')
+    goco("simulate e.toml --ranks 1 --out run")
+    goco("report run --coefficients c.csv")
+    goco("predict run new.csv --out p.csv")
+
+    new["day"] = (new.day - pd.Timestamp("1970-01-01")).dt.days
+    intercept, *features = pd.read_csv("c.csv").itertuples()
+    found = intercept.coefficient
+    for row in features:
+        cells = new[row.column]
+        present = cells if row.name == row.column else (cells == row.value).astype(float)
+        found += row.coefficient * present.where(cells.notna(), row.if_missing)
+    assert {"age is missing", "day is missing", "city is missing"} < {row.name for row in features}
+    assert found.tolist() == pytest.approx(pd.read_csv("p.csv").iloc[:, 0].tolist(), rel=1e-12)
 
 
 def test_names_stay_text_and_are_read_back_whole(goco):

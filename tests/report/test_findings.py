@@ -105,6 +105,14 @@ def test_copies_of_an_exact_sum_cost_no_gradients() -> None:
     assert not [text for text in one.tries if "replication" in text or "batch_size" in text]
 
 
+def test_more_ranks_are_advised_only_if_passes_dominate() -> None:
+    def tries(**changes: Any) -> tuple[str, ...]:
+        return of("computing", find(facts(exchange="standby", method="lbfgs", **changes))).tries
+
+    assert "more ranks" in tries(solving=0.1)[0]
+    assert tries(solving=0.8) == tries(computing=0.6, waiting=0.4) == ()
+
+
 def test_shared_cores_are_reported() -> None:
     assert "unknown" not in kinds()
     assert "Several ranks shared a core" in of("unknown", find(facts(crowded=True))).title

@@ -81,7 +81,8 @@ def test_target_reached_at_the_start_has_no_ratio(capsys: pytest.CaptureFixture[
     assert " 1.0 │" in capsys.readouterr().out
     at_target = record(suboptimality=[0.5, 0.4])
     run_table.print_runs([at_target, at_target], None, gap=0.6)
-    assert "0.00 s │             - " in capsys.readouterr().out
+    printed = capsys.readouterr().out
+    assert "0.00 s" in printed and "times as fast" not in printed
 
 
 def test_run_without_rounds_has_no_rates(capsys: pytest.CaptureFixture[str]) -> None:

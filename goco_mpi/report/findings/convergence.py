@@ -12,6 +12,8 @@ from goco_mpi.core.metrics import sampled_dissimilarity
 from goco_mpi.report.curves import Array, percent
 from goco_mpi.report.findings.facts import MIN_LATE_FRACTION, Finding, RunFacts
 
+MIN_ROWS = 4
+"""Rows of a history from which it shows the progress."""
 MIN_ERROR_RATIO = 1.1
 """The error still falls if it falls by this factor in the last third of the rounds."""
 MIN_LOSS_DECREASE = 0.01
@@ -33,12 +35,15 @@ def progress(facts: RunFacts) -> list[Finding]:
         return [Finding("bias", "Some rows counted too little", facts.warning)]
     if facts.stopped_by == "tolerance":
         measure = "gradient" if facts.converged is None else "estimated remaining error"
-        text = f"The {measure} fell to `method.tolerance` in {rounds[-1]:.0f} rounds."
+        subject = "The solver reached" if facts.exchange == "standby" else f"The {measure} fell to"
+        text = f"{subject} `method.tolerance` in {rounds[-1]:.0f} rounds."
         return [Finding("good", "The run converged", text)]
+    if facts.exchange == "standby" and (not facts.optimum_known or len(rounds) < MIN_ROWS):
+        return [_by_ending(facts)]
     if facts.converged is not None and (facts.exchange == "models" or not facts.optimum_known):
         return [_by_estimate(facts)]
-    if len(rounds) < 4 or not np.isfinite(values).all():
-        text = "The history has too few rows." if len(rounds) < 4 else "The loss is not finite in every row."
+    if len(rounds) < MIN_ROWS or not np.isfinite(values).all():
+        text = "The history has too few rows." if len(rounds) < MIN_ROWS else "The loss is not finite in every row."
         return [Finding("unknown", "The progress per round is unknown", text, ("a smaller `record.every`",))]
     if facts.optimum_known:
         return _by_error(facts, rounds, np.maximum(values, 0.0))
@@ -56,6 +61,18 @@ def progress(facts: RunFacts) -> list[Finding]:
             ("`record.optimum = true`",),
         ),
     ]
+
+
+def _by_ending(facts: RunFacts) -> Finding:
+    """Return the finding for a solver that has a test of convergence, and ended for another reason."""
+    if facts.stopped_by == "target_loss":
+        return Finding("good", "The run reached its target loss", "The loss fell to `stop.target_loss`.")
+    if facts.stopped_by == "no_progress":
+        text = "The loss no longer fell, but the gradient was not 0."
+        return Finding("rounds", "The run had not converged", text, ("a larger `model.l2`",))
+    text = f"It ended after {facts.rounds[-1]:.0f} rounds, before it reached `method.tolerance`."
+    way = _more_rounds(facts) if facts.stopped_by == "rounds" else "`--resume`, which continues the run"
+    return Finding("rounds", "The run had not converged", text, (way,))
 
 
 def _by_estimate(facts: RunFacts) -> Finding:
@@ -77,7 +94,8 @@ def _by_error(facts: RunFacts, rounds: Array, gaps: Array) -> list[Finding]:
     end = float(gaps[-1])
     if end <= ROUNDING_ERROR:
         text = f"The remaining error was {end:.1g} of the initial one, which is the accuracy of floating-point numbers."
-        return [Finding("good", "The run reached the optimum", text, ("fewer rounds, or `stop.target_loss`",))]
+        tries = () if facts.searches else ("fewer rounds, or `stop.target_loss`",)
+        return [Finding("good", "The run reached the optimum", text, tries)]
     logs = np.log10(np.maximum(gaps, 1e-300))
     tail = rounds >= _two_thirds(rounds)
     tail[-2:] = True
@@ -198,11 +216,9 @@ def _two_thirds(rounds: Array) -> float:
 
 
 def _more_rounds(facts: RunFacts) -> str:
-    return (
-        "more `rounds`"
-        if facts.stopped_by == "rounds"
-        else f"a later end, as the run was stopped by `{_stop_name(facts.stopped_by)}`"
-    )
+    if facts.stopped_by != "rounds":
+        return f"a later end, as the run was stopped by `{_stop_name(facts.stopped_by)}`"
+    return "more `rounds`" + ", with `model.search = true`" * facts.searches  # rounds may switch off "auto"
 
 
 def _stop_name(stopped_by: str) -> str:

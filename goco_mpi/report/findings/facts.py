@@ -62,6 +62,8 @@ class RunFacts:
         Whether every round waits for all ranks: with infinite deadlines, or with allreduce.
     waiting, computing : float
         Fractions of the time of the median rank.
+    solving : float
+        The part of ``computing`` that a rank of a standby sum spent in the solver, and not on its rows.
     slow : dict of int to float
         Slow ranks: how many times longer their gradients took than those of others; infinite if unknown.
     compared_with : str
@@ -89,6 +91,8 @@ class RunFacts:
     estimate, converged, warning, biased
         For gossip: the estimated remaining error, whether it is within the tolerance, and the remedy.
     stopped_by : str
+    searches : bool
+        Whether ``model.search`` chose the penalty.
     """
 
     exchange: str = "gossip"
@@ -98,6 +102,7 @@ class RunFacts:
     waits: bool = False
     waiting: float = math.nan
     computing: float = math.nan
+    solving: float = 0.0
     slow: dict[int, float] = field(default_factory=dict)
     compared_with: str = "the median rank"
     taken_over: dict[int, float] = field(default_factory=dict)
@@ -121,3 +126,4 @@ class RunFacts:
     warning: str = ""
     biased: bool = False
     stopped_by: str = "rounds"
+    searches: bool = False

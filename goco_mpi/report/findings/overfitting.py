@@ -15,9 +15,11 @@ def overfitting(run: Mapping[str, Any]) -> list[Finding]:
         return []
     config = run["config"]
     name, factor = loss_measure(config["model"]["kind"])
+    subject = f"Before the fit to all rows, its {name} was" if "refit" in run["result"] else f"Its {name} is"
+    training_loss = found.get("training_loss", run["result"]["loss"])
     text = (
-        f"Its {name} is {factor * found['test_loss']:.3g} on the test data, and at most "
-        f"{factor * run['result']['loss']:.3g} in training. A constant has {factor * found['constant_loss']:.3g}."
+        f"{subject} {factor * found['test_loss']:.3g} on the test data, and at most "
+        f"{factor * training_loss:.3g} in training. A constant has {factor * found['constant_loss']:.3g}."
     )
     penalty = "l1" if config["model"]["l1"] else "l2"
     choice = f"path.penalty={penalty}" if config["model"]["l1"] or config["model"]["positive"] else "model.search=true"

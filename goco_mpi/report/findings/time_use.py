@@ -13,7 +13,9 @@ MAX_NAMED_RANKS = 4
 
 
 def seconds(facts: RunFacts) -> list[Finding]:
-    """Return findings about the time of a run: first the one about its largest part."""
+    """Return findings about the time of a run: first the one about its largest part. A single rank has none."""
+    if facts.n_ranks == 1:
+        return []
     if math.isnan(facts.waiting) or math.isnan(facts.computing):
         text = "The run was simulated without time, or stopped before its first round."
         tries = ("`goco simulate --time`, or a real run",)
@@ -21,10 +23,11 @@ def seconds(facts: RunFacts) -> list[Finding]:
     fractions = {"waiting": facts.waiting, "computing": facts.computing}
     fractions["messages"] = max(1.0 - sum(fractions.values()), 0.0)
     most = max(fractions, key=lambda name: fractions[name])
-    summary = (
-        f"The median rank spent {percent(facts.computing)} of its time computing, {percent(facts.waiting)} waiting and "
-        f"{percent(fractions['messages'])} on messages and mixing."
-    )
+    summary = f"The median rank spent {percent(facts.computing)} of its time computing"
+    if facts.exchange == "standby":
+        summary += f", and {percent(facts.waiting)} waiting."
+    else:
+        summary += f", {percent(facts.waiting)} waiting and {percent(fractions['messages'])} on messages and mixing."
     finders = {"waiting": _waiting, "computing": _computing, "messages": _messages}
     found = [finders[most](facts, summary)]
     if most != "waiting" and facts.waiting >= MIN_WAITING:
@@ -49,6 +52,10 @@ def _waiting(facts: RunFacts, summary: str) -> Finding:
 def _computing(facts: RunFacts, summary: str) -> Finding:
     text = summary
     tries = ["more ranks: `goco plan RUN --ranks N` estimates the gain"]
+    if facts.solving > facts.computing / 2.0:
+        text += f" The solver took {percent(facts.solving)} of the time, and the passes over the rows took less."
+    if facts.exchange == "standby" and (facts.solving > facts.computing / 2.0 or facts.waiting >= MIN_WAITING):
+        tries = []  # more ranks only shorten the passes
     if facts.slow:
         text += f" {_slow_ranks(facts)}"
         if facts.waiting < MIN_WAITING:
@@ -94,7 +101,7 @@ def _slow_ranks(facts: RunFacts) -> str:
 
 def _against_waiting(facts: RunFacts) -> tuple[str, ...]:
     if facts.exchange in ("standby", "models"):
-        return ("more rows for each rank, as the messages of a round take as long for few rows as for many",)
+        return ("more rows for each rank, as adding the ranks' sums takes as long for few rows as for many",)
     if facts.exchange == "allreduce":
         return (
             'gossip, which skips late ranks: `method.kind = "goco"` or `"push_pull"`',

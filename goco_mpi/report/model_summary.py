@@ -1,0 +1,63 @@
+"""Describe the model of a run: its test score, the baseline of that score, and its penalty."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from goco_mpi.linear.objectives import is_regression
+from goco_mpi.record import problems
+from goco_mpi.record.run_directory import score_number, score_text
+
+PENALTIES = ("l2", "l1")
+
+
+def refit_text(result: Mapping[str, Any]) -> str:
+    """Return the sentence about a fit to all rows."""
+    return problems.refit_text(result) if "refit" in result else ""
+
+
+def entries(run: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return the names and texts of the score, the baseline and the penalty, for the content of a ``run.json``."""
+    config, result = run["config"], run["result"]
+    if "path" in result and _searched_strength(result) is None:
+        return [("test score", "none, as the run has no model yet"), ("penalty", "not chosen yet")]
+    score = score_text(config, result["test_score"])
+    if score is None:
+        has_test_rows = config["data"].get("test_fraction")
+        reason = "the run ended before the scoring" if has_test_rows else "the run had no test rows"
+        return [("test score", f"none, as {reason}"), ("penalty", _penalty(config, result))]
+    found = [("test score", score)]
+    if baseline := score_number(config, result.get("test_baseline")):
+        constant = "constant rate" if config["data"].get("exposure") else "constant"
+        found.append(("baseline", f"{baseline}, the score of the best {constant}"))
+    return [*found, ("penalty", _penalty(config, result))]
+
+
+def notes(run: Mapping[str, Any]) -> list[str]:
+    """Return the sentences that belong beside the score: which fit has it, and the warning of the run."""
+    return [text for text in (refit_text(run["result"]), run["result"].get("warning")) if text]
+
+
+def _searched_strength(result: Mapping[str, Any]) -> float | None:
+    """Return the strength that a path has chosen, or else its best one so far."""
+    path = result["path"]
+    strength: float | None = path.get("so_far") if path["chosen"] is None else path["chosen"]
+    return strength
+
+
+def _penalty(config: Mapping[str, Any], result: Mapping[str, Any]) -> str:
+    """Return the penalty of the saved model. Earlier releases have not recorded it in ``result``."""
+    model, path = config["model"], result.get("path")
+    recorded = result.get("penalty", model)
+    strengths = {f"model.{name}": recorded.get(name) for name in PENALTIES}
+    if path is not None:
+        strengths[path["parameter"]] = _searched_strength(result)
+    texts = {key: f"{key} = {strength:.4g}" for key, strength in strengths.items() if strength}
+    if strengths["model.l2"] is None and not is_regression(model["kind"]):
+        texts["model.l2"] = "model.l2 = 1 / training rows"
+    if path is not None:
+        key, origin = path["parameter"], "the best so far" if path["chosen"] is None else "chosen by the run"
+        texts[key] = f"{key} = {strengths[key]:.4g} ({origin})"
+    scaled = ", for numbers divided by their standard deviation" if recorded.get("scales_numbers") else ""
+    return " and ".join(texts.values()) + scaled if texts else "none"
