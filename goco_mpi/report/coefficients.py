@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -147,14 +148,16 @@ class Coefficients:
 
 def shown_of(directory: Path, bases: Sequence[str] = ()) -> Shown | None:
     """Return the table of a run or a fit for a report: None without a built-in model, and a note if it is damaged."""
-    if bases:
-        return read(directory).relative_to(bases).shown()
-    if not (directory / PREPARATION).exists():
+    if not bases and not (directory / PREPARATION).exists():
         return None
     try:
-        return read(directory).shown()
+        with warnings.catch_warnings(record=True, action="always", category=UserWarning) as doubts:
+            shown = read(directory).relative_to(bases).shown()
     except InputError as error:
+        if bases:
+            raise
         return Shown([], [], 0, [f"The coefficients cannot be read: {error}"])
+    return replace(shown, notes=[*(str(doubt.message) for doubt in doubts), *shown.notes])
 
 
 def read(directory: Path) -> Coefficients:

@@ -38,14 +38,14 @@ def table_console(width: int = 120) -> Console:
 
 
 def without_empty_columns(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> Cells:
-    """Return a table without the columns in which every cell is `UNKNOWN`.
+    """Return a table without the columns in which every cell is empty or `UNKNOWN`.
 
     Examples
     --------
     >>> without_empty_columns(["run", "score", "time"], [["a", "-", "-"], ["b", "-", "2 s"]])
     (['run', 'time'], [['a', '-'], ['b', '2 s']])
     """
-    kept = [place for place in range(len(titles)) if any(row[place] != UNKNOWN for row in rows)]
+    kept = [place for place in range(len(titles)) if any(row[place] not in ("", UNKNOWN) for row in rows)]
     return [titles[place] for place in kept], [[row[place] for place in kept] for row in rows]
 
 

@@ -6,15 +6,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from goco_mpi.linear.objectives import is_regression
-from goco_mpi.record import problems
+from goco_mpi.record.problems import refit_text
 from goco_mpi.record.run_directory import score_number, score_text
 
 PENALTIES = ("l2", "l1")
-
-
-def refit_text(result: Mapping[str, Any]) -> str:
-    """Return the sentence about a fit to all rows."""
-    return problems.refit_text(result) if "refit" in result else ""
 
 
 def entries(run: Mapping[str, Any]) -> list[tuple[str, str]]:

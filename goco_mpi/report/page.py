@@ -12,6 +12,7 @@ from goco_mpi.config.default_method import ONLY_GOSSIP
 from goco_mpi.errors import InputError
 from goco_mpi.record import fit_directory
 from goco_mpi.record.atomic_files import atomic_file
+from goco_mpi.record.problems import refit_text
 from goco_mpi.record.run_directory import score_number, score_text
 from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import coefficients, fit_table, model_summary, penalty_path, sections
@@ -21,7 +22,6 @@ from goco_mpi.report.figures import line_style
 from goco_mpi.report.findings import find
 from goco_mpi.report.findings.overfitting import overfitting
 from goco_mpi.report.headline import description, headline, progress_text
-from goco_mpi.report.model_summary import refit_text
 from goco_mpi.report.run_report import RunReport, changed_keys, is_about_model
 
 if TYPE_CHECKING:
@@ -230,7 +230,7 @@ def _ranks(run: RunReport) -> Cells:
 def _cell(value: Any) -> str:
     if isinstance(value, float):
         return number_cell(value, "{:.0f}" if value.is_integer() else "{:.4g}")
-    return UNKNOWN if value in (None, "") else str(value)
+    return "" if value is None else str(value)
 
 
 def _keys(runs: Sequence[RunReport]) -> list[dict[str, Any]]:

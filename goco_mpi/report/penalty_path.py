@@ -155,4 +155,5 @@ def print_path(directory: Path) -> None:
 
 
 def _text(number: float, form: str) -> str:
-    return format(number, form) if np.isfinite(number) else UNKNOWN
+    """Return a number that is rounded by a format, such as 130 for ``.2g``."""
+    return f"{float(format(number, form)):.12g}" if np.isfinite(number) else UNKNOWN

@@ -6,6 +6,7 @@ import math
 from collections.abc import Sequence
 
 from goco_mpi.errors import InputError
+from goco_mpi.record.problems import refit_text
 from goco_mpi.record.run_directory import RunRecord, score_number, score_text
 from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import coefficients, model_summary, penalty_path
@@ -13,7 +14,6 @@ from goco_mpi.report.comparison import Variant, best, measure_variants, median_c
 from goco_mpi.report.console import UNKNOWN, number_cell, table_console, without_empty_columns
 from goco_mpi.report.curves import COSTS, LABELS, cost_to, has_cost, percent
 from goco_mpi.report.headline import description, progress_text
-from goco_mpi.report.model_summary import refit_text
 from goco_mpi.report.run_report import RunReport, median_rate, searches
 
 TARGETS = (1e-1, 1e-2, 1e-3, 1e-6)

@@ -12,6 +12,7 @@ import pandas as pd
 import pytest
 
 from goco_mpi.cli.main import main
+from goco_mpi.record.problems import refit_text
 from goco_mpi.report import figures, rank_figures, run_report, sections
 from goco_mpi.report.findings import find
 
@@ -160,5 +161,25 @@ def test_unfinished_search_shows_only_scored_fits(report, changed, searched):
     path |= {name: [[[None, value, None]] for value in (2.0, 3.0)] for name in ("losses", "scores", "nonzero")}
     for text in report(changed(searched, path=result_of(searched)["path"] | path)):
         assert "test score none, as the run has no model yet" in text
-        assert re.search(r"worse by \W*0\.3 5 3 ", text)
+        assert re.search(r"not 0 \W*0\.3 5 3 ", text)
         assert " 0.9 " not in text
+
+
+def test_score_is_attributed_to_the_fit_without_test_rows(report, changed, run_experiment, source, searched):
+    run = run_experiment("all_rows", source, "edition=3")
+    sentence = refit_text(result_of(run))
+    for text in report(run):
+        assert text.index("test score R2") < text.index(sentence) < text.index("name coefficient")
+    assert all(text.count(sentence) == 1 for text in report(run, searched))
+    losses = {"test_loss": 3.0, "training_loss": 0.5, "constant_loss": 2.0}
+    for text in report(changed(run, overfitting=losses)):
+        assert "Before the fit to all rows, its mean squared error was 6 on the test data, and at most 1 in" in text
+
+
+def test_stopped_search_shows_its_best_model_so_far(report, run_experiment, source):
+    run = run_experiment("stopped", source, "edition=3", "rounds=40")
+    strength = result_of(run)["path"]["so_far"]
+    for text in report(run):
+        assert f"penalty model.l2 = {strength:g} (the best so far)" in text
+        assert "test score R2" in text and "name coefficient" in text
+        assert "the best model so far of a search that was stopped" in text
