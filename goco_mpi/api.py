@@ -295,7 +295,7 @@ def _check_arguments(
             raise InputError(f"minimize takes no table {name!r}. Use objective and shards instead.")
     if not (hasattr(shards, "__len__") and hasattr(shards, "__getitem__")):
         raise InputError(f"shards must be a sequence, such as a list. Got a {type(shards).__name__}.")
-    raw = {**tables, "data": {"shards": len(shards)}}
+    raw = {**tables, "data": {"shards": len(shards)}, "model": {"refit": False}}
     for name, value in (("placement", placement), ("topology", topology)):
         if value is not None:
             raw[name] = _table(name, value)

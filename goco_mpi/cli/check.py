@@ -27,7 +27,8 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.data import missing_kernels
     from goco_mpi.data.peak_memory import peak_memory
     from goco_mpi.data.readers import open_data
-    from goco_mpi.data.run_samples import default_l2, divide
+    from goco_mpi.data.row_numbers import count
+    from goco_mpi.data.run_samples import divide
 
     check_range("--ranks", options.ranks, 1, 2**31)
     launcher.limit_threads(launcher.inspect())
@@ -36,7 +37,8 @@ def run(options: argparse.Namespace) -> int:
     config = layout.config
     with open_data(config, streaming=True) as source:
         samples = divide(config, source, Ranks())
-        n_train, n_test = samples.split.n_train, samples.split.n_test
+        config, n_train, marked = samples.config, samples.split.n_train, samples.split.marked
+        n_test, n_marked = samples.split.n_test, 0 if marked is None else count(marked)
         peak, small = peak_memory(source, samples, layout), source.on_root
         per_row = source.n_stored / source.n_samples if source.sparse else source.n_features
     if layout.grid is not None:
@@ -44,7 +46,7 @@ def run(options: argparse.Namespace) -> int:
 
         check_size(samples.objective.n_params)
     chosen = default_method_of(options.experiment, options.set)
-    l2 = default_l2(config.model.kind, samples.total_weight) if config.model.l2 is None else config.model.l2
+    l2 = samples.objective.settings.l2 if samples.objective.settings else 0.0
     l1 = f", l1 = {config.model.l1:.3g}" if config.model.l1 else ""
     copies = int(layout.placement.replication.max())
     labels = "" if samples.labels is None else f", {len(samples.labels.values)} labels"
@@ -54,7 +56,8 @@ def run(options: argparse.Namespace) -> int:
         memory += f", or {_mib(peak.calm)} if no rank is slow"
     lines = {
         "data": f"{source.n_samples} samples, {source.n_features} features{labels}",
-        "split": f"{n_train} samples for training, {n_test} for the test",
+        "split": f"{n_train - n_marked} samples for training, {n_test + n_marked} for the test"
+        + "; then all for the saved model" * config.refits,
         "model": f"{config.model.kind}, l2 = {l2:.3g}{l1}" + ", positive" * config.model.positive,
         "method": config.method.kind + ("" if chosen is None else f", as {chosen[1]}"),
         "shards": f"{config.data.n_shards}, each on {copies} rank{'s' * (copies > 1)}{reason}",

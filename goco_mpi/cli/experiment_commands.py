@@ -19,7 +19,7 @@ def run_directory_of(options: argparse.Namespace) -> Path:
 def first_lines(options: argparse.Namespace, n_ranks: int) -> list[str]:
     """Return the method that goco chose, and why, and facts about the experiment that may have been overlooked."""
     from goco_mpi.config.notices import notices, simulation_notices
-    from goco_mpi.config.reading import default_method_of, read_config
+    from goco_mpi.config.reading import default_method_of, is_replaced_by_name, read_config
 
     chosen = default_method_of(options.experiment, options.set)
     lines = [] if chosen is None else [f"method.kind = '{chosen[0]}', as {chosen[1]}."]
@@ -29,6 +29,8 @@ def first_lines(options: argparse.Namespace, n_ranks: int) -> list[str]:
 
         config = with_recorded_rules(config, run_directory_of(options))
     lines += notices(config, n_ranks, is_real) + ([] if is_real else simulation_notices(config, options.time))
+    if is_real and is_replaced_by_name(options.experiment, options.set):
+        lines.append("model.search chooses no penalty, as the experiment has method.kind. Set model.search = true.")
     if config.searches and not is_real:
         lines.append("model.search needs goco run. The simulation has the default of model.l2.")
     return [f"goco: {line}" for line in lines]
@@ -37,8 +39,8 @@ def first_lines(options: argparse.Namespace, n_ranks: int) -> list[str]:
 def print_result(out: Path) -> None:
     """Print the result in a run directory in one line, and how to go on."""
     from goco_mpi.record.checkpoint_files import STOPPED_EARLY, directory_of, newest_number
-    from goco_mpi.record.outcome import needs_more_rounds
-    from goco_mpi.record.problems import absence_text, left_out_text
+    from goco_mpi.record.outcome import needs_more_rounds, strength_of
+    from goco_mpi.record.problems import absence_text, left_out_text, refit_text
     from goco_mpi.record.run_directory import absent_ranks, read_run, score_number, score_text
     from goco_mpi.record.slow_ranks import slow_text
 
@@ -63,7 +65,7 @@ def print_result(out: Path) -> None:
         from goco_mpi.report.penalty_path import PenaltyPath
 
         choice = PenaltyPath(result["path"], config["model"]["kind"]).sentence()
-        if result["path"]["chosen"] is None:
+        if strength_of(result["path"]) is None:
             facts = [choice]
         else:
             print(choice)
@@ -72,7 +74,9 @@ def print_result(out: Path) -> None:
     if "left_out" in result:
         print(left_out_text(result["left_out"]))
     absence = absence_text(absent_ranks(result), result.get("unscored_test_rows"))
-    for line in filter(None, (run.rank_error_text, slow_text(result), absence, _advice(config, result))):
+    for line in filter(
+        None, (refit_text(result), run.rank_error_text, slow_text(result), absence, _advice(config, result))
+    ):
         print(line)
     if "overfitting" in result:
         from goco_mpi.report.findings.overfitting import overfitting, sentence

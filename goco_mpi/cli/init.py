@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from goco_mpi.config.switches import EDITION
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import GocoError
 from goco_mpi.mpi import launcher
@@ -28,21 +29,29 @@ MODELS = {
     "gamma": "the target is an amount above 0",
     "tweedie": "the target is an amount that may be 0",
 }
-PENALTY_OF_CLASSES = "# l2 = 0.001  # the L2 penalty; default: 1 / training rows, which is C = 1 in scikit-learn"
+PENALTY_OF_CLASSES = "# l2 = 0.001  # the L2 penalty; default: 1 / rows, which is C = 1 in scikit-learn"
+PENALTY_OF_RATES = "l2 = {:.1e}  # 1 / rows; without a penalty, a category without events has the rate 0"
 PENALTY_OF_NUMBERS = "l2 = 0.0  # no L2 penalty, unlike alpha = 1 in scikit-learn's Ridge and PoissonRegressor"
-SEARCH = 'search = "auto"  # wide data: choose the L2 penalty on held-out rows, unless you set a penalty or a method'
+BESIDE_SEARCH = {  # scripts edit these lines
+    False: "# l2 = 0.001  # a fixed L2 penalty in the place of the search",
+    True: "l2 = 0.0  # leaves the choice to the search; another value is a fixed L2 penalty",
+}
+SEARCH = 'search = "auto"  # choose the L2 penalty on held-out rows, unless you set a penalty or another method'
+GUESSED = "guessed = true  # from a part of the rows; the run takes another kind if the others need it"
 EXPOSURE = '# exposure = "COLUMN"  # if the counts are of different times or sizes, such as the years of a policy'
 REASONS = {
     "target": "to predict, from the other columns",
     "ignore": "no features, such as identifiers of rows",
-    "skip_unlabelled": "some rows have no target",
+    "skip_unlabelled": "leave out rows without a target",
     "test_fraction": "kept for the score that is printed at the end",
+    "max_categories": "hash larger columns into so many features, to save time and memory; or: 'auto'",
     "preconditioned": "far fewer rounds than the plain form",
     "momentum": "as a short trial without it did not converge; our addition to the paper's method",
     "average": "of the late rounds; less noisy than the last one",
     "tolerance": "far below the statistical error of so many rows; the default of 1e-7 takes more rounds",
 }
 GOSSIP_REASONS = REASONS | {"tolerance": "end at an error of about 0.1 % of the loss, and of the initial error"}
+REFIT_REASONS = REASONS | {"test_fraction": "kept for the score; the saved model then learns from these rows too"}
 EXACT = ("lbfgs", "goco_exact")
 PLACEMENTS = {"gradient_coding": {"kind": "cyclic"}}
 CHOSEN = ("source", "target", "ignore", "skip_unlabelled", "test_fraction")
@@ -52,6 +61,8 @@ TRIAL_ROUNDS, TRIAL_RANKS = 20, 8
 MAX_TRIAL_SIZE = 10**7
 """Largest product of rows, features and classes for a trial, which then takes a few seconds."""
 MIN_ROWS_FOR_TOLERANCE = 100_000
+FEW_ROWS = 100
+"""Rows below which the commands in the comments have one rank. Eight ranks need a row for each shard."""
 SHOWN_LABELS = 5
 SHOWN_COLUMNS = 30
 
@@ -67,9 +78,9 @@ def run(options: argparse.Namespace) -> int:
     if options.model is not None:
         parse_config({"model": {"kind": options.model}})
     method = {} if options.method is None else _method_keys(options.method)
-    found = look_at(keys_of_source(options.data, options.target, **given), options.model)
+    found = look_at(keys_of_source(options.data, options.target, **{"max_categories": "auto", **given}), options.model)
     if method.get("kind", "lbfgs") in EXACT:
-        method |= _tolerance(found.n_samples / (1.0 - found.left_out))
+        method |= _tolerance(found.n_all_rows)
     if method.get("kind") == "goco" and _needs_momentum(found, method):
         method["momentum"] = MOMENTUM
     parse_config({"model": {"kind": found.model}, "method": method, "placement": PLACEMENTS.get(options.method, {})})
@@ -82,7 +93,7 @@ def run(options: argparse.Namespace) -> int:
         notify(f"column {name!r} is left out, as it identifies rows or holds no single values. See data.ignore.")
     for doubt in found.doubts:
         notify(doubt)
-    for line in _lines(found, flat(given), method):
+    for line in _lines(found, flat(given), method, is_guess=options.model is None and not found.has_all_targets):
         print(_escaped(line))
     if options.ends_process:  # Python's last collections would take a tenth of the time
         gc.freeze()
@@ -111,7 +122,7 @@ def _needs_momentum(found: FirstLook, method: dict[str, Any]) -> bool:
     size = found.n_samples * found.n_features * max(len(found.labels), 2)
     if is_regression(found.model) or found.left_out or size > MAX_TRIAL_SIZE:
         return False
-    trial = parse_config({"rounds": TRIAL_ROUNDS, "model": {"kind": found.model}, "method": method})
+    trial = parse_config({"edition": EDITION, "rounds": TRIAL_ROUNDS, "model": {"kind": found.model}, "method": method})
     try:
         with contextlib.redirect_stderr(io.StringIO()):  # the run itself prints the notices about its data
             return simulate_experiment(replace(trial, data=found.config), TRIAL_RANKS).converged is False
@@ -134,10 +145,9 @@ def _tolerance(n_rows: float) -> dict[str, float]:
     )
 
 
-def _keys(values: dict[str, Any]) -> Iterator[str]:
-    reasons = GOSSIP_REASONS if "preconditioned" in values else REASONS
+def _keys(values: dict[str, Any], reasons: dict[str, str] = REASONS) -> Iterator[str]:
     for key, value in values.items():
-        yield f"{key} = {_toml(value)}" + (f"  # {reasons[key]}" if key in reasons else "")
+        yield f"{key} = {_toml(value)}" + (f"  # {reasons[key]}" if value and key in reasons else "")
 
 
 def _toml(value: Any) -> str:
@@ -146,50 +156,64 @@ def _toml(value: Any) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any]) -> Iterator[str]:
-    from goco_mpi.config.switches import EDITION
+def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any], is_guess: bool) -> Iterator[str]:
+    from goco_mpi.config.compatibility import ROUNDS_IN_PLACE_OF_SECONDS
+    from goco_mpi.core.methods import method_class
     from goco_mpi.linear.objectives import is_regression
 
     labels = "" if is_regression(found.model) else ", labels " + _some(list(found.labels), SHOWN_LABELS)
     part = f"In {100 * (1 - found.left_out):.2g} % of the data: " if found.left_out else ""
     yield f"# {part}{found.n_samples} samples, {found.n_features} features{labels}"
-    yield from _columns(found.encoding) if found.encoding else ()
+    limit = given.get("max_categories") or found.early_hashing()
+    most = found.config.most_categories if "max_categories" in given or limit is None else limit
+    yield from _columns(found.encoding, most, found.left_out > 0.0) if found.encoding else ()
     yield from (f"# Not certain: {doubt}" for doubt in found.doubts)
-    yield "# Check it:  goco check EXPERIMENT.toml --ranks 8"
-    yield "# Train:     mpiexec -n 8 goco run EXPERIMENT.toml"
+    n_ranks, is_default = 1 if found.n_all_rows < FEW_ROWS else 8, method.get("kind", "lbfgs") == "lbfgs"
+    yield f"# Check it:  goco check EXPERIMENT.toml --ranks {n_ranks}"
+    yield f"# Train:     mpiexec -n {n_ranks} goco run EXPERIMENT.toml"
     yield from ("", f"edition = {EDITION}  # the newest defaults; without this key, those of goco 0.2.0", "", "[data]")
     chosen = {key: value for key in CHOSEN if (value := getattr(found.config, key))}
+    chosen |= {"max_categories": limit} if limit else {}
     if found.has_test:
         chosen.pop("test_fraction", None)
     if method.get("kind", "lbfgs") not in EXACT and ("preconditioned" not in method or method["kind"] == "choco"):
         chosen["standardize"] = given.get("standardize", True)
-    yield from _keys(chosen | given | chosen)
+    yield from _keys(chosen | given | chosen, REFIT_REASONS if is_default else REASONS)
     if found.model == "poisson" and found.encoding and not found.encoding.has_offsets:
         yield EXPOSURE
     yield from ("", "[model]")
     yield f'kind = "{found.model}"' + (f"  # {MODELS[found.model]}" if found.model in MODELS else "")
-    yield PENALTY_OF_NUMBERS if is_regression(found.model) else PENALTY_OF_CLASSES
-    if found.is_wide and "kind" not in method:
-        yield SEARCH
-    yield from ("", "[method]", *_keys(method)) if method else ()
+    yield from [GUESSED] * is_guess
+    if is_default and (found.is_wide or found.needs_penalty):
+        yield from (BESIDE_SEARCH[is_regression(found.model)], SEARCH)
+    elif found.needs_penalty:
+        yield PENALTY_OF_RATES.format(1.0 / found.n_all_rows)
+    else:
+        yield PENALTY_OF_NUMBERS if is_regression(found.model) else PENALTY_OF_CLASSES
+    if method:
+        yield from ("", "[method]", *_keys(method, GOSSIP_REASONS if "preconditioned" in method else REASONS))
     if method.get("kind") == "goco" and "momentum" not in method and not is_regression(found.model):
         yield TRY_MOMENTUM
     if method.get("kind") in PLACEMENTS:
         yield from ("", "[placement]", *_keys(PLACEMENTS[method["kind"]]))
-    if method.get("kind", "lbfgs") == "lbfgs":
+    if is_default:
         yield from ("", "[stop]", "sum_wait_s = 3600  # abort if frozen ranks hold up a sum for so long")
-    yield from ("", "[checkpoint]", "every_s = 300  # seconds; after a failure continue with goco run --resume")
+    period = "seconds"
+    if method_class(method.get("kind", "lbfgs")).in_step:
+        period = f"this method takes {ROUNDS_IN_PLACE_OF_SECONDS} rounds instead"
+    yield from ("", "[checkpoint]", f"every_s = 300  # {period}; after a failure continue with goco run --resume")
 
 
-def _columns(encoding: Encoding) -> Iterator[str]:
-    """Yield comments on the encoding of each column."""
+def _columns(encoding: Encoding, most_categories: int, is_sample: bool) -> Iterator[str]:
+    """Yield comments on the encoding of each column. After a sample, the run may find more values."""
     groups: dict[str, list[str]] = {}
     for column in encoding.columns:
         title, name = "Numbers", column.name
-        if column.n_hashes:
-            title = f"Categories, hashed into {column.n_hashes} features each"
+        if column.n_hashes or len(column.words) > most_categories:
+            title = f"Categories, hashed into {column.n_hashes or most_categories} features each"
         elif column.words:
-            title, name = "Categories, one feature per value", f"{name} ({len(column.words)})"
+            title = "Categories, one feature per value" + f", up to {most_categories} values" * is_sample
+            name = f"{name} ({len(column.words)})"
         elif column.kind == "date":
             title = f"Dates ({column.date_format}), as days since 1970"
         groups.setdefault(title, []).append(name)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     from goco_mpi.cli.progress import Progress
-    from goco_mpi.config.penalty_search import without_search
+    from goco_mpi.config.penalty_search import with_one_fit
     from goco_mpi.config.reading import read_config
     from goco_mpi.record import run_directory
     from goco_mpi.record.claim import Claim
@@ -26,7 +26,7 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
     check_range("--ranks", options.ranks, 1, 2**31)
-    config = without_search(read_config(options.experiment, options.set, options.quiet))
+    config = with_one_fit(read_config(options.experiment, options.set, options.quiet))
     out = experiment_commands.run_directory_of(options)
     environment: dict[str, Any] = {"simulated": True, "n_ranks": options.ranks}
     with Claim(out, "--out") as claim:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -29,6 +29,8 @@ TABLE_KEYS = (
     *("first_year", "groups", "time", "backslashes"),
 )
 """Keys that only CSV and Parquet files have."""
+AUTO_CATEGORIES, AUTO_HASHES = 1 << 22, 1 << 24
+"""The limits of ``max_categories = "auto"``. Each of them takes a rank about a gigabyte for one column."""
 ALL_FEATURES = "*"
 """Stands for all features in a table in ``data.missing``."""
 SEPARATOR_NAMES = {"comma": ",", "semicolon": ";", "tab": "\t", "space": " "}
@@ -86,7 +88,7 @@ class DataConfig(Table, frozen=True):
     intercept: bool = True
     """Add a constant term to the model."""
     test_fraction: Annotated[Number, msgspec.Meta(ge=0.0, lt=1.0)] = 0.2
-    """Fraction of the samples kept for testing."""
+    """Fraction of the samples kept for testing. With ``model.refit``, the saved model learns from them afterwards."""
     synthetic: Annotated[SyntheticConfig, only_with("data.source", *SYNTHETIC)] = SyntheticConfig()
     columns: tuple[str, ...] = ()
     """Tables: the columns to use as features. Default: all that no other key names."""
@@ -108,8 +110,9 @@ class DataConfig(Table, frozen=True):
     list, ``NA`` and the like are only missing values if they are listed."""
     skip_unlabelled: bool = False
     """Tables: leave out rows without a target, instead of refusing them."""
-    max_categories: Annotated[Columns, msgspec.Meta(ge=1, le=2**26)] = 2**16
-    """Tables: a column with more categories is hashed into this many features."""
+    max_categories: Annotated[Columns, msgspec.Meta(ge=1, le=2**26)] | Literal["auto"] = 2**16
+    """Tables: a column with more categories is hashed into this many features. With ``"auto"``, the default of edition
+    3, hashing begins above 4,194,304 values, and has more features than values, up to 16,777,216."""
     separator: Annotated[str, one_of("comma", "semicolon", "tab", "space", "CHARACTER", pattern=_SEPARATOR)] | None = (
         None
     )
@@ -148,6 +151,23 @@ class DataConfig(Table, frozen=True):
     def switches(self) -> TableSwitches:
         """The behaviour that follows from ``table_rules``."""
         return TableSwitches(self.table_rules)
+
+    @property
+    def most_categories(self) -> int:
+        """The number of categories above which a column is hashed."""
+        return AUTO_CATEGORIES if self.max_categories == "auto" else self.max_categories
+
+    def n_hashes(self, n_values: float) -> int:
+        """Return the number of features of a hashed column, given an estimate of its different values.
+
+        Examples
+        --------
+        >>> DataConfig(max_categories=100).n_hashes(5e6), DataConfig(max_categories="auto").n_hashes(5e6)
+        (100, 8388608)
+        """
+        if self.max_categories != "auto":
+            return self.max_categories
+        return min(1 << int(1.1 * max(n_values, AUTO_CATEGORIES)).bit_length(), AUTO_HASHES)
 
     @property
     def held_out_by(self) -> str | None:

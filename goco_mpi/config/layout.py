@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.config.compatibility import has_own_steps, with_ranks
 from goco_mpi.config.late_ranks import check_freezes, injection, with_deadlines
-from goco_mpi.config.schema import RunConfig
+from goco_mpi.config.schema import FITS_OF_SEARCH, FOLDS_OF_SEARCH, RunConfig
 from goco_mpi.core import codes, encoding, mixing, mixing_matrix, placement, step_size, topology
 from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 
     from goco_mpi.core.minibatches import Batch
     from goco_mpi.core.share_models.grid import Grid
+    from goco_mpi.linear.paths.plan import PathPlan
+    from goco_mpi.linear.refit import RefitPlan
     from goco_mpi.linear.solvers.fixed_preconditioner import FixedPreconditioner
 
 Array = NDArray[np.float64]
@@ -249,8 +251,8 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
         from goco_mpi.core.methods.push_pull import TakeOver
 
         chosen = TakeOver(holders.held)
-    if config.chosen_penalty is not None:
-        chosen = _with_path(config, config.chosen_penalty)
+    if config.chosen_penalty is not None or config.refits:
+        chosen = Lbfgs(cast("float", options.tolerance), _path_plan(config), _refit_plan(config))
     if options.rates != "stated":
         from goco_mpi.core.methods.adaptive_weights import AdaptiveWeights
 
@@ -281,13 +283,15 @@ def _takes_over(config: RunConfig, holders: Placement, stragglers: StragglerMode
     return bool(holders.replication.min() > 1 and stragglers.completion_rates().all())
 
 
-def _with_path(config: RunConfig, penalty: str) -> Method[Any]:
+def _path_plan(config: RunConfig) -> PathPlan | None:
+    if (penalty := config.chosen_penalty) is None:
+        return None
     from goco_mpi.linear.paths.folds import SpreadFolds
     from goco_mpi.linear.paths.plan import PathPlan
 
-    path, tolerance = config.path, cast("float", config.method.tolerance)
+    path, switches = config.path, config.switches
     strengths = np.unique(path.values)[::-1].copy() if path.values else path.count
-    plan = PathPlan(
+    return PathPlan(
         SpreadFolds(1 if config.searches else path.folds, path.held_out, config.seed),
         objectives.Penalty(np.empty(0)),
         (float(penalty == "l1"),),
@@ -298,10 +302,22 @@ def _with_path(config: RunConfig, penalty: str) -> Method[Any]:
         rules=path.rules,
         weights_are_counts=path.weights_are_counts,
         held_out_by=config.data.held_out_by,
-        has_test_rows=config.data.test_fraction > 0.0,
+        has_test_rows=config.data.test_fraction > 0.0 and not config.refits,
         is_short=config.searches,
+        most_strengths=FITS_OF_SEARCH,
+        most_folds=FOLDS_OF_SEARCH if switches.searches_on_folds else 1,
+        leaves_best=switches.searches_within_limits,
+        shuffles=switches.shuffles_folds,
     )
-    return Lbfgs(tolerance, plan)
+
+
+def _refit_plan(config: RunConfig) -> RefitPlan | None:
+    if not config.refits:
+        return None
+    from goco_mpi.linear.refit import RefitPlan
+
+    are_counts = False if config.data.held_out_by else config.path.weights_are_counts
+    return RefitPlan(config.data.test_fraction, config.seed, are_counts, is_per_weight=config.model.l2 is not None)
 
 
 def _piece_holders(config: RunConfig, n_workers: int) -> PieceHolders:

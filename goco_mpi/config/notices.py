@@ -33,6 +33,8 @@ def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]
     if config.model.search == AUTO:
         way = "" if config.stop.target_loss is not None else " To search all the same, set model.search = true."
         found.append(f"model.search chooses no penalty, as the experiment has one of {', '.join(LIMITS)}.{way}")
+    if config.model.refit and config.method.kind != "lbfgs":
+        found.append("model.refit needs method.kind = 'lbfgs'. This run does not fit the test rows.")
     copies = config.placement.replication or min(2, n_ranks)
     idle = n_ranks - config.data.n_shards * copies
     if config.data.shards is not None and idle > 0:

@@ -24,14 +24,14 @@ import msgspec
 from goco_mpi.config.compatibility import has_effect, resolve
 from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.data_source import NO_PATHS, matches, split_source
-from goco_mpi.config.default_method import default_method
+from goco_mpi.config.default_method import EXACT, default_method
 from goco_mpi.config.keys import Key, allowed, keys_of, value_of
 from goco_mpi.config.penalty_search import PENALTIES, with_search
-from goco_mpi.config.schema import ROUNDS_OF_EXACT_GOCO, MethodOptions, RunConfig, builtin, replace
+from goco_mpi.config.schema import MethodOptions, RunConfig, builtin, replace
 from goco_mpi.config.store_manifest import is_store, read_manifest
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.table import Table
-from goco_mpi.errors import InputError
+from goco_mpi.errors import InputError, shell_word
 
 _T = TypeVar("_T", bound=Table)
 
@@ -74,9 +74,21 @@ def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = F
 
 def default_method_of(path: str | Path, overrides: Sequence[str] = ()) -> tuple[str, str] | None:
     """Return the method of an experiment file and the reason for it; None if the file names a method."""
+    raw = _changed_tables(path, overrides)
+    return None if "kind" in raw.get("method", {}) else default_method(raw)
+
+
+def is_replaced_by_name(path: str | Path, overrides: Sequence[str] = ()) -> bool:
+    """Return whether an experiment file would search for its penalty if it did not name the default method."""
+    raw = _changed_tables(path, overrides)
+    searches = parse_config(raw).searches
+    return not searches and raw.get("method", {}).pop("kind", None) == EXACT and parse_config(raw).searches
+
+
+def _changed_tables(path: str | Path, overrides: Sequence[str]) -> dict[str, Any]:
     raw = read_toml(Path(path), "experiment")
     change_keys(raw, dict(map(parse_override, overrides)), "--set ")
-    return None if "kind" in raw.get("method", {}) else default_method(raw)
+    return raw
 
 
 def read_toml(path: Path, what: str) -> dict[str, Any]:
@@ -91,9 +103,17 @@ def read_toml(path: Path, what: str) -> dict[str, Any]:
         with path.open("rb") as file:
             return tomllib.load(file)
     except OSError as error:
-        raise InputError(f"The {what} file {str(path)!r} cannot be read: {error.strerror}.") from None
+        advice = f" {_write_one(path)}" * (what == "experiment" and isinstance(error, IsADirectoryError))
+        raise InputError(f"The {what} file {str(path)!r} cannot be read: {error.strerror}.{advice}") from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise InputError(f"The {what} file {str(path)!r} is not valid TOML: {error}.") from None
+        subject = f"The {what} file {str(path)!r} is not valid TOML"
+        if what == "experiment" and path.suffix != ".toml":
+            raise InputError(f"{subject}. {_write_one(path)}") from None
+        raise InputError(f"{subject}: {error}.") from None
+
+
+def _write_one(data: Path) -> str:
+    return f"If it holds data, write an experiment for it first: goco init {shell_word(data)} > EXPERIMENT.toml"
 
 
 def recorded_config(tables: Mapping[str, Any]) -> RunConfig:
@@ -126,12 +146,11 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     tables = {key: table for key, table in _with_store(raw).items() if key != "method"}
     if method_class(method.kind).has_standby_holders:  # its result does not depend on the partition
         tables["data"] = {"partition": "in_order", **tables.get("data", {})}
-    if method.kind == "goco_exact":  # it ends by itself, and its rounds go on while ranks are stalled
-        tables.setdefault("rounds", ROUNDS_OF_EXACT_GOCO)
-    config = replace(_convert(tables, RunConfig), method=method)
+    config = with_search(replace(_convert(tables, RunConfig), method=method), flat(raw))
     if "rounds" not in tables:
-        config = replace(config, rounds=config.rounds * config.path.n_fits)
-    config = with_search(config, flat(raw))
+        config = replace(config, rounds=config.default_rounds)
+    if config.switches.hashes_late and "max_categories" not in tables.get("data", {}):
+        config = replace(config, data=replace(config.data, max_categories="auto"))
     for name, key in keys_of(options).items():
         if value_of(config, name) != key.default:
             _check_goes_with(name, key, config)
@@ -210,6 +229,8 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
             return any(key in settings for key in PENALTIES)
         if name == "model.l2" and settings.get("model.search"):
             return True
+        if name == "model.guessed":
+            return "model.kind" in settings
         if name not in known:
             return name in known_before
         if "method.kind" in settings and not has_effect(name, given[name], _kind(raw)):

@@ -38,7 +38,9 @@ from goco_mpi.core.table import (
 )
 from goco_mpi.linear import objectives
 
-ROUNDS_OF_EXACT_GOCO, ROUNDS_OF_SEARCH = 1000, 3400
+ROUNDS_OF_EXACT_GOCO, ROUNDS_OF_FIT, ROUNDS_OF_SCORE = 1000, 200, 30
+FITS_OF_SEARCH, FOLDS_OF_SEARCH = 16, 5
+"""The most penalties that ``model.search`` tries, and the most folds on which it scores each."""
 
 
 class ModelConfig(Table, frozen=True):
@@ -50,8 +52,8 @@ class ModelConfig(Table, frozen=True):
     predict the exponential of a linear function, and their loss is half the deviance."""
     l2: Annotated[Number, NOT_NEGATIVE] | None = None
     """Strength of the L2 regularisation: l2 / 2 times the sum of the squared parameters, without the intercept, is
-    added to the mean loss. Default: 1 / number of training samples, as C = 1 in scikit-learn; 0 for a regression,
-    or with ``l1``."""
+    added to the mean loss. Default: 1 / number of training samples, as C = 1 in scikit-learn; 0 with ``l1``, and
+    for a regression. From edition 3 on, only ``least_squares`` has 0 if the table has categories."""
     l1: Annotated[Number, NOT_NEGATIVE] = 0.0
     """Strength of the L1 penalty, which sets coefficients to exactly 0: l1 times the sum of their absolute values is
     added to the mean loss. It needs the method ``lbfgs``."""
@@ -60,9 +62,17 @@ class ModelConfig(Table, frozen=True):
     power: Annotated[Number, msgspec.Meta(ge=1.0, le=10.0), only_with("model.kind", "tweedie")] = 1.5
     """The variance of a target grows with this power of its mean. From 2 on, targets must be above 0."""
     search: bool | Literal["auto"] = False
-    """Choose ``l2`` in a few fits, on held-out training rows. A penalty, another method than ``lbfgs``,
-    ``path.penalty`` or ``stop.target_loss`` replaces the search. With ``"auto"``, so do ``method.kind``, ``rounds``,
-    ``stop.time_limit_s`` and ``record.optimum``. Simulations and sweeps never search."""
+    """Choose ``l2`` in a few fits, on held-out training rows. A penalty, another method than ``lbfgs``, or
+    ``path.penalty`` replaces the search. Before edition 3, so does ``stop.target_loss``, and with ``"auto"`` also
+    ``method.kind``, ``rounds``, ``stop.time_limit_s`` and ``record.optimum``. Simulations and sweeps never search."""
+    refit: bool | None = None
+    """Score a fit to the training rows on the test rows, and then go on to fit all rows. Default: from edition 3 on.
+    Other methods than ``lbfgs``, simulations and sweeps have one fit, to the training rows."""
+    scaled_penalty: bool | None = None
+    """Give each number the penalty that it would have at a standard deviation of 1, so that its unit does not matter.
+    Categories, and sparse features that are not from a table, keep theirs. Default: from edition 3 on."""
+    guessed: bool = False
+    """Whether ``kind`` is a guess from some rows. If it does not fit the others, the run takes a kind that does."""
 
     @property
     def options(self) -> dict[str, Any]:
@@ -88,9 +98,9 @@ class PathConfig(Table, frozen=True):
     """With ``folds = 1``: the fraction of the training rows that is held out. The test rows never take part."""
     tolerance: Annotated[Number, POSITIVE, _WITH_PATH] = 1e-4
     """As ``method.tolerance``, for the fits that are only scored."""
-    weights_are_counts: Annotated[bool | None, _WITH_PATH] = None
-    """Whether ``data.weights`` counts observations, which are then divided among the folds. Default: found from the
-    rows, with a notice."""
+    weights_are_counts: bool | None = None
+    """Whether ``data.weights`` counts observations, which are then divided among the folds. That also holds for
+    ``model.search``, and for the test rows of ``model.refit``. Default: found from the rows, with a notice."""
     rules: Annotated[int, unit("version"), msgspec.Meta(ge=1, le=2), _WITH_PATH] = 2
     """The version of the rules for folds and default strengths. With 1, that of goco 0.2.0, they ignore classes, counts
     and units. A stored run keeps its rules without this key."""
@@ -191,9 +201,9 @@ class RunConfig(Table, frozen=True):
 
     seed: Annotated[int, unit(""), msgspec.Meta(ge=0, le=2**63 - 1)] = 0
     """Determines everything random: data, partition, graph, placement, injected slowness, minibatches."""
-    rounds: Annotated[Rounds, msgspec.Meta(ge=1, le=2**31 - 1)] = 200
+    rounds: Annotated[Rounds, msgspec.Meta(ge=1, le=2**31 - 1)] = ROUNDS_OF_FIT
     """Number of rounds, unless [stop] or ``method.tolerance`` ends the run earlier. For ``goco_exact`` the default is
-    1000, with [path] 200 for each fit, and with ``model.search`` 3400."""
+    1000. A run with several fits has 200 for each that it may need."""
     data: DataConfig = DataConfig()
     model: ModelConfig = ModelConfig()
     path: PathConfig = PathConfig()
@@ -206,8 +216,8 @@ class RunConfig(Table, frozen=True):
     record: RecordConfig = RecordConfig()
     checkpoint: CheckpointConfig = CheckpointConfig()
     edition: Annotated[int, unit("version"), msgspec.Meta(ge=FIRST_EDITION, le=EDITION)] = FIRST_EDITION
-    """Selects a set of defaults. ``goco init`` writes the newest, with which large jobs need less time and memory.
-    Edition 2 has other test rows than edition 1."""
+    """Selects a set of defaults. ``goco init`` writes the newest. From edition 2 on, large jobs need less time and
+    memory, and have other test rows. Edition 3 gives better models of tables."""
 
     @property
     def switches(self) -> EditionSwitches:
@@ -218,6 +228,27 @@ class RunConfig(Table, frozen=True):
     def searches(self) -> bool:
         """Whether ``model.search`` chooses the penalty of a checked experiment."""
         return self.model.search is True
+
+    @property
+    def refits(self) -> bool:
+        """Whether the run goes on to fit the test rows too, after it has scored them."""
+        is_wanted = self.switches.refits if self.model.refit is None else self.model.refit
+        return is_wanted and self.method.kind == "lbfgs" and self.data.test_fraction > 0.0
+
+    @property
+    def scales_penalty(self) -> bool:
+        """Whether the penalty of each number is multiplied by its variance. Scaled features need no such factor."""
+        is_wanted = self.switches.scales_penalty if self.model.scaled_penalty is None else self.model.scaled_penalty
+        return is_wanted and not self.data.standardize
+
+    @property
+    def default_rounds(self) -> int:
+        """The rounds of a checked experiment that does not give them."""
+        if self.method.kind == "goco_exact":  # it ends by itself, and its rounds go on while ranks are stalled
+            return ROUNDS_OF_EXACT_GOCO
+        n_folds = FOLDS_OF_SEARCH if self.switches.searches_on_folds else 1
+        n_fits = 1 + n_folds * FITS_OF_SEARCH if self.searches else self.path.n_fits
+        return ROUNDS_OF_FIT * n_fits + (ROUNDS_OF_SCORE + ROUNDS_OF_FIT) * self.refits
 
     @property
     def lacks_scaling(self) -> bool:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-FIRST_EDITION, EDITION = 1, 2
+FIRST_EDITION, EDITION = 1, 3
 """Values of ``edition``. The last is the one that ``goco init`` writes."""
 ONLY_NUMBERS, BY_FIRST_ROWS, BY_ALL_ROWS, WITH_AMOUNTS, IN_WHOLE_GROUPS, IN_PARTS = range(6)
 """Values of ``data.table_rules``. Add one whenever a table may give other rows."""
@@ -49,6 +49,20 @@ class EditionSwitches(_Switches):
     """Exact sums keep no parameters for the history, and write no checkpoint at their own end."""
     saves_by_rounds_instead = _Since(2)
     """A method that cannot be saved by time accepts ``checkpoint.every_s``."""
+    refits = _Since(3)
+    """The default of ``model.refit``."""
+    scales_penalty = _Since(3)
+    """The default of ``model.scaled_penalty``."""
+    penalises_rates = _Since(3)
+    """A model with a log link has a penalty by default if the table has categories."""
+    hashes_late = _Since(3)
+    """The default of ``data.max_categories`` is ``"auto"``."""
+    searches_within_limits = _Since(3)
+    """A limit does not replace ``model.search``. A search that reaches one leaves its best model so far."""
+    searches_on_folds = _Since(3)
+    """``model.search`` scores few rows on several folds."""
+    shuffles_folds = _Since(3)
+    """Rows go to random folds, instead of following a regular pattern."""
 
 
 class TableSwitches(_Switches):

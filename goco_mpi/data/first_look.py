@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import math
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.config.data_keys import AUTO_CATEGORIES
 from goco_mpi.config.schema import DataConfig, replace
 from goco_mpi.data.parsed_source import ParsedSource
 from goco_mpi.data.readers import open_source
 from goco_mpi.data.readers.formats import TABLES, find_files, open_table
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
-from goco_mpi.linear.objectives import LeastSquares, Logistic, Softmax, is_regression
+from goco_mpi.linear.objectives import LeastSquares, Logistic, Softmax, has_log_link, is_regression
 from goco_mpi.linear.objectives.tweedie import Poisson, Tweedie
 
 if TYPE_CHECKING:
@@ -31,11 +34,18 @@ COUNT_NAME = re.compile(
 )
 FEW_CLASSES, MANY_CLASSES = 10, 100
 """Whole numbers are taken for classes up to the first count, and up to the second if the name suggests no quantity."""
-SAMPLED_ROWS = 100_000
+SAMPLED_ROWS, N_RANGES = 100_000, 16
 MIN_WIDE_FEATURES, MIN_WIDE_ROWS = 50, 50
 """Smaller data are never wide. Their few held-out rows would choose a penalty by chance."""
 ROWS_PER_FEATURE = 50
 """Data with fewer rows for each feature are wide. Noise may then raise the loss of new rows by 2 % or more."""
+MANY_FEATURES, MOST_PARAMS = 1 << 19, 1 << 26
+"""Coefficients from which they take much of a job's time, and from which a rank needs over 10 GB for them."""
+FEWEST_HASHES, ROWS_PER_HASH = 1 << 16, 32
+SMALL_EFFECT = 0.03
+"""Part of the target's variance that the rare values of a column may explain if they are hashed early."""
+MARGIN = 4.0
+"""Factor by which a column may have more values than the estimate."""
 
 
 @dataclass(frozen=True)
@@ -59,6 +69,10 @@ class FirstLook:
         Of a table.
     doubts : list of str
         The guesses, each with the option that changes it.
+    has_all_targets : bool
+        Whether ``model`` follows from the targets of all rows.
+    effects : list of float
+        For each categorical column, the largest part of the target's variance that its rare values may explain.
     """
 
     config: DataConfig
@@ -70,17 +84,44 @@ class FirstLook:
     has_test: bool
     encoding: Encoding | None
     doubts: list[str]
+    has_all_targets: bool = True
+    effects: Sequence[float] = ()
+
+    @property
+    def n_all_rows(self) -> float:
+        """An estimate of the rows of all files."""
+        return self.n_samples / (1.0 - self.left_out)
+
+    def in_all_rows(self, n_values: int) -> float:
+        """Return an estimate of the categories in all files, which are taken to grow with the root of the rows."""
+        return n_values / math.sqrt(1.0 - self.left_out)
 
     @property
     def is_wide(self) -> bool:
-        """Whether there are so many features for the rows that the penalty decides how good the model is.
+        """Whether there are so many features for the rows that the penalty decides how good the model is."""
+        is_large = self.n_features >= MIN_WIDE_FEATURES and self.n_all_rows >= MIN_WIDE_ROWS
+        return is_large and self.n_all_rows < ROWS_PER_FEATURE * self.in_all_rows(self.n_features)
 
-        The rows that were not read have further categories. Their number is taken to grow with the root of the rows.
+    @property
+    def needs_penalty(self) -> bool:
+        """Whether a category without events would get an infinite coefficient."""
+        return has_log_link(self.model) and bool(self.encoding and self.encoding.categorical)
+
+    def early_hashing(self) -> int | None:
+        """Return a ``data.max_categories`` below the automatic one, if a feature for each value would hardly pay.
+
+        That is so if a large model would not fit into a usual node. It is also so if the values are many, and all
+        columns that may be hashed have been seen to explain little.
         """
-        part = 1.0 - self.left_out
-        n_rows, n_features = self.n_samples / part, self.n_features / part**0.5
-        is_large = self.n_features >= MIN_WIDE_FEATURES and n_rows >= MIN_WIDE_ROWS
-        return is_large and n_rows < ROWS_PER_FEATURE * n_features
+        n_features, n_outputs = self.in_all_rows(self.n_features), len(self.labels) if self.model == "softmax" else 1
+        if self.encoding is None or n_features < MANY_FEATURES / max(n_outputs, 1):
+            return None
+        limit = int(np.clip(2 ** round(math.log2(self.n_all_rows / ROWS_PER_HASH)), FEWEST_HASHES, AUTO_CATEGORIES))
+        sizes = [self.in_all_rows(column.n_hashes or len(column.words)) for column in self.encoding.categorical]
+        if n_outputs > 2 and n_outputs * n_features > MOST_PARAMS and max(sizes, default=0) > FEWEST_HASHES:
+            return FEWEST_HASHES
+        at_risk = [effect for effect, size in zip(self.effects, sizes, strict=False) if MARGIN * size > limit]
+        return limit if at_risk and max(at_risk) < SMALL_EFFECT else None
 
 
 def skipping_unlabelled(config: DataConfig) -> DataConfig:
@@ -127,9 +168,10 @@ def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
         is_regression=is_quantity,
     ) as samples:
         config = replace(config, ignore=(*config.ignore, *samples.unused_columns))
-        config = replace(config, skip_unlabelled=given.skip_unlabelled or getattr(samples, "n_unlabelled", 0) > 0)
         encoding: Encoding | None = getattr(samples, "encoding", None)
         left_out = samples.content.left_out if isinstance(samples, ParsedSource) else 0.0
+        may_lack_labels = getattr(samples, "n_unlabelled", 0) > 0 or (left_out > 0.0 and kind in TABLES)
+        config = replace(config, skip_unlabelled=given.skip_unlabelled or may_lack_labels)
         if samples.words is not None:
             labels, are_classes = tuple(samples.words.tolist()), True
             if model is None and len(labels) > max(MANY_CLASSES, samples.n_samples // 2):
@@ -152,10 +194,17 @@ def look_at(config: DataConfig, model: str | None = None) -> FirstLook:
             )
         model = model or (LeastSquares.name if not are_classes else Logistic.name if len(labels) == 2 else Softmax.name)
         doubts += _coded_numbers(encoding, config) if encoding else []
-        has_test = samples.split is not None
-        return FirstLook(
-            config, model, labels, samples.n_samples, samples.n_features, left_out, has_test, encoding, doubts
-        )
+        sizes, has_test = (samples.n_samples, samples.n_features, left_out), samples.split is not None
+        has_all = not left_out and (samples.labels is not None or samples.n_samples <= N_RANGES * SAMPLED_ROWS)
+        return FirstLook(config, model, labels, *sizes, has_test, encoding, doubts, has_all, _effects(samples))
+
+
+def _effects(samples: Source) -> list[float]:
+    if not (blocks := getattr(samples, "pair_sums", None)):
+        return []
+    from goco_mpi.data.tables.value_effects import largest_effects
+
+    return largest_effects(blocks[block] for block in samples.blocks)  # type: ignore[attr-defined]
 
 
 def _different_targets(samples: Source) -> NDArray[Any]:
@@ -163,7 +212,7 @@ def _different_targets(samples: Source) -> NDArray[Any]:
     if samples.labels is not None:
         return samples.labels
     n = samples.n_samples
-    starts = [*range(0, n, max(SAMPLED_ROWS, n // 16)), max(0, n - SAMPLED_ROWS)]
+    starts = [*range(0, n, max(SAMPLED_ROWS, n // N_RANGES)), max(0, n - SAMPLED_ROWS)]
     return np.unique(np.concatenate([samples.targets(start, min(start + SAMPLED_ROWS, n)) for start in starts]))
 
 

@@ -75,7 +75,8 @@ def examined(prepared: Preparation, counts: Array, intercept: bool) -> Preparati
     if encoding is not None and intercept and is_lacking[n_dense:].any():
         known = _without_shared_hashes(ones, is_lacking[:, 1], encoding)
         prepared = replace(prepared, category_counts=known, category_starts=np.array(encoding.starts))
-        text += f" New values{' and such hashes' * bool(known.sum() < ones.sum())} get a usual {result}."
+        text += f" New values{' and such hashes' * bool(known.sum() < ones.sum())} get a usual {result}"
+        text += ", unless one column lies within another." if len(encoding.categorical) > 1 else "."
     return replace(prepared, warning=np.array(f"{text} Use a stronger L2 penalty, or merge rare values."))
 
 

@@ -21,7 +21,7 @@ from goco_mpi.core.placement import Placement
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data import slow_readers, standardize
 from goco_mpi.data.readers import Location
-from goco_mpi.data.row_numbers import Rows, are_close, as_slice, listed
+from goco_mpi.data.row_numbers import Rows, as_slice, listed
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import parts_of_test
@@ -104,7 +104,7 @@ def load_rows(
         samples = divide(source, ranks)
         is_costly = source.sparse or not source.quick_to_read
         sends = is_costly and copies != "joined" and placement.held.sum() > placement.n_shards
-        defers = not is_costly and copies == "deferred" and all(are_close(samples.split.shard_rows(k)) for k in held)
+        defers = not is_costly and copies == "deferred" and all(map(samples.split.has_close_rows, held))
         own = read(
             source, samples, ranks, summed if summed and (sends or defers) else held, summed, placement.n_workers
         )

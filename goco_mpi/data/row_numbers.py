@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -40,14 +41,12 @@ class MarkedRows:
         return int(self.n_marked[-1] if self.is_marked else self.bounds[-1] - self.n_marked[-1])
 
     def __getitem__(self, positions: Rows) -> NDArray[np.intp]:
-        wanted = np.r_[positions]
-        order = np.argsort(wanted, kind="stable")
         firsts = self.n_marked if self.is_marked else self.bounds - self.n_marked
-        ends, found = np.searchsorted(wanted, firsts, sorter=order), np.empty(len(wanted), np.intp)
-        for span in np.flatnonzero(np.diff(ends)).tolist():
-            own = order[ends[span] : ends[span + 1]]
-            found[own] = self._of_span(span)[wanted[own] - firsts[span]]
-        return found
+        return _looked_up(np.r_[positions], firsts, self._of_span, np.intp)
+
+    def have(self, rows: Rows) -> NDArray[np.bool_]:
+        """Return for each row whether it is one of these."""
+        return np.asarray(_looked_up(np.r_[rows], self.bounds, self.marks, np.bool_) == self.is_marked)
 
     def around(self, rows: slice) -> NDArray[np.intp]:
         """Return these rows in all spans that a range touches. It must not be empty."""
@@ -56,6 +55,18 @@ class MarkedRows:
 
     def _of_span(self, span: int) -> NDArray[np.intp]:
         return np.asarray(self.bounds[span] + np.flatnonzero(self.marks(span) == self.is_marked))
+
+
+def _looked_up(
+    wanted: NDArray[Any], firsts: NDArray[np.int64], of_span: Callable[[int], NDArray[Any]], dtype: Any
+) -> NDArray[Any]:
+    """Return some entries of an array that is made in spans, which begin at these positions."""
+    order = np.argsort(wanted, kind="stable")
+    ends, found = np.searchsorted(wanted, firsts, sorter=order), np.empty(len(wanted), dtype)
+    for span in np.flatnonzero(np.diff(ends)).tolist():
+        own = order[ends[span] : ends[span + 1]]
+        found[own] = of_span(span)[wanted[own] - firsts[span]]
+    return found
 
 
 @dataclass(frozen=True)
@@ -96,7 +107,21 @@ class ShuffledRows:
         return np.asarray(left * base + right)
 
 
-Selection = Rows | MarkedRows | ShuffledRows
+@dataclass(frozen=True)
+class JoinedRows:
+    """The rows of two ranges."""
+
+    first: slice
+    second: slice
+
+    def __len__(self) -> int:
+        return count(self.first) + count(self.second)
+
+    def __getitem__(self, positions: Rows) -> NDArray[np.intp]:
+        return np.asarray(np.r_[self.first, self.second][positions], np.intp)
+
+
+Selection = Rows | MarkedRows | ShuffledRows | JoinedRows
 
 
 def count(rows: Selection) -> int:
@@ -120,6 +145,22 @@ def select(rows: Selection, positions: Rows) -> Rows:
 def listed(rows: Selection) -> Rows:
     """Return all rows of a selection."""
     return select(rows, slice(0, count(rows)))
+
+
+def are_among(rows: Rows, selection: Rows | MarkedRows) -> NDArray[np.bool_]:
+    """Return for each row whether an ascending selection has it.
+
+    Examples
+    --------
+    >>> are_among(slice(2, 5), np.array([0, 3])).tolist(), are_among(np.array([7, 1]), slice(0, 4)).tolist()
+    ([False, True, False], [False, True])
+    """
+    if isinstance(selection, MarkedRows):
+        return selection.have(rows)
+    numbers = np.r_[rows]
+    if isinstance(selection, slice):
+        return np.asarray((selection.start <= numbers) & (numbers < selection.stop))
+    return np.asarray(np.searchsorted(selection, numbers, side="right") > np.searchsorted(selection, numbers))
 
 
 def are_close(rows: Rows) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -10,14 +11,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.schema import RunConfig
+from goco_mpi.config.schema import replace as replace_keys
 from goco_mpi.core.methods import method_class
 from goco_mpi.data import labels, standardize
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.lacking_outcomes import examined
+from goco_mpi.data.number_scales import number_scales
 from goco_mpi.data.row_numbers import Rows
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source, Values
 from goco_mpi.data.split import PARTITIONS_BY_TARGET, Split, split, train_test_by_keys
+from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
 from goco_mpi.linear.objectives import Objective, WeightedRows
@@ -54,9 +58,10 @@ class RunSamples(Samples):
 
     def read(self, source: Source, *selections: Sequence[Rows], last_use: bool = False) -> list[WeightedRows]:
         """See `Samples`. The rows have numbered classes, and their weights in F."""
-        return [self._for_model(rows) for rows in super().read(source, *selections, last_use=last_use)]
+        found = zip(super().read(source, *selections, last_use=last_use), selections, strict=True)
+        return [self._for_model(rows, parts) for rows, parts in found]
 
-    def _for_model(self, rows: WeightedRows) -> WeightedRows:
+    def _for_model(self, rows: WeightedRows, parts: Sequence[Rows]) -> WeightedRows:
         n_train = self.split.n_train
         if error := self.objective.target_error(rows.targets):
             raise InputError(
@@ -66,7 +71,8 @@ class RunSamples(Samples):
         if self.config.sets_zeros:
             rows = replace(rows, features=with_csr_sums(rows.features))
         targets = rows.targets if self.labels is None else self.labels.encode(rows.targets)
-        return replace(rows, targets=targets, weights=rows.weights * (n_train / self.total_weight) * (1.0 / n_train))
+        weights = rows.weights * (n_train / self.total_weight) * (1.0 / n_train)
+        return replace(rows, targets=targets, weights=weights, is_test=self.split.test_marks(parts))
 
     def prepare(
         self, source: Source, train: WeightedRows, test: WeightedRows, owned: Mapping[int, Rows], group: Ranks
@@ -80,6 +86,8 @@ class RunSamples(Samples):
         prepared = replace(super().prepare(source, train, test, owned, group), labels=labels)
         prepared = self._with_lacking_outcomes(prepared, train, owned, group)
         prepared = replace(prepared, first_intercept=self._first_intercept(train, owned, group))
+        if self.config.scales_penalty:
+            self._scale_penalty(source, train, owned, group)
         if not self.config.data.standardize:
             parts = [(train, rows) for rows in owned.values()]
             return replace(prepared, deviations=standardize.sampled_deviations(parts, source.n_features, group.gather))
@@ -93,6 +101,17 @@ class RunSamples(Samples):
         for features in (train.features, test.features):
             standardize.apply(scaling, features)
         return replace(prepared, shift=scaling.shift, scale=scaling.scale)
+
+    def _scale_penalty(self, source: Source, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks) -> None:
+        """Give the numbers the penalty that they would have if they were standardized. Collective."""
+        objective, encoding, settings = self.objective, source.table_encoding(), self.objective.settings
+        n_numbers = len(encoding.numeric) if encoding else 0 if source.sparse else source.n_features
+        assert settings is not None
+        if n_numbers and (settings.l2 or settings.l1 or self.config.chosen_penalty):
+            scales = np.ones(source.n_features)
+            scales[:n_numbers] = number_scales(train, owned, n_numbers, group)
+            objective.settings = replace(settings, scales=scales)
+            objective.penalty = objective.settings.objective(source.n_features, self.intercept).penalty
 
     def _first_intercept(self, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks) -> Array | None:
         """Return the best one for the offsets alone, unless the method finds it itself. Collective."""
@@ -138,6 +157,8 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
     InputError
         If the samples do not fit the objective or the number of shards.
     """
+    if config.model.guessed:
+        config = replace_keys(config, model=replace_keys(config.model, kind=_fitting_kind(config, source, group)))
     kind, n_samples = config.model.kind, source.n_samples
     is_classification = not objectives.is_regression(kind)
     if source.words is not None and not is_classification:
@@ -150,16 +171,17 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
     local_targets = np.empty(0)
     if partition in PARTITIONS_BY_TARGET:
         local_targets = targets = _in_order(group.gather(_of_own_ranges(source, group, "targets")))
-    elif is_classification and source.labels is not None:
-        local_targets = source.labels
     elif is_classification:
-        local_targets = _in_order([_of_own_ranges(source, group, "targets", lambda values, _: np.unique(values))])
+        local_targets = _own_labels(source, group)
     groups = None
     if partition == "column":
         groups = group.from_root(lambda: source.column(str(config.data.partition_column)))
     found = labels.find(local_targets, n_samples, kind, group, source.words is not None) if is_classification else None
     by_keys = None if source.split else train_test_by_keys(config.data, source, config.seed, group)
-    rows = source.split or split(config.data, n_samples, config.seed, targets, groups, by_keys, config.edition)
+    if source.split is None:
+        rows = split(config.data, n_samples, config.seed, targets, groups, by_keys, config.edition, config.refits)
+    else:
+        rows = source.split.with_marked_test() if config.refits else source.split
     total_weight = _total_weight(source, rows, config, group) if source.has_weights else rows.n_train
     if found is not None and len(found.values) * source.n_features > MAX_PARAMS:
         raise InputError(
@@ -169,7 +191,7 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
     model, n_classes = config.model, None if found is None else len(found.values)
     n_outputs = n_classes if n_classes and kind == objectives.Softmax.name else 1
     memory.check_model(source.n_features, n_outputs, memory.VECTORS_OF_RUN, group.gather)
-    l2 = default_l2(kind, total_weight) if model.l2 is None else model.l2
+    l2 = _default_l2(config, source, total_weight) if model.l2 is None else model.l2
     loss = objectives.LinearLoss(kind, l2, model.l1, model.positive, n_classes, model.options)
     objective = loss.objective(source.n_features, config.data.intercept, hardware.block_bytes(hardware.cache_bytes(2)))
     objective.unit_weight = 1.0 / total_weight
@@ -185,6 +207,31 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
         labels=found,
         total_weight=total_weight,
     )
+
+
+def _own_labels(source: Source, group: Ranks) -> Array:
+    """Return the different targets in the ranges of this rank. Collective."""
+    if source.labels is not None:
+        return source.labels
+    return _in_order([_of_own_ranges(source, group, "targets", lambda values, _: np.unique(values))])
+
+
+def _fitting_kind(config: RunConfig, source: Source, group: Ranks) -> str:
+    """Return the guessed ``model.kind``, or another one if the targets of all rows need it. Collective."""
+    guess, any_numbers = config.model.kind, objectives.LeastSquares.name
+    if objectives.is_regression(guess) and source.words is None:
+        loss = objectives.build(guess, 1, 0.0, None, **config.model.options)
+        errors = _of_own_ranges(source, group, "targets", lambda values, _: np.array([bool(loss.target_error(values))]))
+        kind = any_numbers if any(group.gather(_in_order([errors]).any())) else guess
+    else:
+        own, found = _own_labels(source, group), None
+        with contextlib.suppress(InputError):  # too many for classes
+            found = labels.find(own, source.n_samples, guess, group, source.words is not None)
+        is_binary = found is not None and len(found.values) == 2 and guess != objectives.Softmax.name
+        kind = any_numbers if found is None else (objectives.Logistic if is_binary else objectives.Softmax).name
+    if kind != guess and group.root:
+        notify(f"model.kind = '{guess}' is a guess that does not fit all targets. The run takes '{kind}'.")
+    return kind
 
 
 def _of_own_ranges(
@@ -232,19 +279,18 @@ def _is_wide_table(source: Source, config: RunConfig) -> bool:
 
 
 def _check_offsets(objective: Objective, source: Source) -> None:
-    from goco_mpi.data.tables.encoding import Encoding
-
-    assert source.stored_encoding is not None  # only tables have offsets
-    if error := offset_error(objective, Encoding.from_array(source.stored_encoding).exposure is not None, "data."):
+    encoding = source.table_encoding()
+    assert encoding is not None  # only tables have offsets
+    if error := offset_error(objective, encoding.exposure is not None, "data."):
         raise InputError(error)
 
 
-def default_l2(kind: str, n_train: float) -> float:
-    """Return the strength of the regulariser of scikit-learn's LinearRegression, or of its LogisticRegression.
+def _default_l2(config: RunConfig, source: Source, total_weight: float) -> float:
+    """Return the penalty of scikit-learn's LinearRegression, or that of its LogisticRegression.
 
-    Examples
-    --------
-    >>> default_l2("least_squares", 200), default_l2("softmax", 200)
-    (0.0, 0.005)
+    With a log link, categories need the second: a value without events would have an infinite coefficient.
     """
-    return 0.0 if objectives.is_regression(kind) else 1.0 / n_train
+    is_needed = not objectives.is_regression(config.model.kind)
+    if config.switches.penalises_rates and objectives.has_log_link(config.model.kind):
+        is_needed = bool((encoding := source.table_encoding()) and encoding.categorical)
+    return 1.0 / total_weight if is_needed else 0.0

@@ -7,7 +7,7 @@ import itertools
 import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -16,7 +16,19 @@ from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.config.switches import FIRST_EDITION, EditionSwitches
 from goco_mpi.data.partition import check_shards, partition
-from goco_mpi.data.row_numbers import MarkedRows, Rows, Selection, ShuffledRows, as_slice, count, listed, select
+from goco_mpi.data.row_numbers import (
+    JoinedRows,
+    MarkedRows,
+    Rows,
+    Selection,
+    ShuffledRows,
+    are_among,
+    are_close,
+    as_slice,
+    count,
+    listed,
+    select,
+)
 from goco_mpi.errors import InputError
 from goco_mpi.linear.paths.key_ranges import cuts_at, places_of
 from goco_mpi.pieces.ranks import Ranks, equal_part
@@ -41,11 +53,14 @@ class Split:
         Row numbers in the source, ascending.
     shards : tuple of Selection
         For each shard, positions in ``train``.
+    marked : Selection or None
+        For ``model.refit``: the test rows. They are then part of ``train``, and ``test`` is empty.
     """
 
     train: Selection
     test: Selection
     shards: tuple[Selection, ...]
+    marked: Selection | None = None
 
     @property
     def n_train(self) -> int:
@@ -66,6 +81,24 @@ class Split:
         """Return the row numbers of a shard in the source."""
         return select(self.train, listed(self.shards[shard]))
 
+    def has_close_rows(self, shard: int) -> bool:
+        """Return whether a shard can be read without reading many other rows."""
+        return isinstance(self.shards[shard], JoinedRows) or are_close(self.shard_rows(shard))
+
+    def test_marks(self, parts: Sequence[Rows]) -> NDArray[np.bool_] | None:
+        """Return for the rows of these parts whether they are ``marked``; None if there are no marks."""
+        if self.marked is None:
+            return None
+        assert not isinstance(self.marked, ShuffledRows | JoinedRows)  # only shards are
+        return np.concatenate([np.empty(0, np.bool_), *(are_among(rows, self.marked) for rows in parts)])
+
+    def with_marked_test(self) -> Split:
+        """Return the split of a source in which each shard also has a part of the test rows, which are its last."""
+        assert isinstance(self.test, slice)
+        parts = (self.test_rows(equal_part(self.n_test, shard, len(self.shards))) for shard in range(len(self.shards)))
+        shards = tuple(JoinedRows(*cast("tuple[slice, slice]", both)) for both in zip(self.shards, parts, strict=True))
+        return Split(slice(0, self.test.stop), slice(0, 0), shards, self.test)
+
     def test_rows(self, positions: slice) -> Rows:
         """Return the row numbers of some test rows in the source."""
         return select(self.test, positions)
@@ -74,7 +107,7 @@ class Split:
         """Return the training rows of a range, counted from its start."""
         if isinstance(train := self.train, slice):
             return slice(max(train.start - rows.start, 0), max(min(train.stop, rows.stop) - rows.start, 0))
-        assert not isinstance(train, ShuffledRows)  # only shards are
+        assert not isinstance(train, ShuffledRows | JoinedRows)  # only shards are
         if isinstance(train, MarkedRows):
             train = train.around(rows)
         return np.asarray(train[slice(*np.searchsorted(train, [rows.start, rows.stop]))] - rows.start)
@@ -188,6 +221,7 @@ def split(
     groups: NDArray[Any] | None = None,
     by_keys: tuple[Selection, Selection] | None = None,
     edition: int = FIRST_EDITION,
+    marks_test: bool = False,
 ) -> Split:
     """Divide samples into training and test rows, and the training rows into shards.
 
@@ -203,6 +237,8 @@ def split(
         The result of `train_test_by_keys`.
     edition : int
         From 2 on, the partitions ``in_order`` and ``iid`` need no array over all rows.
+    marks_test : bool
+        Whether the test rows are in the shards too, as `Split.marked`.
 
     Raises
     ------
@@ -210,14 +246,15 @@ def split(
         If no training rows are left, or fewer than shards.
     """
     train, test = by_keys or train_test(n_samples, config.test_fraction, seed, edition)
+    train, test, marked = (slice(0, n_samples), slice(0, 0), test) if marks_test else (train, test, None)
     kind, n_train, n_shards = config.partition_kind, count(train), config.n_shards
     check_shards(n_shards, n_train)
     size, n_larger = divmod(n_train, n_shards)
     parts = itertools.starmap(slice, itertools.pairwise(k * size + min(k, n_larger) for k in range(n_shards + 1)))
     if kind == "in_order":
-        return Split(train, test, tuple(parts))
+        return Split(train, test, tuple(parts), marked)
     if kind == "iid" and _is_in_spans(n_samples, edition):
-        return Split(train, test, tuple(ShuffledRows(n_train, seed, part) for part in parts))
+        return Split(train, test, tuple(ShuffledRows(n_train, seed, part) for part in parts), marked)
     train = listed(train)
     shards = partition(
         kind,
@@ -227,4 +264,4 @@ def split(
         concentration=config.concentration,
         groups=None if groups is None else groups[train],
     )
-    return Split(train, test, tuple(as_slice(shard) for shard in shards))
+    return Split(train, test, tuple(as_slice(shard) for shard in shards), marked)

@@ -24,6 +24,7 @@ from goco_mpi.linear import objectives
 from goco_mpi.linear.objectives.passes import MAX_OUTPUTS
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record import fit_directory
+from goco_mpi.record.outcome import strength_of
 from goco_mpi.record.run_directory import PREPARATION, read_result_params, read_run
 
 Model = LogisticRegression | LinearRegressor
@@ -124,11 +125,14 @@ def read_model(directory: Path) -> TrainedModel:
         kind, options, intercept = fit.kind, fit.options, fit.intercept
     else:
         run = read_run(directory).run
-        if "path" in run["result"] and run["result"]["path"]["chosen"] is None:
+        if (path := run["result"].get("path")) is not None and strength_of(path) is None:
             raise InputError(
                 f"The run {str(directory)!r} has no model yet: it stopped before it chose its penalty. Continue it "
                 "with --resume."
             )
+        if path is not None and path["chosen"] is None:
+            text = "has the best model so far of a search that was stopped. Continue it with --resume."
+            warnings.warn(f"The run {str(directory)!r} {text}", stacklevel=3)
         if run["result"].get("provisional"):
             warnings.warn(f"{str(directory)!r}: {run['result']['warning']}", stacklevel=3)
         config, params = parse_config(run["config"]), read_result_params(directory)

@@ -28,8 +28,8 @@ def of_rows(rows: WeightedRows) -> int:
 
 
 def per_row(rows: WeightedRows) -> list[NDArray[Any]]:
-    """Return the targets, the weights, and the offsets and fold keys if there are any."""
-    return [own for own in (rows.targets, rows.weights, rows.offsets, rows.fold_keys) if own is not None]
+    """Return the targets, the weights, and the offsets, fold keys and test marks if there are any."""
+    return [own for own in (rows.targets, rows.weights, rows.offsets, rows.fold_keys, rows.is_test) if own is not None]
 
 
 def of_pattern(x: Features) -> int:

@@ -7,9 +7,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
+
+from goco_mpi.pieces.sums import Computation, Sum, Sums, agreed, computed_alone
 
 if TYPE_CHECKING:
     from goco_mpi.compute.vectors import Array
@@ -50,8 +53,7 @@ def best_intercept(
 ) -> float:
     """Return the intercept of the lowest loss for a model with one output that has only the offsets beside it.
 
-    ``total`` returns the sum of an array over all ranks, with the same bits on each. The search takes Newton steps
-    within the interval in which the slope is known to change its sign.
+    ``total`` returns the sum of an array over all ranks, with the same bits on each.
 
     Examples
     --------
@@ -59,19 +61,37 @@ def best_intercept(
     >>> round(math.exp(best_intercept(Poisson(1, 0.0), np.array([1.0, 5.0]), np.ones(2), np.log([1.0, 2.0]))), 9)
     2.0
     """
-    targets, weights, offsets = (values[weights > 0.0] for values in (targets, weights, offsets))
-    sums = total(np.array([weights.sum(), weights @ targets, *offset_sums(objective, weights, offsets)]))
+    own = targets[weights > 0.0], weights[weights > 0.0], offsets[weights > 0.0]
+    search = Computation("intercept", lambda: intercept_beside_offsets(objective, lambda _: own))
+    return computed_alone(search, lambda term: total(np.asarray(term(0))))
+
+
+def intercept_beside_offsets(objective: Objective, values: Callable[[int], tuple[Array, Array, Any]]) -> Sums[float]:
+    """Return the `best_intercept` of pieces, given the targets, weights above 0 and offsets of each.
+
+    The search takes Newton steps within the interval in which the slope is known to change its sign.
+    """
+
+    def moments(piece: int) -> Array:
+        targets, weights, offsets = values(piece)
+        return np.array([weights.sum(), weights @ targets, *offset_sums(objective, weights, offsets)])
+
+    def derivatives(intercept: float, piece: int) -> Array:
+        targets, weights, offsets = values(piece)
+        slopes, curvatures = offsets + intercept, objective.curvatures(offsets + intercept, targets)
+        objective.residuals(slopes, targets, None)
+        return np.array([weights @ slopes, weights @ curvatures])
+
+    sums = yield from agreed((yield Sum("offsets", moments, 0.01)))
     if not sums[0] > 0.0:
         return 0.0
     first = objective.first_intercept(sums[1] / sums[0]) - typical_offset(objective, sums[2:] / sums[0])
-    intercept = float(np.divide(*total(np.array([first, 1.0]))))  # logarithms may differ between processors
+    mean = yield Sum("first intercept", lambda _: np.array([first, 1.0]), 0.0)  # logarithms differ between processors
+    intercept = yield from agreed(float(np.divide(*mean)))
     low, high, reach = -math.inf, math.inf, 1.0 + abs(intercept)
     for _ in range(MAX_STEPS):
-        with np.errstate(all="ignore"):
-            slopes, curvatures = offsets + intercept, objective.curvatures(offsets + intercept, targets)
-            objective.residuals(slopes, targets, None)
-            slope, curvature = total(np.array([weights @ slopes, weights @ curvatures]))
-            step = float(np.clip(-slope / curvature, -reach, reach))
+        slope, curvature = yield Sum("intercept", partial(derivatives, intercept), 0.01)
+        step = yield from agreed(float(np.clip(-slope / curvature, -reach, reach)))
         if not abs(step) > LAST_STEP * (1.0 + abs(intercept)):
             break
         low, high = (intercept, high) if step > 0.0 else (low, intercept)

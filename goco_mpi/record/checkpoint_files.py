@@ -424,6 +424,7 @@ def check_same_experiment(
     free = {OF_THE_JOB, *["placement.replication"] * has_one_solver(config)}
     if data_identity.identity_in(recorded) and config.data.source not in NO_PATHS:  # the rows will be compared instead
         free |= {"data.source", *["data.target"] * os.path.isfile(config.data.target or "")}  # noqa: PTH113
+    free |= {"model.kind"} if config.model.guessed and before["model.guessed"] else set()  # a record has the one in use
     if "first_year" not in recorded["config"]["data"]:  # version 0.2.0 needed these keys to resume such a run
         free |= {"data.numbers", "data.categories", "data.missing", "data.first_year"}
     for key in sorted(before.keys() | now.keys(), key=lambda key: (key != "method.kind", key)):

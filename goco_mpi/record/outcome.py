@@ -13,12 +13,16 @@ from numpy.typing import NDArray
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.attendance import mean_of
 from goco_mpi.core.methods import method_class
+from goco_mpi.linear.objectives import LinearLoss
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
 from goco_mpi.record.data_identity import DataIdentity
 
 STACKED_BYTES = 64 << 20
 """Size up to which the parameters of all ranks together are kept in memory."""
+
+TRAINING_ROWS, ALL_ROWS = "training_rows", "all_rows"
+"""The rows to which a model of `Outcome.refit` was fitted."""
 
 TableRows = Sequence[dict[str, Any]]
 
@@ -98,6 +102,11 @@ class Outcome:
     data : DataIdentity, optional
     test_baseline : float, optional
         The test score of the best constant.
+    refit : dict, optional
+        For ``model.refit``: the ``test_score``, the rows to which the ``scored_model`` and the ``saved_model`` were
+        fitted, the number of ``test_rows``, and whether ``weights_are_counts``. The history then has no test scores.
+    model : LinearLoss, optional
+        The kind and the penalty with which a run began.
     path : dict, optional
         The scores by which the penalty is chosen; see `goco_mpi.linear.paths.plan`.
     left_out : sequence of int
@@ -149,6 +158,23 @@ class Outcome:
     unscored: dict[str, Any] | None = None
     is_provisional: bool = False
     slow: TableRows | None = None
+    refit: dict[str, Any] | None = None
+    model: LinearLoss | None = None
+
+    @property
+    def test_score(self) -> float | None:
+        """The score on the test rows, of a model that has not seen them."""
+        score: float | None = (self.refit or self.history[-1]).get("test_score")
+        return score
+
+    @property
+    def penalty(self) -> dict[str, Any] | None:
+        """The entry ``penalty`` of ``run.json``; None if it is not known."""
+        strength = strength_of(self.path)
+        if self.model is None or (self.path is not None and strength is None):
+            return None
+        found = {"l2": self.model.l2, "l1": self.model.l1, "scales_numbers": self.model.scales is not None}
+        return found if self.path is None else found | {self.path["parameter"].removeprefix("model."): strength}
 
     @property
     def params(self) -> NDArray[np.float64]:
@@ -169,6 +195,11 @@ class Outcome:
     def first_loss(self) -> float:
         """F at the first parameters."""
         return float(self.history[0]["loss"] if self.loss_start is None else self.loss_start)
+
+
+def strength_of(path: Mapping[str, Any] | None) -> float | None:
+    """Return the strength that a path or a search has chosen, or its best so far; None if it has no model."""
+    return None if path is None else path.get("so_far", path["chosen"])
 
 
 def stores_one_row(config: RunConfig) -> bool:

@@ -12,6 +12,7 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, ranks_text
 from goco_mpi.errors import divergence_advice, hosts_text
 from goco_mpi.linear.remaining_error import ROUNDING
+from goco_mpi.record.outcome import ALL_ROWS
 from goco_mpi.record.run_directory import ASKED_TO_STOP, absent_ranks
 
 MAX_RISE = 2.0
@@ -66,6 +67,21 @@ def has_diverged(config: RunConfig, loss: float, first_loss: float, reference_lo
 def left_out_text(ranks: Sequence[int]) -> str:
     """Return a sentence that names the ranks that a result leaves out."""
     return f"The result leaves out {ranks_text(ranks)}, which fell far behind."
+
+
+def refit_text(result: Mapping[str, Any]) -> str:
+    """Return sentences that say to which model the test score of a run with ``model.refit`` belongs."""
+    if (refit := result.get("refit")) is None:
+        return ""
+    if refit["saved_model"] != ALL_ROWS:
+        return "The run stopped before it could fit the test rows too."
+    if refit["test_score"] is None:
+        return "The saved model was fitted to all rows."
+    text = "That score is of a fit without the test rows. The saved model went on from it to all rows."
+    if refit["weights_are_counts"] == "yes":
+        return f"{text} The weights are taken for counts, of which the test has a random part."
+    doubt = " The weights may be counts, which mislead that score. Set path.weights_are_counts to say whether they are."
+    return text + doubt if refit["weights_are_counts"] == "perhaps" else text
 
 
 def absence_text(absent: Mapping[int, str], unscored: Mapping[str, Any] | None) -> str:

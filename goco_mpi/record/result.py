@@ -74,6 +74,7 @@ class Result:
         without that key below about 0.1 %.
     test_score, test_baseline : float or None
         Accuracy, R2 or D2 of ``x`` on the test data, and that of the best constant. Rows count by their weights.
+        With ``model.refit`` it is the score of the fit to the training rows, from which ``x`` went on to all rows.
     path : dict or None
         With ``[path]``: its scores as in ``run.json``. The penalty is ``path["chosen"]``.
     left_out : tuple of int
@@ -126,7 +127,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
         message += f" {left_out_text(outcome.left_out)}"
     if absence := absence_text(outcome.absent, outcome.unscored):
         message += f" {absence}"
-    loss, score = outcome.history[-1]["loss"], outcome.history[-1].get("test_score")
+    loss, score = outcome.history[-1]["loss"], outcome.test_score
     is_diverged = not is_converged and has_diverged(config, loss, outcome.first_loss, outcome.reference_loss)
     if is_diverged:
         message += " The run diverged: the loss has risen."

@@ -28,7 +28,7 @@ from typing import Any, BinaryIO, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.schema import RunConfig, to_dict
+from goco_mpi.config.schema import RunConfig, replace, to_dict
 from goco_mpi.core import metrics
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.linear.objectives import is_regression, score_name
@@ -170,7 +170,8 @@ def write_run(
     ]
     resumed = outcome.resumed_from
     result = {
-        **{name: history[-1][name] for name in ("loss", "suboptimality", "consensus_distance", "test_score")},
+        **{name: history[-1][name] for name in ("loss", "suboptimality", "consensus_distance")},
+        "test_score": outcome.test_score,
         "loss_start": loss_start,
         "loss_optimum": outcome.loss_optimum,
         "rounds": [row["rounds"] for row in outcome.ranks],
@@ -193,6 +194,10 @@ def write_run(
         result["biased"] = True
     if outcome.test_baseline is not None:
         result["test_baseline"] = outcome.test_baseline
+    if outcome.refit is not None:
+        result["refit"] = outcome.refit
+    if outcome.penalty is not None:
+        result["penalty"] = outcome.penalty
     if outcome.path is not None:
         result["path"] = outcome.path
     if outcome.overfitting is not None:
@@ -213,6 +218,8 @@ def write_run(
         result["provisional"] = True
     elif find_problem is not None:
         result["problem"] = find_problem(result)
+    if outcome.model is not None:  # it may differ from a guess
+        config = replace(config, model=replace(config.model, kind=outcome.model.kind))
     document = {
         "schema_version": SCHEMA_VERSION,
         "config": to_dict(config),
@@ -355,6 +362,7 @@ def read_outcome(run: RunRecord) -> Outcome:
         lost=result.get("lost"),
         loss_start=result["loss_start"],
         test_baseline=result.get("test_baseline"),
+        refit=result.get("refit"),
         path=result.get("path"),
         left_out=left_out,
         is_biased=result.get("biased", False),

@@ -18,7 +18,7 @@ from goco_mpi.config.layout import (
     step_schedule,
     synchronous_curvature,
 )
-from goco_mpi.config.penalty_search import without_search
+from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import encoding, metrics
 from goco_mpi.core.methods import WorkerContext
@@ -78,7 +78,7 @@ class Simulation:
     def __init__(self, config: RunConfig, n_workers: int) -> None:
         if config.path.penalty is not None:
             raise InputError("path.penalty needs goco run: a simulation chooses no penalty. Leave out [path].")
-        self.layout = lay_out(without_search(config), n_workers)
+        self.layout = lay_out(with_one_fit(config), n_workers)
         self.config = config = self.layout.config
         self.problem = load_problem(config)
         self.start = self.problem.preparation.first_params(self.problem.objective.n_params)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
 from goco_mpi.core.methods.base import Array, Method, State, WorkerContext
@@ -13,6 +14,7 @@ from goco_mpi.core.topology import Topology
 if TYPE_CHECKING:
     from goco_mpi.linear.paths.plan import PathPlan
     from goco_mpi.linear.problem import Problem
+    from goco_mpi.linear.refit import RefitPlan
     from goco_mpi.linear.solvers.solver_run import SolverRun
     from goco_mpi.linear.solvers.state import InterimResult
 
@@ -50,7 +52,10 @@ def resume(run: SolverRun, stored: Any) -> int:
 
 
 class Lbfgs(Method[Any]):
-    """Starts the solver, whose sums `goco_mpi.protocol.standby.sum_rounds` takes. A ``plan`` chooses the penalty."""
+    """Starts the solver, whose sums `goco_mpi.protocol.standby.sum_rounds` takes.
+
+    A ``plan`` chooses the penalty. With ``refit``, the solver scores the test rows, and then fits them too.
+    """
 
     options = LbfgsOptions
     coded = False
@@ -61,8 +66,8 @@ class Lbfgs(Method[Any]):
     reaches_optimum = True
     sensitive = True
 
-    def __init__(self, tolerance: float, plan: PathPlan | None = None) -> None:
-        self.tolerance, self._plan = tolerance, plan
+    def __init__(self, tolerance: float, plan: PathPlan | None = None, refit: RefitPlan | None = None) -> None:
+        self.tolerance, self._plan, self._refit = tolerance, plan, refit
 
     @classmethod
     def from_options(cls, options: LbfgsOptions, topology: Topology, seed: int) -> Lbfgs:
@@ -82,13 +87,16 @@ class Lbfgs(Method[Any]):
         from goco_mpi.linear.solvers.start import Start
 
         problem, tolerance = context.terms, self.tolerance
-        if self._plan is None:
-            return SolverRun(
-                lambda state, watch: minimize(problem, state, tolerance, watch=watch), Start(params.copy())
-            )
-        from goco_mpi.linear.paths.path_run import PathRun
+        if self._plan is not None:
+            from goco_mpi.linear.paths.path_run import PathRun
 
-        return PathRun(cast("Problem", problem), self._plan, params.copy(), tolerance)
+            return PathRun(cast("Problem", problem), self._plan, params.copy(), tolerance, self._refit)
+        if self._refit is not None:
+            from goco_mpi.linear.refit import RefitState, score_and_refit
+
+            algorithm = partial(score_and_refit, cast("Problem", problem), self._refit, None, tolerance)
+            return SolverRun(algorithm, RefitState(fit=Start(params.copy())))
+        return SolverRun(lambda state, watch: minimize(problem, state, tolerance, watch=watch), Start(params.copy()))
 
     def send(self, *arguments: object, **named: object) -> None:
         """Refuse the rounds of methods that exchange vectors."""

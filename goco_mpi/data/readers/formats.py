@@ -62,6 +62,8 @@ def find_files(config: DataConfig) -> tuple[str, list[DataFile]]:
         formats = WITH_TARGET if key == "target" else TABLES
         if kind == STORE and key in ("groups", "time"):  # the store has fixed them
             continue
+        if key == "max_categories" and config.max_categories == "auto":  # an edition sets it for any source
+            continue
         if kind not in formats and getattr(config, key) != getattr(DataConfig(), key):
             raise InputError(
                 f"data.{key} is only for the formats {', '.join(formats)}. Got {getattr(config, key)!r} with "

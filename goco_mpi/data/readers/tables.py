@@ -31,13 +31,14 @@ from goco_mpi.data.source import Values
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts, to_numpy
 from goco_mpi.data.tables.columns import Plan, listed, similar
-from goco_mpi.data.tables.encoding import reading_keys
+from goco_mpi.data.tables.encoding import Encoding, reading_keys
 from goco_mpi.data.tables.evidence import Findings
 from goco_mpi.data.tables.new_rows import MAX_VOTERS
 from goco_mpi.data.tables.reading import Identifiers, MisfitError, Reading
 from goco_mpi.data.tables.summary import TableSummary
 from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.table_rows import TableRows, Targets, convert
+from goco_mpi.data.tables.value_effects import pair_sums
 from goco_mpi.data.tasks import in_order, notify
 from goco_mpi.errors import InputError
 from goco_mpi.pieces.ranks import Ranks
@@ -106,6 +107,8 @@ class TableSource(ParsedSource[Any]):
     ----------
     encoding : Encoding
     n_unlabelled : int
+    pair_sums : dict of Block to ndarray
+        Of a sample; see `goco_mpi.data.tables.value_effects`.
     """
 
     def __init__(
@@ -123,6 +126,7 @@ class TableSource(ParsedSource[Any]):
             check_columns(self._subject, len(self._table.stored_names(0)), group.gather)
         super().__init__(self._table, group, streaming, sample)
         self._examined: list[str] = []
+        self.pair_sums: dict[Block, NDArray[np.float64]] = {}
         self._is_settled, self._is_large = False, unpacked_bytes(self._table.files) > EXAMINED_BYTES
         self._reading.trusts_names_only = sample and self._is_large
         summary = self._reading.settle(self._convert_all, self._examine)
@@ -142,8 +146,12 @@ class TableSource(ParsedSource[Any]):
     def _plan(self) -> Plan:
         return self._reading.plan
 
+    def table_encoding(self) -> Encoding:
+        """See `Source`."""
+        return self.encoding
+
     def _convert_all(self) -> TableSummary:
-        self._table.decimal, limit = self._plan.decimal, self._config.max_categories
+        self._table.decimal, limit = self._plan.decimal, self._config.most_categories
         return self.survey(lambda: TableSummary(self._plan, limit)).of_all(self._group)
 
     def _examine(self, names: list[str]) -> Findings:
@@ -253,7 +261,12 @@ class TableSource(ParsedSource[Any]):
             if self._examined:
                 found = reading.findings_of(table)
                 return Parsed(found.n_rows, 0, found)
-            return convert(table, plan, self.dtype) if self._is_settled else reading.rows_of(table, self.dtype)
+            if self._is_settled:
+                return convert(table, plan, self.dtype)
+            rows = reading.rows_of(table, self.dtype)
+        if self._sample and rows.n_rows and plan.target is not None:
+            self.pair_sums[block] = pair_sums(rows)
+        return rows
 
     def encode(self, parsed: TableRows) -> Any:
         """See `ParsedSource`."""

@@ -63,7 +63,7 @@ def encoding_of(frame: Any, group: Ranks, rules: int = TABLE_RULES) -> Encoding:
         return None
 
     def convert_all() -> TableSummary:
-        summary = TableSummary(reading.plan, config.max_categories)
+        summary = TableSummary(reading.plan, config.most_categories)
         for misfit in filter(None, group.gather_or_raise(lambda: summarize(summary))):
             raise MisfitError(*misfit)
         return summary.of_all(group)

@@ -312,7 +312,7 @@ class Reading:
     def n_categories(self) -> list[float]:
         """Return for each categorical feature about the number of its values in the rows that are known so far."""
         names = [column.name for column in self.plan.features if column.kind == "category"]
-        return [min(max(self._counted(name).words.n_different(), 1), self._config.max_categories) for name in names]
+        return [min(max(self._counted(name).words.n_different(), 1), self._config.most_categories) for name in names]
 
     def _unused(self, features: list[Column]) -> list[str]:
         found = self._identifying & self._named if self.trusts_names_only else self._identifying
@@ -445,7 +445,8 @@ class Reading:
                 evidence = self._evidence[column.name]
                 kept = tuple(mark for mark in column.kept_marks if mark in evidence.marks)
                 n_digits = n_digits_of(evidence.words.read()[0].to_pylist()) if column.n_hashes else 0
-                column = replace(column, kept_marks=kept, n_digits=n_digits)
+                n_hashes = column.n_hashes and self._config.n_hashes(evidence.words.n_different())
+                column = replace(column, kept_marks=kept, n_digits=n_digits, n_hashes=n_hashes)
             columns.append(column)
         grouped = tuple(sorted(self._grouped)) if self._switches.decides_by_all_rows else None
         return replace(encoding, columns=tuple(columns), grouped=grouped, rules=self._config.table_rules)
@@ -468,6 +469,12 @@ class Reading:
         for column in encoding.categorical:
             found += self._mark_notices(column)
             found += similar(column.name, column.words[:COMPARED_WORDS], "categories")
+        if self._has_keys and (hashed := [column for column in encoding.categorical if column.n_hashes]):
+            found.append(
+                f"the values of {listed(column.name for column in hashed)} are hashed into up to "
+                f"{max(column.n_hashes for column in hashed)} features per column, so that some share a coefficient. "
+                "For one feature per value, raise data.max_categories."
+            )
         return found
 
     def _decimal_notices(self) -> list[str]:

@@ -34,6 +34,7 @@ __all__ = [
     "build",
     "curvature",
     "extreme_curvatures",
+    "has_log_link",
     "is_regression",
     "score_name",
 ]
@@ -47,6 +48,11 @@ KINDS = tuple(_CLASSES)
 def is_regression(kind: str) -> bool:
     """Return whether the targets of a kind of model are numbers, and not classes."""
     return _CLASSES[kind].is_regression
+
+
+def has_log_link(kind: str) -> bool:
+    """Return whether a kind of model predicts the exponential of its output, unless it has another ``link``."""
+    return issubclass(_CLASSES[kind], Tweedie)
 
 
 def score_name(kind: str) -> str:
@@ -86,7 +92,9 @@ class LinearLoss:
         factors[n_features:] = 1.0 / self.intercept_scaling
         l2, l1 = self.l2 * factors**2, self.l1 * factors if self.l1 else 0.0
         positive = self.positive and np.arange(len(l2)) < n_features
-        return build(self.kind, len(l2), l2, self.n_classes, block_bytes, l1=l1, positive=positive, **self.options)
+        found = build(self.kind, len(l2), l2, self.n_classes, block_bytes, l1=l1, positive=positive, **self.options)
+        found.settings = self
+        return found
 
 
 def build(

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -30,6 +30,9 @@ from goco_mpi.linear.objectives.passes import GradientPass, class_groups
 from goco_mpi.linear.objectives.penalties import Penalty
 from goco_mpi.linear.objectives.weighted_rows import WeightedRows
 from goco_mpi.linear.scores import best_constant
+
+if TYPE_CHECKING:
+    from goco_mpi.linear.objectives import LinearLoss
 
 
 class Objective(ABC):
@@ -64,6 +67,8 @@ class Objective(ABC):
     """The score of that constant."""
     unit_weight = 1.0
     """The c_s of a row to which the user has given the weight 1."""
+    settings: LinearLoss | None = None
+    """The settings from which it was built, if they are known."""
     _has_test_weights = False
 
     def __init__(self, n_features: int, l2: float | Array) -> None:

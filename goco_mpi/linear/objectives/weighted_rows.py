@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from goco_mpi.compute import threads
 from goco_mpi.linear.objectives.features import (
@@ -44,6 +45,8 @@ class WeightedRows:
         Added to the output of each row, for a model with one output. Either all rows of a problem have them, or none.
     fold_keys : ndarray of shape (n_rows,) or None
         The time of each row, or a hash of its group, if the folds of a path go by them.
+    is_test : ndarray of bool, shape (n_rows,), or None
+        The rows that `goco_mpi.linear.refit` scores before it trains on them.
     """
 
     features: Features
@@ -54,6 +57,7 @@ class WeightedRows:
     shift: Array | None = None
     offsets: Array | None = None
     fold_keys: Array | None = None
+    is_test: NDArray[np.bool_] | None = None
     cache: dict[Any, Any] = field(default_factory=dict, init=False, repr=False)
     """Results computed from these rows, such as views of parts. They are not pickled."""
 
@@ -90,8 +94,8 @@ class WeightedRows:
 
     def _with(self, features: Features, index: Any, l2_weight: float) -> WeightedRows:
         targets, weights, offsets = self.targets[index], self.weights[index], self.offsets_of(index)
-        keys = None if self.fold_keys is None else self.fold_keys[index]
-        return WeightedRows(features, targets, weights, l2_weight, self.intercept, self.shift, offsets, keys)
+        marks: list[Any] = [None if own is None else own[index] for own in (self.fold_keys, self.is_test)]
+        return WeightedRows(features, targets, weights, l2_weight, self.intercept, self.shift, offsets, *marks)
 
     def offsets_of(self, index: Any) -> Array | None:
         """Return the offsets of some rows, if there are any."""

@@ -61,12 +61,12 @@ class Division:
         elif self.divides_counts:
             trained, scored = spread.of_counts(fold, numbers, _given_weights(problem, plan, piece))
         elif self.class_ends is not None:
-            trained, scored = spread.of_classes(fold, _classes(rows), self.class_ends[piece], self.class_ends[-1])
+            trained, scored = spread.of_classes(fold, classes_of(rows), self.class_ends[piece], self.class_ends[-1])
         else:
             trained, scored = plan.folds.counts(fold, numbers)
         if self.traces is None:
             return trained, scored
-        traces = self.traces[fold, _classes(rows)]
+        traces = self.traces[fold, classes_of(rows)]
         return trained + traces, scored * (traces == 0.0)
 
 
@@ -82,7 +82,7 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
     n_classes = max(problem.objective.n_outputs, 2) if has_classes else 1
 
     def by_class(rows: WeightedRows, weights: Array) -> Array:
-        return np.asarray(np.bincount(_classes(rows), weights, n_classes) if has_classes else [weights.sum()], float)
+        return np.asarray(np.bincount(classes_of(rows), weights, n_classes) if has_classes else [weights.sum()], float)
 
     def sizes(piece: int) -> Array:
         return class_sizes(problem.read(piece), piece, problem.n_pieces, n_classes)
@@ -118,7 +118,7 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
 def class_sizes(rows: WeightedRows, piece: int, n_pieces: int, n_classes: int) -> Array:
     """Return what a piece adds to a flat table whose cumulative sums are `Division.class_ends`."""
     table = np.zeros((n_pieces + 1, n_classes))
-    table[piece + 1] = np.bincount(_classes(rows), minlength=n_classes) if n_classes > 1 else rows.n_rows
+    table[piece + 1] = np.bincount(classes_of(rows), minlength=n_classes) if n_classes > 1 else rows.n_rows
     return table.ravel()
 
 
@@ -173,7 +173,8 @@ def _spread(plan: PathPlan) -> SpreadFolds:
     return plan.folds if isinstance(plan.folds, SpreadFolds) else SpreadFolds(plan.folds.n_folds)
 
 
-def _classes(rows: WeightedRows) -> NDArray[np.intp]:
+def classes_of(rows: WeightedRows) -> NDArray[np.intp]:
+    """Return the number of each row's class."""
     return np.maximum(rows.targets, 0.0).astype(np.intp)
 
 

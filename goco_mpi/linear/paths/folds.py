@@ -43,9 +43,10 @@ class Folds(Protocol):
 
 @dataclass(frozen=True)
 class SpreadFolds:
-    """Folds whose rows are spread evenly over the data. Neither a sorted table nor a periodic one misleads them.
+    """Folds whose rows are spread evenly over the data. A sorted table does not mislead them.
 
-    Row i has the place (i / golden ratio) mod 1, and a fold holds out an interval of these places.
+    Row i has the place (i / golden ratio) mod 1, and a fold holds out an interval of these places. If a table repeats
+    with a Fibonacci number of rows, such as 144 per day, a fold holds out the same few phases for many periods.
 
     Attributes
     ----------
@@ -109,12 +110,27 @@ class SpreadFolds:
         return 1.0 - held / whole, held / whole
 
     def _of_numbers(self, fold: int, numbers: NDArray[np.uint64]) -> tuple[Array, Array]:
-        places = (numbers * np.uint64(GOLDEN) + np.uint64(self.seed * SEED_STEP % 2**64)) >> np.uint64(32)
+        places = self._places(numbers) >> np.uint64(32)
         if self.n_folds == 1:
             is_held = places < int(self.held_out * 2**32)
         else:
             is_held = (places * np.uint64(self.n_folds)) >> np.uint64(32) == fold
         return (~is_held).astype(np.float64), is_held.astype(np.float64)
+
+    def _places(self, numbers: NDArray[np.uint64]) -> NDArray[np.uint64]:
+        return numbers * np.uint64(GOLDEN) + np.uint64(self.seed * SEED_STEP % 2**64)
+
+    def shuffled(self, n_rows: int) -> SpreadFolds:
+        """Return `RandomFolds` of the same sizes, unless chance might leave one of them nearly empty."""
+        part = min(self.held_out, 1.0 - self.held_out) if self.n_folds == 1 else 1.0 / self.n_folds
+        return RandomFolds(self.n_folds, self.held_out, self.seed) if part * n_rows >= 2 * FEW_HELD_OUT else self
+
+
+class RandomFolds(SpreadFolds):
+    """Folds in which each row has a random place. No order of a table misleads them."""
+
+    def _places(self, numbers: NDArray[np.uint64]) -> NDArray[np.uint64]:
+        return hashed(numbers, self.seed)
 
 
 @dataclass(frozen=True, eq=False, repr=False)

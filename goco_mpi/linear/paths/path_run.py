@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import math
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -13,29 +14,39 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import Penalty
 from goco_mpi.linear.paths import range_check, short_search
 from goco_mpi.linear.paths.plan import PathPlan
-from goco_mpi.linear.paths.search import PathState, choose_penalty
+from goco_mpi.linear.paths.search import PathState
 from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.refit import RefitPlan, RefitState, score_and_refit
 from goco_mpi.linear.solvers.solver_run import SolverRun
 
 
 class PathRun(SolverRun):
-    """The parameters stay the first ones until the penalty is chosen.
+    """The parameters stay the first ones until the penalty is chosen, unless the plan ``leaves_best``.
 
-    The ``unit`` of the plan follows from the problem. The ``tolerance`` is that of the last fit, to all rows.
+    The ``unit`` of the plan follows from the problem. The ``tolerance`` is that of the last fit. With ``refit``,
+    the penalty is chosen without the test rows.
     """
 
-    solver: PathState
+    solver: PathState | RefitState
 
-    def __init__(self, problem: Problem, plan: PathPlan, params: Array, tolerance: float) -> None:
+    def __init__(
+        self, problem: Problem, plan: PathPlan, params: Array, tolerance: float, refit: RefitPlan | None = None
+    ) -> None:
         self._unpenalised = objective = copy.copy(problem.objective)
         factors = objective.per_parameter(np.arange(objective.n_features) < objective.n_features - problem.intercept)
+        if objective.settings is not None and objective.settings.scales is not None:
+            factors *= objective.per_parameter(np.pad(objective.settings.scales, (0, int(problem.intercept))))
         positive = factors < 0.0 if objective.penalty.positive is None else objective.penalty.positive
         if plan.is_short:
             objective.penalty = Penalty(np.zeros_like(factors))
             problem = problem.with_objective(objective)
-        self._plan = plan = replace(plan, unit=Penalty(factors, factors, positive))
-        first = PathState.first(params)
-        super().__init__(lambda state, watch: choose_penalty(problem, plan, state, tolerance, math.inf, watch), first)
+        self._plan = plan = replace(plan, unit=Penalty(factors**2, factors, positive))
+        first = (short_search.SearchState if plan.is_short and plan.leaves_best else PathState).first(params)
+        if refit is not None:
+            super().__init__(partial(score_and_refit, problem, refit, plan, tolerance), RefitState(fit=first))
+            return
+        choose = short_search.algorithm_of(plan)
+        super().__init__(lambda state, watch: choose(problem, plan, state, tolerance, math.inf, watch), first)
 
     def path(self) -> dict[str, Any] | None:
         """See `SolverRun`."""
@@ -46,7 +57,7 @@ class PathRun(SolverRun):
         scores = self.solver.scores
         doubts = []
         if scores is not None and scores.is_complete:
-            doubts = short_search.doubts(scores) if self._plan.is_short else range_check.doubts(scores, self._plan)
+            doubts = (short_search if self._plan.is_short else range_check).doubts(scores, self._plan)
         return " ".join(filter(None, [*doubts, super().warning()])) or None
 
     def penalty(self, strength: float) -> Penalty:

@@ -70,8 +70,14 @@ class PathPlan:
     known : PathScores, optional
         The scores, if they have been found without folds. Only the last fit is left then.
     is_short : bool
-        Whether `goco_mpi.linear.paths.short_search` finds the strengths of an L2 penalty one by one, on one fold. They
-        replace the penalty of the problem.
+        Whether `goco_mpi.linear.paths.short_search` finds the strengths of an L2 penalty one by one. They replace
+        the penalty of the problem.
+    most_strengths, most_folds : int
+        The limits of such a search. Only few rows get more than one fold.
+    leaves_best : bool
+        Whether it has a model before it has chosen: the best so far.
+    shuffles : bool
+        Whether spread folds are `RandomFolds`, if there are enough rows.
     """
 
     folds: Folds
@@ -97,6 +103,10 @@ class PathPlan:
     scorer: Callable[[Array, Array], float] | None = None
     known: PathScores | None = None
     is_short: bool = False
+    most_strengths: int = 1
+    most_folds: int = 1
+    leaves_best: bool = False
+    shuffles: bool = False
 
     @property
     def follows_data(self) -> bool:
@@ -109,10 +119,14 @@ class PathPlan:
 
     def for_rows(self, n_rows: int) -> PathPlan:
         """Return the plan for so many rows. If few are held out, the last fit of a short search begins near its end."""
-        if not (self.is_short and isinstance(self.folds, SpreadFolds) and n_rows >= MANY_ROWS):
+        if not isinstance(folds := self.folds, SpreadFolds):
             return self
-        held_out = min(self.folds.held_out, max(MANY_ROWS / n_rows, MIN_HELD_OUT))
-        folds = self.folds if self.held_out_by else replace(self.folds, held_out=held_out)  # groups may be few
+        if self.shuffles:
+            folds = folds.shuffled(n_rows)
+        if not (self.is_short and n_rows >= MANY_ROWS):
+            return replace(self, folds=folds)
+        if not self.held_out_by:  # groups may be few
+            folds = replace(folds, held_out=min(folds.held_out, max(MANY_ROWS / n_rows, MIN_HELD_OUT)))
         return replace(self, folds=folds, tolerance=min(ROUGH, ROUGH_PER_NOISE / math.sqrt(n_rows)))
 
     def weights_in_scores(self, problem: Problem, piece: int) -> Array:
@@ -155,6 +169,8 @@ class PathPlan:
             order = np.argsort(-scores.strengths[0])
             tables = {name: table[..., order] for name, table in tables.items()}
         about |= {name: np.where(np.isfinite(one), one, np.array(None)).tolist() for name, one in tables.items()}
+        if self.is_short and self.leaves_best and not scores.is_complete:
+            about["so_far"] = scores.chosen()[0]
         if scores.is_complete:
             ratio, place = scores.best()
             place = order.tolist().index(place) if self.is_short else place
@@ -249,7 +265,8 @@ class PathScores:
     def table(self, name: str) -> Array:
         """Return a number of all fits, in `shape`. It is NaN for those that are not scored yet."""
         table = np.full(self.shape, np.nan)
-        table.flat[: len(self.fits)] = [getattr(fit, name) for fit in self.fits]
+        for number, fit in enumerate(self.fits):
+            table[self.place(number)] = getattr(fit, name)
         return table
 
     def has_numbers(self, name: str) -> NDArray[np.bool_]:

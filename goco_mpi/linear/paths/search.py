@@ -1,16 +1,13 @@
 """Fit a path of penalties on each fold, score it on the held-out rows, and fit the best penalty to all rows.
 
-All folds read the same rows: a held-out row has the weight 0. Each fit begins where the earlier ones lead. If the best
-penalty may lie outside the path, probes look for it, and the path may begin again with another range. A short
-search adds one strength after the other instead.
+Each fit begins where the earlier ones lead. If the best penalty may lie outside the path, probes look for it, and the
+path may begin again with another range.
 
 `choose_penalty` is the algorithm. The functions below it follow in the order of their use.
 """
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import cast
 
@@ -18,14 +15,13 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
-from goco_mpi.linear.objectives import WeightedRows
-from goco_mpi.linear.paths import range_check, short_search
+from goco_mpi.linear.paths import range_check
 from goco_mpi.linear.paths.condensed import Condensed, condensed
 from goco_mpi.linear.paths.division import Division, divide, treatment_of_weights
-from goco_mpi.linear.paths.plan import PathPlan, PathScores, ScoredFit
-from goco_mpi.linear.paths.scoring import held_out_scores
+from goco_mpi.linear.paths.fold_fits import chosen_problem, fold_of, with_strength
+from goco_mpi.linear.paths.plan import PathPlan, PathScores
 from goco_mpi.linear.paths.strengths import strengths_of
-from goco_mpi.linear.problem import Columns, Problem, measure_columns
+from goco_mpi.linear.problem import Columns, Problem
 from goco_mpi.linear.solvers.solver import minimize
 from goco_mpi.linear.solvers.start import Start
 from goco_mpi.linear.solvers.state import InterimResult, Solution, SolverState, Watch
@@ -133,12 +129,11 @@ def choose_penalty(
         state = yield from _begun(problem, plan, state)
         yield Reached(watch.observe(state))
     scores, division = cast("PathScores", state.scores), state.division or Division(state.ends)
-    on_folds, zeros = replace(watch, observe=observe, needs_matrix=plan.is_short), np.zeros_like(state.first_params)
-    tolerance_of_folds = plan.for_rows(division.ends[-1] if division.ends else 0).tolerance
+    on_folds, zeros = replace(watch, observe=observe), np.zeros_like(state.first_params)
 
     def penalised(rows: Problem, number: int) -> Problem:
         fold, ratio, place = scores.place(number)
-        return _penalised(rows, plan, scores.strengths[ratio, place], scores.l1_ratios[ratio], scores.shares[fold])
+        return with_strength(rows, plan, scores.strengths[ratio, place], scores.l1_ratios[ratio], scores.shares[fold])
 
     def begin_again() -> Sums[None]:
         """Take the scores into the state. The next fit is the first on its rows."""
@@ -146,51 +141,42 @@ def choose_penalty(
         if scores.is_scored and not scores.is_settled and not scores.probes:
             scores = yield from agreed(range_check.settled_or_moved(scores, plan))
         first = state.best if scores.is_complete and state.best is not None else zeros
-        solver: SolverState = Start(first)
-        if state.columns is not None:
-            whole = _whole(problem, plan, scores)
-            solver = yield from short_search.next_solver(whole, state.columns, first, state.solver)
-        state = replace(state, solver=solver, scores=scores, previous=None)
+        state = replace(state, solver=Start(first), scores=scores, previous=None)
         yield Reached(watch.observe(state))
 
     def next_strength(training: Problem, params: Array) -> Sums[SolverState]:
         """Return the first state of a fit that follows one with these parameters."""
         fitted = penalised(training, len(scores.fits))
-        if state.columns is not None:
-            last = state.solver if len(scores.fits) % short_search.FITS_PER_HESSIAN else None
-            first = params if state.best is None else state.best
-            return (yield from short_search.next_solver(fitted, state.columns, first, last))
         guess = yield from agreed(_extrapolated(scores, params, state.previous))
         return (yield from state.solver.with_penalty(fitted, guess)) or Start(guess)
 
     def score_fold(fold: int) -> Sums[None]:
         nonlocal state, scores
-        training, score = _divided(problem, plan, division, fold)
-        if isinstance(state.solver, Start) and not len(scores.fits) % scores.strengths.size and not plan.is_short:
+        training, score = fold_of(problem, plan, division, fold)
+        if isinstance(state.solver, Start) and not len(scores.fits) % scores.strengths.size:
             state = replace(state, few_rows=(yield from condensed(penalised(training, len(scores.fits)))))
         training = training if state.few_rows is None else state.few_rows.problem(training)
 
         while True:
             number = len(scores.fits)
             fitted = penalised(training, number)
-            solution = yield from minimize(fitted, state.solver, tolerance_of_folds, plan.max_passes, on_folds)
+            solution = yield from minimize(fitted, state.solver, plan.tolerance, plan.max_passes, on_folds)
             scores = replace(scores, fits=(*scores.fits, (yield from score(solution))))
             if fold == plan.folds.n_folds - 1 and scores.place(number)[1:] == scores.best():
                 state = replace(state, best=solution.params)
             if scores.is_scored:
-                further = short_search.extended if plan.is_short else range_check.with_probes
-                scores = yield from agreed(further(scores))
+                scores = yield from agreed(range_check.with_probes(scores))
             if not scores.place(number + 1)[2]:
                 yield from begin_again()
                 return
             solver = yield from next_strength(training, solution.params)
-            state = replace(state, solver=solver, scores=scores, previous=None if plan.is_short else solution.params)
+            state = replace(state, solver=solver, scores=scores, previous=solution.params)
             yield Reached(watch.observe(state))
 
     def probe_fold(fold: int) -> Sums[None]:
         nonlocal scores
-        training, score = _divided(problem, replace(plan, criterion="loss", scorer=None), division, fold)
-        fitted = _penalised(training, plan, scores.probes[0], scores.chosen()[1], scores.shares[fold])
+        training, score = fold_of(problem, replace(plan, criterion="loss", scorer=None), division, fold)
+        fitted = with_strength(training, plan, scores.probes[0], scores.chosen()[1], scores.shares[fold])
         solution = yield from minimize(fitted, state.solver, plan.tolerance, PROBE_PASSES, on_folds)
         scores = yield from agreed(range_check.after_probe(scores, (yield from score(solution)).loss))
         yield from begin_again()
@@ -199,10 +185,10 @@ def choose_penalty(
         yield from probe_fold(len(scores.probed)) if scores.probes else score_fold(scores.place(len(scores.fits))[0])
 
     state = replace(state, few_rows=None, best=None)
-    if not (plan.is_short or (scores.has_numbers("loss").any() and np.isfinite(scores.total("score")).any())):
+    if not (scores.has_numbers("loss").any() and np.isfinite(scores.total("score")).any()):
         raise ArgumentError(NO_SCORE)
-    whole = _whole(problem, plan, scores)
-    return (yield from minimize(whole, state.solver, tolerance, max_passes, replace(watch, observe=observe))), scores
+    whole = chosen_problem(problem, plan, scores)
+    return (yield from minimize(whole, state.solver, tolerance, max_passes, on_folds)), scores
 
 
 NO_SCORE = (
@@ -216,75 +202,10 @@ def _begun(problem: Problem, plan: PathPlan, state: PathState) -> Sums[PathState
     if plan.known is not None:
         _, notices = yield from treatment_of_weights(with_penalty, plan)
         return replace(state, scores=replace(plan.known, notices=notices))
-    if plan.is_short:
-        return (yield from _begun_short(with_penalty, problem, plan, state))
     division, shares = yield from divide(with_penalty, plan)
     strengths, landmarks = yield from strengths_of(problem, plan)
     scores = PathScores(plan.l1_ratios, strengths, shares, (), division.notices, landmarks, landmarks is None)
     return replace(state, division=division, scores=scores)
-
-
-def _begun_short(with_penalty: Problem, problem: Problem, plan: PathPlan, state: PathState) -> Sums[PathState]:
-    """Return the first state of a short search. If no rows can be held out, it takes its first strength."""
-    columns = yield from measure_columns(with_penalty)
-    strength = yield from agreed(short_search.first_strength(problem.objective, columns))
-    scores = PathScores(plan.l1_ratios, np.array([[strength]]), np.ones(1))
-    try:
-        division, shares = yield from divide(with_penalty, plan)
-    except ArgumentError:
-        state = replace(state, scores=replace(scores, fits=(ScoredFit(np.nan, np.nan, 0, 0),)))
-    else:
-        state = replace(state, division=division, scores=replace(scores, shares=shares, notices=division.notices))
-    assert state.scores is not None
-    fitted = _penalised(problem, plan, strength, 0.0, state.scores.shares[0])
-    solver = yield from short_search.next_solver(fitted, columns, state.first_params, None)
-    return replace(state, solver=solver, columns=columns)
-
-
-def _whole(problem: Problem, plan: PathPlan, scores: PathScores) -> Problem:
-    """Return the problem of the last fit."""
-    return problem.with_objective(plan.penalised(problem.objective, *scores.chosen()))
-
-
-def _penalised(rows: Problem, plan: PathPlan, strength: float, l1_ratio: float, share: float) -> Problem:
-    rows = rows.with_objective(plan.penalised(rows.objective, strength, l1_ratio, share))
-    rows.is_on_path = bool(strength)
-    return rows
-
-
-def _divided(
-    problem: Problem, plan: PathPlan, division: Division, fold: int
-) -> tuple[Problem, Callable[[Solution], Sums[ScoredFit]]]:
-    """Return the training rows of a fold, which share the features of all rows, and a function that scores a fit."""
-    parts = functools.partial(division.parts, problem, plan, fold)
-
-    def trained(piece: int) -> WeightedRows:
-        rows = problem.read(piece)
-        return rows.changed(weights=rows.weights * parts(piece)[0])
-
-    def held_out(piece: int) -> WeightedRows:
-        weights = plan.weights_in_scores(problem, piece) * parts(piece)[1]
-        if plan.is_short:  # its few scores do not pay for a copy
-            return problem.read(piece).changed(weights=weights, l2_weight=0.0)
-        return replace(problem.read(piece), weights=weights, l2_weight=0.0).chosen(np.flatnonzero(weights))
-
-    of_all = None if plan.scorer is None else np.concatenate([parts(piece)[1] for piece in range(problem.n_pieces)])
-    score = functools.partial(_scored, problem.with_rows(functools.cache(held_out)), of_all, plan)
-    return problem.with_rows(functools.cache(trained)), score
-
-
-def _scored(held_out: Problem, parts: Array | None, plan: PathPlan, solution: Solution) -> Sums[ScoredFit]:
-    params = yield from agreed(solution.params)
-    loss, score = yield from held_out_scores(held_out, params, "loss" if plan.scorer else plan.criterion)
-    if plan.scorer and parts is not None and not np.isnan(loss):
-        score = plan.scorer(parts, params)
-    if plan.criterion == "r2" and np.isnan(score) and not plan.follows_data:  # like the stored scores of its fold
-        score = float(not loss)
-    unfinished = f"One has not converged in {plan.max_passes:g} iterations."
-    doubt = unfinished if solution.ending is None else solution.ending.warning
-    n_nonzero = np.count_nonzero(params[: len(params) - held_out.intercept * held_out.objective.n_outputs])
-    fit = yield from agreed(ScoredFit(loss, score, int(n_nonzero), solution.n_passes, doubt))
-    return replace(fit, params=params) if plan.keeps_params else fit
 
 
 def _extrapolated(scores: PathScores, params: Array, previous: Array | None) -> Array:

@@ -1,36 +1,137 @@
-"""The strengths of a short search for an L2 penalty. Each follows from the held-out losses of those before.
+"""A short search for an L2 penalty. Each strength follows from the held-out losses of those before.
 
 The search begins at a strong penalty, and weakens it until the held-out loss rises. If that happens at once, it goes to
 stronger penalties instead. The held-out loss is flat around its minimum, so that large steps cost little.
+
+`search` is the algorithm. The functions below it follow in the order of their use.
 """
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Callable
 from dataclasses import replace
+from typing import cast
 
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.errors import ArgumentError
 from goco_mpi.linear.objectives import Objective
-from goco_mpi.linear.paths.plan import PathScores
+from goco_mpi.linear.paths.division import Division, divide
+from goco_mpi.linear.paths.fold_fits import chosen_problem, fold_of, with_strength
+from goco_mpi.linear.paths.folds import SpreadFolds
+from goco_mpi.linear.paths.plan import PathPlan, PathScores, ScoredFit
 from goco_mpi.linear.paths.range_check import NEGLIGIBLE
+from goco_mpi.linear.paths.search import PathState, choose_penalty
 from goco_mpi.linear.paths.strengths import curvature_of_row
-from goco_mpi.linear.problem import Columns, Problem
+from goco_mpi.linear.problem import Columns, Problem, measure_columns
 from goco_mpi.linear.solvers.lbfgs import LbfgsState, first_state
+from goco_mpi.linear.solvers.solver import minimize
 from goco_mpi.linear.solvers.start import Start
-from goco_mpi.linear.solvers.state import SolverState
-from goco_mpi.pieces.sums import Sums
+from goco_mpi.linear.solvers.state import InterimResult, Solution, SolverState, Watch
+from goco_mpi.pieces.sums import Reached, Sums, agreed
 
 STEP = 3.0
 """Factor between two strengths."""
-MAX_FITS = 16
 FIRST_NOISE = 10.0
 """The first strength is the best one if noise has this many times the variance that the features explain."""
 FITS_PER_HESSIAN = 3
 """Scored fits of wide data that share one preconditioner."""
+FEW_ROWS = 10_000
+"""Rows below which a single fold would choose the strength partly by chance."""
 
 
-def first_strength(objective: Objective, columns: Columns) -> float:
+class SearchState(PathState):
+    """The state of a search that has a model at any time: the best so far, or else its first fit."""
+
+    def params(self) -> Array:
+        """See `InterimResult`."""
+        if self.scores is None:
+            return self.first_params
+        return self.solver.params() if self.has_chosen or self.best is None else self.best
+
+
+class SearchScores(PathScores):
+    """The scores of a search on several folds, which fits all folds before it goes to the next strength."""
+
+    def place(self, number: int) -> tuple[int, int, int]:
+        """See `PathScores`."""
+        place, fold = divmod(number, len(self.shares))
+        return fold, 0, place
+
+
+def algorithm_of(plan: PathPlan) -> Callable[..., Sums[tuple[Solution, PathScores]]]:
+    """Return the function that chooses the penalty of a plan."""
+    return search if plan.is_short else choose_penalty
+
+
+def search(
+    problem: Problem, plan: PathPlan, state: PathState, tolerance: float, max_passes: float, watch: Watch
+) -> Sums[tuple[Solution, PathScores]]:
+    """Continue from a state, as `choose_penalty` does. All fits share `PathState.columns`."""
+
+    def observe(solver: InterimResult) -> object:
+        nonlocal state
+        state = state.with_solver(cast("SolverState", solver))
+        return watch.observe(state)
+
+    def fitted(number: int) -> Problem:
+        fold, _, place = scores.place(number)
+        return with_strength(folds(fold)[0], plan, scores.strengths[0, place], 0.0, scores.shares[fold])
+
+    if state.scores is None:
+        state = yield from _begun(problem, plan, state)
+        yield Reached(watch.observe(state))
+    scores, columns, division = cast("PathScores", state.scores), cast("Columns", state.columns), state.division
+    plan = _with_folds(plan, len(scores.shares))
+    folds = functools.cache(functools.partial(fold_of, problem, plan, cast("Division", division)))
+    on_folds = replace(watch, observe=observe, needs_matrix=True)
+    rough = plan.for_rows(division.ends[-1] if division else 0).tolerance
+
+    while not scores.is_complete:
+        number = len(scores.fits)
+        fold, _, place = scores.place(number)
+        solution = yield from minimize(fitted(number), state.solver, rough, plan.max_passes, on_folds)
+        scores = replace(scores, fits=(*scores.fits, (yield from folds(fold)[1](solution))))
+        best = solution.params if scores.is_scored and scores.best()[1] == place else state.best
+        if scores.is_scored:
+            scores = yield from agreed(_extended(scores, plan.most_strengths))
+        first = solution.params if best is None or not (scores.is_complete or len(scores.shares) == 1) else best
+        following = chosen_problem(problem, plan, scores) if scores.is_complete else fitted(number + 1)
+        last = state.solver if scores.is_complete or len(scores.fits) % FITS_PER_HESSIAN else None
+        solver = yield from next_solver(following, columns, first, last)
+        state = replace(state, solver=solver, scores=scores, best=None if scores.is_complete else best)
+        yield Reached(watch.observe(state))
+
+    whole = chosen_problem(problem, plan, scores)
+    return (yield from minimize(whole, state.solver, tolerance, max_passes, replace(watch, observe=observe))), scores
+
+
+def _begun(problem: Problem, plan: PathPlan, state: PathState) -> Sums[PathState]:
+    """Return the state with the folds and the first strength. If no rows can be held out, that one is chosen."""
+    with_penalty = problem.with_objective(plan.penalised(problem.objective, 1.0, 0.0))
+    columns = state.columns or (yield from measure_columns(with_penalty))
+    strength = yield from agreed(_first_strength(problem.objective, columns))
+    strengths, division = np.array([[strength]]), None
+    scores = PathScores(plan.l1_ratios, strengths, np.ones(1), (ScoredFit(np.nan, np.nan, 0, 0),))
+    for n_folds in sorted({1, plan.most_folds if columns.n_rows < FEW_ROWS else 1}, reverse=True):
+        try:
+            division, shares = yield from divide(with_penalty, _with_folds(plan, n_folds))
+        except ArgumentError:
+            continue
+        scores = (SearchScores if n_folds > 1 else PathScores)(plan.l1_ratios, strengths, shares, (), division.notices)
+        break
+    fitted = with_strength(problem, plan, strength, 0.0, scores.shares[0])
+    solver = yield from next_solver(fitted, columns, state.first_params, None)
+    return replace(state, solver=solver, division=division, scores=scores, columns=columns)
+
+
+def _with_folds(plan: PathPlan, n_folds: int) -> PathPlan:
+    return replace(plan, folds=replace(cast("SpreadFolds", plan.folds), n_folds=n_folds))
+
+
+def _first_strength(objective: Objective, columns: Columns) -> float:
     """Return a strong penalty.
 
     Random coefficients add a variance to an output that grows with the squared norm of its row. That norm is taken
@@ -39,6 +140,8 @@ def first_strength(objective: Objective, columns: Columns) -> float:
     squares = columns.squares[: len(columns.used) - columns.has_intercept]
     if not len(squares):
         return 1.0
+    if objective.settings is not None and objective.settings.scales is not None:  # a number then counts as standardized
+        squares = np.minimum(squares / objective.settings.scales[columns.used[: len(squares)]] ** 2, 1.0)
     norm = len(squares) * float(np.median(squares))
     if not columns.is_dense:
         # Without counts, the columns are taken to be equally full.
@@ -54,16 +157,16 @@ def _rounded(strength: float) -> float:
     return float(f"{float(f'{strength:.8e}'):.1e}")
 
 
-def extended(scores: PathScores) -> PathScores:
+def _extended(scores: PathScores, most_strengths: int) -> PathScores:
     """Return a scored search with one more strength, unless it has ended."""
-    strengths, losses = scores.strengths[0], np.nan_to_num(scores.table("loss")[0, 0], nan=np.inf, posinf=np.inf)
-    if not np.isfinite(losses[0]):
+    strengths, losses = scores.strengths[0], np.nan_to_num(scores.total("loss")[0], nan=np.inf, posinf=np.inf)
+    if not (np.isfinite(losses[0]) and scores.has_numbers("loss").any()):
         return scores
     if len(strengths) == 1:
         following = strengths[0] / STEP
     elif len(strengths) == 2 and not losses[1] < losses[0]:
         following = strengths[0] * STEP
-    elif len(strengths) < MAX_FITS and _goes_on(losses):
+    elif len(strengths) < most_strengths and _goes_on(losses):
         following = strengths[-1] * (STEP if strengths[-1] > strengths[0] else 1.0 / STEP)
     else:
         return scores
@@ -76,13 +179,13 @@ def _goes_on(losses: Array) -> bool:
     return bool(gains[-1] > NEGLIGIBLE * losses[0] or gains[-1] > (gains[-2] if len(gains) > 1 else 0.0))
 
 
-def doubts(scores: PathScores) -> list[str]:
+def doubts(scores: PathScores, plan: PathPlan) -> list[str]:
     """Return the causes for which the choice of a complete search may be wrong."""
     if not np.isfinite(scores.table("loss")).any():
         cause = "There are too few rows, groups or times to hold some out, or their values are extreme."
         return [f"model.search has no held-out loss, and has guessed the penalty. {cause} Set model.l2."]
-    is_cut_off = len(scores.fits) == MAX_FITS and scores.best()[1] == MAX_FITS - 1
-    text = f"model.search has ended after {MAX_FITS} fits while the held-out loss still fell. Try path.penalty = 'l2'."
+    is_cut_off, n = scores.best()[1] == plan.most_strengths - 1, plan.most_strengths
+    text = f"model.search has ended after {n} penalties while the held-out loss still fell. Try path.penalty = 'l2'."
     return [*scores.notices, *[text] * is_cut_off]
 
 

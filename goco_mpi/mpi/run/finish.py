@@ -22,7 +22,7 @@ from goco_mpi.errors import RunError, divergence
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment, Ended
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
 from goco_mpi.mpi.presence import answers
-from goco_mpi.mpi.run import evaluate
+from goco_mpi.mpi.run import evaluate, final_scores
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import SOLVER_ENDS
 from goco_mpi.mpi.run.pace import pace_of
 from goco_mpi.mpi.run.setup import Run
@@ -32,7 +32,7 @@ from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.memory import peak_mib
-from goco_mpi.record.outcome import Outcome, RankFailure, stores_one_row
+from goco_mpi.record.outcome import Outcome, RankFailure, stores_one_row, strength_of
 from goco_mpi.record.slow_ranks import find_slow
 
 Array = NDArray[np.float64]
@@ -81,12 +81,12 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
     # A solver that has ended has the result, even if a rank that rounds differently has taken more rounds.
     newest = max(range(len(ends)), key=lambda place: (ends[place].merit, ends[place].round - ends[place].lag))
     result_round = ends[newest].round - ends[newest].lag
-    losses, path = rank.losses, None
+    losses, path, tested = rank.losses, None, None
     if equal:
-        losses, params, path = broadcast(session.comm, (losses, rank.params, rank.path()), newest)
+        own = losses, rank.params, rank.path(), final_scores.tested(run) if config.refits else None
+        losses, params, path, tested = broadcast(session.comm, own, newest)
         rank.adopt(params)
-        if path is not None and path["chosen"] is not None:
-            take_penalty(run, path["chosen"])
+        take_penalty(run, path)
     stopped_by, last_round = _first_reason(ends, config.rounds, session.size)
     if layout.grid is not None and ends[newest].reason in SOLVER_ENDS:
         stopped_by, last_round = str(ends[newest].reason), ends[newest].round
@@ -127,7 +127,10 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
             and history[-1]["test_score"] is not None
             and not n_unscored
         ):
-            overfits = _overfitting(session, local, rank.result, equal, history[-1]["loss"])
+            overfits = final_scores.overfitting(session, local, rank.result, equal, history[-1]["loss"])
+    of_saved = None
+    if tested is not None and tested.held_out is not None and tested.scores is None and not lost:
+        of_saved = final_scores.scores_before_refit(session, run, tested.held_out, [end.rank for end in ends])
     times = []
     if recorders.timeline is not None:
         times = list(one_by_one(session.comm, recorders.timeline.table(rank.exchange.degree, run.clock_offset_s)))
@@ -161,6 +164,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         first_params=problem.start if problem.start.any() else None,
         test_baseline=local.objective.test_baseline if isinstance(local, RowObjective) else None,
     )
+    outcome = outcome if tested is None else final_scores.with_refit(outcome, run, tested, of_saved)
     from goco_mpi.record.convergence import judged  # the other ranks do not need it
 
     outcome = judged(config, outcome if rank.tally is None else _with_bias(layout, outcome, ends, given), found)
@@ -201,8 +205,10 @@ def _ends(session: Session, rank: Rounds) -> list[_End]:
     return session.comm.allgather(own)
 
 
-def take_penalty(run: Run, strength: float) -> None:
-    """Give the objective the penalty that a path has chosen. The data were prepared as if there were none."""
+def take_penalty(run: Run, path: dict[str, Any] | None) -> None:
+    """Give the objective the penalty of a path's model, if it has one. The data were prepared without that penalty."""
+    if (strength := strength_of(path)) is None:
+        return
     from goco_mpi.linear.paths.path_run import PathRun
     from goco_mpi.linear.without_events import WEAK_PENALTY
 
@@ -211,17 +217,6 @@ def take_penalty(run: Run, strength: float) -> None:
     local.objective.penalty = rank.computation.penalty(strength)
     if local.preparation is not None and strength * sum(run.problem.loading.sizes or ()) >= WEAK_PENALTY:
         local.preparation = replace(local.preparation, warning=None, category_counts=None, category_starts=None)
-
-
-def _overfitting(
-    session: Session, local: RowObjective, params: Array, are_equal: bool, loss: float
-) -> dict[str, float] | None:
-    """Return the test losses if the mean of the parameters overfits, given its training loss. Collective."""
-    from goco_mpi.linear.overfitting import overfitting
-
-    mean = params if are_equal else session.comm.allreduce(params) / session.comm.Get_size()
-    final = mean if local.preparation is None else local.preparation.final_params(mean)
-    return overfitting(local.objective, final, local.test, loss, session.comm.allreduce)
 
 
 def _assessed(

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import numpy as np
 
 from goco_mpi.errors import hosts_text
+from goco_mpi.mpi.run.final_scores import tested, with_refit
 from goco_mpi.mpi.run.finish import rank_counts, take_penalty
 from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.session import Session
@@ -53,8 +54,7 @@ class FirstSave:
     def _outcome(self, silent: list[int]) -> Outcome:
         """Return the outcome as far as this rank knows it."""
         session, run, rank = self._session, self._run, self._run.rank
-        if (path := rank.path()) is not None and path["chosen"] is not None:
-            take_penalty(run, path["chosen"])
+        take_penalty(run, path := rank.path())
         absent = {other: session.hosts[other] for other in silent}
         warning = f"This result was saved during a wait for {hosts_text(absent)}, and was not evaluated."
         if not rank.has_one_result:
@@ -62,7 +62,7 @@ class FirstSave:
         last_round = rank.round - rank.lag
         row = {"round": last_round, "wall_s": rank.counts.wall_s, "consensus_distance": 0.0, "test_score": None}
         reasons = [rank.stop_reason, *session.members.notes("reason").values()]
-        return Outcome(
+        outcome = Outcome(
             history=[{**row, "loss": float(rank.losses.get(last_round, rank.total_loss()))}],
             ranks=[rank_counts(session, run)],
             stacked_params=np.array([rank.result]),
@@ -77,3 +77,4 @@ class FirstSave:
             absent=absent,
             is_provisional=True,
         )
+        return with_refit(outcome, run, tested(run)) if run.problem.layout.config.refits else outcome

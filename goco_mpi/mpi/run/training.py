@@ -18,7 +18,7 @@ from goco_mpi.errors import InputError, SilenceError
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.mpi.presence import answers
 from goco_mpi.mpi.progress_thread import ProgressThread
-from goco_mpi.mpi.run import evaluate, limits, same_data
+from goco_mpi.mpi.run import earlier_defaults, evaluate, limits, same_data
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.driver import drive
@@ -64,10 +64,12 @@ def train_experiment(
     """
     # These steps need every rank, or the disk of rank 0. After the loading, some may be late.
     needs = needs_of(session, config, control.observers)
-    warm = None if warm_start is None else resume.warm_start(session, warm_start)
+    warm = None if warm_start is None else resume.warm_start(session, warm_start, config.data.test_fraction > 0.0)
     with contextlib.ExitStack() as stack:
         layout, local, loading, point = _load(session, config, control.resume_point, stack)
         control = dataclasses.replace(control, resume_point=point)
+        if loading.rows is not None and loading.rows.readers.root:
+            earlier_defaults.notify_of_rows(config, loading.rows)
         dissimilarity = None
         if not (layout.method.has_standby_holders or config.method.preconditioned):  # these wait for no slow rank
             assert isinstance(local, ModelObjective)  # only exact sums read shards later
@@ -75,14 +77,18 @@ def train_experiment(
         if warm_start is not None and warm is not None:
             resume.check_warm_start(loading.readers or session, warm_start, warm, local.n_params)
         start = (local.preparation or Preparation()).first_params(local.n_params) if warm is None else warm
-        return minimize_problem(
+        outcome = minimize_problem(
             session,
             RankInput(layout, local, start, loading, needs),
             control,
             first_params=start if start.any() else warm,
             gradient_dissimilarity=dissimilarity,
             data=None if point is None else point.data,
+            model=local.objective.settings,
         )
+    if outcome is not None:
+        earlier_defaults.notify_of_units(config, outcome)
+    return outcome
 
 
 def check_data(session: Session, config: RunConfig, point: ResumePoint) -> None:

@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.penalty_search import without_search
+from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core import survival_odds
@@ -80,7 +80,7 @@ class Planner:
         check_range("--ranks", n_workers, 2, 2**31, "A plan is for several ranks.")
         if not 0.0 < gap < 1.0:
             raise InputError(f"--gap must be above 0 and below 1. Got {gap:g}. It is a fraction of the initial error.")
-        self._config = config = without_search(config)
+        self._config = config = with_one_fit(config)
         self._n_workers = n_workers
         self._gap = gap
         self._progress = progress

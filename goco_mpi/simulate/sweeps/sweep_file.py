@@ -28,7 +28,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from goco_mpi.config.penalty_search import without_search
+from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.reading import (
     change_keys,
     flat,
@@ -218,7 +218,7 @@ def _member(
     try:
         change_keys(raw, changed)
         resolve_paths(raw, directory)
-        config = without_search(parse_config(raw))  # members are compared by their training loss
+        config = with_one_fit(parse_config(raw))  # members are compared by their training loss
     except InputError as error:
         return Member(variant, settings, workers, None, str(error), "")
     identity, *earlier = identities(config, workers, mode)

@@ -27,6 +27,7 @@ from goco_mpi.record.checkpoint_files import (
 )
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity, identity_in
+from goco_mpi.record.outcome import ALL_ROWS
 
 Array = NDArray[np.float64]
 
@@ -218,7 +219,7 @@ def print_beginning(out: Path, config: RunConfig, point: ResumePoint) -> None:
         notify(f"{str(out)!r} has no checkpoint: the run starts from the beginning{advice}")
 
 
-def warm_start(session: Session, source: Path) -> Array:
+def warm_start(session: Session, source: Path, is_scored: bool = False) -> Array:
     """Return the parameters that another run has reached, the same on every rank. Collective.
 
     Parameters
@@ -226,6 +227,8 @@ def warm_start(session: Session, source: Path) -> Array:
     session : Session
     source : Path
         A run directory, or a directory with checkpoints.
+    is_scored : bool
+        Whether the new run has test rows.
 
     Raises
     ------
@@ -234,11 +237,16 @@ def warm_start(session: Session, source: Path) -> Array:
     """
 
     def mean() -> Array:
-        from goco_mpi.record.run_directory import read_result_params
+        from goco_mpi.record.run_directory import read_result_params, read_run
 
         params: Array | None
         if (source / "params.npy").exists():
             params = read_result_params(source)
+            if is_scored and (source / "run.json").exists() and _has_seen_test_rows(read_run(source).run["result"]):
+                notify(
+                    f"the model of {str(source)!r} was fitted to its test rows too. If they are those of this run, its "
+                    "test scores are too good until it has converged"
+                )
         else:
             try:
                 params = checkpoint_files.mean_params(source)
@@ -254,6 +262,10 @@ def warm_start(session: Session, source: Path) -> Array:
         return params
 
     return session.from_root(mean)
+
+
+def _has_seen_test_rows(result: dict[str, Any]) -> bool:
+    return bool(result.get("refit", {}).get("saved_model") == ALL_ROWS)
 
 
 def check_warm_start(ranks: Ranks, source: Path, params: Array, n_params: int) -> None:

@@ -1,0 +1,68 @@
+"""The problems that a path or a short search fits, and the scores of their solutions.
+
+All folds read the same rows: a held-out row has the weight 0.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from dataclasses import replace
+
+import numpy as np
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.paths.division import Division
+from goco_mpi.linear.paths.plan import PathPlan, PathScores, ScoredFit
+from goco_mpi.linear.paths.scoring import held_out_scores
+from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.solvers.state import Solution
+from goco_mpi.pieces.sums import Sums, agreed
+
+
+def chosen_problem(problem: Problem, plan: PathPlan, scores: PathScores) -> Problem:
+    """Return the problem of the last fit."""
+    return problem.with_objective(plan.penalised(problem.objective, *scores.chosen()))
+
+
+def with_strength(rows: Problem, plan: PathPlan, strength: float, l1_ratio: float, share: float) -> Problem:
+    """Return the problem of a fit that is only scored, on rows that have a ``share`` of the whole weight."""
+    rows = rows.with_objective(plan.penalised(rows.objective, strength, l1_ratio, share))
+    rows.is_on_path = bool(strength)
+    return rows
+
+
+def fold_of(
+    problem: Problem, plan: PathPlan, division: Division, fold: int
+) -> tuple[Problem, Callable[[Solution], Sums[ScoredFit]]]:
+    """Return the training rows of a fold, which share the features of all rows, and a function that scores a fit."""
+    parts = functools.partial(division.parts, problem, plan, fold)
+
+    def trained(piece: int) -> WeightedRows:
+        rows = problem.read(piece)
+        return rows.changed(weights=rows.weights * parts(piece)[0])
+
+    def held_out(piece: int) -> WeightedRows:
+        weights = plan.weights_in_scores(problem, piece) * parts(piece)[1]
+        if plan.is_short:  # its few scores do not pay for a copy
+            return problem.read(piece).changed(weights=weights, l2_weight=0.0)
+        return replace(problem.read(piece), weights=weights, l2_weight=0.0).chosen(np.flatnonzero(weights))
+
+    of_all = None if plan.scorer is None else np.concatenate([parts(piece)[1] for piece in range(problem.n_pieces)])
+    score = functools.partial(_scored, problem.with_rows(functools.cache(held_out)), of_all, plan)
+    return problem.with_rows(functools.cache(trained)), score
+
+
+def _scored(held_out: Problem, parts: Array | None, plan: PathPlan, solution: Solution) -> Sums[ScoredFit]:
+    params = yield from agreed(solution.params)
+    loss, score = yield from held_out_scores(held_out, params, "loss" if plan.scorer else plan.criterion)
+    if plan.scorer and parts is not None and not np.isnan(loss):
+        score = plan.scorer(parts, params)
+    if plan.criterion == "r2" and np.isnan(score) and not plan.follows_data:  # like the stored scores of its fold
+        score = float(not loss)
+    unfinished = f"One has not converged in {plan.max_passes:g} iterations."
+    doubt = unfinished if solution.ending is None else solution.ending.warning
+    n_nonzero = np.count_nonzero(params[: len(params) - held_out.intercept * held_out.objective.n_outputs])
+    fit = yield from agreed(ScoredFit(loss, score, int(n_nonzero), solution.n_passes, doubt))
+    return replace(fit, params=params) if plan.keeps_params else fit

@@ -1,0 +1,271 @@
+"""Fit the training rows, score that model on the test rows, and go on to fit all rows.
+
+The pieces have both kinds of rows, so that a standby holder takes over test rows like any others. In the first fit, and
+in the choice of its penalty, a test row has the weight 0.
+
+`score_and_refit` is the algorithm. The functions below it follow in the order of their use.
+"""
+
+from __future__ import annotations
+
+import copy
+import functools
+from dataclasses import dataclass, replace
+from typing import Any, cast
+
+import numpy as np
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.linear.model_scores import ModelScores, scores_of
+from goco_mpi.linear.objectives import Penalty, WeightedRows
+from goco_mpi.linear.paths import short_search
+from goco_mpi.linear.paths.count_tables import Verdict, has_counts
+from goco_mpi.linear.paths.division import TRACE, classes_of
+from goco_mpi.linear.paths.fold_fits import chosen_problem
+from goco_mpi.linear.paths.folds import SpreadFolds
+from goco_mpi.linear.paths.plan import PathPlan, PathScores
+from goco_mpi.linear.paths.search import PathState
+from goco_mpi.linear.problem import Problem, measure_columns
+from goco_mpi.linear.solvers.solver import minimize
+from goco_mpi.linear.solvers.start import Start
+from goco_mpi.linear.solvers.state import InterimResult, Solution, SolverState, Watch
+from goco_mpi.pieces.sums import Reached, Sum, Sums, agreed
+
+
+@dataclass(frozen=True)
+class RefitPlan:
+    """The settings of a run that scores and refits.
+
+    Attributes
+    ----------
+    test_fraction : float
+    seed : int
+    weights_are_counts : bool or None
+        None: it is found from the rows.
+    is_per_weight : bool
+        Whether the penalty stands beside the mean loss, as in `PathPlan`.
+    """
+
+    test_fraction: float
+    seed: int
+    weights_are_counts: bool | None
+    is_per_weight: bool
+
+
+@dataclass(frozen=True, eq=False)
+class HeldOutTest:
+    """The facts about all rows from which each piece finds its training part and its test part.
+
+    Attributes
+    ----------
+    ends : tuple of int
+        The number of the first row of each piece, and that of all rows.
+    counts : Verdict
+        With 'yes', the observations that a weight counts are drawn one by one. A test of whole rows would train on one
+        outcome of a cell, and score another.
+    fraction, seed
+        For that draw.
+    share : float
+        The part of the whole weight that is trained on.
+    traces : ndarray of shape (n_classes,) or None
+        Above 0 for a class that only test rows have: the part of each row that is trained on. See `TRACE`.
+    """
+
+    ends: tuple[int, ...]
+    counts: Verdict
+    fraction: float
+    seed: int
+    share: float = 1.0
+    traces: Array | None = None
+
+    def tested(self, problem: Problem, piece: int) -> Array:
+        """Return the part of each row of a piece that is in the test."""
+        rows = problem.read(piece)
+        if self.counts != "yes":
+            return np.asarray(rows.is_test, np.float64)
+        numbers, counts = range(*self.ends[piece : piece + 2]), rows.weights / problem.objective.unit_weight
+        return SpreadFolds(1, self.fraction, self.seed + 1).of_counts(0, numbers, counts)[1]  # folds have the seed
+
+    def training(self, problem: Problem, is_per_weight: bool) -> Problem:
+        """Return the problem of the training rows, whose weights add up to 1."""
+
+        def trained(piece: int) -> WeightedRows:
+            rows, parts = problem.read(piece), 1.0 - self.tested(problem, piece)
+            if self.traces is not None:
+                parts += self.traces[classes_of(rows)]
+            return rows.changed(weights=rows.weights * parts / self.share)
+
+        objective = copy.copy(problem.objective)
+        objective.unit_weight /= self.share
+        if not is_per_weight:
+            objective.penalty = replace(objective.penalty, l2=objective.penalty.l2 / self.share)
+        return problem.with_objective(objective).with_rows(functools.cache(trained))
+
+    def scores(self, problem: Problem, params: Array) -> Sums[ModelScores]:
+        """Return the scores of a model on the test rows."""
+
+        def tested(piece: int) -> WeightedRows:
+            rows = problem.read(piece)
+            return rows.changed(weights=rows.weights * self.tested(problem, piece))
+
+        return scores_of(problem.objective, functools.cache(tested), params)
+
+
+@dataclass(eq=False, kw_only=True)
+class RefitState(InterimResult):
+    """The state of a run that scores and refits, between two iterations.
+
+    Attributes
+    ----------
+    fit : SolverState or PathState
+        The fit to the training rows, with its choice of a penalty; after the ``test``, that to all rows.
+    held_out : HeldOutTest or None
+        None before the first sums.
+    test : ModelScores or None
+    training_loss : float or None
+        F of the scored model, on the training rows.
+    chosen : PathScores or None
+        After the test: the scores by which its penalty was chosen.
+    scored_params : ndarray or None
+        Those of the scored model, if the last fit does not begin at them.
+    """
+
+    fit: InterimResult
+    held_out: HeldOutTest | None = None
+    test: ModelScores | None = None
+    training_loss: float | None = None
+    chosen: PathScores | None = None
+    scored_params: Array | None = None
+
+    @property
+    def scores(self) -> PathScores | None:
+        """See `PathState`."""
+        return self.fit.scores if isinstance(self.fit, PathState) else self.chosen
+
+    def with_fit(self, fit: InterimResult) -> RefitState:
+        """Return the state after an iteration of the fit in progress."""
+        ending = None if self.test is None else fit.ending
+        n_passes, kept = self.n_passes - self.fit.n_passes + fit.n_passes, None if ending else self.scored_params
+        return replace(self, fit=fit, n_passes=n_passes, ending=ending, scored_params=kept)
+
+    def params(self) -> Array:
+        """See `InterimResult`."""
+        return self.fit.params() if self.scored_params is None else self.scored_params
+
+    def loss(self) -> float | None:
+        """See `InterimResult`. Only the last fit knows the loss of all rows."""
+        return None if self.test is None or self.scored_params is not None else self.fit.loss()
+
+    @property
+    def can_be_saved(self) -> bool:
+        """See `InterimResult`."""
+        return self.fit.can_be_saved
+
+    @property
+    def has_params(self) -> bool:
+        """See `InterimResult`."""
+        return self.fit.has_params
+
+    def with_params(self) -> Sums[RefitState]:
+        """See `InterimResult`."""
+        return self.with_fit((yield from self.fit.with_params()))
+
+    def for_restart(self) -> RefitState:
+        """See `InterimResult`."""
+        fit = self.fit.for_restart()
+        return self if fit is self.fit else replace(self, fit=fit)
+
+
+def score_and_refit(
+    problem: Problem, refit: RefitPlan, plan: PathPlan | None, tolerance: float, state: RefitState, watch: Watch
+) -> Sums[Solution]:
+    """Continue from a state, and return the fit to all rows. A ``plan`` chooses the penalty on the training rows.
+
+    Raises
+    ------
+    ArgumentError
+        If no model can be fitted to the data.
+    """
+
+    def observe(fit: InterimResult) -> object:
+        nonlocal state
+        state = state.with_fit(fit)
+        return watch.observe(state)
+
+    if state.held_out is None:
+        state = yield from _begun(problem, refit, plan, state)
+        yield Reached(watch.observe(state))
+    held_out, of_fit = cast("HeldOutTest", state.held_out), replace(watch, observe=observe)
+
+    if state.test is None:
+        training = held_out.training(problem, refit.is_per_weight or plan is not None)
+        solution, chosen = yield from _fit_training_rows(training, plan, held_out, state.fit, tolerance, of_fit)
+        params, training_loss = yield from agreed((solution.params, state.fit.loss()))
+        test = yield from held_out.scores(problem, params)
+        state = replace(state, test=test, training_loss=training_loss, chosen=chosen)
+        state = yield from _with_last_fit(_penalised(problem, plan, chosen), state, params)
+        yield Reached(watch.observe(state))
+
+    whole = _penalised(problem, plan, state.chosen)
+    return (yield from minimize(whole, cast("SolverState", state.fit), tolerance, watch=of_fit))
+
+
+def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: RefitState) -> Sums[RefitState]:
+    """Return the state with its test rows. A short search gets the columns of all rows, which all fits then share."""
+    objective, fit = problem.objective, state.fit
+    n_classes = 1 if objective.is_regression else max(objective.n_outputs, 2)
+    penalised = problem if plan is None else problem.with_objective(plan.penalised(objective, 1.0, 0.0))
+
+    def sizes(piece: int) -> Array:
+        return np.bincount([piece + 1], [problem.read(piece).n_rows], problem.n_pieces + 1).astype(np.float64)
+
+    def weights(piece: int) -> Array:
+        rows = problem.read(piece)
+        classes = classes_of(rows) if n_classes > 1 else np.zeros(rows.n_rows, np.intp)
+        trained = rows.weights * (1.0 - held_out.tested(problem, piece))
+        return np.concatenate([np.bincount(classes, own, n_classes) for own in (trained, rows.weights)])
+
+    counts: Verdict = "yes" if refit.weights_are_counts else "no"
+    if refit.weights_are_counts is None:
+        counts = yield from has_counts(penalised, lambda piece: problem.read(piece).weights / objective.unit_weight)
+    ends = (yield Sum("rows", sizes, 0.01)).round().astype(np.int64).cumsum()
+    held_out = HeldOutTest(tuple(ends.tolist()), counts, refit.test_fraction, refit.seed)
+
+    trained, whole = yield from agreed((yield Sum("training weight", weights, 0.1)).reshape(2, n_classes))
+    traces = np.where((trained == 0.0) & (whole > 0.0), TRACE * np.minimum(objective.unit_weight / whole, 1.0), 0.0)
+    share = float((trained + traces * whole).sum())
+    if isinstance(fit, PathState) and plan is not None and plan.is_short:
+        fit = replace(fit, columns=(yield from measure_columns(penalised)))
+    return replace(state, fit=fit, held_out=replace(held_out, share=share, traces=traces if traces.any() else None))
+
+
+def _fit_training_rows(
+    training: Problem, plan: PathPlan | None, held_out: HeldOutTest, fit: Any, tolerance: float, watch: Watch
+) -> Sums[tuple[Solution, PathScores | None]]:
+    """Return the model that is scored, and the scores of its penalty if that is chosen."""
+    if plan is None:
+        return (yield from minimize(training, fit, tolerance, watch=watch)), None
+    plan = replace(plan, weights_are_counts=held_out.counts == "yes")
+    rough = plan.for_rows(held_out.ends[-1]).tolerance
+    if rough != plan.tolerance and not fit.first_params.any():  # a warm start may know the test rows
+        tolerance = max(tolerance, rough)
+    watch = replace(watch, needs_matrix=plan.is_short)
+    return (yield from short_search.algorithm_of(plan)(training, plan, fit, tolerance, np.inf, watch))
+
+
+def _penalised(problem: Problem, plan: PathPlan | None, chosen: PathScores | None) -> Problem:
+    return problem if plan is None or chosen is None else chosen_problem(problem, plan, chosen)
+
+
+def _with_last_fit(whole: Problem, state: RefitState, params: Array) -> Sums[RefitState]:
+    """Return the first state of the fit to all rows.
+
+    Without a penalty it begins anew: a coefficient may be infinite on the training rows alone.
+    """
+    fit = state.fit
+    if isinstance(fit, PathState) and fit.columns is not None:
+        return replace(state, fit=(yield from short_search.next_solver(whole, fit.columns, params, fit.solver)))
+    penalty: Penalty = whole.objective.penalty
+    if penalty.l2.any() or (penalty.l1 is not None and penalty.l1.any()):
+        return replace(state, fit=Start(params))
+    return replace(state, fit=Start(np.zeros_like(params)), scored_params=params)
