@@ -184,7 +184,7 @@ def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any], is_g
     yield from ("", "[model]")
     yield f'kind = "{found.model}"' + (f"  # {MODELS[found.model]}" if found.model in MODELS else "")
     yield from [GUESSED] * is_guess
-    if is_default and (found.is_wide or found.needs_penalty):
+    if is_default and found.needs_search:
         yield from (BESIDE_SEARCH[is_regression(found.model)], SEARCH)
     elif found.needs_penalty:
         yield PENALTY_OF_RATES.format(1.0 / found.n_all_rows)

@@ -297,6 +297,7 @@ def _path_plan(config: RunConfig) -> PathPlan | None:
         (float(penalty == "l1"),),
         1 if config.searches else strengths,
         tolerance=path.tolerance,
+        is_per_weight=_is_per_weight(config),
         is_mean=True,
         name=f"model.{penalty}",
         rules=path.rules,
@@ -317,7 +318,12 @@ def _refit_plan(config: RunConfig) -> RefitPlan | None:
     from goco_mpi.linear.refit import RefitPlan
 
     are_counts = False if config.data.held_out_by else config.path.weights_are_counts
-    return RefitPlan(config.data.test_fraction, config.seed, are_counts, is_per_weight=config.model.l2 is not None)
+    return RefitPlan(config.data.test_fraction, config.seed, are_counts, _is_per_weight(config))
+
+
+def _is_per_weight(config: RunConfig) -> bool:
+    """Return whether the penalty stands beside the mean loss. The default one stands beside the sum."""
+    return not config.switches.searches_beside_sum if config.searches else config.model.l2 is not None
 
 
 def _piece_holders(config: RunConfig, n_workers: int) -> PieceHolders:

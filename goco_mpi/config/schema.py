@@ -39,7 +39,7 @@ from goco_mpi.core.table import (
 from goco_mpi.linear import objectives
 
 ROUNDS_OF_EXACT_GOCO, ROUNDS_OF_FIT, ROUNDS_OF_SCORE = 1000, 200, 30
-FITS_OF_SEARCH, FOLDS_OF_SEARCH = 16, 5
+FITS_OF_SEARCH, FOLDS_OF_SEARCH = 16, 10
 """The most penalties that ``model.search`` tries, and the most folds on which it scores each."""
 
 

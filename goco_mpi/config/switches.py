@@ -61,6 +61,8 @@ class EditionSwitches(_Switches):
     """A limit does not replace ``model.search``. A search that reaches one leaves its best model so far."""
     searches_on_folds = _Since(3)
     """``model.search`` scores few rows on several folds."""
+    searches_beside_sum = _Since(3)
+    """Its penalty stands beside the summed loss, as in scikit-learn: on fewer rows it weighs more."""
     shuffles_folds = _Since(3)
     """Rows go to random folds, instead of following a regular pattern."""
 

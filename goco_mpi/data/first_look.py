@@ -35,10 +35,12 @@ COUNT_NAME = re.compile(
 FEW_CLASSES, MANY_CLASSES = 10, 100
 """Whole numbers are taken for classes up to the first count, and up to the second if the name suggests no quantity."""
 SAMPLED_ROWS, N_RANGES = 100_000, 16
-MIN_WIDE_FEATURES, MIN_WIDE_ROWS = 50, 50
-"""Smaller data are never wide. Their few held-out rows would choose a penalty by chance."""
+MIN_SEARCHED_ROWS = 50
+"""Fewer rows would choose a penalty by chance. They only do so if they have under two rows for each feature."""
 ROWS_PER_FEATURE = 50
 """Data with fewer rows for each feature are wide. Noise may then raise the loss of new rows by 2 % or more."""
+FEW_ROWS = 10_000
+"""Rows below which the default penalty is far too strong for classes that are nearly separable."""
 MANY_FEATURES, MOST_PARAMS = 1 << 19, 1 << 26
 """Coefficients from which they take much of a job's time, and from which a rank needs over 10 GB for them."""
 FEWEST_HASHES, ROWS_PER_HASH = 1 << 16, 32
@@ -97,10 +99,13 @@ class FirstLook:
         return n_values / math.sqrt(1.0 - self.left_out)
 
     @property
-    def is_wide(self) -> bool:
-        """Whether there are so many features for the rows that the penalty decides how good the model is."""
-        is_large = self.n_features >= MIN_WIDE_FEATURES and self.n_all_rows >= MIN_WIDE_ROWS
-        return is_large and self.n_all_rows < ROWS_PER_FEATURE * self.in_all_rows(self.n_features)
+    def needs_search(self) -> bool:
+        """Whether the penalty decides how good the model is."""
+        n_rows, n_features = self.n_all_rows, self.in_all_rows(self.n_features)
+        if n_rows < MIN_SEARCHED_ROWS:
+            return self.needs_penalty or n_rows < 2 * n_features
+        is_small = n_rows < FEW_ROWS and not is_regression(self.model)
+        return self.needs_penalty or is_small or n_rows < ROWS_PER_FEATURE * n_features
 
     @property
     def needs_penalty(self) -> bool:

@@ -17,7 +17,7 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.model_scores import ModelScores, scores_of
-from goco_mpi.linear.objectives import Penalty, WeightedRows
+from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.paths import short_search
 from goco_mpi.linear.paths.count_tables import Verdict, has_counts
 from goco_mpi.linear.paths.division import TRACE, classes_of
@@ -87,18 +87,17 @@ class HeldOutTest:
         return SpreadFolds(1, self.fraction, self.seed + 1).of_counts(0, numbers, counts)[1]  # folds have the seed
 
     def training(self, problem: Problem, is_per_weight: bool) -> Problem:
-        """Return the problem of the training rows, whose weights add up to 1."""
+        """Return the problem of the training rows, whose weights add up to 1 if the penalty stands beside the mean."""
+        total = self.share if is_per_weight else 1.0
 
         def trained(piece: int) -> WeightedRows:
             rows, parts = problem.read(piece), 1.0 - self.tested(problem, piece)
             if self.traces is not None:
                 parts += self.traces[classes_of(rows)]
-            return rows.changed(weights=rows.weights * parts / self.share)
+            return rows.changed(weights=rows.weights * parts / total)
 
         objective = copy.copy(problem.objective)
-        objective.unit_weight /= self.share
-        if not is_per_weight:
-            objective.penalty = replace(objective.penalty, l2=objective.penalty.l2 / self.share)
+        objective.unit_weight /= total
         return problem.with_objective(objective).with_rows(functools.cache(trained))
 
     def scores(self, problem: Problem, params: Array) -> Sums[ModelScores]:
@@ -198,9 +197,10 @@ def score_and_refit(
     held_out, of_fit = cast("HeldOutTest", state.held_out), replace(watch, observe=observe)
 
     if state.test is None:
-        training = held_out.training(problem, refit.is_per_weight or plan is not None)
+        training = held_out.training(problem, refit.is_per_weight)
         solution, chosen = yield from _fit_training_rows(training, plan, held_out, state.fit, tolerance, of_fit)
-        params, training_loss = yield from agreed((solution.params, state.fit.loss()))
+        mean_loss = (state.fit.loss() or 0.0) / (1.0 if refit.is_per_weight else held_out.share)
+        params, training_loss = yield from agreed((solution.params, mean_loss))
         test = yield from held_out.scores(problem, params)
         state = replace(state, test=test, training_loss=training_loss, chosen=chosen)
         state = yield from _with_last_fit(_penalised(problem, plan, chosen), state, params)
@@ -265,7 +265,7 @@ def _with_last_fit(whole: Problem, state: RefitState, params: Array) -> Sums[Ref
     fit = state.fit
     if isinstance(fit, PathState) and fit.columns is not None:
         return replace(state, fit=(yield from short_search.next_solver(whole, fit.columns, params, fit.solver)))
-    penalty: Penalty = whole.objective.penalty
+    penalty = whole.objective.penalty
     if penalty.l2.any() or (penalty.l1 is not None and penalty.l1.any()):
         return replace(state, fit=Start(params))
     return replace(state, fit=Start(np.zeros_like(params)), scored_params=params)

@@ -38,8 +38,8 @@ FIRST_NOISE = 10.0
 """The first strength is the best one if noise has this many times the variance that the features explain."""
 FITS_PER_HESSIAN = 3
 """Scored fits of wide data that share one preconditioner."""
-FEW_ROWS = 10_000
-"""Rows below which a single fold would choose the strength partly by chance."""
+FEW_ROWS, VERY_FEW_ROWS = 10_000, 1000
+"""Rows below which a single fold, or half of the most folds, would choose the strength partly by chance."""
 
 
 class SearchState(PathState):
@@ -115,7 +115,8 @@ def _begun(problem: Problem, plan: PathPlan, state: PathState) -> Sums[PathState
     strength = yield from agreed(_first_strength(problem.objective, columns))
     strengths, division = np.array([[strength]]), None
     scores = PathScores(plan.l1_ratios, strengths, np.ones(1), (ScoredFit(np.nan, np.nan, 0, 0),))
-    for n_folds in sorted({1, plan.most_folds if columns.n_rows < FEW_ROWS else 1}, reverse=True):
+    wanted = plan.most_folds if columns.n_rows < VERY_FEW_ROWS else (plan.most_folds + 1) // 2
+    for n_folds in sorted({1, wanted if columns.n_rows < FEW_ROWS else 1}, reverse=True):
         try:
             division, shares = yield from divide(with_penalty, _with_folds(plan, n_folds))
         except ArgumentError:
