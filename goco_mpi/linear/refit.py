@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from typing import Any, cast
 
 import numpy as np
+from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.model_scores import ModelScores, scores_of
@@ -30,6 +31,9 @@ from goco_mpi.linear.solvers.solver import minimize
 from goco_mpi.linear.solvers.start import Start
 from goco_mpi.linear.solvers.state import InterimResult, Solution, SolverState, Watch
 from goco_mpi.pieces.sums import Reached, Sum, Sums, agreed
+
+FEW_HELD_OUT = 1 / 8
+"""Part of the training rows that the best fit of a search may lack if it is scored as it is."""
 
 
 @dataclass(frozen=True)
@@ -78,23 +82,23 @@ class HeldOutTest:
     share: float = 1.0
     traces: Array | None = None
 
-    def tested(self, problem: Problem, piece: int) -> Array:
-        """Return the part of each row of a piece that is in the test."""
+    def trained(self, problem: Problem, piece: int) -> NDArray[Any]:
+        """Return the part of each row of a piece that is not in the test."""
         rows = problem.read(piece)
         if self.counts != "yes":
-            return np.asarray(rows.is_test, np.float64)
+            return ~cast("NDArray[np.bool_]", rows.is_test)
         numbers, counts = range(*self.ends[piece : piece + 2]), rows.weights / problem.objective.unit_weight
-        return SpreadFolds(1, self.fraction, self.seed + 1).of_counts(0, numbers, counts)[1]  # folds have the seed
+        return SpreadFolds(1, self.fraction, self.seed + 1).of_counts(0, numbers, counts)[0]  # folds have the seed
 
     def training(self, problem: Problem, is_per_weight: bool) -> Problem:
         """Return the problem of the training rows, whose weights add up to 1 if the penalty stands beside the mean."""
         total = self.share if is_per_weight else 1.0
 
         def trained(piece: int) -> WeightedRows:
-            rows, parts = problem.read(piece), 1.0 - self.tested(problem, piece)
-            if self.traces is not None:
-                parts += self.traces[classes_of(rows)]
-            return rows.changed(weights=rows.weights * parts / total)
+            rows, parts = problem.read(piece), self.trained(problem, piece)
+            weights = rows.weights * (parts if self.traces is None else parts + self.traces[classes_of(rows)])
+            weights /= total
+            return rows.changed(weights=weights)
 
         objective = copy.copy(problem.objective)
         objective.unit_weight /= total
@@ -105,7 +109,7 @@ class HeldOutTest:
 
         def tested(piece: int) -> WeightedRows:
             rows = problem.read(piece)
-            return rows.changed(weights=rows.weights * self.tested(problem, piece))
+            return rows.changed(weights=rows.weights - rows.weights * self.trained(problem, piece))
 
         return scores_of(problem.objective, functools.cache(tested), params)
 
@@ -122,7 +126,7 @@ class RefitState(InterimResult):
         None before the first sums.
     test : ModelScores or None
     training_loss : float or None
-        F of the scored model, on the training rows.
+        F of the scored model, on the training rows. None if it is the best fit of a search.
     chosen : PathScores or None
         After the test: the scores by which its penalty was chosen.
     scored_params : ndarray or None
@@ -199,8 +203,8 @@ def score_and_refit(
     if state.test is None:
         training = held_out.training(problem, refit.is_per_weight)
         solution, chosen = yield from _fit_training_rows(training, plan, held_out, state.fit, tolerance, of_fit)
-        mean_loss = (state.fit.loss() or 0.0) / (1.0 if refit.is_per_weight else held_out.share)
-        params, training_loss = yield from agreed((solution.params, mean_loss))
+        loss, weight = state.fit.loss(), 1.0 if refit.is_per_weight else held_out.share
+        params, training_loss = yield from agreed((solution.params, None if loss is None else loss / weight))
         test = yield from held_out.scores(problem, params)
         state = replace(state, test=test, training_loss=training_loss, chosen=chosen)
         state = yield from _with_last_fit(_penalised(problem, plan, chosen), state, params)
@@ -222,7 +226,7 @@ def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: Ref
     def weights(piece: int) -> Array:
         rows = problem.read(piece)
         classes = classes_of(rows) if n_classes > 1 else np.zeros(rows.n_rows, np.intp)
-        trained = rows.weights * (1.0 - held_out.tested(problem, piece))
+        trained = rows.weights * held_out.trained(problem, piece)
         return np.concatenate([np.bincount(classes, own, n_classes) for own in (trained, rows.weights)])
 
     counts: Verdict = "yes" if refit.weights_are_counts else "no"
@@ -242,15 +246,19 @@ def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: Ref
 def _fit_training_rows(
     training: Problem, plan: PathPlan | None, held_out: HeldOutTest, fit: Any, tolerance: float, watch: Watch
 ) -> Sums[tuple[Solution, PathScores | None]]:
-    """Return the model that is scored, and the scores of its penalty if that is chosen."""
+    """Return the model that is scored, and the scores of its penalty if that is chosen.
+
+    After a search on many rows that model is as rough as the fits of the search, or even the best of them.
+    """
     if plan is None:
         return (yield from minimize(training, fit, tolerance, watch=watch)), None
     plan = replace(plan, weights_are_counts=held_out.counts == "yes")
-    rough = plan.for_rows(held_out.ends[-1]).tolerance
-    if rough != plan.tolerance and not fit.first_params.any():  # a warm start may know the test rows
-        tolerance = max(tolerance, rough)
+    adapted, max_passes = plan.for_rows(held_out.ends[-1]), np.inf
+    if adapted.tolerance != plan.tolerance and not fit.first_params.any():  # a warm start may know the test rows
+        tolerance = max(tolerance, adapted.tolerance)
+        max_passes = -1 if cast("SpreadFolds", adapted.folds).held_out <= FEW_HELD_OUT else np.inf
     watch = replace(watch, needs_matrix=plan.is_short)
-    return (yield from short_search.algorithm_of(plan)(training, plan, fit, tolerance, np.inf, watch))
+    return (yield from short_search.algorithm_of(plan)(training, plan, fit, tolerance, max_passes, watch))
 
 
 def _penalised(problem: Problem, plan: PathPlan | None, chosen: PathScores | None) -> Problem:

@@ -21,8 +21,8 @@ from goco_mpi.record.data_identity import DataIdentity
 STACKED_BYTES = 64 << 20
 """Size up to which the parameters of all ranks together are kept in memory."""
 
-TRAINING_ROWS, ALL_ROWS = "training_rows", "all_rows"
-"""The rows to which a model of `Outcome.refit` was fitted."""
+SEARCH_ROWS, TRAINING_ROWS, ALL_ROWS = "search_rows", "training_rows", "all_rows"
+"""The rows to which a model of `Outcome.refit` was fitted. The first lack those that a search has held out."""
 
 TableRows = Sequence[dict[str, Any]]
 

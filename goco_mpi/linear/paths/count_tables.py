@@ -32,6 +32,7 @@ def has_counts(problem: Problem, weights_of: Callable[[int], Array]) -> Sums[Ver
 
     def kinds(piece: int) -> Array:
         own = weights_of(piece)
+        own = own[:1] if len(own) and own.min() == own.max() else own  # as without weights
         return np.array([(own.round() > 1.0).any(), not np.allclose(own, own.round(), 1e-12, 0.0)], np.float64)
 
     has_large, has_fractions = yield Sum("kinds of weights", kinds, 0.01)

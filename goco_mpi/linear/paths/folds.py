@@ -130,7 +130,10 @@ class RandomFolds(SpreadFolds):
     """Folds in which each row has a random place. No order of a table misleads them."""
 
     def _places(self, numbers: NDArray[np.uint64]) -> NDArray[np.uint64]:
-        return hashed(numbers, self.seed)
+        places = super()._places(numbers)  # only the high bits count, which need less mixing than `hashed` does
+        places ^= places >> np.uint64(29)
+        places *= np.uint64(SEED_STEP)
+        return places
 
 
 @dataclass(frozen=True, eq=False, repr=False)

@@ -17,7 +17,7 @@ from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.sums import Computation, Sums, computed_alone
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
-from goco_mpi.record.outcome import ALL_ROWS, TRAINING_ROWS, Outcome
+from goco_mpi.record.outcome import ALL_ROWS, SEARCH_ROWS, TRAINING_ROWS, Outcome
 
 
 class Tested(NamedTuple):
@@ -38,9 +38,11 @@ def with_refit(outcome: Outcome, run: Run, found: Tested, of_saved: ModelScores 
     """Return the outcome of a run that refits. If it stopped before its test, it may have the scores ``of_saved``."""
     held_out, test, training_loss = found
     scores = test or of_saved or ModelScores()
+    is_searching = outcome.path is not None and outcome.path["chosen"] is None
+    scored = SEARCH_ROWS if (is_searching if test is None else training_loss is None) else TRAINING_ROWS
     refit = {
-        "saved_model": TRAINING_ROWS if test is None else ALL_ROWS,
-        "scored_model": TRAINING_ROWS,
+        "saved_model": scored if test is None else ALL_ROWS,
+        "scored_model": scored,
         "test_rows": scores.n_rows,
         "test_score": scores.score,
         "weights_are_counts": "no" if held_out is None else held_out.counts,
