@@ -283,7 +283,8 @@ class Rounds(ABC):
 
 def has_diverged(params: Array) -> bool:
     """Return whether parameters have grown without bound, or are NaN."""
-    return not np.vdot(params, params) < DIVERGED_SQUARED_NORM  # the operator @ would warn of an overflow
+    flat = params.reshape(-1)  # BLAS would wake its threads, which then spin on the cores of the next pass
+    return not np.einsum("i,i", flat, flat) < DIVERGED_SQUARED_NORM
 
 
 def _overridden(observers: Sequence[Observer], name: str) -> list[Callable[[Rounds], None]]:
