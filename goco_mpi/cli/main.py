@@ -229,6 +229,11 @@ def _add_report(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--force", action="store_true", help="with --coefficients: replace an existing file")
     parser.add_argument(
+        "--if-missing",
+        action="store_true",
+        help="with --coefficients: add the value that each feature has for a gap; runs of edition 3 always have it",
+    )
+    parser.add_argument(
         "--raw", action="store_true", help="with --coefficients: put no ' before names that a spreadsheet converts"
     )
     parser.add_argument(

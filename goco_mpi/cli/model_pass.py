@@ -91,6 +91,8 @@ class ModelPass:
         from goco_mpi.estimators.trained_model import read_model
 
         self.model = model = read_model(options.run)
+        for doubt in model.doubts:
+            notify(doubt)
         given = data_keys(options.set, options.command)
         if not model.labels and model.estimator.coef_.ndim > 1:
             raise InputError(f"goco {options.command} needs a model of one target. Use load_model in Python.")

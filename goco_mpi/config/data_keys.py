@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any
 
 import msgspec
 
@@ -34,6 +34,7 @@ AUTO_CATEGORIES, AUTO_HASHES = 1 << 22, 1 << 24
 ALL_FEATURES = "*"
 """Stands for all features in a table in ``data.missing``."""
 SEPARATOR_NAMES = {"comma": ",", "semicolon": ";", "tab": "\t", "space": " "}
+_AUTO = Annotated[str, msgspec.Meta(pattern="^auto$")]
 _SEPARATOR = "|".join([*SEPARATOR_NAMES, r"[\x01-\t\x0e-!#-~]"])
 
 
@@ -110,7 +111,7 @@ class DataConfig(Table, frozen=True):
     list, ``NA`` and the like are only missing values if they are listed."""
     skip_unlabelled: bool = False
     """Tables: leave out rows without a target, instead of refusing them."""
-    max_categories: Annotated[Columns, msgspec.Meta(ge=1, le=2**26)] | Literal["auto"] = 2**16
+    max_categories: Annotated[Columns, msgspec.Meta(ge=1, le=2**26)] | _AUTO = 2**16
     """Tables: a column with more categories is hashed into this many features. With ``"auto"``, the default of edition
     3, hashing begins above 4,194,304 values, and has more features than values, up to 16,777,216."""
     separator: Annotated[str, one_of("comma", "semicolon", "tab", "space", "CHARACTER", pattern=_SEPARATOR)] | None = (
@@ -155,7 +156,7 @@ class DataConfig(Table, frozen=True):
     @property
     def most_categories(self) -> int:
         """The number of categories above which a column is hashed."""
-        return AUTO_CATEGORIES if self.max_categories == "auto" else self.max_categories
+        return self.max_categories if isinstance(self.max_categories, int) else AUTO_CATEGORIES
 
     def n_hashes(self, n_values: float) -> int:
         """Return the number of features of a hashed column, given an estimate of its different values.
@@ -165,7 +166,7 @@ class DataConfig(Table, frozen=True):
         >>> DataConfig(max_categories=100).n_hashes(5e6), DataConfig(max_categories="auto").n_hashes(5e6)
         (100, 8388608)
         """
-        if self.max_categories != "auto":
+        if isinstance(self.max_categories, int):
             return self.max_categories
         return min(1 << int(1.1 * max(n_values, AUTO_CATEGORIES)).bit_length(), AUTO_HASHES)
 

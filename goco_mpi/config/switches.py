@@ -63,6 +63,8 @@ class EditionSwitches(_Switches):
     """``model.search`` scores few rows on several folds."""
     searches_beside_sum = _Since(3)
     """Its penalty stands beside the summed loss, as in scikit-learn: on fewer rows it weighs more."""
+    lists_gap_values = _Since(3)
+    """The file of coefficients has the column ``if_missing`` without being asked."""
     shuffles_folds = _Since(3)
     """Rows go to random folds, instead of following a regular pattern."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -32,6 +32,9 @@ from goco_mpi.linear.scores import best_intercept
 from goco_mpi.linear.without_events import is_unbounded, value_counts
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record import hardware, memory
+
+if TYPE_CHECKING:
+    from goco_mpi.data.tables.encoding import Encoding
 
 Array = NDArray[np.float64]
 
@@ -104,7 +107,7 @@ class RunSamples(Samples):
 
     def _scale_penalty(self, source: Source, train: WeightedRows, owned: Mapping[int, Rows], group: Ranks) -> None:
         """Give the numbers the penalty that they would have if they were standardized. Collective."""
-        objective, encoding, settings = self.objective, source.table_encoding(), self.objective.settings
+        objective, encoding, settings = self.objective, _encoding_of(source), self.objective.settings
         n_numbers = len(encoding.numeric) if encoding else 0 if source.sparse else source.n_features
         assert settings is not None
         if n_numbers and (settings.l2 or settings.l1 or self.config.chosen_penalty):
@@ -278,8 +281,17 @@ def _is_wide_table(source: Source, config: RunConfig) -> bool:
     return source.n_features >= ALWAYS_TILED_COLUMNS or (may_be_narrow and source.n_features >= MIN_TILED_COLUMNS)
 
 
+def _encoding_of(source: Source) -> Encoding | None:
+    """Return the encoding of a table, or of a store that was made from one."""
+    if source.stored_encoding is None:
+        return None
+    from goco_mpi.data.tables.encoding import Encoding
+
+    return getattr(source, "encoding", None) or Encoding.from_array(source.stored_encoding)
+
+
 def _check_offsets(objective: Objective, source: Source) -> None:
-    encoding = source.table_encoding()
+    encoding = _encoding_of(source)
     assert encoding is not None  # only tables have offsets
     if error := offset_error(objective, encoding.exposure is not None, "data."):
         raise InputError(error)
@@ -292,5 +304,5 @@ def _default_l2(config: RunConfig, source: Source, total_weight: float) -> float
     """
     is_needed = not objectives.is_regression(config.model.kind)
     if config.switches.penalises_rates and objectives.has_log_link(config.model.kind):
-        is_needed = bool((encoding := source.table_encoding()) and encoding.categorical)
+        is_needed = bool((encoding := _encoding_of(source)) and encoding.categorical)
     return 1.0 / total_weight if is_needed else 0.0

@@ -18,7 +18,6 @@ from goco_mpi.pieces.ranks import Ranks
 
 if TYPE_CHECKING:
     from goco_mpi.data.input_file import InputFile
-    from goco_mpi.data.tables.encoding import Encoding
     from goco_mpi.linear.objectives.categorical import Layout
 
 Values = Literal["targets", "weights", "offsets", "fold_keys"]
@@ -139,14 +138,6 @@ class Source(ABC):
         if name != "targets":  # the others are only asked for if the source has them
             raise self.without_columns()
         return self.targets(start, stop)[wanted]
-
-    def table_encoding(self) -> Encoding | None:
-        """Return the encoding of a table; None for other data."""
-        if self.stored_encoding is None:
-            return None
-        from goco_mpi.data.tables.encoding import Encoding
-
-        return Encoding.from_array(self.stored_encoding)
 
     def without_columns(self) -> InputError:
         """Return the error of a source that has no fold keys."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -51,7 +51,10 @@ def load_model(run: str | Path) -> Model:
     InputError
         If there is no run directory, or no built-in model in it.
     """
-    model: Model = read_model(Path(run)).estimator
+    trained = read_model(Path(run))
+    for doubt in trained.doubts:
+        warnings.warn(doubt, stacklevel=2)
+    model: Model = trained.estimator
     return model
 
 
@@ -69,6 +72,8 @@ class TrainedModel:
         The loss of a regression; for classes the logistic one.
     labels : list of str
         The classes as the training data wrote them; none for a regression.
+    doubts : sequence of str
+        The reasons for which the run may not have its final model.
     """
 
     estimator: Any
@@ -76,6 +81,7 @@ class TrainedModel:
     has_intercept: bool
     loss: objectives.Objective
     labels: list[str]
+    doubts: Sequence[str] = ()
 
     @property
     def rows_at_a_time(self) -> int:
@@ -120,6 +126,7 @@ class TrainedModel:
 
 def read_model(directory: Path) -> TrainedModel:
     """Return the model of a run or fit directory; see `load_model`."""
+    doubts = []
     if fit_directory.is_fit(directory):
         fit, params = fit_directory.read(directory), fit_directory.read_table(directory)
         kind, options, intercept = fit.kind, fit.options, fit.intercept
@@ -132,18 +139,18 @@ def read_model(directory: Path) -> TrainedModel:
             )
         if path is not None and path["chosen"] is None:
             text = "has the best model so far of a search that was stopped. Continue it with --resume."
-            warnings.warn(f"The run {str(directory)!r} {text}", stacklevel=3)
+            doubts.append(f"The run {str(directory)!r} {text}")
         if run["result"].get("provisional"):
-            warnings.warn(f"{str(directory)!r}: {run['result']['warning']}", stacklevel=3)
+            doubts.append(f"{str(directory)!r}: {run['result']['warning']}")
         config, params = parse_config(run["config"]), read_result_params(directory)
         kind, options, intercept = config.model.kind, config.model.options, config.data.intercept
     preparation = read_preparation(directory)
     model: Any = fitted(kind, params, preparation, intercept, **options)
     if preparation.labels is None:
-        return TrainedModel(model, preparation, intercept, objectives.build(kind, 1, 0.0, None, **options), [])
+        return TrainedModel(model, preparation, intercept, objectives.build(kind, 1, 0.0, None, **options), [], doubts)
     spellings = dict(model.encoding_.spellings) if hasattr(model, "encoding_") else {}
     labels = [spellings.get(label, str(label)) for label in model.classes_.tolist()]
-    return TrainedModel(model, preparation, intercept, objectives.Logistic(1, 0.0), labels)
+    return TrainedModel(model, preparation, intercept, objectives.Logistic(1, 0.0), labels, doubts)
 
 
 def read_preparation(directory: Path) -> Preparation:

@@ -116,7 +116,7 @@ class Outcome:
     loss_constant : float
         For a regression whose remaining error is known: F at the best constant.
     overfitting : dict, optional
-        The test losses, if they show heavy overfitting; see `goco_mpi.linear.overfitting`.
+        The test losses, if they show heavy overfitting; see `goco_mpi.linear.model_scores`.
     absent : dict of int to str
         The hosts of the ranks that did not answer at the end. If the evaluation lacks them, they are ``failures``, too.
     unscored : dict, optional

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -151,13 +150,11 @@ def shown_of(directory: Path, bases: Sequence[str] = ()) -> Shown | None:
     if not bases and not (directory / PREPARATION).exists():
         return None
     try:
-        with warnings.catch_warnings(record=True, action="always", category=UserWarning) as doubts:
-            shown = read(directory).relative_to(bases).shown()
+        return read(directory).relative_to(bases).shown()
     except InputError as error:
         if bases:
             raise
         return Shown([], [], 0, [f"The coefficients cannot be read: {error}"])
-    return replace(shown, notes=[*(str(doubt.message) for doubt in doubts), *shown.notes])
 
 
 def read(directory: Path) -> Coefficients:
@@ -174,7 +171,7 @@ def read(directory: Path) -> Coefficients:
     model, prepared = trained.estimator, trained.preparation
     first = int(trained.has_intercept or np.any(model.intercept_))  # a shift of the features may give it one
     table = np.vstack([np.atleast_1d(model.intercept_)] * first + [np.atleast_2d(model.coef_).T])
-    n_features, notes = len(table) - first, [_meaning(trained.labels, trained.loss.has_log_link)]
+    n_features, notes = len(table) - first, [*trained.doubts, _meaning(trained.labels, trained.loss.has_log_link)]
     if first and (roles := getattr(model, "offsets_", {})):
         neutral = (f"the {role} {int(role == 'exposure')}" for role in roles)
         notes.append(f"The intercept is that of a row with {' and '.join(neutral)}.")

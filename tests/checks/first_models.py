@@ -97,9 +97,9 @@ def main(seed: str = "0", *overrides: str) -> None:
         for model in (ours, of_scikit_learn(x[~is_new][used], y[~is_new])):
             found.append(loss(y[is_new], model.predict_proba(new)[:, 1] if y.dtype == int else model.predict(new)))
         gaps.append((found[0] - found[1]) / constant)
-        print(name, x.shape, y.dtype, "goco {:.3f}, scikit-learn {:.3f}".format(*np.divide(found, constant)), flush=True)
+        print(name, x.shape, "goco {:.3f}, scikit-learn {:.3f}".format(*np.divide(found, constant)), flush=True)
     n_worse, n_better = (int(np.sum(sign * np.array(gaps) > MARGIN)) for sign in (1, -1))
-    print(f"{len(gaps) - n_worse} of {len(gaps)} within {MARGIN}, {n_better} of them better; at most {max(gaps):.3f} worse")
+    print(f"{len(gaps) - n_worse} of {len(gaps)} within {MARGIN}, {n_better} better; at most {max(gaps):.3f} worse")
 
 
 if __name__ == "__main__":

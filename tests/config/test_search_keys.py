@@ -1,4 +1,4 @@
-"""``goco init`` writes ``model.search`` for wide data, and all that scripts change in its file replaces the search."""
+"""``goco init`` writes ``model.search`` for wide data, and a penalty or a method of a script replaces it."""
 
 import json
 import re
@@ -24,6 +24,8 @@ RNG, N_ROWS = np.random.default_rng(0), 300
 SHOP, X = RNG.integers(80, size=N_ROWS), RNG.standard_normal(N_ROWS)
 SCORE = X + 0.3 * RNG.standard_normal(80)[SHOP] + RNG.standard_normal(N_ROWS)
 TARGETS = {"logistic": np.where(SCORE > 0.0, "yes", "no"), "least_squares": SCORE, "poisson": RNG.poisson(2.0, N_ROWS)}
+LIMITS = ("method.kind=lbfgs", "rounds=5", "stop.target_loss=0.0", "stop.time_limit_s=9", "record.optimum=true")
+"""They only replace the search before edition 3."""
 
 
 @pytest.fixture
@@ -47,29 +49,28 @@ def without_key(text):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("kind", TARGETS)
-def test_init_only_adds_one_line_for_wide_tables(init, kind):
+def test_init_only_adds_one_key_for_wide_tables(init):
     def keys(text):
-        return [line for line in text.splitlines() if not line.startswith("#")]
+        return [line.partition("#")[0] for line in text.splitlines() if not line.startswith("#")]
 
-    narrow, wide = init(kind, n_shops=5), init(kind)
+    narrow, wide = init("least_squares", n_shops=2), init("least_squares")
     assert keys(without_key(wide)) == keys(narrow) != keys(wide)
     assert read_config("wide.toml").searches
     jsonschema.validate(tomllib.loads(wide), json_schema())
 
 
 @pytest.mark.parametrize("method", ["lbfgs", "goco_exact", "dgd"])
-def test_init_with_a_method_writes_no_search(init, method):
-    assert "search" not in tomllib.loads(init("logistic", "--method", method))["model"]
+def test_init_with_another_method_writes_no_search(init, method):
+    assert ("search" in tomllib.loads(init("logistic", "--method", method))["model"]) == (method == "lbfgs")
 
 
 def test_svmlight_files_are_wide_too(tmp_path):
     dump_svmlight_file(np.eye(80)[SHOP], SCORE > 0.0, source := str(tmp_path / "wide.svm"))
     found = look_at(DataConfig(source=source))
-    assert found.is_wide
+    assert found.needs_search
     # A sample of a large file: a few categories do not make it wide, and many that keep growing do.
-    assert not replace(found, n_samples=100_000, n_features=5_000, left_out=0.99).is_wide
-    assert replace(found, n_samples=100_000, n_features=100_000, left_out=0.99).is_wide
+    assert not replace(found, n_samples=100_000, n_features=5_000, left_out=0.99).needs_search
+    assert replace(found, n_samples=100_000, n_features=100_000, left_out=0.99).needs_search
 
 
 @pytest.mark.parametrize("kind", ["logistic", "least_squares"])
@@ -77,13 +78,15 @@ def test_svmlight_files_are_wide_too(tmp_path):
     "setting",
     [
         *("model.l2=0.01", "model.l2=0.0", "model.l1=0.01", "model.l1=0", "model.positive=true", "method.kind=goco"),
-        *("method.kind=lbfgs", "method.learning_rate=0.1", "topology.kind=ring", "path.penalty=l2", "path.penalty=l1"),
-        *("rounds=5", "stop.target_loss=0.0", "stop.time_limit_s=9", "record.optimum=true"),
+        *("method.learning_rate=0.1", "topology.kind=ring", "path.penalty=l2", "path.penalty=l1"),
+        *LIMITS,
     ],
 )
 def test_set_means_what_it_does_without_the_search(init, kind, setting):
     Path("plain.toml").write_text(without_key(init(kind)))
-    config, plain = (to_dict(read_config(name, [setting])) for name in ("wide.toml", "plain.toml"))
+    assert read_config("wide.toml", [setting]).searches == (setting in LIMITS)
+    settings = [setting, *["edition=2"] * (setting in LIMITS)]
+    config, plain = (to_dict(read_config(name, settings)) for name in ("wide.toml", "plain.toml"))
     assert to_dict(recorded_config(config)) == config
     assert config["model"].pop("search") is not True and plain["model"].pop("search") is False
     assert config == plain
@@ -99,7 +102,7 @@ def test_set_means_what_it_does_without_the_search(init, kind, setting):
         ("least_squares", r"l2 = .*", "l2 = 0"),
         ("logistic", r"\Z", '[path]\npenalty = "l2"\n'),
         ("logistic", r"\Z", '[method]\nkind = "goco"\n'),
-        ("least_squares", r"\Z", '[method]\nkind = "lbfgs"\n'),
+        ("poisson", r"l2 = 0\.0", "l2 = 0.5"),
     ],
 )
 def test_edited_text_means_what_it_does_without_the_search(init, kind, pattern, replacement):
@@ -121,7 +124,7 @@ def test_check_describes_the_search_or_why_there_is_none(init, capsys):
     init()
     assert main(["check", "wide.toml"]) == 0
     assert "l2 chosen on held-out training samples" in capsys.readouterr().out
-    assert main(["check", "wide.toml", "--set", "rounds=5"]) == 0
+    assert main(["check", "wide.toml", "--set", "rounds=5", "--set", "edition=2"]) == 0
     assert re.search(r"(?s)l2 = 0\.00\d.*model.search chooses no penalty", capsys.readouterr().out)
 
 

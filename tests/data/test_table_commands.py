@@ -38,6 +38,7 @@ def customers(n, seed):
 
 
 TRAIN, NEW = customers(200, 0), customers(30, 1).replace("b", "unseen")
+AS_SCIKIT_LEARN = "--set model.search=false --set model.scaled_penalty=false"
 
 
 def expected(weights=None):
@@ -55,7 +56,7 @@ def expected(weights=None):
 def train(goco, frame, options="", command="run e.toml"):
     frame.to_csv("train.csv", index=False)
     Path("e.toml").write_text(goco(f"init train.csv --set data.test_fraction=0 {options}"))
-    goco(command)
+    goco(f"{command} {AS_SCIKIT_LEARN}")
 
 
 def predicted(goco, options=""):
@@ -78,7 +79,7 @@ def test_a_shard_store_keeps_the_encoding_and_the_weights(goco):
     TRAIN.drop(columns="id").to_csv("train.csv.gz", index=False)
     goco("shard train.csv.gz store --shards 3 --target label --test-fraction 0 --set data.weights=w")
     Path("e.toml").write_text(goco("init store"))
-    goco("run e.toml")
+    goco(f"run e.toml {AS_SCIKIT_LEARN}")
     np.testing.assert_allclose(predicted(goco).probability_True, expected("w"), atol=1e-6)
 
 

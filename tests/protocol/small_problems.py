@@ -16,7 +16,9 @@ from goco_mpi.linear.objectives import LinearLoss, WeightedRows
 from goco_mpi.linear.paths.folds import SpreadFolds
 from goco_mpi.linear.paths.plan import PathPlan
 from goco_mpi.linear.paths.search import PathState, choose_penalty
+from goco_mpi.linear.paths.short_search import SearchState
 from goco_mpi.linear.problem import CustomProblem, Problem
+from goco_mpi.linear.refit import RefitPlan, RefitState, score_and_refit
 from goco_mpi.linear.solvers import l1_solver  # noqa: F401  (a later import would keep a patched limit)
 from goco_mpi.linear.solvers.solver import minimize
 from goco_mpi.linear.solvers.start import Start
@@ -152,6 +154,40 @@ class MovingPath(Path):
         self.plan = replace(self.plan, strengths=8)
 
 
+class Refit(Linear):
+    """A search on two folds, the score of its model on the test rows, and the fit to all rows."""
+
+    def __init__(self, kind, seed, **options):
+        super().__init__(kind, seed, l2=0.0, **options)
+        self.is_test = np.random.default_rng(seed).random(len(self.y)) < 0.2
+        unit = replace(self.loss, l2=1.0, l1=1.0).objective(self.x.shape[1], True).penalty
+        search = {"is_short": True, "most_strengths": 3, "most_folds": 2, "leaves_best": True, "is_per_weight": False}
+        self.plan = PathPlan(SpreadFolds(1), unit, (0.0,), 1, **search)
+
+    def pieces(self, n_pieces, intercept=True):
+        rows, ends = super().pieces(n_pieces), len(self.y) * np.arange(n_pieces + 1) // n_pieces
+        return lambda piece: replace(rows(piece), is_test=self.is_test[ends[piece] : ends[piece + 1]])
+
+    def computation(self, n_pieces):
+        problem, refit = self.problem(n_pieces), RefitPlan(0.2, 0, None, is_per_weight=False)
+
+        def algorithm(state):
+            states = [state]
+            watch = Watch(lambda newest: states.append(newest) or newest.for_restart())
+            solution = yield from score_and_refit(problem, refit, self.plan, self.tolerance, state, watch)
+            return solution, states[-1].chosen, states[-1].test
+
+        return Computation("fit", algorithm, RefitState(fit=SearchState.first(np.zeros(problem.objective.n_params))))
+
+    def numbers(self, result):
+        return *super().numbers(result[0]), result[1].table("loss"), result[2].score
+
+    def check(self, result):
+        assert result[2].n_rows == self.is_test.sum()
+        self.loss = replace(self.loss, l2=result[1].chosen()[0])
+        super().check(result[0])
+
+
 class Custom(Linear):
     """The sum of cosh(x - row), as an objective of the user's own."""
 
@@ -239,6 +275,8 @@ PROBLEMS = {
     "condensed path": partial(Path, "least_squares", l1_ratio=1.0, criterion="r2", shape=(240, 4)),
     "path in slices": partial(Path, "poisson", l1_ratio=0.0, shape=(120, 40), limits=SLICED),
     "moving path": partial(MovingPath, "least_squares", shape=(24, 4)),
+    "refit": partial(Refit, "softmax"),
+    "refit in slices": partial(Refit, "logistic", shape=(120, 40), limits=SLICED),
     "custom": partial(Custom, "least_squares"),
     "pca": partial(Components, n_columns=7),
     "pca by search": partial(Components, n_columns=40, limits=SEARCH),

@@ -130,6 +130,7 @@ def bits(problem, ranks):
         ("in slices", SolvingInRounds, False),
         ("in slices", Solving, True),
         ("path in slices", Solving, False),
+        ("refit in slices", Solving, False),
         ("l1, orthants", Solving, False),
     ],
 )

@@ -6,11 +6,25 @@ import numpy as np
 import pytest
 from sklearn.datasets import load_diabetes
 from sklearn.linear_model import LassoCV, Ridge, RidgeCV
-from write_path_states import ALPHAS, ARCHIVE, EXPERIMENT, ROUNDS, SEARCH, SEARCH_ARCHIVE, SEARCH_ROUNDS, fit
+from sklearn.preprocessing import scale
+from write_path_states import (
+    ALPHAS,
+    ARCHIVE,
+    EXPERIMENT,
+    REFIT,
+    REFIT_ARCHIVE,
+    REFIT_ROUNDS,
+    ROUNDS,
+    SEARCH,
+    SEARCH_ARCHIVE,
+    SEARCH_ROUNDS,
+    fit,
+)
 
-from goco_mpi import train
+from goco_mpi import load_model, train
 from goco_mpi.linear.paths.folds import SpreadFolds
 from goco_mpi.record import fit_directory
+from goco_mpi.record.run_directory import read_run
 
 
 @pytest.mark.filterwarnings("ignore:The best alpha")
@@ -41,3 +55,17 @@ def test_stored_search_goes_on_to_its_result(tmp_path):
     best = RidgeCV(np.multiply(result.path["values"][0], len(split[0])), cv=[split]).fit(x, y).alpha_ / len(split[0])
     assert result.history[0]["round"] == SEARCH_ROUNDS and result.path["chosen"] == pytest.approx(best)
     np.testing.assert_allclose(result.x[:-1], Ridge(best * len(y)).fit(x, y).coef_, atol=1e-4)
+
+
+@pytest.mark.parametrize("name", [*REFIT_ROUNDS, "finished"])
+def test_stored_refit_goes_on_to_its_result(tmp_path, name):
+    with tarfile.open(REFIT_ARCHIVE) as archive:
+        archive.extractall(tmp_path, filter="data")
+    stored, (x, y) = read_run(tmp_path / "finished").run["result"], load_diabetes(return_X_y=True)
+    result = train(REFIT, out=tmp_path / name, resume=True)
+    assert (result.history[0]["round"] > 0) == (name != "finished")
+    assert result.path["chosen"] == stored["path"]["chosen"] and result.test_score == pytest.approx(
+        stored["test_score"]
+    )
+    model = Ridge(result.path["chosen"] * len(y)).fit(scale(x), y)
+    np.testing.assert_allclose(load_model(tmp_path / name).predict(x), model.predict(scale(x)), rtol=1e-6)

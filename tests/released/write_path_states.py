@@ -2,7 +2,9 @@
 
 Run it when the state of a path gets other fields, with a new name for the archive::
 
-    python tests/released/write_path_states.py [search]
+    python tests/released/write_path_states.py [search|refit]
+
+``refit`` writes runs of edition 3: a finished one, and checkpoints in the search and in the last fit.
 """
 
 import contextlib
@@ -27,6 +29,8 @@ EXPERIMENT = {
 }
 SEARCH_ARCHIVE, SEARCH_ROUNDS = ARCHIVE.with_name("files-search-1.tar.xz"), 14
 SEARCH = {"data": EXPERIMENT["data"], "model": {"kind": "least_squares", "search": True}}
+REFIT_ARCHIVE, REFIT_ROUNDS = ARCHIVE.with_name("files-edition-3.tar.xz"), {"searching": 60, "refitting": None}
+REFIT = {"edition": 3, "data": {"source": "diabetes"}, "model": SEARCH["model"]}
 
 
 def fit(out):
@@ -47,6 +51,18 @@ if __name__ == "__main__":
 
     with tempfile.TemporaryDirectory() as scratch:
         os.chdir(scratch)
+        if sys.argv[1:] == ["refit"]:
+            with (
+                mock.patch("goco_mpi.mpi.start.MPI.Get_processor_name", lambda: "node0"),
+                mock.patch("platform.platform", lambda: "Linux"),
+                mock.patch("sys.argv", ["goco"]),
+            ):
+                n_rounds = goco_mpi.train(REFIT, out="finished").nit
+            for name, rounds in REFIT_ROUNDS.items():
+                goco_mpi.train({**REFIT, "rounds": rounds or n_rounds - 1}, out=name)
+                shutil.rmtree(name)
+            pack(REFIT_ARCHIVE)
+            sys.exit()
         if sys.argv[1:] == ["search"]:
             goco_mpi.train({**SEARCH, "rounds": SEARCH_ROUNDS}, out="run")
             shutil.rmtree("run")

@@ -31,7 +31,7 @@ from goco_mpi.data.source import Values
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts, to_numpy
 from goco_mpi.data.tables.columns import Plan, listed, similar
-from goco_mpi.data.tables.encoding import Encoding, reading_keys
+from goco_mpi.data.tables.encoding import reading_keys
 from goco_mpi.data.tables.evidence import Findings
 from goco_mpi.data.tables.new_rows import MAX_VOTERS
 from goco_mpi.data.tables.reading import Identifiers, MisfitError, Reading
@@ -145,10 +145,6 @@ class TableSource(ParsedSource[Any]):
     @property
     def _plan(self) -> Plan:
         return self._reading.plan
-
-    def table_encoding(self) -> Encoding:
-        """See `Source`."""
-        return self.encoding
 
     def _convert_all(self) -> TableSummary:
         self._table.decimal, limit = self._plan.decimal, self._config.most_categories

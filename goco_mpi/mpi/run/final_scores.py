@@ -71,6 +71,6 @@ def overfitting(
 
 def _summed(session: Session, algorithm: Callable[[], Sums[ModelScores]], own: Sequence[int]) -> ModelScores:
     def total(term: Callable[[int], Any]) -> Array:
-        return np.asarray(session.comm.allreduce(sum(map(term, own))))
+        return np.asarray(sum(session.comm.allgather(sum(map(term, own)))))  # a rank without pieces has a plain 0
 
     return computed_alone(Computation("scores", algorithm), total)

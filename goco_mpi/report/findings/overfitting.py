@@ -1,4 +1,4 @@
-"""Name the remedy for a run whose test rows show heavy overfitting. `goco_mpi.linear.overfitting` finds that."""
+"""Name the remedy for a run whose test rows show heavy overfitting. `goco_mpi.linear.model_scores` finds that."""
 
 from __future__ import annotations
 
