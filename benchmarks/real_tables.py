@@ -72,7 +72,8 @@ def _scores(target: str) -> tuple[float, float]:
     from sklearn import compose, impute, linear_model, metrics, pipeline, preprocessing
 
     Path("e.toml").write_text(text := _goco("init", "train.csv", f"--target={target}"))
-    _goco("run", "e.toml", "--set", "data.test_fraction=0")
+    plain = ("data.test_fraction=0", "model.search=false", "model.scaled_penalty=false")  # this compares the reading
+    _goco("run", "e.toml", *(f"--set={key}" for key in plain))
     ours = pd.read_csv(io.StringIO(_goco("predict", "runs/e", "new.csv", "--raw")), dtype=str).prediction
     keys = tomllib.loads(text)
     is_number = keys["model"]["kind"] == "least_squares"

@@ -37,6 +37,7 @@ BESIDE_SEARCH = {  # scripts edit these lines
     True: "l2 = 0.0  # leaves the choice to the search; another value is a fixed L2 penalty",
 }
 SEARCH = 'search = "auto"  # choose the L2 penalty on held-out rows, unless you set a penalty or another method'
+ONE_FIT = "refit = false  # fit only the training rows, also if you compare with the method lbfgs"
 GUESSED = "guessed = true  # from a part of the rows; the run takes another kind if the others need it"
 EXPOSURE = '# exposure = "COLUMN"  # if the counts are of different times or sizes, such as the years of a policy'
 REASONS = {
@@ -183,7 +184,7 @@ def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any], is_g
         yield EXPOSURE
     yield from ("", "[model]")
     yield f'kind = "{found.model}"' + (f"  # {MODELS[found.model]}" if found.model in MODELS else "")
-    yield from [GUESSED] * is_guess
+    yield from [GUESSED] * is_guess + [ONE_FIT] * (not is_default)
     if is_default and found.needs_search:
         yield from (BESIDE_SEARCH[is_regression(found.model)], SEARCH)
     elif found.needs_penalty:

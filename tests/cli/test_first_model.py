@@ -76,7 +76,7 @@ def test_comments_of_init_hold_in_its_run(goco, kind, n_rows):
 @pytest.mark.parametrize("method", ["goco", "goco_exact"])
 def test_studies_keep_one_fit(goco, method):
     assert "too" not in re.search(r"test_fraction.*", goco(f"init diabetes --method {method}"))[0]
-    assert not read_config("e.toml").refits
+    assert not (read_config("e.toml").refits or read_config("e.toml", ["method.kind=lbfgs"]).refits)
     goco("init diabetes")
     goco("simulate e.toml --ranks 2")
     run = read_run(Path("runs/e"))

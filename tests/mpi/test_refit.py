@@ -212,6 +212,8 @@ def test_class_of_only_test_rows_takes_no_more_rounds(experiment):
     frame.loc[np.flatnonzero(IS_TEST)[:2], "grade"] = 3
     result = goco.train(experiment(frame, "softmax") | path, out="run")
     assert result.success and result.nit < 2.5 * usual.nit and predictions(frame).shape[1] == 4
+    earlier = goco.train(experiment(frame, "softmax") | path | {"edition": 2})
+    assert earlier.message.count("An intercept grows") == 1
 
 
 @pytest.mark.medium

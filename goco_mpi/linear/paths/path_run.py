@@ -58,7 +58,8 @@ class PathRun(SolverRun):
         doubts = []
         if scores is not None and scores.is_complete:
             doubts = (short_search if self._plan.is_short else range_check).doubts(scores, self._plan)
-        return " ".join(filter(None, [*doubts, super().warning()])) or None
+        text, of_fit = " ".join(doubts), super().warning() or ""
+        return (text if of_fit in text else f"{text} {of_fit}".strip()) or None  # the folds may have had the same
 
     def penalty(self, strength: float) -> Penalty:
         """Return the penalty of the objective at a strength of the path."""

@@ -20,7 +20,7 @@ def notify_of_rows(config: RunConfig, rows: HeldRows) -> None:
     """Print a notice if the model needs the test rows, or if its categories need a penalty."""
     objective, can_refit = rows.objective, config.method.kind == "lbfgs"
     assert objective is not None
-    if config.data.test_fraction and not config.refits and config.model.refit is None:
+    if config.data.test_fraction and not config.refits and (config.model.refit is None or not can_refit):
         way = "set model.refit = true, or data.test_fraction = 0" if can_refit else "set data.test_fraction = 0"
         weights = rows.train.weights / objective.unit_weight
         if config.data.time is not None and can_refit:
