@@ -106,10 +106,8 @@ def read_toml(path: Path, what: str) -> dict[str, Any]:
         advice = f" {_write_one(path)}" * (what == "experiment" and isinstance(error, IsADirectoryError))
         raise InputError(f"The {what} file {str(path)!r} cannot be read: {error.strerror}.{advice}") from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        subject = f"The {what} file {str(path)!r} is not valid TOML"
-        if what == "experiment" and path.suffix != ".toml":
-            raise InputError(f"{subject}. {_write_one(path)}") from None
-        raise InputError(f"{subject}: {error}.") from None
+        advice = f" {_write_one(path)}" * (what == "experiment" and path.suffix != ".toml")
+        raise InputError(f"The {what} file {str(path)!r} is not valid TOML: {error}.{advice}") from None
 
 
 def _write_one(data: Path) -> str:

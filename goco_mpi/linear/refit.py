@@ -268,12 +268,13 @@ def _penalised(problem: Problem, plan: PathPlan | None, chosen: PathScores | Non
 def _with_last_fit(whole: Problem, state: RefitState, params: Array) -> Sums[RefitState]:
     """Return the first state of the fit to all rows.
 
-    Without a penalty it begins anew: a coefficient may be infinite on the training rows alone.
+    Without a penalty it begins anew, as a coefficient may be infinite on the training rows alone. It also does so if
+    the scored model has extreme outputs on test rows.
     """
-    fit = state.fit
+    fit, penalty, test = state.fit, whole.objective.penalty, cast("ModelScores", state.test)
+    has_penalty = penalty.l2.any() or (penalty.l1 is not None and penalty.l1.any())
+    if not has_penalty or (yield from short_search.is_unsafe_start(whole, test.loss, test.constant_loss)):
+        state, params = replace(state, scored_params=params), np.zeros_like(params)
     if isinstance(fit, PathState) and fit.columns is not None:
         return replace(state, fit=(yield from short_search.next_solver(whole, fit.columns, params, fit.solver)))
-    penalty = whole.objective.penalty
-    if penalty.l2.any() or (penalty.l1 is not None and penalty.l1.any()):
-        return replace(state, fit=Start(params))
-    return replace(state, fit=Start(np.zeros_like(params)), scored_params=params)
+    return replace(state, fit=Start(params))

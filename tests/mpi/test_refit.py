@@ -195,6 +195,18 @@ def test_unit_of_a_number_does_not_change_the_predictions(experiment, kind, colu
     np.testing.assert_allclose(found, predictions(frame, "first"), rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.variants(2)
+@pytest.mark.parametrize(("is_test", "search"), [(True, False), (False, True), (True, True)])
+def test_extreme_held_out_row_does_not_spoil_the_next_fit(experiment, is_test, search):
+    frame = orders()
+    frame.loc[np.flatnonzero(is_test == IS_TEST)[3], "income"] = -1e9
+    tables = experiment(frame, "poisson", search=search, scaled_penalty=False)
+    result = goco.train(tables)
+    tables["model"] |= {"l2": result.path["chosen"]} if search else {}
+    direct = goco.train(tables | {"data": tables["data"] | {"test_fraction": 0.0}})
+    assert result.success and result.fun == pytest.approx(direct.fun, rel=1e-9)
+
+
 def test_table_of_counts_has_the_model_and_the_score_of_its_observations(experiment):
     rng, cells = np.random.default_rng(0), pd.DataFrame({"shop": [f"s{k}" for k in range(40)]})
     true, shown = rng.uniform(0.1, 0.9, 40), rng.integers(2000, 20000, 40)

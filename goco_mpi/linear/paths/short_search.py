@@ -38,6 +38,8 @@ FIRST_NOISE = 10.0
 """The first strength is the best one if noise has this many times the variance that the features explain."""
 FITS_PER_HESSIAN = 3
 """Scored fits of wide data that share one preconditioner."""
+EXTREME = 1e3
+"""Ratio of the held-out loss to the training loss from which some outputs are extreme."""
 FEW_ROWS, VERY_FEW_ROWS = 10_000, 1000
 """Rows below which a single fold, or half of the most folds, would choose the strength partly by chance."""
 
@@ -98,6 +100,9 @@ def search(
         if scores.is_scored:
             scores = yield from agreed(_extended(scores, plan.most_strengths))
         first = solution.params if best is None or not (scores.is_complete or len(scores.shares) == 1) else best
+        held_out_loss = float(np.max([fit.loss for fit in scores.fits]))
+        if plan.leaves_best and (yield from is_unsafe_start(problem, held_out_loss, state.solver.loss())):
+            first = np.zeros_like(first)
         following = chosen_problem(problem, plan, scores) if scores.is_complete else fitted(number + 1)
         last = state.solver if scores.is_complete or len(scores.fits) % FITS_PER_HESSIAN else None
         solver = yield from next_solver(following, columns, first, last)
@@ -182,12 +187,22 @@ def _goes_on(losses: Array) -> bool:
 
 def doubts(scores: PathScores, plan: PathPlan) -> list[str]:
     """Return the causes for which the choice of a complete search may be wrong."""
-    if not np.isfinite(scores.table("loss")).any():
+    if not (scores.has_numbers("loss").any() and np.isfinite(scores.total("loss")).any()):
         cause = "There are too few rows, groups or times to hold some out, or their values are extreme."
         return [f"model.search has no held-out loss, and has guessed the penalty. {cause} Set model.l2."]
     is_cut_off, n = scores.best()[1] == plan.most_strengths - 1, plan.most_strengths
     text = f"model.search has ended after {n} penalties while the held-out loss still fell. Try path.penalty = 'l2'."
     return [*scores.notices, *[text] * is_cut_off]
+
+
+def is_unsafe_start(problem: Problem, held_out_loss: float, training_loss: float | None) -> Sums[bool]:
+    """Return whether a model has such extreme outputs on held-out rows that a fit to them should begin at a constant.
+
+    With a log link, each step of a solver lowers such an output by about 1, and the loss may not be finite.
+    """
+    if not problem.objective.has_log_link:
+        return False
+    return (yield from agreed(not held_out_loss <= EXTREME * (training_loss or 1.0)))
 
 
 def next_solver(problem: Problem, columns: Columns, params: Array, last: SolverState | None) -> Sums[SolverState]:
