@@ -93,6 +93,10 @@ class ModelPass:
         self.model = model = read_model(options.run)
         for doubt in model.doubts:
             notify(doubt)
+        if unlearned := model.unlearned():
+            from goco_mpi.data.tables.columns import listed
+
+            notify(f"only the test rows had {listed(unlearned)}, which add nothing. Run again with model.refit = true.")
         given = data_keys(options.set, options.command)
         if not model.labels and model.estimator.coef_.ndim > 1:
             raise InputError(f"goco {options.command} needs a model of one target. Use load_model in Python.")

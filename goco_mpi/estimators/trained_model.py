@@ -74,6 +74,8 @@ class TrainedModel:
         The classes as the training data wrote them; none for a regression.
     doubts : sequence of str
         The reasons for which the run may not have its final model.
+    lacks_latest_rows : bool
+        Whether a smooth fit has left out the latest rows. A category that only they have then has the coefficient 0.
     """
 
     estimator: Any
@@ -82,6 +84,19 @@ class TrainedModel:
     loss: objectives.Objective
     labels: list[str]
     doubts: Sequence[str] = ()
+    lacks_latest_rows: bool = False
+
+    def unlearned(self) -> list[str]:
+        """Return the categories that only the latest rows have, if these were not fitted."""
+        if not self.lacks_latest_rows or self.preparation.category_counts is not None:  # usual values have 0, too
+            return []
+        encoding = self.estimator.encoding_
+        is_zero = ~np.atleast_2d(self.estimator.coef_).any(axis=0)
+        return [
+            f"{column.name}={column.words[place]}"
+            for column, start in zip(encoding.categorical, encoding.starts, strict=False)
+            for place in np.flatnonzero(is_zero[start : start + len(column.words)])
+        ]
 
     @property
     def rows_at_a_time(self) -> int:
@@ -126,7 +141,7 @@ class TrainedModel:
 
 def read_model(directory: Path) -> TrainedModel:
     """Return the model of a run or fit directory; see `load_model`."""
-    doubts = []
+    doubts, lacks_latest = [], False
     if fit_directory.is_fit(directory):
         fit, params = fit_directory.read(directory), fit_directory.read_table(directory)
         kind, options, intercept = fit.kind, fit.options, fit.intercept
@@ -144,13 +159,16 @@ def read_model(directory: Path) -> TrainedModel:
             doubts.append(f"{str(directory)!r}: {run['result']['warning']}")
         config, params = parse_config(run["config"]), read_result_params(directory)
         kind, options, intercept = config.model.kind, config.model.options, config.data.intercept
+        lacks_latest = bool(config.data.time and config.data.test_fraction) and not (config.refits or config.sets_zeros)
     preparation = read_preparation(directory)
     model: Any = fitted(kind, params, preparation, intercept, **options)
     if preparation.labels is None:
-        return TrainedModel(model, preparation, intercept, objectives.build(kind, 1, 0.0, None, **options), [], doubts)
+        return TrainedModel(
+            model, preparation, intercept, objectives.build(kind, 1, 0.0, None, **options), [], doubts, lacks_latest
+        )
     spellings = dict(model.encoding_.spellings) if hasattr(model, "encoding_") else {}
     labels = [spellings.get(label, str(label)) for label in model.classes_.tolist()]
-    return TrainedModel(model, preparation, intercept, objectives.Logistic(1, 0.0), labels, doubts)
+    return TrainedModel(model, preparation, intercept, objectives.Logistic(1, 0.0), labels, doubts, lacks_latest)
 
 
 def read_preparation(directory: Path) -> Preparation:

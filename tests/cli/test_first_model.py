@@ -161,6 +161,19 @@ def test_earlier_edition_names_the_key_that_mends_its_model(goco, data, model, o
     assert key not in goco(f"run e.toml --force {options} --set {key.replace(' ', '')}")
 
 
+def test_predict_names_the_categories_of_only_the_latest_rows(goco):
+    day = np.arange(200)
+    product = np.where(day > 180, 2, day % 2)
+    pd.DataFrame({"day": day, "product": words("p", product), "y": 10.0 * product + day % 3}).to_csv(
+        "t.csv", index=False
+    )
+    earlier('time = "day"', 'kind = "least_squares"')
+    goco("run e.toml")
+    assert "only the test rows had 'product=p2'," in goco("predict runs/e t.csv")
+    goco("run e.toml --force --set model.refit=true")
+    assert "test rows" not in goco("predict runs/e t.csv")
+
+
 def test_earlier_edition_warns_of_rates_without_a_penalty(goco):
     write_claims()
     earlier(model='kind = "poisson"')

@@ -287,7 +287,7 @@ class PathScores:
         totals = self.total("score").ravel() if self.has_numbers("score").any() else -losses
         best = np.argmax(np.where(np.isnan(totals), -np.inf, totals))
         is_equal = np.isclose(losses, losses[best], EQUAL, 0.0) & np.isclose(totals, totals[best], EQUAL, EQUAL)
-        return divmod(int(is_equal.argmax() if is_equal.any() else best), self.strengths.shape[1])
+        return divmod(int(is_equal.argmax() if is_equal.any() else best), self.shape[2])
 
     def chosen(self) -> tuple[float, float]:
         """Return the best strength, and its ratio."""
