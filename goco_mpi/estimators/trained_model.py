@@ -91,7 +91,7 @@ class TrainedModel:
         if not self.lacks_latest_rows or self.preparation.category_counts is not None:  # usual values have 0, too
             return []
         encoding = self.estimator.encoding_
-        is_zero = ~np.atleast_2d(self.estimator.coef_).any(axis=0)
+        is_zero = np.asarray(~np.atleast_2d(self.estimator.coef_).any(axis=0))
         return [
             f"{column.name}={column.words[place]}"
             for column, start in zip(encoding.categorical, encoding.starts, strict=False)
