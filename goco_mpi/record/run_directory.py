@@ -104,6 +104,13 @@ class RunRecord:
         return self.path.resolve().name.replace("_", " ")
 
     @property
+    def experiment(self) -> dict[str, Any]:
+        """The keys of the experiment, with dots. Those that its release did not know have their defaults."""
+        from goco_mpi.config.reading import flat  # most ranks of a run read no experiment file
+
+        return flat({**to_dict(RunConfig()), "method": {}}) | flat(self.run["config"])
+
+    @property
     def bias(self) -> str:
         """The warning of a run in which some shards have counted too little; empty for other runs."""
         return str(self.run["result"].get("warning", "")) if self.run["result"].get("biased") else ""

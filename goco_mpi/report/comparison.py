@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.config.compatibility import with_ranks
-from goco_mpi.config.reading import flat, parse_config
+from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run
 from goco_mpi.report.curves import History, cost_to, measure, relative
@@ -92,7 +92,7 @@ def history_of(run: RunRecord) -> History:
 
 def _identity(run: RunRecord) -> dict[str, Any]:
     """Return the keys of a run's experiment without the seed, its number of ranks, and whether it is simulated."""
-    keys = {key: value for key, value in flat(run.run["config"]).items() if key not in ("seed", "data.table_rules")}
+    keys = {key: value for key, value in run.experiment.items() if key not in ("seed", "data.table_rules")}
     return keys | {key: run.run["environment"].get(key) for key in ("n_ranks", "simulated")}
 
 

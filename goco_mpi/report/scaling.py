@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.config.default_copies import default_copies
-from goco_mpi.config.reading import flat, recorded_config
+from goco_mpi.config.reading import recorded_config
 from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import ASKED_TO_STOP, RunRecord, read_run
 from goco_mpi.report.curves import cost_to, measure, resolution
@@ -160,7 +160,7 @@ def _n_ranks(run: RunRecord) -> int:
 
 def _is_weak(runs: Sequence[RunRecord]) -> bool:
     """Return whether the data grow with the number of ranks, after a check that the runs belong together."""
-    configs = [flat(run.run["config"]) for run in runs]
+    configs = [run.experiment for run in runs]
     for run, config in zip(runs, configs, strict=True):
         for key in config.keys() | configs[0].keys():
             if key.startswith(PROBLEM) and key not in BY_METHOD_OR_SIZE and config.get(key) != configs[0].get(key):
@@ -198,7 +198,7 @@ def _settings(run: RunRecord) -> dict[str, str]:
     """Return the keys that separate lines, with their values as text."""
     return {
         key: json.dumps(value)
-        for key, value in flat(run.run["config"]).items()
+        for key, value in run.experiment.items()
         if key == "data.partition" or not key.startswith((*NO_EFFECT, *PROBLEM))
     }
 

@@ -141,6 +141,15 @@ def test_runs_of_different_studies_are_refused(tmp_path: Path, name: str) -> Non
 
 
 @pytest.mark.medium
+def test_run_of_an_earlier_release_joins_a_line(tmp_path: Path) -> None:
+    for n_ranks in (1, 2):
+        write(tmp_path / str(n_ranks), n_ranks, 8.0 / n_ranks)
+    run = json.loads((file := tmp_path / "1" / "run.json").read_text())
+    del run["config"]["model"]["guessed"], run["config"]["record"]["rank_loss"]
+    file.write_text(json.dumps(run))
+    assert values(read_study([tmp_path], 0.01), "speed_up") == {"lbfgs": [1.0, 2.0]}
+
+
 def test_report_prints_and_draws_a_scaling_study(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("matplotlib")
     for n_ranks, time_s in ((1, 8.0), (2, 5.0), (4, 2.5)):
