@@ -268,8 +268,8 @@ def _penalised(problem: Problem, plan: PathPlan | None, chosen: PathScores | Non
 def _with_last_fit(whole: Problem, state: RefitState, params: Array) -> Sums[RefitState]:
     """Return the first state of the fit to all rows.
 
-    Without a penalty it begins anew, as a coefficient may be infinite on the training rows alone. It also does so if
-    the scored model has extreme outputs on test rows.
+    The fit starts at the scored model, except in two cases, in which it starts at a constant. A model without a
+    penalty may have infinite coefficients, and a model with a log link may have extreme outputs on test rows.
     """
     fit, penalty, test = state.fit, whole.objective.penalty, cast("ModelScores", state.test)
     has_penalty = penalty.l2.any() or (penalty.l1 is not None and penalty.l1.any())
