@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.compatibility import has_own_steps, with_ranks
+from goco_mpi.config.compatibility import check_weights, has_own_steps, with_ranks
 from goco_mpi.config.late_ranks import check_freezes, injection, with_deadlines
 from goco_mpi.config.schema import FITS_OF_SEARCH, FOLDS_OF_SEARCH, RunConfig
 from goco_mpi.core import codes, encoding, mixing, mixing_matrix, placement, step_size, topology
@@ -27,6 +27,7 @@ from goco_mpi.core.placement import Placement, of_pieces
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.stragglers import RATES_VERSION, StragglerModel
 from goco_mpi.core.survivors import Survivors, survivors
+from goco_mpi.core.timetable import Timetable
 from goco_mpi.core.topology import Topology
 from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
@@ -187,14 +188,17 @@ class Layout:
 
     @functools.cached_property
     def mixing_matrix(self) -> sp.csr_array:
-        """The whole mixing matrix, shape (n_workers, n_workers). Ranks do not need it."""
+        """The whole mixing matrix, or that of a period, shape (n_workers, n_workers). Ranks do not need it."""
         return mixing_matrix.build(self.config.method.mixing_matrix, self.topology)
 
     def mixing(self, worker: int) -> Mixing:
         """Return a worker's weights for its neighbours, and the oldest messages that it uses."""
         options = self.config.method
         weights = mixing_matrix.weights_of(options.mixing_matrix, self.topology, worker)
-        return Mixing(weights, mixing.age_limit(options.late_messages, options.max_age))
+        max_age = mixing.age_limit(options.late_messages, options.max_age)
+        if (schedule := self.topology.changing) is None:
+            return Mixing(weights, max_age)
+        return Mixing(weights, max_age, Timetable(schedule, worker, self.topology.neighbors(worker), max_age))
 
     def decoded(self, worker: int, local: LocalObjective) -> LocalObjective:
         """Return a worker's local objective with weights that add up to the same for each shard.
@@ -258,8 +262,11 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
 
         limits = _max_growth(config), _max_first_growth(config) if rates_version > 1 else None
         takes_over = rates_version > 2 and options.rates == "recent"
-        lasts = rates_version > 3 and (chosen.restarts or mixing.age_limit(options.late_messages, options.max_age) > 0)
-        chosen = AdaptiveWeights(chosen, options.weights, str(options.rates), n_workers, *limits, takes_over, lasts)
+        mixes_again = graph.changing is None and mixing.age_limit(options.late_messages, options.max_age) > 0
+        lasts = rates_version > 3 and (chosen.restarts or mixes_again)
+        chosen = AdaptiveWeights(
+            chosen, options.weights, str(options.rates), n_workers, *limits, takes_over, lasts, graph.news_rounds
+        )
     if options.preconditioned:
         from goco_mpi.core.methods.preconditioned import RecentParams
 
@@ -396,8 +403,13 @@ def _topology(config: RunConfig, n_workers: int) -> Topology:
         "random_regular": {"degree": section.degree, "seed": config.seed},
         "erdos_renyi": {"edge_probability": section.edge_probability, "seed": config.seed},
         "edges": {"edges": section.edges},
+        "matrix": {"matrix": section.matrix},
+        "schedule": {"schedule": section.schedule},
     }
-    return topology.build(section.kind, n_workers, **options.get(section.kind, {}))
+    graph = topology.build(section.kind, n_workers, **options.get(section.kind, {}))
+    if graph.schedule is not None:
+        check_weights(config, graph.schedule)
+    return graph
 
 
 def synchronous_curvature(

@@ -21,11 +21,12 @@ from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from goco_mpi.config.compatibility import has_effect, resolve
+from goco_mpi.config.compatibility import has_effect, resolve, with_rate_of_schedule
 from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.data_source import NO_PATHS, matches, split_source
 from goco_mpi.config.default_method import EXACT, default_method
 from goco_mpi.config.keys import Key, allowed, keys_of, value_of
+from goco_mpi.config.matrix_input import with_matrix
 from goco_mpi.config.penalty_search import PENALTIES, with_search
 from goco_mpi.config.schema import MethodOptions, RunConfig, builtin, replace
 from goco_mpi.config.store_manifest import is_store, read_manifest
@@ -88,6 +89,7 @@ def is_replaced_by_name(path: str | Path, overrides: Sequence[str] = ()) -> bool
 def _changed_tables(path: str | Path, overrides: Sequence[str]) -> dict[str, Any]:
     raw = read_toml(Path(path), "experiment")
     change_keys(raw, dict(map(parse_override, overrides)), "--set ")
+    resolve_paths(raw, Path(path).parent)
     return raw
 
 
@@ -135,7 +137,7 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     >>> parse_config({"rounds": 5, "method": {"kind": "dgd"}}).placement.kind
     'uncoded'
     """
-    raw = builtin(raw)
+    raw = builtin(with_matrix(raw))
     options = options_class(raw)
     refuse_unknown_keys(raw, [options])
     given = {"kind": _kind(raw), **raw.get("method", {})}
@@ -149,6 +151,8 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
         config = replace(config, rounds=config.default_rounds)
     if config.switches.hashes_late and "max_categories" not in tables.get("data", {}):
         config = replace(config, data=replace(config.data, max_categories="auto"))
+    if "learning_rate_scale" not in given:
+        config = with_rate_of_schedule(config)
     for name, key in keys_of(options).items():
         if value_of(config, name) != key.default:
             _check_goes_with(name, key, config)
@@ -274,7 +278,7 @@ def put(raw: dict[str, Any], key: str, value: Any, where: str) -> None:
 
 def resolve_paths(raw: dict[str, Any], base: Path) -> None:
     """Look for relative paths in the current directory, then in that of the experiment file."""
-    for section, key in (("data", "source"), ("data", "target"), ("simulate", "trace")):
+    for section, key in (("data", "source"), ("data", "target"), ("simulate", "trace"), ("topology", "matrix")):
         table = raw.get(section)
         value = table.get(key) if isinstance(table, dict) else None
         if not isinstance(value, str) or value in NO_PATHS or (key == "target" and not value.endswith(".npy")):

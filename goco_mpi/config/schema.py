@@ -115,13 +115,21 @@ class TopologyConfig(Table, frozen=True):
     """The graph of ranks that exchange messages."""
 
     kind: Annotated[str, one_of(*topology.KINDS)] = "exponential"
-    """Kind of graph. ``exponential``: neighbours at distance 1, 2, 4, ... ``edges``: the given edges."""
+    """Kind of graph. ``exponential``: neighbours at distance 1, 2, 4, ... ``edges``: the given edges. ``matrix``:
+    the given weights. ``schedule``: the given weights for each round. ``one_peer``: a schedule in which each rank sends
+    to one other rank, at distance 1, 2, 4, ... in turn."""
     degree: Annotated[Ranks, only_with("topology.kind", "random_regular")] = 4
     """Number of neighbours of each rank."""
     edge_probability: Annotated[Probability, only_with("topology.kind", "erdos_renyi")] = 0.5
     """Probability that two ranks are neighbours."""
     edges: Annotated[tuple[tuple[int, int], ...], only_with("topology.kind", "edges")] = ()
     """Pairs of ranks that are neighbours, such as [[0, 1], [1, 2]]."""
+    matrix: Annotated[tuple[tuple[float, ...], ...] | str, only_with("topology.kind", "matrix")] = ()
+    """Row i has the weights that rank i gives to the vectors of all ranks. Rows and columns add up to 1. It may be the
+    name of a .npy file or of a text file; in Python also an array, or a networkx graph with weights."""
+    schedule: Annotated[tuple[tuple[tuple[int, int, float], ...], ...], only_with("topology.kind", "schedule")] = ()
+    """The rounds of a period, each a list of [from, to, weight]. A rank's own vector has the rest of 1, and an empty
+    round is a local step."""
 
 
 class PlacementConfig(Table, frozen=True):

@@ -108,7 +108,8 @@ class Comeback:
 
     def __init__(self, own_weight: float) -> None:
         self.attendance = Attendance()
-        self._n_steps = math.ceil(math.log(OLD_PART) / math.log(own_weight)) if 0.0 < own_weight < 1.0 else 0
+        kept = max(abs(own_weight), OLD_PART)
+        self._n_steps = math.ceil(math.log(OLD_PART) / math.log(kept)) if kept < 1.0 else 0
         self._n_muted = 0
 
     def step(self, round_: int) -> bool:

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.timetable import Timetable
+
 Array = NDArray[np.float64]
 
 
@@ -50,10 +52,20 @@ class Mixing:
         w_ij of the neighbours, in the order of the inbox.
     max_age : int
         Older vectors are ignored; see `age_limit`.
+    timetable : Timetable, optional
+        With a schedule, ``weights`` are only the means of a period, and `of_step` has those to mix with.
     """
 
     weights: Array
     max_age: int
+    timetable: Timetable | None = None
+
+    def of_step(self, round_: int, inbox: Sequence[Received], counted: list[int]) -> Mixing:
+        """Return the mixing for a step with these messages. See `Timetable.count` for ``counted``, at first all 0."""
+        if self.timetable is None:
+            return self
+        ages = [None if one.value is None else one.age for one in inbox]
+        return Mixing(self.timetable.count(round_, ages, counted), self.max_age)
 
     def mix(self, own: Array, inbox: Sequence[Received], out: Array) -> list[bool]:
         """Average with the neighbours: x_i = v_i + sum_j w_ij (vhat_j - v_i).
@@ -83,7 +95,7 @@ class Mixing:
         terms = [
             (weight, received.value)
             for weight, received, use in zip(self.weights, inbox, used, strict=True)
-            if use and received.value is not None
+            if use and weight and received.value is not None
         ]
         np.multiply(own, 1.0 - sum(weight for weight, _ in terms), out=out)
         for weight, value in terms:

@@ -58,20 +58,22 @@ def lazy(matrix: sp.csr_array) -> sp.csr_array:
 def build(kind: str, topology: Topology) -> sp.csr_array:
     """Build the mixing matrix named ``kind`` (one of ``KINDS``) on ``topology``.
 
+    A topology with a schedule has its own matrix: the product of a period.
+
     Raises
     ------
     InputError
         For an unknown kind.
     """
     check_one_of("method.mixing_matrix", kind, KINDS)
-    matrix = metropolis(topology)
+    matrix = metropolis(topology) if topology.schedule is None else topology.schedule.product()
     return lazy(matrix) if kind == "lazy_metropolis" else matrix
 
 
 def weights_of(kind: str, topology: Topology, worker: int) -> NDArray[np.float64]:
     """Return the weights w_ij of the neighbours j of one worker, in sorted order, shape (degree,).
 
-    They are those of the matrix named ``kind``, which is not built.
+    They are those of the matrix named ``kind``, which is not built. With a schedule they are the means of a period.
 
     Examples
     --------
@@ -79,8 +81,10 @@ def weights_of(kind: str, topology: Topology, worker: int) -> NDArray[np.float64
     >>> weights_of("lazy_metropolis", ring(4), 0)
     array([0.16666667, 0.16666667])
     """
-    degrees = topology.degrees
-    weights: NDArray[np.float64] = 1.0 / (1.0 + np.maximum(degrees[worker], degrees[list(topology.neighbors(worker))]))
+    degrees, neighbors = topology.degrees, list(topology.neighbors(worker))
+    weights: NDArray[np.float64] = 1.0 / (1.0 + np.maximum(degrees[worker], degrees[neighbors]))
+    if topology.schedule is not None:
+        weights = topology.schedule.weights_of(worker, neighbors).mean(axis=0)
     return weights / 2.0 if kind == "lazy_metropolis" else weights
 
 
@@ -92,11 +96,12 @@ def spectral_gap(matrix: sp.csr_array) -> float:
     Parameters
     ----------
     matrix : scipy.sparse.csr_array of shape (n_workers, n_workers)
-        Symmetric and doubly stochastic.
+        Doubly stochastic.
 
     Notes
     -----
-    The consensus distance shrinks at least by the factor ``1 - spectral_gap`` per round.
+    The consensus distance shrinks at least by the factor ``1 - spectral_gap`` per round. If the matrix is not
+    symmetric, that only holds in the long run.
 
     Examples
     --------
@@ -108,6 +113,8 @@ def spectral_gap(matrix: sp.csr_array) -> float:
     if n == 1:
         return 1.0
     # Without the known eigenvector (ones, eigenvalue 1) the second largest modulus is the largest.
+    if (matrix != matrix.T).nnz:
+        return float(1.0 - np.abs(np.linalg.eigvals(matrix.toarray() - 1.0 / n)).max())
     if n <= MAX_DENSE_WORKERS:
         values = np.linalg.eigvalsh(matrix.toarray() - 1.0 / n)
         return float(1.0 - np.abs(values).max())

@@ -101,11 +101,12 @@ def survivors(
     n_alive = int(alive.sum())
     growth = n_alive / n_workers * np.divide(after, weights, out=np.zeros_like(after), where=weights > 0.0)
     first = int(np.flatnonzero(alive)[0])
+    is_one_way = topology.changing is not None and topology.changing.unreached(failed)
     return Survivors(
         alive=alive,
         lost_shards=tuple(int(k) for k in np.setdiff1d(np.arange(n_shards), kept)),
         weights=after * (n_alive / n_shards),
-        connected=len(topology.without(failed).reachable_from(first)) == n_alive,
+        connected=len(topology.without(failed).reachable_from(first)) == n_alive and not is_one_way,
         step_scale=1.0 / max(float(growth.max()), 1.0),
     )
 

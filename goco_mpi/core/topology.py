@@ -11,6 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.random_streams import Purpose, stream
+from goco_mpi.core.schedule import Schedule, from_links, from_matrix, one_peer
 from goco_mpi.errors import InputError, check_one_of, check_range
 
 if TYPE_CHECKING:
@@ -27,6 +28,8 @@ class Topology:
         Number of workers, numbered from 0.
     edges : tuple of (int, int)
         Each edge once, smaller end first, sorted.
+    schedule : Schedule, optional
+        Weights that are given. The edges are then the links of all its rounds, without their directions.
 
     Examples
     --------
@@ -36,6 +39,17 @@ class Topology:
 
     n_workers: int
     edges: tuple[tuple[int, int], ...]
+    schedule: Schedule | None = None
+
+    @property
+    def changing(self) -> Schedule | None:
+        """The schedule, unless every edge has the same weight in both directions and in all rounds."""
+        return None if self.schedule is None or self.schedule.is_fixed else self.schedule
+
+    @property
+    def news_rounds(self) -> int:
+        """The most rounds that news of a worker needs to reach all others by the schedule; 0 without changes."""
+        return 0 if self.changing is None else self.changing.delays[0]
 
     @cached_property
     def _adjacency(self) -> tuple[tuple[int, ...], ...]:
@@ -127,6 +141,12 @@ def from_edges(n_workers: int, edges: Iterable[tuple[int, int]]) -> Topology:
             raise InputError(f"topology.edges must join two different workers in 0..{n_workers - 1}. Got [{a}, {b}].")
         unique.add((min(a, b), max(a, b)))
     return Topology(n_workers, tuple(sorted(unique)))
+
+
+def of_schedule(schedule: Schedule) -> Topology:
+    """Build the graph of all links of a schedule."""
+    union = from_edges(schedule.n_workers, (link for links in schedule.rounds for link in links))
+    return Topology(union.n_workers, union.edges, schedule)
 
 
 def ring(n_workers: int) -> Topology:
@@ -261,6 +281,9 @@ KINDS: dict[str, Callable[..., Topology]] = {
     "random_regular": random_regular,
     "erdos_renyi": erdos_renyi,
     "edges": lambda n_workers, *, edges: from_edges(n_workers, edges),
+    "one_peer": lambda n_workers: of_schedule(one_peer(n_workers)),
+    "matrix": lambda n_workers, *, matrix: of_schedule(from_matrix(n_workers, matrix)),
+    "schedule": lambda n_workers, *, schedule: of_schedule(from_links(n_workers, schedule)),
 }
 
 
@@ -274,7 +297,7 @@ def build(kind: str, n_workers: int, **options: Any) -> Topology:
     n_workers : int
         Number of workers, at least 1.
     **options
-        What that kind takes: ``degree``, ``edge_probability``, ``seed``, ``edges``.
+        What that kind takes: ``degree``, ``edge_probability``, ``seed``, ``edges``, ``matrix``, ``schedule``.
 
     Raises
     ------

@@ -16,6 +16,10 @@ from goco_mpi.protocol.counters import ExchangeCounts
 
 Array = NDArray[np.float64]
 
+MAX_ROUNDS_BEHIND = 1
+"""Rounds that a rank may be behind its neighbours. If it is further behind, it exchanges vectors in the middle of its
+gradient."""
+
 
 class Exchange(ABC):
     """A rank's knowledge of the other ranks, for observers: stops, checkpoints, failures and messages.
@@ -115,6 +119,14 @@ class VectorExchange(Exchange):
     def begin_round(self, round_: int, step: int, params: Array) -> None:
         """Begin a round, before its gradient is computed at ``params``; ``step`` counts the rounds of this rank."""
         return
+
+    def begin_step(self, round_: int) -> None:
+        """Turn to the neighbours of a round, before its vector is written."""
+        return
+
+    def is_behind(self, round_: int) -> bool:
+        """Return whether the other ranks have gone on without a rank in this round, which then skips to theirs."""
+        return self.newest_round > round_ + MAX_ROUNDS_BEHIND
 
     @property
     def must_flush(self) -> bool:

@@ -32,9 +32,6 @@ from goco_mpi.protocol.observer import Observer
 Array = NDArray[np.float64]
 
 TIMED_GRADIENTS = 256
-MAX_ROUNDS_BEHIND = 1
-"""Rounds that a rank may be behind its neighbours. If it is further behind, it exchanges vectors in the middle of its
-gradient."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -108,9 +105,12 @@ class RankRounds(Rounds):
         self._comeback = Comeback(1.0 - float(worker.mixing.weights.sum())) if averages else None
         self._remembers = unwrapped(worker.method).remembers
         self._weights: Array | None = None
+        self._counted = [0] * exchange.degree
         if skips_shards(worker.method):
             # A method that conserves a sum applies a gradient to all that has arrived since its last step.
             max_age = math.inf if worker.method.restarts else worker.mixing.max_age
+            if worker.mixing.timetable is not None:  # a message counts once
+                max_age = 0
             self.tally = Tally(worker.context.local.n_shards, exchange.degree, max_age)
 
     @property
@@ -168,7 +168,7 @@ class RankRounds(Rounds):
             "state": self._state,
             "gradients": self.worker.gradients.state_dict(),
             "deadline": self.worker.deadline,
-            "exchange": self.exchange.state_dict(),
+            "exchange": self.exchange.state_dict() | ({"counted": self._counted} if any(self._counted) else {}),
         }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
@@ -183,6 +183,7 @@ class RankRounds(Rounds):
         self.worker.gradients.load_state_dict(state["gradients"])
         self.worker.deadline.restore(state["deadline"])
         self.exchange.load_state_dict(self.exchange.state_dict() | state["exchange"])  # it may only have the counts
+        self._counted = state["exchange"].get("counted", self._counted)
 
     def run(self) -> Iterator[Action]:
         """Go through all rounds. At the end, the exchange has the vector for this rank's last message."""
@@ -237,7 +238,7 @@ class RankRounds(Rounds):
             yield action
             if action.done or exchange.gradient_obsolete or self.stop_reason is not None:
                 break
-            if exchange.newest_round > self.round + MAX_ROUNDS_BEHIND:
+            if exchange.is_behind(self.round):
                 # Other ranks would mix an old vector of this rank.
                 self.round = exchange.newest_round
                 if not self._is_over():
@@ -277,6 +278,7 @@ class RankRounds(Rounds):
         last.step_size = step_size = self.worker.step_size(self.round) * self.step_scale
         vector = None if gradient is None else gradient.gradient
         exchange.is_muted = self._comeback is not None and self._comeback.step(self.round)
+        exchange.begin_step(self.round)
         method.send(self._state, vector, step_size, self.round, exchange.send_buffer())
         last.sent_s = yield from self._hop(wait)
         for hop in range(1, exchange.n_hops):
@@ -287,18 +289,19 @@ class RankRounds(Rounds):
         last.waited_s = self.clock() if wait else last.sent_s
         if exchange.peer_left:
             return
-        if wait and self._comeback is not None and exchange.newest_round > self.round + 1 and self._has_only_waited():
+        if wait and self._comeback is not None and exchange.is_behind(self.round) and self._has_only_waited():
             self._comeback.attendance = self._comeback.attendance.outrun(exchange.newest_round)
         self._notify("before_mix")
         own, inbox = exchange.received(self.round)
-        method.receive(self._state, own, inbox, self.worker.mixing, step_size)
+        method.receive(self._state, own, inbox, self.worker.mixing.of_step(self.round, inbox, self._counted), step_size)
         if exchange.n_hops > 1:
             exchange.begin_hop(0)
         if gradient is not None:
             self.counts.repeated += gradient.uses > 0
             gradient.uses += 1
         self._count_weights(gradient, inbox)
-        self._count_round(max(self.round + 1, exchange.newest_round) if wait else self.round)
+        following = exchange.newest_round if exchange.is_behind(self.round) else self.round + 1
+        self._count_round(following if wait else self.round)
         self._notify("after_round")
 
     def _has_only_waited(self) -> bool:
@@ -314,6 +317,8 @@ class RankRounds(Rounds):
         elif not self._remembers:
             self._weights = None
         ages = [one.age for one in inbox] if len(inbox) == self.exchange.degree else [0] * self.exchange.degree
+        if (timetable := self.worker.mixing.timetable) is not None:
+            ages = timetable.overdue(self.round, ages)
         self.tally.add(self.round, None if self.exchange.is_muted else self._weights, ages, self.exchange.newest_round)
 
     def _hop(self, wait: bool) -> Generator[Action, None, float]:

@@ -74,7 +74,8 @@ def run_in_lockstep(
     """
     states = [method.start(start, context) for context in contexts]
     works = [GradientWork(context.worker, context.local, stragglers, late, batch) for context in contexts]
-    *relayed, deliver = _deliveries(method, states, contexts, stragglers)
+    *relayed, deliver = _deliveries(method, states, contexts, mixings, stragglers)
+    counted = [[0] * len(context.neighbors) for context in contexts]
     message_size = method.message_size_in(contexts[0])
     stacked_params = np.tile(start, (len(states), 1))
     n_counted, best = 0, states[0]
@@ -93,8 +94,8 @@ def run_in_lockstep(
             inboxes, messages = of_hop_before(messages, t), [np.full(message_size, np.nan) for _ in states]
             for state, inbox, message in zip(states, inboxes, messages, strict=True):
                 method.relay(state, inbox, hop, message)
-        for state, message, inbox, mixing in zip(states, messages, deliver(messages, t), mixings, strict=True):
-            method.receive(state, message, inbox, mixing, eta)
+        for i, inbox in enumerate(deliver(messages, t)):
+            method.receive(states[i], messages[i], inbox, mixings[i].of_step(t, inbox, counted[i]), eta)
         stacked_params = np.stack([method.result(state) for state in states])
         if has_diverged(stacked_params):
             raise divergence(t, eta if method.steps else None)
@@ -122,7 +123,11 @@ def _gradient(method: Method[Any], state: State, work: GradientWork, t: int) -> 
 
 
 def _deliveries(
-    method: Method[Any], states: Sequence[State], contexts: Sequence[WorkerContext], stragglers: StragglerModel
+    method: Method[Any],
+    states: Sequence[State],
+    contexts: Sequence[WorkerContext],
+    mixings: Sequence[Mixing],
+    stragglers: StragglerModel,
 ) -> list[Deliver]:
     """Return a function for each hop of a round that delivers its messages in the way that the method needs."""
     if method.exchange == "allreduce":
@@ -130,7 +135,7 @@ def _deliveries(
     if method.exchange == "central":
         return [partial(_through_master, states[MASTER])]
     hops = zip(*(method.hops(context) for context in contexts), strict=True)
-    return [_Edges(contexts, places, stragglers).deliver for places in hops]
+    return [_Edges(contexts, places, mixings, stragglers).deliver for places in hops]
 
 
 def _average(messages: Sequence[Array], t: int) -> Iterator[list[Received]]:
@@ -153,16 +158,23 @@ class _Edges:
     """The newest message that each worker has received from each of its neighbours at some ``places``."""
 
     def __init__(
-        self, contexts: Sequence[WorkerContext], places: Sequence[Sequence[int]], stragglers: StragglerModel
+        self,
+        contexts: Sequence[WorkerContext],
+        places: Sequence[Sequence[int]],
+        mixings: Sequence[Mixing],
+        stragglers: StragglerModel,
     ) -> None:
         edges = [(one.worker, one.neighbors[place]) for one in contexts for place in places[one.worker]]
         self._dest, self._source = np.array(edges, dtype=np.int64).reshape(-1, 2).T
         self._stragglers = stragglers
+        weights = [mixing.timetable.weights for mixing in mixings if mixing.timetable is not None]
+        self._is_link = np.hstack(weights) != 0.0 if weights else np.ones((1, len(edges)), dtype=bool)
         self._newest: list[tuple[int, Array | None]] = [(-1, None)] * len(edges)
 
     def deliver(self, messages: Sequence[Array], t: int) -> list[list[Received]]:
         """Deliver to every worker the newest message of each neighbour, except those of round ``t`` that are lost."""
-        for edge in np.flatnonzero(self._stragglers.arriving(self._source, self._dest, t)):
+        is_sent = self._is_link[t % len(self._is_link)]
+        for edge in np.flatnonzero(is_sent & self._stragglers.arriving(self._source, self._dest, t)):
             self._newest[edge] = t, messages[self._source[edge]]
         inboxes: list[list[Received]] = [[] for _ in messages]
         for dest, (sent_in, message) in zip(self._dest, self._newest, strict=True):

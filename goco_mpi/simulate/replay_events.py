@@ -41,12 +41,15 @@ class Start:
         The newest message of each neighbour at that time: its step, its round and its content.
     last : FinishedGradient, optional
         The last finished gradient, which later steps may use.
+    counted : sequence of int, length degree, optional
+        The links of a schedule that have counted (`goco_mpi.core.timetable`).
     """
 
     state: State
     step: int = 0
     received: Sequence[tuple[int, int, Array] | None] = ()
     last: FinishedGradient | None = None
+    counted: Sequence[int] = ()
 
 
 def replay_gossip(
@@ -231,7 +234,7 @@ class _Worker:
         self.hop_of = {context.neighbors[place]: hop for hop, places in enumerate(self.hops) for place in places}
         self.inbox: list[Received] = []
         self.message_size = method.message_size_in(context)
-        self.mixing = mixing
+        self.mixing, self.counted = mixing, list(start.counted) or [0] * len(self.neighbors)
         self.events = events
         self.batch = batch
         self.first = self.step = start.step
@@ -358,7 +361,8 @@ class _Worker:
         ]
         self.hop = (self.hop + 1) % len(self.hops)
         if self.hop == 0:
-            self.method.receive(self.state, self.message, self.inbox, self.mixing, step_size(self.round))
+            mixing = self.mixing.of_step(self.round, self.inbox, self.counted)
+            self.method.receive(self.state, self.message, self.inbox, mixing, step_size(self.round))
             self.inbox, self.step = [], self.step + 1
         self.message = None
 

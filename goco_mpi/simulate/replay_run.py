@@ -266,7 +266,8 @@ def _start(stored: dict[str, Any], method: Method[Any], context: WorkerContext) 
         for channel in stored["exchange"].get("channels", [])
     ]
     state = method.resumed(stored["state"], context)
-    return Start(state, stored["counts"].rounds, received, stored["gradients"]["last"])
+    counted = stored["exchange"].get("counted", ())
+    return Start(state, stored["counts"].rounds, received, stored["gradients"]["last"], counted)
 
 
 def _recorded_schedule(config: RunConfig, step_size: float) -> StepSchedule:

@@ -171,18 +171,21 @@ class Simulation:
 
     def bytes_sent(self, round_: int) -> int:
         """Return the number of bytes that all workers have sent before a round, headers included."""
-        in_rounds = sum(self._sent_bytes[:round_]) if self._sent_bytes else round_ * self._bytes_per_round
+        in_rounds = (
+            sum(self._sent_bytes[:round_]) if self._sent_bytes else self._n_messages(round_) * self._message_bytes
+        )
         sums = self.preconditioner_set_up
         return in_rounds + (sums.bytes_sent if sums is not None and round_ else 0)
 
+    def _n_messages(self, n_rounds: int) -> int:
+        if (schedule := self.layout.topology.schedule) is not None:
+            return schedule.n_messages(n_rounds)
+        return n_rounds * (self.layout.n_workers if self._synchronous else 2 * len(self.layout.topology.edges))
+
     @functools.cached_property
-    def _bytes_per_round(self) -> int:
-        n_workers = self.layout.n_workers
+    def _message_bytes(self) -> int:
         size = self.layout.method.message_size_in(self.layout.context(0, self.local_objectives[0]))
-        if self._synchronous:
-            return n_workers * (size + N_STATUS_NUMBERS) * 8
-        topology = self.layout.topology
-        return sum(len(topology.neighbors(worker)) for worker in range(n_workers)) * (size + HEADER_SIZE) * 8
+        return (size + (N_STATUS_NUMBERS if self._synchronous else HEADER_SIZE)) * 8
 
     @property
     def contexts(self) -> list[WorkerContext]:
@@ -256,6 +259,8 @@ class Simulation:
         """Return the matrix form of the method, ready for round 0; None if it has no such form."""
         options = self.config.method
         if matrix_form(options.kind) is None or options.preconditioned or options.average or self.start.any():
+            return None
+        if self.layout.topology.changing is not None:
             return None
         matrix, stragglers = self.layout.mixing_matrix, self.layout.stragglers.scripted()
         method = stacked_method(self.local_objectives, matrix, stragglers, options)

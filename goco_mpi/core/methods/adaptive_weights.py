@@ -67,6 +67,8 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
     lasts : bool
         Whether a gradient also counts in the next round if the worker skips that, as its neighbours then mix its
         message again. Otherwise the shards of workers that are half as fast would get twice their weight.
+    news_rounds : int
+        Further rounds that the rate of a worker may need to arrive, as a schedule does not use all edges in each round.
 
     Raises
     ------
@@ -84,6 +86,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         max_first_growth: float | None = None,
         takes_over: bool = False,
         lasts: bool = False,
+        news_rounds: int = 0,
     ) -> None:
         if type(inner).needs_gradient is not Method.needs_gradient:
             raise InputError(
@@ -98,6 +101,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         self._max_first_growth = max_first_growth
         self._takes_over = takes_over
         self._lasts = lasts
+        self._news_rounds = news_rounds
         self._table_size = 2 * n_workers
 
     def _inner_state(self, state: AdaptiveWeightsState) -> State:
@@ -119,7 +123,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
     def encoding(self, state: AdaptiveWeightsState) -> Encoding:
         """Return the weights by the rates known now: the same object as long as they do not change."""
         context, of_steps = state.context, state.estimate.of_steps
-        said, known = state.table.entries
+        said, known = state.table.entries[0] + self._news_rounds, state.table.entries[1]
         present = completion_rates.present(self._kind, known, said, state.round)
         if self._takes_over:
             present[is_silent(said, state.round)] = 0.0

@@ -47,7 +47,8 @@ def connect_gossip(
         (lambda source, round_: layout.stragglers.arrives(source, session.rank, round_))
         if layout.stragglers.lossy and kind == "gossip"
         else None,
-        acknowledged=kind == "central",  # there is no failure detector then, and any rank may be frozen
+        # Any rank may be frozen, and no failure detector watches a worker, or a neighbour that only receives.
+        acknowledged=kind == "central" or layout.topology.changing is not None,
     )
     if kind == "central":
         factor = GRADIENT_DEADLINE * max(uneven.loads) / median_low(filter(None, uneven.loads))
@@ -68,6 +69,7 @@ def connect_gossip(
             restarts=fault_tolerant and layout.method.restarts,
             hops=layout.method.hops(context),
             uneven=None if layout.method.is_patient else uneven,
+            timetable=layout.mixing(session.rank).timetable,
         )
         exchange = GossipExchange(session.rank, transport.neighbors, message_size, options, time.perf_counter)
     transport.attach(exchange)

@@ -46,11 +46,12 @@ class ToleranceCheck(Observer):
         self._checks = LossChecks(tolerance)
         self._needs_safe_step = layout.checks_gradient(len(start))
         self._first_losses: dict[int, float] = {}
+        self._news_rounds = layout.n_workers + layout.topology.news_rounds
 
     def start(self, rank: Rounds) -> None:
         """Go on from the checks so far."""
         context, options, losses = rank.context, self._options, partial(self._losses, cast("RankRounds", rank))
-        recovery = max(options.max_age, SILENT_ROUNDS if options.rates == "live" else LONG_GAP) + context.n_workers
+        recovery = max(options.max_age, SILENT_ROUNDS if options.rates == "live" else LONG_GAP) + self._news_rounds
         self._rules = LossAtMean(
             context.worker, context.n_workers, context.n_shards, self._link, self._checks, losses, recovery
         )

@@ -13,10 +13,11 @@ from numpy.typing import NDArray
 from goco_mpi.core.attendance import MIN_GAP
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.mixing import Received
+from goco_mpi.core.timetable import Timetable
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.deadline import Deadline
-from goco_mpi.protocol.exchange import VectorExchange
+from goco_mpi.protocol.exchange import MAX_ROUNDS_BEHIND, VectorExchange
 from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel
 from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 from goco_mpi.protocol.gossip.grace import Grace, Unevenness
@@ -46,7 +47,7 @@ class Neighbor:
     arrived_s : float
         Arrival time of its newest message.
     postponed : bool
-        Whether a message has arrived that must only be taken in in the next round.
+        Whether a message has arrived that must only be taken in in a later round.
     """
 
     rank: int
@@ -83,6 +84,8 @@ class GossipOptions:
         The neighbours of each hop of a round, by their positions. Default: one hop with all.
     uneven : Unevenness, optional
         A learned deadline allows for it (`goco_mpi.protocol.gossip.grace`).
+    timetable : Timetable, optional
+        The neighbours of each round. Default: all.
     """
 
     deadline: Deadline
@@ -91,6 +94,7 @@ class GossipOptions:
     restarts: bool = False
     hops: Sequence[Sequence[int]] = ()
     uneven: Unevenness | None = None
+    timetable: Timetable | None = None
 
 
 class GossipExchange(VectorExchange):
@@ -131,6 +135,7 @@ class GossipExchange(VectorExchange):
         self._failed: set[int] = set()
         self._removed: set[int] = set()
         self._n_removed = 0
+        self._max_lead = MAX_ROUNDS_BEHIND if options.timetable is None else options.timetable.max_lead
         self._hops = [list(places) for places in options.hops] or [list(range(len(neighbors)))]
         # The partners of a later hop may have waited in all hops before.
         deadlines = [options.deadline, *(options.deadline.times(1 + hop) for hop in range(1, len(self._hops)))]
@@ -139,7 +144,8 @@ class GossipExchange(VectorExchange):
             for places, deadline in zip(self._hops, deadlines, strict=True)
         ]
         self._hop, self.wait_policy = 0, self._policies[0]
-        self._partners = [neighbors[place] for place in self._hops[0]]
+        self._partners = self._targets = [neighbors[place] for place in self._hops[0]]
+        self._is_resumed = False
         self._steps = [-1] * len(neighbors)
         self._pause_s = MIN_PAUSE_S
         self._postpones = self.wait_policy.synchronous
@@ -148,7 +154,7 @@ class GossipExchange(VectorExchange):
     def _policy(self, partners: Sequence[Neighbor], deadline: Deadline) -> WaitPolicy:
         uneven, grace = self._options.uneven, None
         if deadline.learns and uneven is not None and (uneven.pause_s > 0.0 or not uneven.has_equal_loads):
-            grace = Grace(uneven, self._rank, {partner.rank: partner.receive for partner in partners})
+            grace = Grace(uneven, self._rank, {partner.rank: partner.receive for partner in partners}, self._max_lead)
         return WaitPolicy(partners, deadline, self._clock(), grace)
 
     @property
@@ -162,6 +168,26 @@ class GossipExchange(VectorExchange):
             self._start_work()
         self._next_round = round_
 
+    def begin_step(self, round_: int) -> None:
+        """Turn to the neighbours of a round of the schedule.
+
+        The first message of a resumed run goes to all. It replaces those that were under way at the checkpoint.
+        """
+        if (timetable := self._options.timetable) is not None:
+            places = range(self.degree) if self._is_resumed else timetable.targets(round_)
+            self._targets, self._is_resumed = [self.neighbors[place] for place in places], False
+            self.wait_policy.expect([self.neighbors[place] for place in timetable.sources(round_)])
+
+    def is_behind(self, round_: int) -> bool:
+        """See `VectorExchange`. Without a deadline no rank skips a round of a schedule, as another waits for it."""
+        if self._options.timetable is not None and self.wait_policy.synchronous:
+            return False
+        return self.newest_round > round_ + self._max_lead
+
+    def _next_due(self, place: int, after: float) -> float:
+        """Return the first round after a given one in which a neighbour sends to this rank."""
+        return after + 1 if self._options.timetable is None else self._options.timetable.next_due(place, after)
+
     def _start_work(self) -> None:
         for policy in self._policies:
             policy.start_work(self._clock())
@@ -174,7 +200,7 @@ class GossipExchange(VectorExchange):
     def begin_hop(self, hop: int) -> None:
         """Turn to the neighbours of a hop."""
         self._hop, self.wait_policy = hop, self._policies[hop]
-        self._partners = [self.neighbors[place] for place in self._hops[hop]]
+        self._partners = self._targets = [self.neighbors[place] for place in self._hops[hop]]
 
     def pause(self, round_: int, has_news: Callable[[list[Received]], bool], action: Wait) -> Iterator[None]:
         """Wait until a neighbour has begun this round or has sent news, or for a time. A synchronous rank does not."""
@@ -205,13 +231,13 @@ class GossipExchange(VectorExchange):
         return self._message.params
 
     def start_send(self, round_: int, step: int) -> None:
-        """Send the vector to every neighbour of the hop."""
+        """Send the vector to every neighbour of the hop, or of the round."""
         self._round, self._next_round = round_, round_ + 1
         if self._postpones:
             self._take_in_postponed()
-        self._send(() if self.is_muted else self._partners, round_, step)
+        self._send(() if self.is_muted else self._targets, round_, step)
         if self.is_muted:
-            for neighbor in self._partners:
+            for neighbor in self._targets:
                 neighbor.send.skip()
 
     def _send(self, neighbors: Sequence[Neighbor], round_: int, step: int, **flags: bool) -> None:
@@ -263,19 +289,17 @@ class GossipExchange(VectorExchange):
     def message_arrived(self, index: int) -> None:
         """Take in the message that has arrived from the neighbour with this index in `neighbors`.
 
-        A synchronous rank mixes exactly the vectors of its round, and therefore postpones messages of the next round.
+        A synchronous rank mixes exactly the vectors of its round, and therefore postpones messages of later rounds.
         """
         neighbor = self.neighbors[index]
-        if self._postpones and neighbor.receive.newest_round >= self._round:
-            neighbor.postponed = True
-        else:
+        neighbor.postponed = self._postpones and self._next_due(index, neighbor.receive.newest_round) > self._round
+        if not neighbor.postponed:
             self._take_in(neighbor)
 
     def _take_in_postponed(self) -> None:
-        for neighbor in self.neighbors:
+        for index, neighbor in enumerate(self.neighbors):
             if neighbor.postponed:
-                neighbor.postponed = False
-                self._take_in(neighbor)
+                self.message_arrived(index)
 
     def _take_in(self, neighbor: Neighbor) -> None:
         receive = neighbor.receive
@@ -352,7 +376,8 @@ class GossipExchange(VectorExchange):
 
     def oldest_round(self) -> float:
         """See `Exchange`."""
-        return min((neighbor.receive.delivered_round for neighbor in self.neighbors), default=math.inf)
+        due = (self._next_due(place, one.receive.delivered_round) for place, one in enumerate(self.neighbors))
+        return min(due, default=math.inf) - 1
 
     # The end of the run.
 
@@ -450,4 +475,4 @@ class GossipExchange(VectorExchange):
         self._options.deadline.restore(state["deadline"])
         if self._losses is not None and state["losses"] is not None:
             self._losses.merge(state["losses"].ravel())
-        self._counts_before = state["counts"]
+        self._counts_before, self._is_resumed = state["counts"], True

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
 from goco_mpi.protocol.gossip.channels import ReceiveChannel
@@ -87,6 +87,8 @@ class Grace:
     rank : int
     channels : dict of int to ReceiveChannel
         By the ranks of the neighbours.
+    max_lead : int
+        Rounds by which a rank may be ahead of a healthy neighbour, and for whose further rows it then waits.
 
     Attributes
     ----------
@@ -96,23 +98,23 @@ class Grace:
         The time by which the work of a healthy round may be longer.
     """
 
-    def __init__(self, uneven: Unevenness, rank: int, channels: dict[int, ReceiveChannel]) -> None:
+    def __init__(self, uneven: Unevenness, rank: int, channels: dict[int, ReceiveChannel], max_lead: int = 1) -> None:
         self._peers = [_Peer(channel, uneven.stretch(uneven.loads[other])) for other, channel in channels.items()]
         self._stretch, self._pause_s = uneven.stretch(uneven.loads[rank]), uneven.pause_s
         self._times_s: deque[float] = deque(maxlen=N_TIMES)
         self._awaited: list[_Peer] = []
         self._missing: list[_Peer] = []  # the excused ones among them, until they have sent
-        self._round = 0
+        self._round, self._max_lead = 0, max_lead
         self.usual_s = self.rows_s = 0.0
 
-    def begin(self, round_: int, work_s: float) -> None:
-        """Begin to wait for the vectors of a round, after work of this duration."""
+    def begin(self, round_: int, work_s: float, expected: Collection[ReceiveChannel]) -> None:
+        """Begin to wait for the vectors of a round from some neighbours, after work of this duration."""
         self._times_s.append(work_s)
         self._round, self.usual_s = round_, min(self._times_s)
         limit_s = self._read_limit_s()
-        self.rows_s = UNKNOWN_S if limit_s == math.inf else max(limit_s - self.usual_s, 0.0)
+        self.rows_s = UNKNOWN_S if limit_s == math.inf else self._max_lead * max(limit_s - self.usual_s, 0.0)
         longest_s = ABOUT_EQUAL * limit_s + min(NOISE_S, self._pause_s)
-        self._awaited = [peer for peer in self._peers if peer.n_read >= peer.excused_from]
+        self._awaited = [peer for peer in self._peers if peer.n_read >= peer.excused_from and peer.channel in expected]
         self._missing = [peer for peer in self._awaited if not peer.times_s or min(peer.times_s) <= longest_s]
 
     def _read_limit_s(self) -> float:
@@ -128,7 +130,8 @@ class Grace:
 
     def seconds(self) -> float:
         """Return how long the wait may last beyond its deadline; 0 if no excused neighbour is missing."""
-        if not self._still_missing() or any(peer.channel.newest_round > self._round + 1 for peer in self._peers):
+        last_round = self._round + self._max_lead
+        if not self._still_missing() or any(peer.channel.newest_round > last_round for peer in self._peers):
             return 0.0  # a neighbour that is so far ahead no longer waits for this rank
         return 2.0 * self.rows_s + self._pause_s  # a neighbour that is out of step needs two gradients
 

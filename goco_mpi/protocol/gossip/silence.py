@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 from goco_mpi.core.share_models.grid import Grid
 from goco_mpi.core.survivors import ranks_text, shards_text
+from goco_mpi.protocol.exchange import MAX_ROUNDS_BEHIND
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import MAX_ROUNDS_BEHIND
 
 MIN_ROUNDS = MAX_ROUNDS_BEHIND + 3
 """Rounds without an answer after which a neighbour is silent. One that only computes answers earlier."""

@@ -75,6 +75,10 @@ class WaitPolicy:
         self.synchronous = math.isinf(deadline.seconds)
         self.missed = self.suspected = 0
 
+    def expect(self, neighbors: Sequence[Neighbor]) -> None:
+        """Wait only for these neighbours from now on, and judge only these."""
+        self._neighbors = neighbors
+
     def start_work(self, now: float) -> None:
         """Begin the work of the first round. The setup before it does not count as work."""
         self._work_began_s = now
@@ -102,7 +106,7 @@ class WaitPolicy:
             # A neighbour that takes more than twice as long is slow. Waiting for it would delay the first rounds.
             wait_s = min(wait_s, max(self._work_s, MAX_START_SKEW_S))
         if self._grace is not None:
-            self._grace.begin(round_, self._work_s)
+            self._grace.begin(round_, self._work_s, [neighbor.receive for neighbor in self._neighbors])
         self._until = now + wait_s
         return self._until
 

@@ -179,7 +179,7 @@ class Network:
                     self._connect(context.worker, index, neighbor, message_size)
                     for index, neighbor in enumerate(context.neighbors)
                 ]
-                options = GossipOptions(deadline, hops=method.hops(context), uneven=uneven)
+                options = GossipOptions(deadline, hops=method.hops(context), uneven=uneven, timetable=mixing.timetable)
                 exchange = TimedGossipExchange(context.worker, neighbors, message_size, options, clock, cost.overhead_s)
             self._exchanges.append(exchange)
             local = context.local

@@ -69,7 +69,7 @@ class TimedGossipExchange(GossipExchange):
 
     def send_buffer(self) -> Array:
         """Return the vector to fill, and charge the time for sending it."""
-        self.busy_s += self._overhead_s * len(self._partners)
+        self.busy_s += self._overhead_s * len(self._targets)
         return super().send_buffer()
 
     def start_send(self, round_: int, step: int) -> None:

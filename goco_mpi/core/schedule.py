@@ -1,0 +1,222 @@
+"""Mixing weights that the user gives: one matrix, or a list of matrices that the rounds go through again and again.
+
+    x_i <- v_i + sum_j W_t[i, j] (v_j - v_i) ,    W_t = the matrix number t modulo the period
+
+A *link* is an entry of W_t beside the diagonal: worker j sends to worker i in round t. A round without links is a local
+step. Each matrix is doubly stochastic, so that it keeps the mean of the workers, and the product of a period brings all
+workers closer to that mean. `goco_mpi.core.timetable` has one worker's part of a schedule.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.errors import InputError
+
+if TYPE_CHECKING:  # the ranks of a named schedule do not need scipy
+    import scipy.sparse as sp
+
+Links = dict[tuple[int, int], float]
+"""The weights of one round, by (sender, receiver)."""
+
+ROUNDING = 1e-5
+"""Largest error of a sum, and of a symmetry. It allows for weights with six decimals."""
+LEAST_GAP = 1e-9
+"""Part of the disagreement that a period must remove. Less may be a rounding error."""
+
+
+@dataclass(frozen=True, eq=False)
+class Schedule:
+    """The links of each round of a period. A worker's own vector has the rest of the weight.
+
+    Attributes
+    ----------
+    n_workers : int
+    rounds : tuple of dict of (int, int) to float
+    """
+
+    n_workers: int
+    rounds: tuple[Links, ...]
+
+    @cached_property
+    def is_fixed(self) -> bool:
+        """Whether this is one symmetric matrix, which any gossip can use like that of a graph."""
+        first = self.rounds[0]
+        return len(self.rounds) == 1 and all(first.get(link[::-1]) == weight for link, weight in first.items())
+
+    def n_messages(self, n_rounds: int) -> int:
+        """Return the number of messages of all workers in the first rounds."""
+        n_periods, rest = divmod(n_rounds, len(self.rounds))
+        return n_periods * sum(map(len, self.rounds)) + sum(map(len, self.rounds[:rest]))
+
+    def weights_of(self, worker: int, neighbors: Sequence[int]) -> Array:
+        """Return the weights that a worker gives to its neighbours in each round, shape (period, degree)."""
+        return np.array([[links.get((j, worker), 0.0) for j in neighbors] for links in self.rounds])
+
+    def product(self) -> sp.csr_array:
+        """Return the mixing matrix of a whole period.
+
+        Examples
+        --------
+        >>> one_peer(4).product().toarray()[0].tolist()
+        [0.25, 0.25, 0.25, 0.25]
+        """
+        import scipy.sparse as sp
+
+        product = sp.eye_array(self.n_workers, format="csr")
+        for links in filter(None, self.rounds):
+            senders, receivers = zip(*links, strict=True)
+            others = sp.csr_array((list(links.values()), (receivers, senders)), shape=product.shape)
+            product = (others + sp.diags_array(1.0 - others.sum(axis=1))) @ product
+        return sp.csr_array(product)
+
+    def flows(self) -> Array:
+        """Return the weights of the links added up over a period, shape (receivers, senders)."""
+        flows = np.zeros((self.n_workers, self.n_workers))
+        for links in self.rounds:
+            for (sender, receiver), weight in links.items():
+                flows[receiver, sender] += weight
+        return flows
+
+    def unreached(self, failed: Collection[int] = ()) -> list[int]:
+        """Return the workers that lack a path of links to the first one, or from it, if some have failed.
+
+        Examples
+        --------
+        >>> one_peer(4).unreached([1]), from_links(3, [[(0, 1, 0.5), (1, 2, 0.5), (2, 0, 0.5)]]).unreached([1])
+        ([], [2])
+        """
+        from scipy.sparse.csgraph import connected_components
+
+        alive = np.setdiff1d(np.arange(self.n_workers), list(failed))
+        _, parts = connected_components(self.flows()[np.ix_(alive, alive)] != 0.0, connection="strong")
+        return [int(worker) for worker in alive[parts != parts[0]]]
+
+    @cached_property
+    def delays(self) -> tuple[int, int]:
+        """The most rounds that news of a worker needs to reach all workers, and to reach those that send to it.
+
+        If every worker waits for all its messages, none gets a message from further ahead than the second number.
+
+        Examples
+        --------
+        >>> one_peer(16).delays, from_links(2, [[(0, 1, 0.5), (1, 0, 0.5)], [], []]).delays
+        ((4, 4), (3, 3))
+        """
+        heard = np.full((self.n_workers, self.n_workers), -1, dtype=np.int32)  # [i, j]: newest round of j at i
+        to_all = to_senders = 0
+        n_measured = 0
+        for t, links in enumerate(itertools.cycle(self.rounds)):
+            np.fill_diagonal(heard, t)
+            if heard.min() >= 0:
+                to_all = max(to_all, t - int(heard.min()))
+                to_senders = max([to_senders, *(t - int(heard[link]) for link in links)])
+                n_measured += 1
+            if n_measured == len(self.rounds):
+                break
+            before = heard.copy()
+            for sender, receiver in links:
+                np.maximum(heard[receiver], before[sender], out=heard[receiver])
+        return to_all, to_senders
+
+
+def one_peer(n_workers: int) -> Schedule:
+    """Return the one-peer exponential schedule: in successive rounds each worker sends 1, 2, 4, ... workers ahead.
+
+    On 2^k workers, k rounds give every worker the exact mean.
+
+    References
+    ----------
+    Ying et al., "Exponential graph is provably efficient for decentralized deep training", NeurIPS 2021.
+    """
+    distances = [1 << k for k in range((n_workers - 1).bit_length())]
+    rounds = tuple({(i, (i + distance) % n_workers): 0.5 for i in range(n_workers)} for distance in distances)
+    return Schedule(n_workers, rounds or ({},))
+
+
+def from_matrix(n_workers: int, matrix: Sequence[Sequence[float]]) -> Schedule:
+    """Return the schedule of one matrix, whose row i has the weights that worker i gives to each worker's vector.
+
+    Raises
+    ------
+    InputError
+        If it has another size, is not doubly stochastic, or does not make the workers agree.
+    """
+    name = "topology.matrix"
+    rule = f"{name} must have one row and one column for each of the {n_workers} ranks"
+    if len(matrix) != n_workers:
+        raise InputError(f"{rule}. Got {len(matrix)} rows. Change the matrix, or the number of ranks.")
+    for rank, row in enumerate(matrix):
+        if len(row) != n_workers:
+            raise InputError(f"{rule}. Got {len(row)} weights in the row of rank {rank}.")
+    entries = ((j, i, weight) for i, row in enumerate(matrix) for j, weight in enumerate(row) if weight or i == j)
+    return _checked(name, n_workers, [_links(name, n_workers, entries)])
+
+
+def from_links(n_workers: int, schedule: Sequence[Iterable[tuple[int, int, float]]]) -> Schedule:
+    """Return the schedule with a list of (sender, receiver, weight) for each round. Own weights may be left out.
+
+    Raises
+    ------
+    InputError
+        If it names other workers, a round is not doubly stochastic, or a period does not make the workers agree.
+    """
+    name = "topology.schedule"
+    if not schedule:
+        raise InputError(f"{name} must list at least one round, such as [[[0, 1, 0.5], [1, 0, 0.5]]]. Got none.")
+    rounds = [_links(f"Round {t} of {name}", n_workers, entries) for t, entries in enumerate(schedule)]
+    return _checked(name, n_workers, rounds)
+
+
+def _links(name: str, n_workers: int, entries: Iterable[tuple[int, int, float]]) -> Links:
+    """Return the links of one round, after a check of its entries and their sums."""
+    weights: Links = {}
+    for sender, receiver, weight in entries:
+        got = f"Got {weight:g} from rank {sender} to rank {receiver}"
+        if not (0 <= sender < n_workers and 0 <= receiver < n_workers):
+            raise InputError(f"{name} must name ranks from 0 to {n_workers - 1}, as there are {n_workers}. {got}.")
+        if not math.isfinite(weight):
+            raise InputError(f"{name} must have finite weights. {got}.")
+        if (sender, receiver) in weights:
+            raise InputError(f"{name} must have one weight for each link. {got}, and {weights[sender, receiver]:g}.")
+        weights[sender, receiver] = weight
+    links = {link: weight for link, weight in weights.items() if weight and link[0] != link[1]}
+    sent, received = (np.bincount([link[end] for link in links], [*links.values()], n_workers) for end in (0, 1))
+    own = np.array([weights.get((rank, rank), 1.0 - received[rank]) for rank in range(n_workers)])
+    for sums, which in ((own + received, "that rank {} gives"), (own + sent, "that the vector of rank {} gets")):
+        for rank in np.flatnonzero(~(np.abs(sums - 1.0) <= ROUNDING)):
+            raise InputError(
+                f"{name} must be doubly stochastic. The weights {which.format(rank)}, its own included, add up to "
+                f"{sums[rank]:.7g}. Make that 1, within {ROUNDING:g}."
+            )
+    if all(abs(links.get(link[::-1], math.inf) - weight) <= ROUNDING for link, weight in links.items()):
+        return {link: (weight + links[link[::-1]]) / 2.0 for link, weight in links.items()}
+    return links
+
+
+def _checked(name: str, n_workers: int, rounds: Sequence[Links]) -> Schedule:
+    """Return the schedule of these rounds if it makes the workers agree."""
+    schedule = Schedule(n_workers, tuple(rounds))
+    if unreached := schedule.unreached():
+        raise InputError(
+            f"{name} must connect all {n_workers} ranks. No path of links joins rank 0 and rank {unreached[0]}. Add "
+            "links, or change the number of ranks."
+        )
+    with np.errstate(all="ignore"):  # huge weights may overflow
+        values, vectors = np.linalg.eig(np.nan_to_num(schedule.product().toarray()) - 1.0 / n_workers)
+    if not (factor := np.abs(values).max()) < 1.0 - LEAST_GAP:
+        rank = np.abs(vectors[:, np.abs(values).argmax()]).round(9).argmax()
+        when = "Each round multiplies" if len(rounds) == 1 else f"Rounds 0 to {len(rounds) - 1} together multiply"
+        raise InputError(
+            f"{name} must bring the ranks closer to their mean. {when} a disagreement by {factor:.4g}, most of all at "
+            f"rank {rank}. Give the ranks more of their own weight, and avoid large negative weights."
+        )
+    return schedule
