@@ -46,7 +46,8 @@ class Given(NamedTuple):
         Part of the rounds in which its gradient has counted.
     weights : ndarray of shape (n_horizons, n_held)
     links : ndarray of shape (n_horizons, degree)
-        Part of the rounds in which it has had a recent message of each neighbour.
+        Part of the rounds in which it has had a recent message of each neighbour. With a schedule: the weight that
+        it has given to each neighbour, as a part of the planned one.
     presence : ndarray of shape (n_horizons,)
         Part of the rounds in which it has not stood still.
     variances : ndarray of shape (n_held,)
@@ -68,6 +69,8 @@ class Tally:
     n_held, degree : int
     max_age : float
         Further rounds in which the gradient of a message may count; at most a tenth of the rounds so far.
+    planned : ndarray of shape (degree,), optional
+        With a schedule: the mean mixing weights of a period. A message then counts once, whatever ``max_age`` is.
 
     Examples
     --------
@@ -78,23 +81,25 @@ class Tally:
     [0.5]
     """
 
-    def __init__(self, n_held: int, degree: int, max_age: float = 0.0) -> None:
-        self._max_age, self._degree, self._nothing = max_age, degree, np.zeros(n_held)
-        self._steps: list[tuple[int, Array, Sequence[int]]] = []
+    def __init__(self, n_held: int, degree: int, max_age: float = 0.0, planned: Array | None = None) -> None:
+        self._max_age, self._planned = max_age if planned is None else 0.0, planned
+        self._degree, self._nothing = degree, np.zeros(n_held)
+        self._steps: list[tuple[int, Array, Sequence[float]]] = []
         self._first = self._round = 0  # the sums are of the rounds between these
         self._sums = np.zeros((len(HORIZONS), 2 + n_held + degree))
         self._squares = np.zeros(n_held)
 
-    def add(self, round_: int, weights: Array | None, ages: Sequence[int], newest_round: int = 0) -> None:
-        """Count a step with the weights of its gradient, if it has one, and the ages of the neighbours' messages.
+    def add(self, round_: int, weights: Array | None, contact: Sequence[float], newest_round: int = 0) -> None:
+        """Count a step with the weights of its gradient, if it has one, and its contact with the neighbours.
 
+        ``contact`` has the ages of their messages, or with a schedule their mixing weights.
         A second step in a round is that of a slow rank. The neighbours get it in their ``newest_round``.
         """
         if self._steps and round_ <= self._steps[-1][0]:
             round_ = max(self._steps[-1][0], newest_round)
         if len(self._steps) >= BATCH:
             self._add_up(round_)
-        self._steps.append((round_, self._nothing if weights is None else weights, ages))
+        self._steps.append((round_, self._nothing if weights is None else weights, contact))
 
     def assume(self, n_rounds: int, weights: Array, rate: float = 1.0) -> Tally:
         """Count the first rounds as usual ones, for a rank whose steps are unknown. Return the tally."""
@@ -108,17 +113,21 @@ class Tally:
         self._round, steps, self._steps = end, self._steps, []
         if not steps:
             return
-        rounds, weights, ages = (np.array(column) for column in zip(*steps, strict=True))
+        rounds, weights, contact = (np.array(column) for column in zip(*steps, strict=True))
         gaps = np.diff(rounds, append=end)
 
-        def faded(longest: Array | float) -> Array:
-            ends = np.stack([rounds, rounds + np.minimum(gaps, longest)])
+        def faded(longest: Array | float, shortest: int = 0) -> Array:
+            ends = np.stack([rounds, rounds + np.clip(gaps, shortest, longest)])
             return np.asarray(np.diff(np.exp((ends - end) / HORIZONS[:, None, None]), axis=1)[:, 0])
 
         of_gradients = faded(1 + np.minimum(np.floor(GAP_PER_ROUND * rounds), self._max_age))
         presence = faded(np.clip(GAP_PER_ROUND * rounds, MIN_GAP, LONG_GAP)).sum(axis=1, keepdims=True)
         applied = np.column_stack([weights.any(axis=1), weights])
-        self._sums += np.hstack([of_gradients @ applied, faded(LONG_GAP) @ (ages <= LONG_GAP), presence])
+        if self._planned is None:
+            links = faded(LONG_GAP) @ (contact <= LONG_GAP)
+        else:
+            links = faded(1, shortest=1) @ contact / np.where(self._planned == 0.0, 1.0, self._planned)
+        self._sums += np.hstack([of_gradients @ applied, links, presence])
         self._squares = self._squares + np.square(np.diff(weights[gaps > 0], axis=0)).sum(axis=0)
 
     def given(self, last_round: int) -> Given:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING
@@ -86,20 +86,6 @@ class Schedule:
                 flows[receiver, sender] += weight
         return flows
 
-    def unreached(self, failed: Collection[int] = ()) -> list[int]:
-        """Return the workers that lack a path of links to the first one, or from it, if some have failed.
-
-        Examples
-        --------
-        >>> one_peer(4).unreached([1]), from_links(3, [[(0, 1, 0.5), (1, 2, 0.5), (2, 0, 0.5)]]).unreached([1])
-        ([], [2])
-        """
-        from scipy.sparse.csgraph import connected_components
-
-        alive = np.setdiff1d(np.arange(self.n_workers), list(failed))
-        _, parts = connected_components(self.flows()[np.ix_(alive, alive)] != 0.0, connection="strong")
-        return [int(worker) for worker in alive[parts != parts[0]]]
-
     @cached_property
     def delays(self) -> tuple[int, int]:
         """The most rounds that news of a worker needs to reach all workers, and to reach those that send to it.
@@ -126,6 +112,36 @@ class Schedule:
             for sender, receiver in links:
                 np.maximum(heard[receiver], before[sender], out=heard[receiver])
         return to_all, to_senders
+
+
+def unreached(flows: Array, workers: Sequence[int]) -> list[int]:
+    """Return those of some workers that lack a path of links among them to the largest group, or from it.
+
+    Examples
+    --------
+    >>> ring = from_links(3, [[(0, 1, 0.5), (1, 2, 0.5), (2, 0, 0.5)]])
+    >>> unreached(one_peer(4).flows(), [0, 2, 3]), len(unreached(ring.flows(), [0, 2]))
+    ([], 1)
+    """
+    from scipy.sparse.csgraph import connected_components
+
+    _, groups = connected_components(flows[np.ix_(workers, workers)] != 0.0, connection="strong")
+    largest = groups[np.bincount(groups)[groups].argmax()]
+    return [worker for worker, group in zip(workers, groups, strict=True) if group != largest]
+
+
+def influences(flows: Array) -> Array:
+    """Return the weight of each worker's steps in the point on which all agree. It is 1 if the flows are as planned.
+
+    A worker that gets fewer messages than it sends keeps more of its own steps, and draws the others along.
+
+    Examples
+    --------
+    >>> influences(np.array([[0.0, 0.1], [0.3, 0.0]])).round(2).tolist()
+    [1.5, 0.5]
+    """
+    balance = flows.T - np.diag(flows.sum(axis=1))
+    return np.asarray(np.linalg.lstsq(balance + 1.0 / len(flows), np.ones(len(flows)), rcond=None)[0])
 
 
 def one_peer(n_workers: int) -> Schedule:
@@ -205,10 +221,10 @@ def _links(name: str, n_workers: int, entries: Iterable[tuple[int, int, float]])
 def _checked(name: str, n_workers: int, rounds: Sequence[Links]) -> Schedule:
     """Return the schedule of these rounds if it makes the workers agree."""
     schedule = Schedule(n_workers, tuple(rounds))
-    if unreached := schedule.unreached():
+    if apart := unreached(schedule.flows(), range(n_workers)):
         raise InputError(
-            f"{name} must connect all {n_workers} ranks. No path of links joins rank 0 and rank {unreached[0]}. Add "
-            "links, or change the number of ranks."
+            f"{name} must connect all {n_workers} ranks. No round joins rank {apart[0]} to the largest group of the "
+            "others. Add links, or change the number of ranks."
         )
     with np.errstate(all="ignore"):  # huge weights may overflow
         values, vectors = np.linalg.eig(np.nan_to_num(schedule.product().toarray()) - 1.0 / n_workers)

@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.core import encoding
 from goco_mpi.core.placement import Placement
+from goco_mpi.core.schedule import unreached
 from goco_mpi.core.topology import Topology
 
 Array = NDArray[np.float64]
@@ -101,7 +102,7 @@ def survivors(
     n_alive = int(alive.sum())
     growth = n_alive / n_workers * np.divide(after, weights, out=np.zeros_like(after), where=weights > 0.0)
     first = int(np.flatnonzero(alive)[0])
-    is_one_way = topology.changing is not None and topology.changing.unreached(failed)
+    is_one_way = topology.changing is not None and unreached(topology.changing.flows(), np.flatnonzero(alive).tolist())
     return Survivors(
         alive=alive,
         lost_shards=tuple(int(k) for k in np.setdiff1d(np.arange(n_shards), kept)),

@@ -2,6 +2,7 @@
 
 Each link counts once, with the weight of its own round:
 
+- A worker that skips rounds sends one message to the receivers of all these rounds.
 - A late message counts in the step in which it is there. An older message does not replace it.
 - An early message waits for its round. If it has replaced a message that was due, it also counts for that one.
 - If several late messages meet, their weights shrink to the largest sum that the worker has in any round.
@@ -36,13 +37,13 @@ class Timetable:
         The weight of each neighbour's vector in each round.
     max_lead : int
         Rounds by which a neighbour may be ahead although no worker has missed a deadline, and at most half of
-        ``max_age``. A worker only skips rounds if it is further behind.
+        ``max_age``.
 
     Examples
     --------
     >>> from goco_mpi.core.schedule import one_peer
     >>> timetable = Timetable(one_peer(4), 0, neighbors=(1, 2, 3), max_age=30)
-    >>> timetable.targets(0), timetable.sources(0), timetable.next_due(2, after=0), timetable.next_due(0, after=0)
+    >>> timetable.targets(0, 0), timetable.sources(0), timetable.next_due(2, after=0), timetable.next_due(0, after=0)
     ([0], [2], 2, inf)
     """
 
@@ -55,9 +56,10 @@ class Timetable:
         self._due: list[list[int]] = [np.flatnonzero(column).tolist() for column in self.weights.T]
         self._max_sum = float(self.weights.sum(axis=1).max())
 
-    def targets(self, round_: int) -> list[int]:
-        """Return the neighbours to which the worker sends in a round."""
-        return self._targets[round_ % self._period]
+    def targets(self, first: int, last: int) -> list[int]:
+        """Return the neighbours to which the worker sends in the rounds from the first to the last."""
+        rounds = range(max(first, last + 1 - self._period), last + 1)
+        return sorted({place for round_ in rounds for place in self._targets[round_ % self._period]})
 
     def sources(self, round_: int) -> list[int]:
         """Return the neighbours that send to the worker in a round."""
@@ -100,7 +102,3 @@ class Timetable:
         if (total := weights.sum()) > self._max_sum > 0.0:
             weights *= self._max_sum / total
         return weights
-
-    def overdue(self, round_: int, ages: Sequence[int]) -> list[int]:
-        """Return for how many rounds the next message of each neighbour has been missing, given its newest one."""
-        return [int(max(round_ + 1 - self.next_due(place, round_ - age), 0)) for place, age in enumerate(ages)]

@@ -109,9 +109,8 @@ class RankRounds(Rounds):
         if skips_shards(worker.method):
             # A method that conserves a sum applies a gradient to all that has arrived since its last step.
             max_age = math.inf if worker.method.restarts else worker.mixing.max_age
-            if worker.mixing.timetable is not None:  # a message counts once
-                max_age = 0
-            self.tally = Tally(worker.context.local.n_shards, exchange.degree, max_age)
+            planned = None if worker.mixing.timetable is None else worker.mixing.weights
+            self.tally = Tally(worker.context.local.n_shards, exchange.degree, max_age, planned)
 
     @property
     def result(self) -> Array:
@@ -293,13 +292,14 @@ class RankRounds(Rounds):
             self._comeback.attendance = self._comeback.attendance.outrun(exchange.newest_round)
         self._notify("before_mix")
         own, inbox = exchange.received(self.round)
-        method.receive(self._state, own, inbox, self.worker.mixing.of_step(self.round, inbox, self._counted), step_size)
+        mixing = self.worker.mixing.of_step(self.round, inbox, self._counted)
+        method.receive(self._state, own, inbox, mixing, step_size)
         if exchange.n_hops > 1:
             exchange.begin_hop(0)
         if gradient is not None:
             self.counts.repeated += gradient.uses > 0
             gradient.uses += 1
-        self._count_weights(gradient, inbox)
+        self._count_weights(gradient, inbox, mixing)
         following = exchange.newest_round if exchange.is_behind(self.round) else self.round + 1
         self._count_round(following if wait else self.round)
         self._notify("after_round")
@@ -309,7 +309,7 @@ class RankRounds(Rounds):
         last = self.last
         return last.waited_s - max(last.mixed_s, self._started_s) < 2.0 * (self._wait_action.until - last.sent_s)
 
-    def _count_weights(self, gradient: FinishedGradient | None, inbox: Sequence[Received]) -> None:
+    def _count_weights(self, gradient: FinishedGradient | None, inbox: Sequence[Received], mixing: Mixing) -> None:
         if self.tally is None:
             return
         if gradient is not None:
@@ -317,9 +317,9 @@ class RankRounds(Rounds):
         elif not self._remembers:
             self._weights = None
         ages = [one.age for one in inbox] if len(inbox) == self.exchange.degree else [0] * self.exchange.degree
-        if (timetable := self.worker.mixing.timetable) is not None:
-            ages = timetable.overdue(self.round, ages)
-        self.tally.add(self.round, None if self.exchange.is_muted else self._weights, ages, self.exchange.newest_round)
+        contact = ages if self.worker.mixing.timetable is None else mixing.weights.tolist()
+        weights = None if self.exchange.is_muted else self._weights
+        self.tally.add(self.round, weights, contact, self.exchange.newest_round)
 
     def _hop(self, wait: bool) -> Generator[Action, None, float]:
         """Send the vector that the method has written, and take in the answers; return the time of sending."""

@@ -14,6 +14,7 @@ from goco_mpi.core import encoding
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.base import skips_shards
 from goco_mpi.core.received_weights import HORIZONS, LEAST_RATIO, Given, Tally, n_horizons, uneven_weights
+from goco_mpi.core.schedule import Schedule, influences, unreached
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.core.topology import Topology
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
@@ -22,6 +23,8 @@ from goco_mpi.record.outcome import Outcome
 
 COPIES = "use goco or push_pull with copies of all shards and more rounds"
 WAIT = "set method.late_gradients = 'wait'"
+PERIODS_TO_JUDGE = 40
+"""The links of a schedule are averaged as in a run of at least so many periods. Fewer would show only noise."""
 
 
 def with_bias(layout: Layout, outcome: Outcome, ranks: Sequence[Given | None]) -> Outcome:
@@ -34,6 +37,8 @@ def with_bias(layout: Layout, outcome: Outcome, ranks: Sequence[Given | None]) -
         return outcome
     if found := uneven_weights(layout.placement.held, known, n_rounds, _has_settled(outcome)):
         cause: str | None = _uneven_text(layout, known, *found, n_rounds)
+    elif layout.topology.changing is not None:
+        cause = _missed_links(layout, layout.topology.changing, known, n_rounds)
     else:
         failed = [one.rank for one in outcome.failures if one.rank not in outcome.absent]
         causes = (_broken_graph(layout, known, horizon, failed) for horizon in range(n_horizons(n_rounds)))
@@ -106,6 +111,33 @@ def _uneven_text(layout: Layout, ranks: Sequence[Given], horizon: int, weights: 
 def _rates_text(rates: Array, chosen: NDArray[np.bool_]) -> str:
     span = " to ".join(dict.fromkeys(f"{100 * rate:.0f}" for rate in (rates[chosen].min(), rates[chosen].max())))
     return f"The gradients of {ranks_text(np.flatnonzero(chosen).tolist())} counted in {span} % of the rounds"
+
+
+def _missed_links(layout: Layout, schedule: Schedule, ranks: Sequence[Given], n_rounds: int) -> str | None:
+    """Return how the messages that a schedule has missed have made some shards count less; None if they have not."""
+    horizon = n_horizons(max(n_rounds, PERIODS_TO_JUDGE * len(schedule.rounds))) - 1
+    working = [rank for rank, given in enumerate(ranks) if given.presence[horizon] >= 0.5]
+    if not working or n_rounds < len(schedule.rounds):
+        return None
+    flows = schedule.flows()
+    for rank, given in enumerate(ranks):
+        flows[rank, list(layout.topology.neighbors(rank))] *= given.links[horizon]
+    remedy = "Use a graph that does not change, such as topology.kind = 'exponential'"
+    if cut_off := unreached(flows, working):
+        return f"{ranks_text(cut_off)} had no contact with the others in one direction, or in both. {remedy}."
+    influence = np.ones(len(ranks))
+    influence[working] = influences(flows[np.ix_(working, working)])
+    weights = np.zeros(layout.placement.n_shards)
+    for held, given, factor in zip(layout.placement.held, ranks, influence, strict=True):
+        weights[held] += factor * given.weights[horizon]
+    if weights.min() >= LEAST_RATIO * weights.max() or influence.min() >= LEAST_RATIO * influence.max():
+        return None
+    slowest = int(np.argmin([given.rates[horizon] for given in ranks]))
+    return (
+        f"the ranks have missed messages of the schedule, so that some shards had about "
+        f"{100 * weights.min() / weights.max():.0f} % of the weight of others. Rank {slowest} was late most often. "
+        f"{remedy}, or {WAIT}."
+    )
 
 
 def _broken_graph(layout: Layout, ranks: Sequence[Given], horizon: int, failed: Sequence[int]) -> str | None:

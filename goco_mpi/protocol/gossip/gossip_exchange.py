@@ -135,7 +135,7 @@ class GossipExchange(VectorExchange):
         self._failed: set[int] = set()
         self._removed: set[int] = set()
         self._n_removed = 0
-        self._max_lead = MAX_ROUNDS_BEHIND if options.timetable is None else options.timetable.max_lead
+        self._unsent_round = 0
         self._hops = [list(places) for places in options.hops] or [list(range(len(neighbors)))]
         # The partners of a later hop may have waited in all hops before.
         deadlines = [options.deadline, *(options.deadline.times(1 + hop) for hop in range(1, len(self._hops)))]
@@ -145,7 +145,6 @@ class GossipExchange(VectorExchange):
         ]
         self._hop, self.wait_policy = 0, self._policies[0]
         self._partners = self._targets = [neighbors[place] for place in self._hops[0]]
-        self._is_resumed = False
         self._steps = [-1] * len(neighbors)
         self._pause_s = MIN_PAUSE_S
         self._postpones = self.wait_policy.synchronous
@@ -154,7 +153,8 @@ class GossipExchange(VectorExchange):
     def _policy(self, partners: Sequence[Neighbor], deadline: Deadline) -> WaitPolicy:
         uneven, grace = self._options.uneven, None
         if deadline.learns and uneven is not None and (uneven.pause_s > 0.0 or not uneven.has_equal_loads):
-            grace = Grace(uneven, self._rank, {partner.rank: partner.receive for partner in partners}, self._max_lead)
+            max_lead = MAX_ROUNDS_BEHIND if self._options.timetable is None else self._options.timetable.max_lead
+            grace = Grace(uneven, self._rank, {partner.rank: partner.receive for partner in partners}, max_lead)
         return WaitPolicy(partners, deadline, self._clock(), grace)
 
     @property
@@ -169,20 +169,19 @@ class GossipExchange(VectorExchange):
         self._next_round = round_
 
     def begin_step(self, round_: int) -> None:
-        """Turn to the neighbours of a round of the schedule.
+        """Turn to the neighbours of a round of the schedule. Those of skipped rounds also get its vector.
 
-        The first message of a resumed run goes to all. It replaces those that were under way at the checkpoint.
+        A resumed run has skipped all rounds so far. Its first message thus replaces those that were under way.
         """
         if (timetable := self._options.timetable) is not None:
-            places = range(self.degree) if self._is_resumed else timetable.targets(round_)
-            self._targets, self._is_resumed = [self.neighbors[place] for place in places], False
+            places = timetable.targets(min(self._unsent_round, round_), round_)
+            self._targets, self._unsent_round = [self.neighbors[place] for place in places], round_ + 1
             self.wait_policy.expect([self.neighbors[place] for place in timetable.sources(round_)])
 
     def is_behind(self, round_: int) -> bool:
-        """See `VectorExchange`. Without a deadline no rank skips a round of a schedule, as another waits for it."""
-        if self._options.timetable is not None and self.wait_policy.synchronous:
-            return False
-        return self.newest_round > round_ + self._max_lead
+        """See `VectorExchange`."""
+        grace = self.wait_policy.grace
+        return super().is_behind(round_) and not (grace is not None and grace.is_awaited(self.newest_round - round_))
 
     def _next_due(self, place: int, after: float) -> float:
         """Return the first round after a given one in which a neighbour sends to this rank."""
@@ -475,4 +474,4 @@ class GossipExchange(VectorExchange):
         self._options.deadline.restore(state["deadline"])
         if self._losses is not None and state["losses"] is not None:
             self._losses.merge(state["losses"].ravel())
-        self._counts_before, self._is_resumed = state["counts"], True
+        self._counts_before = state["counts"]

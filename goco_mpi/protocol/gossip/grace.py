@@ -106,16 +106,23 @@ class Grace:
         self._missing: list[_Peer] = []  # the excused ones among them, until they have sent
         self._round, self._max_lead = 0, max_lead
         self.usual_s = self.rows_s = 0.0
+        self._is_healthy = True
 
-    def begin(self, round_: int, work_s: float, expected: Collection[ReceiveChannel]) -> None:
-        """Begin to wait for the vectors of a round from some neighbours, after work of this duration."""
+    def begin(self, round_: int, work_s: float, expected: Collection[ReceiveChannel] | None = None) -> None:
+        """Begin to wait for the vectors of a round from all or some neighbours, after work of this duration."""
         self._times_s.append(work_s)
         self._round, self.usual_s = round_, min(self._times_s)
         limit_s = self._read_limit_s()
         self.rows_s = UNKNOWN_S if limit_s == math.inf else self._max_lead * max(limit_s - self.usual_s, 0.0)
         longest_s = ABOUT_EQUAL * limit_s + min(NOISE_S, self._pause_s)
-        self._awaited = [peer for peer in self._peers if peer.n_read >= peer.excused_from and peer.channel in expected]
+        self._is_healthy = self.usual_s <= longest_s
+        peers = self._peers if expected is None else [peer for peer in self._peers if peer.channel in expected]
+        self._awaited = [peer for peer in peers if peer.n_read >= peer.excused_from]
         self._missing = [peer for peer in self._awaited if not peer.times_s or min(peer.times_s) <= longest_s]
+
+    def is_awaited(self, lead: int) -> bool:
+        """Return whether the others still wait for this rank, although a neighbour is so many rounds ahead."""
+        return self._is_healthy and lead <= self._max_lead
 
     def _read_limit_s(self) -> float:
         """Take in the newest times of the neighbours, and return the longest work of a healthy round."""

@@ -49,6 +49,7 @@ class WaitPolicy:
 
     Attributes
     ----------
+    grace : Grace or None
     synchronous : bool
         Whether each rank mixes exactly the vectors of its round, and waits for all of them.
     missed : int
@@ -62,7 +63,7 @@ class WaitPolicy:
     ) -> None:
         self._neighbors = neighbors
         self._deadline = deadline
-        self._grace = grace
+        self.grace = grace
         self._is_patient = deadline.learns and deadline.least_s > 0.0
         self._network_weight = PATIENT_NETWORK_WEIGHT if self._is_patient else NETWORK_WEIGHT
         self._work_began_s = now
@@ -89,7 +90,7 @@ class WaitPolicy:
         With a grace they are at least the usual ones, as the rank may be in the middle of its gradient.
         """
         self._work_s = now - self._work_began_s
-        return self._work_s if self._grace is None else max(self._work_s, self._grace.usual_s)
+        return self._work_s if self.grace is None else max(self._work_s, self.grace.usual_s)
 
     def begin(self, round_: int, now: float) -> float:
         """Begin to wait for the vectors of a round; return the end of the wait."""
@@ -105,8 +106,8 @@ class WaitPolicy:
         elif self._deadline.guesses:
             # A neighbour that takes more than twice as long is slow. Waiting for it would delay the first rounds.
             wait_s = min(wait_s, max(self._work_s, MAX_START_SKEW_S))
-        if self._grace is not None:
-            self._grace.begin(round_, self._work_s, [neighbor.receive for neighbor in self._neighbors])
+        if self.grace is not None:
+            self.grace.begin(round_, self._work_s, [neighbor.receive for neighbor in self._neighbors])
         self._until = now + wait_s
         return self._until
 
@@ -128,23 +129,23 @@ class WaitPolicy:
     def _network_s(self, now: float) -> float:
         """Return the time that messages have taken: the wait, without the time that neighbours worked longer."""
         longer_work_s = max(max(channel.work_s for channel in self._trusted) - self._work_s, 0.0)
-        if self._grace is not None:  # the neighbours may have waited for a rank with more rows
-            longer_work_s = max(longer_work_s, self._grace.rows_s)
+        if self.grace is not None:  # the neighbours may have waited for a rank with more rows
+            longer_work_s = max(longer_work_s, self.grace.rows_s)
         return max(now - self._wait_began_s - longer_work_s, 0.0)
 
     def is_missing_any(self) -> bool:
         """Return whether the vector of a trusted or excused neighbour for this round is still missing."""
         round_ = self._round
         self._missing = [channel for channel in self._missing if channel.delivered_round < round_]
-        self._grace_s = 0.0 if self._grace is None else self._grace.seconds()
+        self._grace_s = 0.0 if self.grace is None else self.grace.seconds()
         return bool(self._missing) or self._grace_s > 0.0
 
     def end(self, now: float) -> None:
         """End the wait, and update the automatic deadline and the failure detectors."""
         self._work_began_s = now
         round_ = self._round
-        if self._grace is not None:
-            self._grace.end()
+        if self.grace is not None:
+            self.grace.end()
         if self._trusted and self._deadline.learns:
             # If a neighbour is late in the first wait, only the time until half of the neighbours had sent counts.
             prompt_s = self._prompt_s if any(c.delivered_round < round_ for c in self._trusted) else None
