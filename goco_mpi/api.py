@@ -176,6 +176,7 @@ def minimize(
         Any objects. A rank only accesses the shards that it holds, so that the sequence can load them when needed.
     placement, topology : str or mapping
         The kind, or the whole table of an experiment file, for gossip. By default every shard is on two ranks.
+        ``topology`` may also be a mixing matrix: an array, or a networkx graph with weights.
     comm : MPI.Intracomm, optional
         Default: all ranks of the job.
     callback : callable (round, x) -> None, optional
@@ -332,6 +333,8 @@ def _table(name: str, value: str | Mapping[str, Any]) -> dict[str, Any]:
 
     if isinstance(builtin(value), str):
         return {"kind": value}
+    if name == "topology" and (hasattr(value, "shape") or hasattr(value, "edges")):
+        return {"kind": "matrix", "matrix": value}
     if not isinstance(value, Mapping):
         raise InputError(f"{name} must be a kind or a table, such as {{'kind': ...}}. Got {value!r}.")
     return dict(value)

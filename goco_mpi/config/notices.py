@@ -54,6 +54,8 @@ def graph_notices(config: RunConfig, n_ranks: int, table: object = None) -> list
     edges = table.get("edges") if isinstance(table, Mapping) else None
     if isinstance(edges, Mapping) and any(edge[::-1] not in edges for edge in config.topology.edges):
         return ["topology.edges are those of a directed graph, but each edge works in both directions."]
+    if isinstance(edges, Mapping) and any(isinstance(data, Mapping) and "weight" in data for data in edges.values()):
+        return ["topology.edges ignores the weights of a graph. To mix with them, give the graph as topology.matrix."]
     return []
 
 

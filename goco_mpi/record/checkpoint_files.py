@@ -23,6 +23,7 @@ import contextlib
 import errno
 import itertools
 import os
+import reprlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -431,7 +432,8 @@ def check_same_experiment(
         if key.split(".")[0] in MAY_CHANGE or ".".join(key.split(".")[:2]) in free:
             continue
         if before.get(key) != now.get(key):
-            old, new = ("nothing" if table.get(key) is None else repr(table[key]) for table in (before, now))
+            text = reprlib.repr if key.startswith("topology.") else repr  # a matrix may fill pages
+            old, new = ("nothing" if table.get(key) is None else text(table[key]) for table in (before, now))
             raise InputError(
                 f"{name} belongs to another experiment: {key} was {old}. Got {new}. Only "
                 f"{', '.join(MAY_CHANGE)} may change with --resume. Repeat the --set options of that run, or change "

@@ -10,6 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.record.events import NONE, Events
+from goco_mpi.report.message_ages import NOT_DUE
 from goco_mpi.report.timeline import MIXED, OFFERED, WAITED
 
 Array = NDArray[np.float64]
@@ -99,14 +100,16 @@ def by_time(
     for rank, table in enumerate(times):
         waited = _overlap(edges, table[:, OFFERED], table[:, WAITED])
         states[rank, waited > MAJORITY * np.diff(edges)] = RankState.WAITING
-    skipped, suspected = np.zeros((2, n_ranks, n_intervals))
+    expected, skipped, suspected = np.zeros((3, n_ranks, n_intervals))
     for rank, (table, sources) in enumerate(zip(times, neighbors, strict=True)):
-        last = np.searchsorted(table[:, MIXED], middles, side="right") - 1
-        seen = last >= 0
         for place, source in enumerate(sources):
-            skipped[source, seen] += found_ages[rank][last[seen], place] > 0
-            suspected[source, seen] += table[last[seen], 3 + len(sources) + place]
-    degrees = np.array([max(len(sources), 1) for sources in neighbors])[:, None]
+            due = np.flatnonzero(found_ages[rank][:, place] != NOT_DUE)
+            last = np.searchsorted(table[due, MIXED], middles, side="right") - 1
+            seen, steps = last >= 0, due[last[last >= 0]]
+            expected[source] += len(due) > 0
+            skipped[source, seen] += found_ages[rank][steps, place] > 0
+            suspected[source, seen] += table[steps, 3 + len(sources) + place]
+    degrees = np.maximum(expected, 1.0)
     states[skipped / degrees >= MAJORITY] = RankState.SKIPPED
     for rank, (seconds, begins, finishes) in enumerate(work):
         slow = seconds > SLOW_GRADIENT_RATIO * usual
@@ -144,7 +147,7 @@ def by_round(
     mixed, skipped = np.zeros((2, n_ranks, n_intervals))
     for rank, sources in enumerate(neighbors):
         for place, source in enumerate(sources):
-            np.add.at(mixed[source], intervals[rank], 1.0)
+            np.add.at(mixed[source], intervals[rank], found_ages[rank][:, place] != NOT_DUE)
             np.add.at(skipped[source], intervals[rank], found_ages[rank][:, place] > 0)
     states[skipped > MAJORITY * np.maximum(mixed, 1.0)] = RankState.SKIPPED
     gradients = np.array(

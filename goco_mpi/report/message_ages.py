@@ -7,16 +7,22 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.schedule import Schedule
 from goco_mpi.record.events import NONE, Events
 
 Array = NDArray[np.float64]
 
 UNKNOWN = np.iinfo(np.int32).max
 """Age of a vector that never arrived, or that was sent before the recorded events."""
+NOT_DUE = -1
+"""In place of an age, in a round in which the schedule has no message from the neighbour."""
 
 
 def ages(
-    events: Sequence[Events], neighbors: Sequence[Sequence[int]], n_steps: Sequence[int]
+    events: Sequence[Events],
+    neighbors: Sequence[Sequence[int]],
+    n_steps: Sequence[int],
+    schedule: Schedule | None = None,
 ) -> list[NDArray[np.int32]]:
     """Return for each rank the age in rounds of each neighbour's newest vector in every step.
 
@@ -27,6 +33,8 @@ def ages(
     neighbors : sequence of sequence of int, length n_ranks
     n_steps : sequence of int, length n_ranks
         Total number of steps of each rank. The events of a resumed run begin at its checkpoint.
+    schedule : Schedule, optional
+        Its messages count once. The age is then that at which the message of the step's round has counted.
 
     Returns
     -------
@@ -45,14 +53,37 @@ def ages(
     # The last row counts too: the vector of the shutdown message may be mixed.
     first = [steps + 1 - len(table.rounds) for steps, table in zip(n_steps, events, strict=True)]
     found = []
-    for table, sources in zip(events, neighbors, strict=True):
+    for rank, (table, sources) in enumerate(zip(events, neighbors, strict=True)):
         rounds = table.rounds[:-1]
         own = np.full((len(rounds), len(sources)), UNKNOWN, dtype=np.int32)
         for place, source in enumerate(sources):
             step = table.used[:-1, place] - first[source]
             known = (table.used[:-1, place] != NONE) & (step >= 0) & (step < len(events[source].rounds))
             own[known, place] = np.maximum(rounds[known] - events[source].rounds[step[known]], 0)
+        if schedule is not None:
+            is_due = schedule.weights_of(rank, sources)[rounds % len(schedule.rounds)] != 0.0
+            for place in range(len(sources)):
+                own[:, place] = _when_counted(rounds, own[:, place], np.flatnonzero(is_due[:, place]))
         found.append(own)
+    return found
+
+
+def _when_counted(rounds: NDArray[np.int32], newest: NDArray[np.int32], due: NDArray[np.intp]) -> NDArray[np.int32]:
+    """Return how late a neighbour's messages were in the steps in which they were due, from its newest ones.
+
+    Examples
+    --------
+    The message of round 2 is there in round 3, and that of round 4 is never there.
+
+    >>> _when_counted(np.arange(5), np.array([0, 1, 2, 1, 2]), due=np.array([0, 2, 4])).tolist()
+    [0, -1, 1, -1, 2147483647]
+    """
+    sent = np.maximum.accumulate(rounds.astype(np.int64) - newest)
+    steps = np.maximum(np.searchsorted(sent, rounds[due]), due)
+    has_counted = steps < np.append(steps[1:], len(rounds))  # a later message has not replaced it
+    found = np.full(len(rounds), NOT_DUE, dtype=np.int32)
+    found[due] = UNKNOWN
+    found[due[has_counted]] = rounds[steps[has_counted]] - rounds[due[has_counted]]
     return found
 
 
@@ -77,7 +108,7 @@ def fractions(found: Sequence[NDArray[np.int32]], limit: int) -> tuple[Array, fl
     >>> by_age.tolist(), unused
     ([0.75, 0.0], 0.25)
     """
-    values = np.concatenate([one.ravel() for one in found]) if found else np.zeros(0, np.int32)
+    values = np.concatenate([one[one != NOT_DUE] for one in found]) if found else np.zeros(0, np.int32)
     counts = np.bincount(np.minimum(values, limit + 1), minlength=limit + 2).astype(np.float64)
     counts /= max(len(values), 1)
     return counts[:-1], float(counts[-1])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -13,9 +12,9 @@ from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError
 from goco_mpi.protocol.gossip.failure_detector import MAX_ROUNDS_TO_TRUST, ROUNDS_TO_TRUST
-from goco_mpi.record.events import NONE, Events
+from goco_mpi.record.events import Events
 from goco_mpi.record.run_directory import RunRecord, read_tables
-from goco_mpi.report import standby_work
+from goco_mpi.report import message_ages, standby_work
 from goco_mpi.report.console import table_console
 from goco_mpi.report.timeline import MIXED, OFFERED, WAITED, read_events
 
@@ -48,9 +47,8 @@ def print_round(run: RunRecord, round_: int) -> None:
         return
     timed = (run.path / "timeline.npz").exists()
     times = read_tables(run.path, "timeline") if timed else [None] * len(events)
-    # The tables of a resumed run begin at its checkpoint, but its steps are counted from the start. The last row of the
-    # events is not a step.
-    first_steps = [int(row["rounds"]) - len(own.rounds) + 1 for row, own in zip(run.ranks, events, strict=True)]
+    neighbors = [topology.neighbors(rank) for rank in range(len(events))]
+    ages = message_ages.ages(events, neighbors, [int(row["rounds"]) for row in run.ranks], topology.changing)
     table = Table(header_style="bold", title=f"{run.name}, round {round_}", title_justify="left")
     for title in ("rank", "neighbour", "waited for", "vector used", "reason"):
         table.add_column(title)
@@ -58,10 +56,12 @@ def print_round(run: RunRecord, round_: int) -> None:
         steps = np.flatnonzero(own.rounds[:-1] == round_)
         if not steps.size:
             table.add_row(str(rank), "", "", "", "a slow rank that jumped over this round, or had ended")
-        for place, neighbor in enumerate(topology.neighbors(rank)):
-            ages = _ages(own, place, events[neighbor], first_steps[neighbor])
-            link = Link(own.rounds, ages, times[rank], place, len(topology.neighbors(rank)))
-            for step in steps:
+        elif topology.changing is not None and (ages[rank][steps] == message_ages.NOT_DUE).all():
+            table.add_row(str(rank), "", "", "", "a local step")
+        for place, neighbor in enumerate(neighbors[rank]):
+            of_link = ages[rank][:, place]
+            link = Link(own.rounds, of_link, times[rank], place, len(neighbors[rank]), topology.changing is not None)
+            for step in steps[of_link[steps] != message_ages.NOT_DUE]:
                 table.add_row(str(rank), str(neighbor), *link.cells(int(step)))
     console = table_console()
     console.print(table)
@@ -95,21 +95,23 @@ class Link:
     Attributes
     ----------
     rounds : ndarray of shape (n_steps + 1,)
-    ages : ndarray of shape (n_steps + 1,)
-        Age in rounds of the vector that each step used; infinite where there was none.
+    ages : ndarray of shape (n_steps,)
+        From `goco_mpi.report.message_ages.ages`.
     times : ndarray of shape (n_steps, 3 + 2 degree), optional
         The rank's timeline.
     place : int
         The neighbour's index among those of the rank.
     degree : int
         Number of the rank's neighbours.
+    has_schedule : bool
     """
 
     rounds: NDArray[np.int32]
-    ages: NDArray[np.float64]
+    ages: NDArray[np.int32]
     times: NDArray[np.float64] | None
     place: int
     degree: int
+    has_schedule: bool = False
 
     def cells(self, step: int) -> Iterator[str]:
         """Yield whether the rank waited for the neighbour in a step, the vector that it used, and the reason."""
@@ -130,10 +132,9 @@ class Link:
         yield from ("no", self._used(step), reason)
 
     def _used(self, step: int) -> str:
-        age = float(self.ages[step])
-        if math.isinf(age):
+        if (age := int(self.ages[step])) == message_ages.UNKNOWN:
             return "none"
-        return "of this round" if age <= 0 else f"{age:.0f} round{'s' if age > 1 else ''} old"
+        return f"{age} round{'s' * (age > 1)} {'later' if self.has_schedule else 'old'}" if age else "of this round"
 
     def _lateness(self, times: NDArray[np.float64], step: int) -> str:
         """Return that the message was late, and when the next one of the neighbour arrived."""
@@ -141,11 +142,3 @@ class Link:
         new = arrivals[arrivals > times[step, MIXED]]
         later = f", arrived {1e3 * (new[0] - times[step, MIXED]):.3g} ms later" if new.size else ""
         return f"not there when the wait ended{later}"
-
-
-def _ages(own: Events, place: int, sender: Events, first_step: int) -> NDArray[np.float64]:
-    """Return the age in rounds of the vector that each step used of a neighbour; infinite where there was none."""
-    steps = own.used[:, place]
-    rows = np.clip(steps - first_step, 0, len(sender.rounds) - 1)
-    sent = np.where(steps == NONE, -math.inf, sender.rounds[rows].astype(np.float64))
-    return np.asarray(own.rounds - sent, dtype=np.float64)

@@ -111,7 +111,7 @@ class RunReport:
 
     @cached_property
     def spectral_gap(self) -> float | None:
-        """Spectral gap of the mixing matrix; None without gossip."""
+        """Spectral gap of the mixing matrix, or of a period of the schedule; None without gossip."""
         if self.layout is None or self.exchange != "gossip":
             return None
         return mixing_matrix.spectral_gap(self.layout.mixing_matrix)
@@ -157,10 +157,11 @@ class RunReport:
     @cached_property
     def ages(self) -> list[NDArray[np.int32]] | None:
         """Age in rounds of each neighbour's newest vector in every step of each rank; None if unknown."""
-        if self.events is None:
+        if self.events is None or self.layout is None:
             self.missing["ages"] = self.missing.get("layout", self.missing.get("events", ""))
             return None
-        return message_ages.ages(self.events, self.neighbors, [int(row["rounds"]) for row in self.record.ranks])
+        n_steps = [int(row["rounds"]) for row in self.record.ranks]
+        return message_ages.ages(self.events, self.neighbors, n_steps, self.layout.topology.changing)
 
     @cached_property
     def age_fractions(self) -> tuple[Array, float] | None:

@@ -226,9 +226,14 @@ def _layout(run: RunReport, place: int) -> list[PageFigure]:
     else:
         kind = "groups" if run.exchange == "models" else run.config.topology.kind
         alt = f"{kind} of {run.n_ranks} ranks, {len(topology.edges)} edges."
-        gap = (
-            "" if run.spectral_gap is None else f" Spectral gap {run.spectral_gap:.3g}: {_agreement(run.spectral_gap)}"
-        )
+        gap, period = "", 1
+        if (schedule := topology.changing) is not None:
+            period = len(schedule.rounds)
+            n_messages = schedule.n_messages(period) / period / run.n_ranks
+            gap = f" These are the links of all rounds; a rank sends on {n_messages:.3g} of them per round."
+        if run.spectral_gap is not None:
+            of_period = f" for a period of {period} rounds" * (period > 1)
+            gap += f" Spectral gap {run.spectral_gap:.3g}{of_period}: {_agreement(run.spectral_gap, period)}"
         title = "Workers and their master, rank 0" if run.exchange == "central" else "Graph of the ranks"
         caption = (
             f"{title}: {kind.replace('_', ' ')}, "
@@ -254,14 +259,14 @@ def _layout(run: RunReport, place: int) -> list[PageFigure]:
     return figures
 
 
-def _agreement(gap: float) -> str:
-    """Return the meaning of a spectral gap as text."""
+def _agreement(gap: float, period: int = 1) -> str:
+    """Return the meaning of the spectral gap of so many rounds as text."""
     if gap >= 1.0:
-        return "after one round of gossip all ranks agree."
+        return f"after one {'round' if period == 1 else 'period'} of gossip all ranks agree."
     if gap <= 0.0:
         return "gossip never makes the ranks agree."
-    rounds = np.log(10.0) / -np.log1p(-gap)
-    return f"the ranks' disagreement falls by a factor of 10 in {max(rounds, 1.0):.2g} rounds of gossip."
+    rounds = period * max(np.log(10.0) / -np.log1p(-gap), 1.0)
+    return f"the ranks' disagreement falls by a factor of 10 in {float(f'{rounds:.2g}'):g} rounds of gossip."
 
 
 def _range(values: NDArray[np.int64], name: str) -> str:
