@@ -5,7 +5,8 @@ Each link counts once, with the weight of its own round:
 - A worker that skips rounds sends one message to the receivers of all these rounds.
 - A late message counts in the step in which it is there. An older message does not replace it.
 - An early message waits for its round. If it has replaced a message that was due, it also counts for that one.
-- If several late messages meet, their weights shrink to the largest sum that the worker has in any round.
+- If several messages meet, their weights add up, to at most 1. A lower limit would make the worker take in less than
+  it sends, and its shards would then count more than the others.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class Timetable:
         self._targets = [[k for k, j in enumerate(neighbors) if (worker, j) in links] for links in schedule.rounds]
         self._sources: list[list[int]] = [np.flatnonzero(row).tolist() for row in self.weights]
         self._due: list[list[int]] = [np.flatnonzero(column).tolist() for column in self.weights.T]
-        self._max_sum = float(self.weights.sum(axis=1).max())
+        self._max_sum = max(float(self.weights.sum(axis=1).max()), 1.0)  # own weights may be below 0
 
     def targets(self, first: int, last: int) -> list[int]:
         """Return the neighbours to which the worker sends in the rounds from the first to the last."""
@@ -99,6 +100,6 @@ class Timetable:
             if (n_due := self._n_due(place, round_ - max(age, 0))) > counted[place]:
                 counted[place] = n_due
                 weights[place] = self.weights[self._due_round(place, n_due - 1) % self._period, place]
-        if (total := weights.sum()) > self._max_sum > 0.0:
+        if (total := weights.sum()) > self._max_sum:
             weights *= self._max_sum / total
         return weights

@@ -283,7 +283,8 @@ class RunReport:
             "replication": round(float(layout.placement.replication.mean())),
             "minibatches": config.method.batch_size is not None,
         }
-        if self.spectral_gap is not None:
+        facts["has_schedule"] = layout.topology.changing is not None
+        if self.spectral_gap is not None and not facts["has_schedule"]:
             facts["spectral_gap"] = self.spectral_gap
         if config.method.learning_rate is None and self.result.get("step_size"):
             facts["curvature"] = config.method.learning_rate_scale / self.result["step_size"]

@@ -157,8 +157,9 @@ def _agreement(facts: RunFacts, end: float, stays: bool) -> list[Finding]:
     )
     tries = ["a smaller learning rate: `method.learning_rate_scale`, or `method.decay_rounds`"]
     if not method_class(facts.method).reaches_optimum:
-        tries.insert(0, 'a method without that bias: `method.kind = "push_pull"` or `"exact_diffusion"`')
-        if facts.waits:
+        exact = '`method.kind = "push_pull"` or `"exact_diffusion"`'
+        tries.insert(0, f"a method without that bias: {exact}{facts.on_fixed_graph}")
+        if facts.waits and not facts.has_schedule:
             tries.append('several gossip rounds for each gradient: `method.kind = "chebyshev"`')
     if math.isfinite(facts.spectral_gap):
         text += f" The spectral gap of the graph is {facts.spectral_gap:.2g}"
@@ -198,7 +199,7 @@ def differences(facts: RunFacts) -> list[Finding]:
         if exact
         else (
             "a higher `placement.replication`",
-            'a method that corrects for it: `method.kind = "push_pull"` or `"exact_diffusion"`',
+            f'a method that corrects for it: `method.kind = "push_pull"` or `"exact_diffusion"`{facts.on_fixed_graph}',
             '`data.partition = "iid"`, if data may be moved',
         )
     )
@@ -228,7 +229,7 @@ def _stop_name(stopped_by: str) -> str:
 def _quicker_rounds(facts: RunFacts) -> Sequence[str]:
     if facts.exchange == "gossip":
         key = {"goco": "method.momentum = 0.7", "dgd": 'method.kind = "qg_momentum"'}.get(str(facts.method))
-        momentum = (f"momentum: `{key}`",) if key else ()
+        momentum = (f"momentum: `{key}`{facts.on_fixed_graph}",) if key else ()
         return ("a larger learning rate: `method.learning_rate_scale`", *momentum)
     if facts.exchange == "allreduce" and facts.solver != "lbfgs":
         return ('a solver that needs fewer rounds: `method.solver = "lbfgs"`',)

@@ -84,6 +84,8 @@ class RunFacts:
     curvature : float
         Largest curvature of the loss at the start.
     spectral_gap : float
+        NaN with a schedule.
+    has_schedule : bool
     dissimilarity : float
         Gradient dissimilarity of the shards at 0 (`goco_mpi.core.metrics.gradient_dissimilarity`).
     n_shards, n_ranks, replication : int
@@ -116,6 +118,7 @@ class RunFacts:
     seconds_per_round: float = math.nan
     curvature: float = math.nan
     spectral_gap: float = math.nan
+    has_schedule: bool = False
     dissimilarity: float = math.nan
     n_shards: int = 1
     n_ranks: int = 1
@@ -127,3 +130,8 @@ class RunFacts:
     biased: bool = False
     stopped_by: str = "rounds"
     searches: bool = False
+
+    @property
+    def on_fixed_graph(self) -> str:
+        """The end of a suggestion that a schedule does not allow; empty without a schedule."""
+        return ", on a graph that does not change" * self.has_schedule

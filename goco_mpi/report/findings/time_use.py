@@ -76,7 +76,7 @@ def _messages(facts: RunFacts, summary: str) -> Finding:
     if facts.exchange == "gossip":
         tries.append('fewer neighbours: `topology.kind = "ring"` or a `random_regular` of low `topology.degree`')
         if facts.method in ("goco", "dgd"):
-            tries.append('shorter messages: `method.kind = "choco"`')
+            tries.append(f'shorter messages: `method.kind = "choco"`{facts.on_fixed_graph}')
     tries.append("fewer ranks, so that each computes more between two messages")
     return Finding("messages", "Messages and mixing limited the run", summary, tuple(tries))
 
