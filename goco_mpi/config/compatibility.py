@@ -19,7 +19,6 @@ from goco_mpi.config.schema import (
 from goco_mpi.core import codes
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.goco import Goco, momentum_of
-from goco_mpi.core.schedule import Schedule
 from goco_mpi.errors import InputError, check_range
 from goco_mpi.pieces.piece_holders import default_n_pieces
 
@@ -95,37 +94,6 @@ def with_ranks(config: RunConfig, n_ranks: int, ranks_per_node: int = 1) -> RunC
     if standby and method.exchange == "gossip":
         n_shards = n_ranks  # a holder computes all shards of an owner at once
     return replace(config, data=replace(config.data, shards=n_shards))
-
-
-def with_rate_of_schedule(config: RunConfig) -> RunConfig:
-    """Halve the automatic learning rate with a preconditioner if the weights change from round to round.
-
-    That rate is near the limit of stability, and relies on an average with several neighbours after each step.
-    """
-    changes = config.topology.kind == "one_peer" or len(config.topology.schedule) > 1
-    if changes and config.method.preconditioned and config.method.learning_rate is None:
-        return replace(config, method=replace(config.method, learning_rate_scale=0.5))
-    return config
-
-
-def check_weights(config: RunConfig, schedule: Schedule) -> None:
-    """Refuse the methods and options that would ignore the weights of a schedule, or diverge with them."""
-    options, given = config.method, f"topology.kind = '{config.topology.kind}'"
-    if options.kind == "push_sum":
-        raise InputError(f"method.kind = 'push_sum' has its own weights. Got {given}. Use 'goco' or 'dgd'.")
-    if options.mixing_matrix != "metropolis":
-        raise InputError(f"method.mixing_matrix has no effect with {given}, which has the weights. Leave it out.")
-    if schedule.is_fixed:
-        return
-    rule = f"needs one symmetric mixing matrix. Got {given} with " + (
-        "one that is not symmetric" if len(schedule.rounds) == 1 else f"{len(schedule.rounds)} rounds"
-    )
-    if options.kind not in ("goco", "dgd"):
-        raise InputError(f"method.kind = '{options.kind}' {rule}, on which it may diverge. Use 'goco' or 'dgd'.")
-    if momentum_of(options):
-        raise InputError(f"method.momentum {rule}, on which it may diverge. Set method.momentum = 0.")
-    if options.late_messages == "pairwise":
-        raise InputError(f"method.late_messages = 'pairwise' {rule}. Use method.message_deadline_s = inf instead.")
 
 
 SHARDS_PER_RANK = 2

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.compatibility import check_weights, has_own_steps, with_ranks
+from goco_mpi.config.compatibility import has_own_steps, with_ranks
+from goco_mpi.config.given_weights import check_method
 from goco_mpi.config.late_ranks import check_freezes, injection, with_deadlines
 from goco_mpi.config.schema import FITS_OF_SEARCH, FOLDS_OF_SEARCH, RunConfig
 from goco_mpi.core import codes, encoding, mixing, mixing_matrix, placement, step_size, topology
@@ -408,7 +409,7 @@ def _topology(config: RunConfig, n_workers: int) -> Topology:
     }
     graph = topology.build(section.kind, n_workers, **options.get(section.kind, {}))
     if graph.schedule is not None:
-        check_weights(config, graph.schedule)
+        check_method(config, graph.schedule)
     return graph
 
 

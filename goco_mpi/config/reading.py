@@ -21,10 +21,11 @@ from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from goco_mpi.config.compatibility import has_effect, resolve, with_rate_of_schedule
+from goco_mpi.config.compatibility import has_effect, resolve
 from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.data_source import NO_PATHS, matches, split_source
 from goco_mpi.config.default_method import EXACT, default_method
+from goco_mpi.config.given_weights import with_rate_of_schedule
 from goco_mpi.config.keys import Key, allowed, keys_of, value_of
 from goco_mpi.config.matrix_input import with_matrix
 from goco_mpi.config.penalty_search import PENALTIES, with_search
