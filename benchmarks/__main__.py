@@ -40,6 +40,7 @@ ON_REQUEST = (
     "data_check",
     "gossip",
     "momentum",
+    "one_peer",
     "exact_goco",
     "exact_goco_calm",
     "exact_goco_late",
