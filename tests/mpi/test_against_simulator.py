@@ -24,7 +24,7 @@ from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
 INF = float("inf")
 DGD_THAT_WAITS = {"kind": "dgd", "late_gradients": "wait"}
-GIVEN = {"edges", "matrix", "schedule"}
+TESTED_ELSEWHERE = {"edges", "matrix", "schedule", "one_peer"}
 HYPERCUBE = pytest.param("hypercube", marks=pytest.mark.ranks(1, 2, 4, 8))
 OPTIONS = {
     "random_regular": {"degree": 2},
@@ -88,7 +88,7 @@ def assert_messages_are_those_of_the_simulation(outcome: Outcome, expected: Outc
 
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("mixing", ["use_older", "skip"])
-@pytest.mark.parametrize("kind", [*sorted(topology.KINDS.keys() - GIVEN - {"hypercube"}), HYPERCUBE])
+@pytest.mark.parametrize("kind", [*sorted(topology.KINDS.keys() - TESTED_ELSEWHERE - {"hypercube"}), HYPERCUBE])
 def test_every_topology_and_mixing_rule(kind: str, mixing: str) -> None:
     size = MPI.COMM_WORLD.size
     try:

@@ -169,10 +169,7 @@ class GossipExchange(VectorExchange):
         self._next_round = round_
 
     def begin_step(self, round_: int) -> None:
-        """Turn to the neighbours of a round of the schedule. Those of skipped rounds also get its vector.
-
-        A resumed run has skipped all rounds so far. Its first message thus replaces those that were under way.
-        """
+        """Turn to the neighbours of a round of the schedule. Those of skipped rounds also get its vector."""
         if (timetable := self._options.timetable) is not None:
             places = timetable.targets(min(self._unsent_round, round_), round_)
             self._targets, self._unsent_round = [self.neighbors[place] for place in places], round_ + 1
@@ -464,7 +461,12 @@ class GossipExchange(VectorExchange):
         }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
-        """Restore what `state_dict` returned, as if the messages had just arrived."""
+        """Restore what `state_dict` returned, as if the messages had just arrived.
+
+        Ranks of an ``oldest_round`` before this rank's may lack messages of a schedule that were under way at the
+        checkpoint. The first message of the resumed run replaces those.
+        """
+        self._unsent_round = state.get("oldest_round", 0)
         for neighbor, channel, detector in zip(self.neighbors, state["channels"], state["detectors"], strict=True):
             vars(neighbor.detector).update(vars(detector))
             # The messages of push_pull were shorter in earlier releases. It does not need the last one.

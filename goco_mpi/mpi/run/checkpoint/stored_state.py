@@ -57,6 +57,7 @@ def read(
         own, rounds = own | {name: common[name] for name in ("round", "params", "state")}, [common["round"]]
     elif len(found) == session.size and not any(one.is_loose for one in found.values()):
         own, rounds = stored[session.rank], [one.round for one in found.values()]
+        own = own | {"exchange": own["exchange"] | {"oldest_round": min(rounds)}}
     else:
         own = session.on_all_ranks(lambda: stored.get(session.rank) or without_counts(_part(checkpoint, newest, like)))
         own, rounds = _at_mean(session, layout, context, own, found), [found[newest].round]
