@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import zlib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -32,6 +33,7 @@ LABELS = {"goco_mpi": "goco_mpi", "n_ranks": "ranks", "mpi_library": "MPI librar
 """Names for entries of the environment, where these are not the key with spaces for underscores."""
 EXACT_COUNTERS = ("rank", "host", "threads", "rows", "rounds", "wait_s", "wall_s", "load_s", "peak_mib", "failed")
 """The columns of ``ranks.csv`` that the page shows for the default method."""
+MAX_LIST_LETTERS = 200
 
 
 def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> str:
@@ -272,6 +274,10 @@ def _value(value: Any) -> str:
     ('2 (each of 3)', '1, 2', 'true', '-', 'numpy 2.0')
     """
     if isinstance(value, list):
+        if value and isinstance(value[0], list):  # edges or weights, which may fill pages
+            text = str(value)
+            checksum = f"... ({len(value)} entries, checksum {zlib.crc32(text.encode()):08x})"
+            return text if len(text) <= MAX_LIST_LETTERS else text[:MAX_LIST_LETTERS] + checksum
         if len(value) > 2 and all(one == value[0] for one in value):
             return f"{_value(value[0])} (each of {len(value)})"
         return ", ".join(_value(one) for one in value) or "none"

@@ -11,6 +11,7 @@ the shards k that worker i holds    ``placement.py``
 the weights a_ik                    ``encoding.py``
 the gradient g_i                    ``local_objective.py``
 the neighbours j, and their w_ij    ``topology.py``, ``mixing_matrix.py``
+w_ij that change with the round     ``schedule.py``, ``timetable.py``
 the sum over the neighbours         ``mixing.py``
 ==================================  =====================================
 
