@@ -170,6 +170,14 @@ def test_the_tolerance_ends_gossip_after_failures(goco: Goco) -> None:
     assert max(ended.result["rounds"]) < 1000
 
 
+@pytest.mark.parametrize("late", ["wait", "drop"])
+def test_one_peer_goes_on_after_a_failure(goco: Goco, late: str) -> None:
+    method = "method.kind=goco", f"method.late_gradients={late}", "method.decay_rounds=10"
+    ended = goco(5, {2: ["round", 30]}, *method, "topology.kind=one_peer", "data.partition=iid", "rounds=150")
+    assert (ended.code, ended.failed, ended.result["stopped_by"]) == (0, [2], "rounds")
+    assert ended.result["suboptimality"] < 1e-3
+
+
 def test_exact_diffusion_reaches_the_optimum_after_a_failure(goco: Goco) -> None:
     ended = goco(5, {2: ["round", 30]}, "method.kind=exact_diffusion", "rounds=150", "method.message_deadline_s=inf")
     assert_optimal(ended)

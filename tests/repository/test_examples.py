@@ -77,6 +77,24 @@ def test_no_member_of_a_sweep_is_refused(name: str) -> None:
 
 
 @pytest.mark.medium
+def test_the_study_of_graphs_prints_its_table_and_draws(tmp_path: Path) -> None:
+    (tmp_path / "rdatasets.py").write_text(
+        "from sklearn.datasets import load_breast_cancer\n"
+        "def data(*name):\n"
+        "    return load_breast_cancer(as_frame=True).frame.rename(columns={'target': 'Status'}).assign(rownames=0)\n"
+    )
+    sweep = (EXAMPLES / "graphs" / "sweep.toml").read_text()
+    for full, small in (("ranks = 16", "ranks = 4"), ("rounds = 120", "rounds = 3"), ("[0, 1, 2]", "[0]")):
+        sweep = sweep.replace(full, small)
+    (tmp_path / "sweep.toml").write_text(sweep)
+    (tmp_path / "study.py").write_text((EXAMPLES / "graphs" / "study.py").read_text())
+    done = subprocess.run([sys.executable, "study.py"], cwd=tmp_path, capture_output=True, text=True, timeout=280)
+    assert done.returncode == 0, done.stderr
+    assert len(re.findall(r"^ *never .* (?:un)?coded, topology", done.stdout, re.MULTILINE)) == 24
+    assert (tmp_path / "runs" / "graphs" / "graphs.png").stat().st_size > 0
+
+
+@pytest.mark.medium
 def test_the_map_says_where_coding_pays(tmp_path: Path) -> None:
     # Rounds that one, two and four copies need at their best step.
     needed = {
