@@ -84,9 +84,10 @@ def test_a_run_with_deadlines_resumes_and_replays(session, tmp_path, seed, troub
 
 @pytest.mark.mpi(min_size=3)
 def test_ranks_that_wait_resume_from_different_rounds(session, tmp_path):
-    """Rank 0 stops in round 3. The others go on with local steps until they need its message."""
+    """Rank 0 stops before round 3, whose message is then lost. Its sender needs rank 0 before it sends again."""
     out, n = session.comm.bcast(tmp_path / "run"), session.size
-    raw = experiment(table_of([circulant(n, [1])] + [np.eye(n)] * 6), method=WAITS, rounds=60, checkpoint={"every": 99})
+    topology = table_of([circulant(n, [offset]) for offset in (1, -1, -1)])
+    raw = experiment(topology, method=WAITS, rounds=60, checkpoint={"every": 99})
 
     def stop(round_, x):
         if session.rank == 0 and round_ >= 3:

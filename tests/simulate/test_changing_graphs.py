@@ -191,8 +191,9 @@ def test_shards_count_equally_or_the_run_warns(topology, inject, warning):
 
 
 def test_a_run_that_a_frozen_rank_has_biased_is_marked():
-    config = experiment(table_of([circulant(8, [1])]), rounds=300, inject={"freezes": [[3, 5]]})
-    assert simulate_in_time(config, 8).outcome.is_biased
+    outcome = simulate_in_time(experiment(ONE_PEER, rounds=300, inject={"freezes": [[3, 5]]}), 8).outcome
+    assert outcome.is_biased
+    assert "missed messages of the schedule" in outcome.warning
 
 
 def test_only_failures_that_break_the_one_way_paths_disconnect():
