@@ -92,8 +92,8 @@ class Tally:
     def add(self, round_: int, weights: Array | None, contact: Sequence[float], newest_round: int = 0) -> None:
         """Count a step with the weights of its gradient, if it has one, and its contact with the neighbours.
 
-        ``contact`` has the ages of their messages, or with a schedule their mixing weights.
-        A second step in a round is that of a slow rank. The neighbours get it in their ``newest_round``.
+        ``contact`` has the ages of their messages, or with a schedule their mixing weights. A second step in a round is
+        that of a slow rank. The neighbours get it in their ``newest_round``.
         """
         if self._steps and round_ <= self._steps[-1][0]:
             round_ = max(self._steps[-1][0], newest_round)

@@ -1,4 +1,4 @@
-"""Gossip with the neighbours in the graph: send to all of them, and wait for those that are usually in time."""
+"""Gossip with the neighbours of a round: send to all of them, and wait for those that are usually in time."""
 
 from __future__ import annotations
 
@@ -463,8 +463,8 @@ class GossipExchange(VectorExchange):
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Restore what `state_dict` returned, as if the messages had just arrived.
 
-        Ranks of an ``oldest_round`` before this rank's may lack messages of a schedule that were under way at the
-        checkpoint. The first message of the resumed run replaces those.
+        ``oldest_round`` is that of the rank that is furthest behind. Messages of a schedule from that round on may have
+        been under way at the checkpoint. The first message of the resumed run replaces them.
         """
         self._unsent_round = state.get("oldest_round", 0)
         for neighbor, channel, detector in zip(self.neighbors, state["channels"], state["detectors"], strict=True):
