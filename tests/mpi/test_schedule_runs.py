@@ -129,5 +129,3 @@ def test_reports_count_only_the_messages_of_the_schedule(session, tmp_path, caps
     for round_, text in ((4, "of this round"), (5, "a local step")):
         assert main(["report", str(out), "--round", str(round_)]) == 0
         assert capsys.readouterr().out.count(text) == n
-    assert main(["report", str(out), "--html", str(tmp_path / "page.html")]) == 0
-    assert "for a period of 2 rounds" in (tmp_path / "page.html").read_text()

@@ -231,3 +231,13 @@ def test_a_sweep_varies_matrices_and_notices_a_changed_file(tmp_path):
         assert main(["sweep", str(tmp_path / "sweep.toml"), "--out", str(tmp_path / "out")]) == 0
     assert len(list((tmp_path / "out" / "runs").iterdir())) == 3
     assert [len(variant.histories) for variant in read_variants([tmp_path / "out"])] == [1, 1]
+
+
+def test_the_page_names_the_period_and_shortens_the_schedule(tmp_path):
+    ring = [[i, (i + 1) % 32, 0.5] for i in range(32)]
+    path, out, page = (str(tmp_path / name) for name in ("e.toml", "run", "page.html"))
+    (tmp_path / "e.toml").write_text(f'rounds = 4\ntopology = {{ kind = "schedule", schedule = [{ring}, []] }}')
+    assert main(["simulate", path, "--ranks", "32", "--out", out]) == main(["report", out, "--html", page]) == 0
+    text = (tmp_path / "page.html").read_text()
+    assert "for a period of 2 rounds" in text
+    assert "(2 entries, checksum" in text
