@@ -27,7 +27,8 @@ export OMPI_ALLOW_RUN_AS_ROOT := 1
 export OMPI_ALLOW_RUN_AS_ROOT_CONFIRM := 1
 endif
 # End a hung run with SIGTERM first: SIGKILL would leave the ranks behind.
-LIMIT := $(shell command -v timeout >/dev/null && echo "timeout --kill-after=20 7200")
+LIMIT_S ?= 7200
+LIMIT := $(shell command -v timeout >/dev/null && echo "timeout --kill-after=20 $(LIMIT_S)")
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 # Install an extra, unless it is among the TOOLS.
 install = $(if $(findstring $(1),$(TOOLS)),,$(PIP) --editable '.[$(1)]')
@@ -90,7 +91,8 @@ test-%: $(READY)
 # The Python of an environment with the other MPI, for tests that need both.
 GOCO_OTHER_PYTHON ?=
 test-cluster: $(READY)
-	GOCO_OTHER_PYTHON='$(GOCO_OTHER_PYTHON)' $(LIMIT) env $(PYTEST) -n 2 --dist loadfile -m cluster $(CHOICE) tests/cluster
+	GOCO_OTHER_PYTHON='$(GOCO_OTHER_PYTHON)' $(LIMIT) env $(PYTEST) -n 2 --dist loadfile -m cluster \
+	  -o faulthandler_timeout=600 $(CHOICE) tests/cluster
 
 # For the small build without GPU support, set PIP_EXTRA_INDEX_URL to PyTorch's index for CPUs.
 TORCH ?= torch==2.13.0

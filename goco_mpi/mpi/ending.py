@@ -95,6 +95,8 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_ot
     has_failures = any(one.rules.missing.failed for one in groups)
     if is_ours and not (has_failures or process_failures.FailedRanks(MPI.COMM_WORLD).update()):
         MPI.Finalize()
+    elif is_ours:
+        time.sleep(exit_delay_s(MPI.COMM_WORLD.Get_rank()))
 
 
 def abort(message: str, code: int = 1, silent: Mapping[int, str] | None = None) -> NoReturn:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import shutil
@@ -16,6 +17,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from frozen_jobs import family_of
 from scripted_failures import NEVER, FailureScript, run, stacked_step
 
 from goco_mpi.config.layout import lay_out
@@ -52,6 +54,8 @@ optimum = true
 """
 LIMIT_S = 280
 """Time limit of a run, which usually takes some seconds."""
+IDLE_S, END_LIMIT_S = 15.0, 20.0
+"""Time after which a launcher without ranks counts as hanging, and in which killed processes must be gone."""
 SECONDS = 30.0
 """Time in which a job that cannot continue must end."""
 OPEN_MPI = {
@@ -101,6 +105,36 @@ def fault_tolerant_python(need: Callable[[str | None], None]) -> str:
     return found
 
 
+def run_job(command, limit_s=LIMIT_S, idle_s=IDLE_S):
+    """Run a launcher. That of Open MPI 5.0 can wait for a lock of its own after the last rank, and ignore SIGTERM."""
+    environment, pipe = {**os.environ, **OPEN_MPI, "OMP_NUM_THREADS": "1"}, subprocess.PIPE
+    end_s, was_idle = time.monotonic() + limit_s, False
+    with subprocess.Popen(command, env=environment, stdout=pipe, stderr=pipe, text=True) as process:
+        while True:
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                out, err = process.communicate(timeout=idle_s)
+                return subprocess.CompletedProcess(command, process.returncode, out, err)
+            family = family_of(process.pid)
+            is_idle = family == [process.pid] and process.poll() is None
+            if (is_idle and was_idle) or time.monotonic() > end_s:
+                break
+            was_idle = is_idle
+        for pid in family:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        out, err = process.communicate(timeout=END_LIMIT_S)
+    if is_idle and was_idle:
+        pytest.xfail("all ranks have ended, but the launcher hangs")
+    pytest.fail(f"the run did not end: {out}\n{err}")
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("rest", "said"), [("exec sleep 600", "launcher hangs"), ("sleep 600; :", "did not end")])
+def test_a_launcher_that_ignores_sigterm_holds_up_no_test(rest, said):
+    with pytest.raises(pytest.fail.Exception, match=said):
+        run_job(["sh", "-c", f"trap '' TERM; {rest}"], limit_s=1.0, idle_s=0.3)
+
+
 def launch(
     command: list[str], failures: dict[int, list[Any]], path: Path, settings: tuple[str, ...], resume: bool = False
 ) -> Ended:
@@ -108,21 +142,11 @@ def launch(
     experiment.write_text(EXPERIMENT)
     words = [word for setting in settings for word in ("--set", setting)]
     began = time.perf_counter()
-    process = subprocess.Popen(
+    done = run_job(
         [*command, str(PROGRAM), json.dumps(failures), "run", str(experiment), "--out", str(path), *words]
-        + ["--resume"] * resume,
-        env={**os.environ, **OPEN_MPI, "OMP_NUM_THREADS": "1"},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
+        + ["--resume"] * resume
     )
-    try:
-        out, err = process.communicate(timeout=LIMIT_S)
-    except subprocess.TimeoutExpired:
-        process.send_signal(signal.SIGTERM)  # after SIGKILL the ranks would continue
-        out, err = process.communicate()
-        pytest.fail(f"the run did not end: {out}\n{err}")
-    return Ended(process.returncode, out, err, time.perf_counter() - began, path)
+    return Ended(done.returncode, done.stdout, done.stderr, time.perf_counter() - began, path)
 
 
 @pytest.fixture
@@ -336,13 +360,7 @@ def test_without_fault_tolerance_a_failure_ends_the_job(mpiexec: list[str], tmp_
 
 def run_program(python, n_ranks, code, *arguments):
     launcher = [str(Path(python).with_name("mpiexec")), "--with-ft", "ulfm", "-n", str(n_ranks)]
-    return subprocess.run(
-        [*launcher, python, "-c", code, *arguments],
-        env={**os.environ, **OPEN_MPI, "OMP_NUM_THREADS": "1"},
-        capture_output=True,
-        text=True,
-        timeout=LIMIT_S,
-    )
+    return run_job([*launcher, python, "-c", code, *arguments])
 
 
 LOSS_AFTER_RESULT = """
@@ -519,6 +537,34 @@ def test_an_error_of_one_rank_ends_a_fault_tolerant_job(fault_tolerant_python, p
     done = run_program(fault_tolerant_python, 5, ERROR_OF_ONE_RANK, place)
     assert done.returncode != 0
     assert done.stderr.count("ValueError: an error of the program") == done.stderr.count("Traceback") == 1, done.stderr
+
+
+LAST_STEP = """
+import os, types
+from goco_mpi import train
+from goco_mpi.mpi import ending
+from goco_mpi.mpi.start import MPI
+
+rank, sleep = MPI.COMM_WORLD.rank, ending.time.sleep
+
+def noted(seconds):
+    if seconds > ending.MAX_PAUSE_S:
+        os.write(1, f"{seconds}\\n".encode())
+    sleep(seconds)
+
+train({"rounds": 2})
+MPI.COMM_WORLD.gather(None, root=0)
+if rank == 0:
+    os.kill(os.getpid(), 9)
+while not MPI.COMM_WORLD.Get_failed().size:
+    MPI.COMM_SELF.Iprobe()
+ending.time = types.SimpleNamespace(sleep=noted, perf_counter=ending.time.perf_counter)
+"""
+
+
+def test_the_ranks_that_outlive_a_failure_exit_one_after_another(fault_tolerant_python):
+    done = run_program(fault_tolerant_python, 4, LAST_STEP)
+    assert len(set(done.stdout.split())) == 3, done.stderr
 
 
 LATE_END = """

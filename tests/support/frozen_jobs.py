@@ -70,7 +70,7 @@ class Job:
 
     def __exit__(self, *error):
         if self.process.poll() is None:
-            self.signal(signal.SIGKILL, _family(self.process.pid))
+            self.signal(signal.SIGKILL, family_of(self.process.pid))
             self.process.wait()
 
     @property
@@ -95,7 +95,7 @@ class Job:
 
     @property
     def ranks(self):
-        return [pid for pid in _family(self.process.pid) if _family(pid) == [pid]]
+        return [pid for pid in family_of(self.process.pid) if family_of(pid) == [pid]]
 
     def signal(self, number, pids):
         for pid in pids:
@@ -133,10 +133,10 @@ class Job:
         self.check_model()
 
 
-def _family(pid):
+def family_of(pid):
     """Return a process and all that it has started, the youngest first."""
     children = []
     with contextlib.suppress(OSError):
         for file in Path(f"/proc/{pid}/task").glob("*/children"):
             children += map(int, file.read_text().split())
-    return [*(one for child in children for one in _family(child)), pid]
+    return [*(one for child in children for one in family_of(child)), pid]
