@@ -208,7 +208,8 @@ def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any], is_g
 def _columns(encoding: Encoding, most_categories: int, is_sample: bool) -> Iterator[str]:
     """Yield comments on the encoding of each column. After a sample, the run may find more values."""
     groups: dict[str, list[str]] = {}
-    for column in encoding.columns:
+    as_categories = {column.name: column for column in encoding.categorical}
+    for column in ({column.name: column for column in encoding.columns} | as_categories).values():
         title, name = "Numbers", column.name
         if column.n_hashes or len(column.words) > most_categories:
             title = f"Categories, hashed into {column.n_hashes or most_categories} features each"
@@ -218,7 +219,7 @@ def _columns(encoding: Encoding, most_categories: int, is_sample: bool) -> Itera
         elif column.kind == "date":
             title = f"Dates ({column.date_format}), as days since 1970"
         groups.setdefault(title, []).append(name)
-    groups["Gaps get the mean and an indicator"] = [column.name for column in encoding.columns if column.has_gaps]
+    groups["Gaps get the mean and an indicator"] = [column.name for column in encoding.numeric if column.has_gaps]
     yield from (f"# {title}: {_some(names, SHOWN_COLUMNS)}" for title, names in groups.items() if names)
     if encoding.decimal == ",":
         yield "# The numbers have a decimal comma."

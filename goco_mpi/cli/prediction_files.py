@@ -74,7 +74,7 @@ class Output:
 
     def _cells(self, column: Any) -> list[str]:
         if isinstance(column, np.ndarray) and column.dtype.kind in "fiu":
-            return list(map(str, column.tolist()))
+            return ["" if value is None else str(value) for value in column.tolist()]  # None if it is masked
         values = column.tolist() if isinstance(column, np.ndarray) else column.to_pylist()
         words = ["" if value is None else str(value) for value in values]
         cells = {word: self._cell(word) for word in set(words)}

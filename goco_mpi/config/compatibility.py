@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from goco_mpi.config import error_conditions
 from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.schema import (
     CheckpointConfig,
@@ -36,6 +37,8 @@ def resolve(config: RunConfig) -> RunConfig:
         If keys do not go together.
     """
     method, options = method_class(config.method.kind), config.method
+    if config.model.standard_errors and (obstacles := error_conditions.of_keys(config)):
+        raise InputError(error_conditions.refusal(error_conditions.KEY, obstacles))
     _check_effects(config)
     if method.exchange == "central":
         config = replace(config, topology=TopologyConfig(kind="star"))
@@ -161,6 +164,12 @@ def _check_data(config: RunConfig) -> None:
             f"data.partition = '{data.partition_kind}:NUMBER' must have a number above 0, such as 0.5. "
             f"Got {data.partition!r}."
         )
+    for name, edges in data.bins.items() if isinstance(data.bins, dict) else ():
+        if isinstance(edges, tuple) and not (edges and np.isfinite(edges).all() and (np.diff(edges) > 0.0).all()):
+            raise InputError(
+                f"data.bins must have finite edges in ascending order. Got {list(edges)} for {name!r}. The first and "
+                "the last bin are open."
+            )
     if data.groups is not None and data.time is not None:
         raise InputError(
             "data.groups does not go with data.time. Keep groups to predict for new groups, or time for later rows."

@@ -26,15 +26,18 @@ from goco_mpi.core.table import (
 TABLE_KEYS = (
     *("columns", "ignore", "numbers", "categories", "dates", "date_format", "weights", "missing", "skip_unlabelled"),
     *("max_categories", "separator", "decimal", "encoding", "header", "skip_rows", "quotes", "offset", "exposure"),
-    *("first_year", "groups", "time", "backslashes"),
+    *("first_year", "groups", "time", "backslashes", "bins", "pairs"),
 )
 """Keys that only CSV and Parquet files have."""
 AUTO_CATEGORIES, AUTO_HASHES = 1 << 22, 1 << 24
 """The limits of ``max_categories = "auto"``. Each of them takes a rank about a gigabyte for one column."""
+DEFAULT_BINS, BINS_OF_PAIR = 16, 8
+"""The bins of a column in a list in ``data.bins``, and of a number that is only in ``data.pairs``."""
 ALL_FEATURES = "*"
 """Stands for all features in a table in ``data.missing``."""
 SEPARATOR_NAMES = {"comma": ",", "semicolon": ";", "tab": "\t", "space": " "}
 _AUTO = Annotated[str, msgspec.Meta(pattern="^auto$")]
+_BINS = Annotated[int, unit("bins"), msgspec.Meta(ge=2, le=1000)] | tuple[float, ...]
 _SEPARATOR = "|".join([*SEPARATOR_NAMES, r"[\x01-\t\x0e-!#-~]"])
 
 
@@ -147,6 +150,12 @@ class DataConfig(Table, frozen=True):
     backslashes: bool | None = None
     """CSV: whether a backslash escapes quotes and backslashes within quoted cells, as Spark writes them. Default: found
     from all rows."""
+    bins: tuple[str, ...] | dict[str, _BINS] = ()
+    """Tables: numbers or dates that become categories, in up to 16 bins with about equally many rows. Or by column, the
+    number of bins or their edges: ``{carat = 32, age = [17, 64]}``. A bin includes its upper edge."""
+    pairs: tuple[tuple[str, str], ...] = ()
+    """Tables: pairs of columns whose combinations are further categories, such as ``[["cut", "color"]]``. A number
+    takes part with its ``bins``, or else with 8 that only serve its pairs. With up to 8 values it is a category."""
 
     @property
     def switches(self) -> TableSwitches:

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from goco_mpi.linear.paths.plan import PathPlan
     from goco_mpi.linear.refit import RefitPlan
     from goco_mpi.linear.solvers.fixed_preconditioner import FixedPreconditioner
+    from goco_mpi.linear.standard_errors import ErrorPlan
 
 Array = NDArray[np.float64]
 
@@ -256,8 +257,8 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
         from goco_mpi.core.methods.push_pull import TakeOver
 
         chosen = TakeOver(holders.held)
-    if config.chosen_penalty is not None or config.refits:
-        chosen = Lbfgs(cast("float", options.tolerance), _path_plan(config), _refit_plan(config))
+    if config.chosen_penalty is not None or config.refits or config.model.standard_errors:
+        chosen = Lbfgs(cast("float", options.tolerance), _path_plan(config), _refit_plan(config), _error_plan(config))
     if options.rates != "stated":
         from goco_mpi.core.methods.adaptive_weights import AdaptiveWeights
 
@@ -327,6 +328,14 @@ def _refit_plan(config: RunConfig) -> RefitPlan | None:
 
     are_counts = False if config.data.held_out_by else config.path.weights_are_counts
     return RefitPlan(config.data.test_fraction, config.seed, are_counts, _is_per_weight(config))
+
+
+def _error_plan(config: RunConfig) -> ErrorPlan | None:
+    if config.model.standard_errors is None:
+        return None
+    from goco_mpi.linear.standard_errors import ErrorPlan
+
+    return ErrorPlan(config.model.standard_errors, bool(config.path.weights_are_counts))
 
 
 def _is_per_weight(config: RunConfig) -> bool:

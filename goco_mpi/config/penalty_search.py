@@ -46,9 +46,9 @@ def _beside_limits(config: RunConfig, given: Mapping[str, Any]) -> bool | str:
 
 
 def with_one_fit(config: RunConfig) -> RunConfig:
-    """Return an experiment without ``model.search`` and ``model.refit``, as studies compare one objective."""
+    """Return an experiment without a search, a refit and errors, as studies compare one objective."""
     refit = False if config.switches.refits or config.model.refit else config.model.refit  # the same for all methods
-    found = replace(config, model=replace(config.model, search=False, refit=refit))
+    found = replace(config, model=replace(config.model, search=False, refit=refit, standard_errors=None))
     return replace(found, rounds=found.default_rounds) if config.rounds == config.default_rounds else found
 
 

@@ -431,6 +431,6 @@ def flat(tables: dict[str, Any], prefix: str = "") -> dict[str, Any]:
     """
     found: dict[str, Any] = {}
     for key, value in tables.items():
-        is_table = isinstance(value, dict) and key != "missing"  # the keys within data.missing are columns
+        is_table = isinstance(value, dict) and key not in ("missing", "bins")  # the keys within these are columns
         found |= flat(value, f"{prefix}{key}.") if is_table else {f"{prefix}{key}": value}
     return found

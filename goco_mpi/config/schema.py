@@ -38,7 +38,7 @@ from goco_mpi.core.table import (
 )
 from goco_mpi.linear import objectives
 
-ROUNDS_OF_EXACT_GOCO, ROUNDS_OF_FIT, ROUNDS_OF_SCORE = 1000, 200, 30
+ROUNDS_OF_EXACT_GOCO, ROUNDS_OF_FIT, ROUNDS_OF_SCORE, ROUNDS_OF_ERRORS = 1000, 200, 30, 100
 FITS_OF_SEARCH, FOLDS_OF_SEARCH = 16, 10
 """The most penalties that ``model.search`` tries, and the most folds on which it scores each."""
 
@@ -73,6 +73,9 @@ class ModelConfig(Table, frozen=True):
     Categories, and sparse features that are not from a table, keep theirs. Default: from edition 3 on."""
     guessed: bool = False
     """Whether ``kind`` is a guess from some rows. If it does not fit the others, the run takes a kind that does."""
+    standard_errors: Annotated[str, one_of("classical", "robust")] | None = None
+    """Compute the standard errors of the coefficients after the fit. It needs the method ``lbfgs``, no penalty, one
+    output, and at most 2,048 features without hashes. Simulations and sweeps compute none."""
 
     @property
     def options(self) -> dict[str, Any]:
@@ -100,7 +103,8 @@ class PathConfig(Table, frozen=True):
     """As ``method.tolerance``, for the fits that are only scored."""
     weights_are_counts: bool | None = None
     """Whether ``data.weights`` counts observations, which are then divided among the folds. That also holds for
-    ``model.search``, and for the test rows of ``model.refit``. Default: found from the rows, with a notice."""
+    ``model.search``, and for the test rows of ``model.refit``. Default: found from the rows, with a notice.
+    ``model.standard_errors`` need the key."""
     rules: Annotated[int, unit("version"), msgspec.Meta(ge=1, le=2), _WITH_PATH] = 2
     """The version of the rules for folds and default strengths. With 1, that of goco 0.2.0, they ignore classes, counts
     and units. A stored run keeps its rules without this key."""
@@ -256,7 +260,8 @@ class RunConfig(Table, frozen=True):
             return ROUNDS_OF_EXACT_GOCO
         n_folds = FOLDS_OF_SEARCH if self.switches.searches_on_folds else 1
         n_fits = 1 + n_folds * FITS_OF_SEARCH if self.searches else self.path.n_fits
-        return ROUNDS_OF_FIT * n_fits + (ROUNDS_OF_SCORE + ROUNDS_OF_FIT) * self.refits
+        of_errors = ROUNDS_OF_ERRORS * bool(self.model.standard_errors)
+        return ROUNDS_OF_FIT * n_fits + (ROUNDS_OF_SCORE + ROUNDS_OF_FIT) * self.refits + of_errors
 
     @property
     def lacks_scaling(self) -> bool:

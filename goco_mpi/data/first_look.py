@@ -122,7 +122,7 @@ class FirstLook:
         if self.encoding is None or n_features < MANY_FEATURES / max(n_outputs, 1):
             return None
         limit = int(np.clip(2 ** round(math.log2(self.n_all_rows / ROWS_PER_HASH)), FEWEST_HASHES, AUTO_CATEGORIES))
-        sizes = [self.in_all_rows(column.n_hashes or len(column.words)) for column in self.encoding.categorical]
+        sizes = [self.in_all_rows(column.width) for column in self.encoding.categorical]
         if n_outputs > 2 and n_outputs * n_features > MOST_PARAMS and max(sizes, default=0) > FEWEST_HASHES:
             return FEWEST_HASHES
         at_risk = [effect for effect, size in zip(self.effects, sizes, strict=False) if MARGIN * size > limit]

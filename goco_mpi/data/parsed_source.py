@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 import math
@@ -70,6 +71,7 @@ class Summary(Protocol):
 
 P = TypeVar("P", bound=Parsed)
 S = TypeVar("S", bound=Summary)
+T = TypeVar("T")
 
 
 class ParsedSource(BlockSource, Generic[P]):
@@ -224,6 +226,16 @@ class ParsedSource(BlockSource, Generic[P]):
         finally:
             self.content.close()
         return sizes, None
+
+    def each_own_block(self, use: Callable[[P], T]) -> Iterator[T]:
+        """Yield a function of each block of this rank's part, which is applied in any thread. Call `survey` first."""
+
+        def apply(parse: Callable[[], P]) -> T:
+            return use(parse())
+
+        own = [place for place, block in enumerate(self.blocks) if block in self._targets]
+        with contextlib.closing(self.content):
+            yield from in_order(functools.partial(apply, self._parsed(place)) for place in own)
 
     def located(self, block: Block, error: CellError) -> InputError:
         """Return the error for a wrong value, with its file and row."""

@@ -30,6 +30,8 @@ SPLIT_BYTES = 18
 """The arrays over all rows, per row, unless each rank only lists its own rows."""
 WHOLE_VECTORS, SLICED_VECTORS, HESSIAN_COPIES = 18, 14, 4
 """The vectors of the exact solver beside its history, and the matrices of the size of its exact block."""
+COVARIANCE_COPIES = 10
+"""The matrices from which standard errors are computed."""
 
 
 class PeakMemory(NamedTuple):
@@ -107,4 +109,5 @@ def _method(row: RowSize, samples: RunSamples, layout: Layout) -> float:
     n_used, n_pairs = min(n_params, n_entries * objective.n_outputs), len(StepHistory.empty(n_params, n_entries).slopes)
     n_sliced = (SLICED_VECTORS + 2 * n_pairs) / planned_slices(n_ranks, n_params)
     n_whole = WHOLE_VECTORS + (layout.method.exchange != "standby") * (3 * len(layout.graph.neighbors(0)) + 6)
-    return 8 * (n_params * n_whole + n_used * n_sliced + HESSIAN_COPIES * objective.n_outputs * size**2)
+    of_errors = COVARIANCE_COPIES * n_params**2 * bool(layout.config.model.standard_errors)
+    return 8 * (n_params * n_whole + n_used * n_sliced + max(HESSIAN_COPIES * objective.n_outputs * size**2, of_errors))

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.config import error_conditions
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.schema import replace as replace_keys
 from goco_mpi.core.methods import method_class
@@ -162,6 +163,8 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
     """
     if config.model.guessed:
         config = replace_keys(config, model=replace_keys(config.model, kind=_fitting_kind(config, source, group)))
+    if config.model.standard_errors:
+        _check_errors(config, source)
     kind, n_samples = config.model.kind, source.n_samples
     is_classification = not objectives.is_regression(kind)
     if source.words is not None and not is_classification:
@@ -288,6 +291,16 @@ def _encoding_of(source: Source) -> Encoding | None:
     from goco_mpi.data.tables.encoding import Encoding
 
     return getattr(source, "encoding", None) or Encoding.from_array(source.stored_encoding)
+
+
+def _check_errors(config: RunConfig, source: Source) -> None:
+    """Refuse data without standard errors. The keys are checked again, as ``model.kind`` may have been a guess."""
+    categorical = encoding.categorical if (encoding := _encoding_of(source)) else ()
+    found = error_conditions.of_keys(config)
+    found |= error_conditions.of_features(source.n_features, [one.name for one in categorical if one.n_hashes])
+    is_unstated = source.has_weights and config.path.weights_are_counts is None
+    if found := found | error_conditions.of_weights(is_unstated, error_conditions.COUNTS_KEY):
+        raise InputError(error_conditions.refusal(error_conditions.KEY, found))
 
 
 def _check_offsets(objective: Objective, source: Source) -> None:

@@ -290,8 +290,9 @@ def _of_source(
         raise ArgumentError("The key standardize is only for linear models and goco run. Leave it out.")
     columns = offsets.roles | ({one.by: one.given} if (one := _fold_column(model)) else {})
     _check_alike(ranks, _facts(model), "other ones")
+    further = as_keys(columns, keys) | table_input.derived_keys(model, keys)
     held, by = table_input.load_source(
-        model, ranks, x, target, kind in ("number", "numbers"), table_rules=rules, **as_keys(columns, keys)
+        model, ranks, x, target, kind in ("number", "numbers"), table_rules=rules, **further
     )
     own, words = [held.piece(piece) for piece in held.summed], held.preparation.labels
     data = FitInput(ranks, held.piece, held.train.features.dtype, named_roles(model), bool(keys.get("standardize")))

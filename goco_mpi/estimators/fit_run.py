@@ -40,7 +40,7 @@ MIN_PERIOD_S = 1.0
 PERIOD_PER_WRITE = 20.0
 """Time between two checkpoints, relative to the time that writing one takes."""
 UNCONFIRMED = "One rank has saved its parameters during a wait for another. Run the fit again to confirm them."
-CHANGEABLE = ("max_iter", "out", "warm_start")
+CHANGEABLE = ("max_iter", "out", "warm_start", "standard_errors")
 """Parameters that may change before a fit continues."""
 
 

@@ -10,10 +10,11 @@ import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, cast
 
 import numpy as np
 import scipy.sparse as sp
+from numpy.typing import NDArray
 from sklearn.base import BaseEstimator
 from sklearn.exceptions import ConvergenceWarning
 from sklearn.utils.extmath import safe_sparse_dot
@@ -21,15 +22,18 @@ from sklearn.utils.validation import check_is_fitted
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.data.named_warnings import explained
-from goco_mpi.errors import ArgumentError, out_of_memory
+from goco_mpi.errors import ArgumentError, InputError, out_of_memory
+from goco_mpi.estimators import fit_errors
 from goco_mpi.estimators.checks import check_positive
 from goco_mpi.estimators.comm_parameter import WithComm
+from goco_mpi.estimators.contrasts import UNCERTAINTY, contrasts
 from goco_mpi.estimators.fit_input import FitInput, is_empty, new_features
 from goco_mpi.estimators.fit_preparation import deviations, preparation_of, with_lacking_outcomes
 from goco_mpi.estimators.fit_progress import FitProgress
-from goco_mpi.estimators.linear_solver import TargetFit, solve
+from goco_mpi.estimators.linear_solver import UNFINISHED, TargetFit, solve
 from goco_mpi.estimators.row_offsets import NO_OFFSETS, RowOffsets, take_roles
 from goco_mpi.estimators.table_input import with_encoding
+from goco_mpi.linear.covariance import Covariance
 from goco_mpi.linear.objectives import LinearLoss
 from goco_mpi.linear.objectives.base import offset_error
 from goco_mpi.linear.paths.plan import PathPlan
@@ -71,6 +75,14 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         Any other value: L-BFGS with exact sums, which always takes the same steps.
     standardize : bool
         Whether the penalty is that of features with the standard deviation 1. ``coef_`` stays in the units of the data.
+    bins : list of str or dict, optional
+        Columns of a frame or a table whose numbers become categories, as ``data.bins``.
+    pairs : list of (str, str), optional
+        Columns whose combinations are further categories, as ``data.pairs``.
+    standard_errors : {'classical', 'robust'}, optional
+        Compute them after the fit, which must have no penalty, one output, and at most 2,048 features.
+    weights_are_counts : bool, optional
+        Whether a weight counts equal observations, and is not the precision of one. Standard errors depend on that.
 
     Attributes
     ----------
@@ -78,6 +90,9 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         As in scikit-learn.
     offsets_ : dict
         Only after a fit with ``offset`` or ``exposure``: for each of them the name of its column, or None.
+    standard_errors_, intercept_error_, covariance_
+        Only with ``standard_errors``: those of ``coef_`` and ``intercept_``, and their covariance with the intercept
+        last. An error is NaN without an estimate, as for a category that has no base. See `coef_table`.
     """
 
     fit_intercept: bool = True
@@ -91,6 +106,10 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
     random_state: int | None = None
     solver: str | None = None
     standardize: bool = False
+    bins: Any = None
+    pairs: Any = None
+    standard_errors: str | None = None
+    weights_are_counts: bool | None = None
 
     _counterpart: ClassVar[str]
     """The name of the same model in `sklearn.linear_model`."""
@@ -111,6 +130,16 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
             check_positive("max_iter", self.max_iter, or_zero=True)
         if not isinstance(self.out, str | Path | None) or self.out == "":
             raise ArgumentError(f"out must be the path of a directory, or None. Got {self.out!r}.")
+        if self.standard_errors is not None:
+            fit_errors.check_parameters(self, self._without_penalty())
+
+    def _without_penalty(self) -> str:
+        """Return the change of the parameters that removes the penalty; empty if there is none."""
+        changes = {
+            "set alpha = 0": getattr(self, "alpha", 0.0),
+            "set positive = False": getattr(self, "positive", False),
+        }
+        return ", and ".join(change for change, value in changes.items() if np.any(value))
 
     def _fit(self, data: FitInput, losses: Sequence[LinearLoss], **options: Any) -> list[TargetFit]:
         """Fit the model to the rows, with one loss for each target, and set its attributes."""
@@ -119,6 +148,10 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         memory.check_model(data.n_features, n_outputs, memory.VECTORS_OF_FIT, data.on_time.gather)
         if data.offsets and (error := offset_error(losses[0].objective(1, False), "exposure" in data.offsets)):
             raise ArgumentError(error)
+        for name in ("_covariance", "covariance_", "standard_errors_", "intercept_error_"):
+            self.__dict__.pop(name, None)
+        if self.standard_errors is not None:
+            fit_errors.check_rows(self, data, losses)
         if self.standardize or data.standardize:
             scales = deviations(data)
             losses = [replace(loss, scales=scales) for loss in losses]
@@ -136,6 +169,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
             self.encoding_: Any = self.encoding_.from_array(prepared.encoding)
         self._take_params(prepared.final_table(table, intercept)[: len(table)], data.dtype, data.first.targets.ndim)
         take_roles(self, data.offsets)
+        self._take_errors(getattr(self, "_covariance", None))
         for doubt in doubts(found, prepared):
             warnings.warn(doubt, ConvergenceWarning, stacklevel=3)
         return found
@@ -163,7 +197,11 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
                 with_singular_values=with_singular_values,
                 by_gossip=self.solver == "goco",
             )
-            progress.finish(np.hstack([fit.table for fit in found]), doubts(found, data.preparation), data.preparation)
+            table, prepared = np.hstack([fit.table for fit in found]), data.preparation
+            if self.standard_errors is not None and found[0].warning != UNFINISHED.format(max_rounds):
+                prepared = fit_errors.with_covariance(self, data, losses[0], table)
+                self._covariance: Any = Covariance.stored(prepared)
+            progress.finish(table, doubts(found, prepared), prepared)
         return found
 
     def _progress(
@@ -194,6 +232,58 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         n_features = len(table) - bool(self.fit_intercept)
         self.coef_: Any = np.array(table[:n_features].T, dtype, order="C")
         self.intercept_: Any = table[n_features:].sum(axis=0).astype(dtype)
+
+    def _take_errors(self, covariance: Covariance | None) -> None:
+        """Set the attributes of the standard errors, if there are any, in the shapes of the coefficients."""
+        if covariance is None:
+            return
+        self._covariance, errors = covariance, covariance.errors()
+        self.standard_errors_ = errors[:-1].reshape(self.coef_.shape)
+        self.intercept_error_ = errors[-1:] if np.ndim(self.intercept_) else float(errors[-1])
+        self.covariance_ = covariance.root @ covariance.root.T
+
+    def coef_table(self, base: str | Sequence[str] = ()) -> dict[str, NDArray[Any]]:
+        """Return the coefficients of a fit with ``standard_errors``, as the columns of a data frame.
+
+        Parameters
+        ----------
+        base : str or sequence of str
+            Categories such as ``"city=Rome"``, to which the others of their column are relative. By default that is
+            the first one that has an estimate.
+
+        Returns
+        -------
+        dict of str to ndarray
+            ``name``, ``coefficient``, ``standard_error``, and the ends ``lower`` and ``upper`` of the 95 % interval.
+            The intercept comes first. The last three are NaN without an estimate.
+        """
+        check_is_fitted(self)
+        if not hasattr(self, "_covariance"):
+            raise ArgumentError(
+                "coef_table needs a fit that has converged, with standard_errors = 'classical' or 'robust'."
+            )
+        has_intercept, numbered = (
+            bool(self._covariance.sizes[-1]),
+            (f"feature {k}" for k in range(self.coef_.shape[-1])),
+        )
+        try:
+            found = contrasts(self, [base] if isinstance(base, str) else base, has_intercept, "base")
+        except InputError as error:
+            raise ArgumentError(str(error)) from None
+        names = (
+            self.encoding_.feature_names()
+            if hasattr(self, "encoding_")
+            else getattr(self, "feature_names_in_", numbered)
+        )
+        columns = (
+            np.array([*names, "intercept"], object),
+            found.table[:, 0],
+            *np.transpose(cast("Array", found.uncertainty)),
+        )
+        order = np.arange(-has_intercept, len(found.table) - 1)
+        return {
+            title: column[order] for title, column in zip(("name", "coefficient", *UNCERTAINTY), columns, strict=True)
+        }
 
     def _outputs(self, x: Any, offset: Any = None, exposure: Any = None) -> Array:
         return self._outputs_and_offsets(x, offset, exposure)[0]

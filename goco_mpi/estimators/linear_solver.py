@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from typing import Any
@@ -21,6 +21,8 @@ from goco_mpi.linear.solvers.solver import minimize
 from goco_mpi.linear.solvers.start import Start
 from goco_mpi.linear.solvers.state import Solution
 from goco_mpi.pieces.sums import Computation, Sums, computed_alone
+
+UNFINISHED = "fit did not converge in {} iterations. Raise max_iter or tol."
 
 
 @dataclass(frozen=True, eq=False)
@@ -72,12 +74,8 @@ def solve(
         If the rows have no weight, or values that are not finite; on all ranks.
     """
     n_features, holders = data.n_features, data.ranks.holders
-    unfinished = f"fit did not converge in {max_rounds} iterations. Raise max_iter or tol."
-    shared = data.changed(lambda rows: replace(rows, intercept=intercept))
-
-    def rows(target: int, piece: int) -> WeightedRows:
-        own = shared.piece(piece)
-        return own if own.targets.ndim == 1 else own.changed(targets=as_floats(own.targets[:, target]))
+    unfinished = UNFINISHED.format(max_rounds)
+    problem_of = problems_of(data, intercept)
 
     def save_first(fits: list[TargetFit], params: Array) -> None:
         if len(fits) == len(losses) - 1:
@@ -91,13 +89,9 @@ def solve(
             if isinstance(solver, dict):
                 fits.append(TargetFit(**solver))
                 continue
-            objective = loss.objective(n_features, intercept)
-            pieces, n_ranks = cache(partial(rows, target)), holders.n_ranks
-            problem = Problem(
-                objective, pieces, holders.n_pieces, intercept, n_ranks=n_ranks, copies_may_differ=n_ranks > 1
-            )
+            problem = problem_of(target, loss)
             if solver is None:
-                params = np.zeros(objective.n_params) if start is None else _part(start, len(losses), target)
+                params = np.zeros(problem.objective.n_params) if start is None else _part(start, len(losses), target)
                 solver = Start(params) if progress.path is None else PathState.first(params)
             is_alike = len(losses) > 1 and loss.l2 == losses[target - 1].l2
             is_measured = with_singular_values and target == 0
@@ -140,6 +134,22 @@ def solve(
     fits, state = progress.run(fit_targets)
     progress.continue_from(state, is_final=True)
     return fits
+
+
+def problems_of(data: FitInput, intercept: bool) -> Callable[[int, LinearLoss], Problem]:
+    """Return a function that gives the problem of a target with its loss. All share their features."""
+    shared, holders = data.changed(lambda rows: replace(rows, intercept=intercept)), data.ranks.holders
+
+    def rows(target: int, piece: int) -> WeightedRows:
+        own = shared.piece(piece)
+        return own if own.targets.ndim == 1 else own.changed(targets=as_floats(own.targets[:, target]))
+
+    def problem(target: int, loss: LinearLoss) -> Problem:
+        objective, pieces = loss.objective(data.n_features, intercept), cache(partial(rows, target))
+        n_ranks = holders.n_ranks
+        return Problem(objective, pieces, holders.n_pieces, intercept, n_ranks=n_ranks, copies_may_differ=n_ranks > 1)
+
+    return problem
 
 
 def _part(tables: Array, n_targets: int, target: int) -> Array:

@@ -147,6 +147,9 @@ class LogisticRegression(ClassifierMixin, LinearModel):  # type: ignore[misc]
             inverse, ratio = 2.0 * inverse / (1.0 + ratio), 2.0 * ratio / (1.0 + ratio)
         return np.inf if self.penalty is None else inverse, ratio
 
+    def _without_penalty(self) -> str:
+        return "set penalty = None" * (self._penalty()[0] < np.inf)
+
     def _inverse_strength(self) -> float:
         check_positive("C", inverse := _given(self.C))
         check_positive("alpha", self.alpha, or_zero=True)

@@ -64,7 +64,6 @@ class PenaltyChoice(LinearModel, ABC):
     cv: Any = None
     tol: Any = None
     n_jobs: int | None = None
-    weights_are_counts: bool | None = None
     warm_start: bool = field(default=False, init=False)
 
     @abstractmethod
@@ -74,6 +73,9 @@ class PenaltyChoice(LinearModel, ABC):
     @abstractmethod
     def _take_scores(self, plan: PathPlan, scores: PathScores) -> None:
         """Set the attributes of the choice."""
+
+    def _without_penalty(self) -> str:
+        return f"use {type(self).__name__.removesuffix('CV')} without one"
 
     def get_metadata_routing(self) -> Any:
         """Return the requests of this model, of its splitter, and of its scorer if that is an object."""

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 from sklearn.utils.validation import validate_data
 
 from goco_mpi.config.data_source import NO_TARGET
-from goco_mpi.config.schema import DataConfig
+from goco_mpi.config.schema import DataConfig, builtin
 from goco_mpi.config.switches import TABLE_RULES
 from goco_mpi.core.placement import of_pieces
 from goco_mpi.data.first_look import skipping_unlabelled
@@ -135,7 +135,8 @@ def learn_encoding(model: Any, ranks: Ranks, features: Any, rules: int) -> None:
     for name in ("encoding_", "_column_means"):
         vars(model).pop(name, None)
     group = ranks if model.distributed else Ranks()
-    has_words = _is_frame(features) and not all(map(_holds_numbers, _types(features)))
+    keys = group.on_all_ranks(lambda: _keys_of_frame(model, features)) if derived_keys(model) else None
+    has_words = keys is not None or (_is_frame(features) and not all(map(_holds_numbers, _types(features))))
     means = None if has_words else _means(features)
     has_gaps = means is not None and bool(np.isnan(means).any())
     parts: list[Any] = group.gather((has_words or has_gaps, means, 0 if means is None else features.shape[0]))
@@ -147,12 +148,34 @@ def learn_encoding(model: Any, ranks: Ranks, features: Any, rules: int) -> None:
     from goco_mpi.data.tables.frames import encoding_of
 
     try:
-        encoding = encoding_of(features, group, rules)
+        encoding = encoding_of(features, group, rules, keys)
     except InputError as error:
-        raise ArgumentError(str(error)) from None
-    are_numbers = all(column.kind == "number" and not column.has_gaps for column in encoding.columns)
+        raise ArgumentError(str(error).removeprefix("data.")) from None
+    are_numbers = keys is None and all(column.kind == "number" and not column.has_gaps for column in encoding.columns)
     if not are_numbers or encoding.decimal == "," or encoding.grouped or len(encoding.columns) < features.shape[1]:
         describe_columns(model, 0, [column.name for column in encoding.columns], encoding.to_array())
+
+
+def derived_keys(model: Any, source: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    """Return the parameters ``bins`` and ``pairs`` of a model as keys of ``[data]``, beside those of a source."""
+    given = {key: builtin(getattr(model, key, None)) for key in ("bins", "pairs")}
+    found = {key: value for key, value in given.items() if value not in (None, [], {})}
+    for key in found.keys() & (source or {}):
+        raise ArgumentError(f"{key} is given twice, as a parameter and as a key of X. Leave one out.")
+    return found
+
+
+def _keys_of_frame(model: Any, features: Any) -> DataConfig:
+    from goco_mpi.config.reading import parse_config
+
+    keys = derived_keys(model)
+    if not _is_frame(features):
+        got = type(features).__name__
+        raise ArgumentError(f"{min(keys)} needs named columns: a data frame, or the path of a table. Got {got}.")
+    try:
+        return parse_config({"data": keys}).data
+    except InputError as error:
+        raise ArgumentError(str(error).removeprefix("data.")) from None
 
 
 def name_offsets(model: Any, ranks: Ranks, features: Any, names: Mapping[str, str], rules: int) -> None:

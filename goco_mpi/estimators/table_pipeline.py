@@ -18,6 +18,7 @@ from sklearn.preprocessing import FunctionTransformer, OneHotEncoder
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.columns import Column
 from goco_mpi.data.tables.encoding import Encoding, other_spellings
+from goco_mpi.data.tables.pairs import Pair
 from goco_mpi.data.tables.table_rows import marked_days, marked_numbers
 from goco_mpi.errors import InputError
 
@@ -37,20 +38,48 @@ def pipeline(encoding: Encoding, model: Any) -> Pipeline:
         imputer = SimpleImputer(strategy="constant", fill_value=column.mean, keep_empty_features=True)
         parts.append((column, _to_numbers(column, encoding), imputer))
     parts += [(column, steps, MissingIndicator(features="all")) for column, steps, _ in parts if column.has_gaps]
-    for column in encoding.categorical:
-        encoder = OneHotEncoder(categories=[list(column.words)], handle_unknown="ignore")
-        if column.n_hashes:
-            encoder = FeatureHasher(column.n_hashes, input_type="string", alternate_sign=False)
-            encoder = make_pipeline(encoder, FunctionTransformer())  # scikit-learn 1.6 takes a hasher for unfitted
-        parts.append((column, _to_words(column, encoding), encoder))
-    as_column = methodcaller("reshape", -1, 1)
-    transformers = [
-        (f"part{place}", make_pipeline(*map(FunctionTransformer, [*steps, as_column]), last), column.name)
-        for place, (column, steps, last) in enumerate(parts)
-    ]
-    columns = ColumnTransformer(transformers, sparse_threshold=1.0)
+    transformers: list[tuple[Any, Any]] = [(_chain(steps, last), column.name) for column, steps, last in parts]
+    single = encoding.categorical[: len(encoding.categorical) - len(encoding.pairs)]
+    transformers += [_one_hot(column.name, encoding) for column in single]
+    transformers += [_one_hot_pair(pair, encoding) for pair in encoding.pairs]
+    columns = _side_by_side(transformers)
     columns.fit(pd.DataFrame({column.name: [None] for column in encoding.columns}))  # all parameters are given
     return Pipeline([("columns", columns), ("model", model)])
+
+
+def _chain(steps: Steps, last: Any, *first: Any) -> Pipeline:
+    return make_pipeline(*first, *map(FunctionTransformer, [*steps, methodcaller("reshape", -1, 1)]), last)
+
+
+def _side_by_side(transformers: list[tuple[Any, Any]]) -> ColumnTransformer:
+    return ColumnTransformer([(f"part{place}", *one) for place, one in enumerate(transformers)], sparse_threshold=1.0)
+
+
+def _encoder(categories: Any) -> OneHotEncoder:
+    return OneHotEncoder(categories=[categories], handle_unknown="ignore")
+
+
+def _one_hot(name: str, encoding: Encoding) -> tuple[Pipeline, str]:
+    """Return the transformer of a column of words, or of one with bins."""
+    column = encoding.parts[name]
+    for bins in (bins for bins in encoding.bins if bins.name == name):
+        steps = _to_numbers(next(one for one in encoding.columns if one.name == name), encoding)
+        steps.append(functools.partial(np.searchsorted, bins.upper_edges))
+        return _chain(steps, _encoder(np.arange(column.width))), name
+    encoder = _encoder(list(column.words))
+    if column.n_hashes:
+        encoder = FeatureHasher(column.n_hashes, input_type="string", alternate_sign=False)
+        encoder = make_pipeline(encoder, FunctionTransformer())  # scikit-learn 1.6 takes a hasher for unfitted
+    return _chain(_to_words(column, encoding), encoder), name
+
+
+def _one_hot_pair(pair: Pair, encoding: Encoding) -> tuple[Pipeline, list[str]]:
+    """Return the transformer of a pair. A key is the sum of one number for each of its two one-hot columns."""
+    first, second = (np.arange(encoding.parts[name].width) for name in pair.names)
+    numbers = np.concatenate([pair.keys_of(first, np.array(-1)), pair.keys_of(np.array(-1), second)])
+    steps = [methodcaller("dot", numbers), *(pair.hashing() if pair.n_hashes else ()), methodcaller("astype", np.int64)]
+    parts = _side_by_side([_one_hot(name, encoding) for name in pair.names])
+    return _chain(steps, _encoder(np.arange(pair.n_hashes) if pair.n_hashes else pair.keys), parts), list(pair.names)
 
 
 def _on_text(method: str, *arguments: Any, **options: Any) -> Steps:

@@ -21,6 +21,7 @@ from goco_mpi.estimators.logistic_regression import LogisticRegression
 from goco_mpi.estimators.row_offsets import named_roles, take_roles
 from goco_mpi.estimators.table_input import classes_of, describe_columns
 from goco_mpi.linear import objectives
+from goco_mpi.linear.covariance import Covariance
 from goco_mpi.linear.objectives.passes import MAX_OUTPUTS
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record import fit_directory
@@ -141,7 +142,7 @@ class TrainedModel:
 
 def read_model(directory: Path) -> TrainedModel:
     """Return the model of a run or fit directory; see `load_model`."""
-    doubts, lacks_latest = [], False
+    doubts, lacks_latest, has_asked = [], False, False
     if fit_directory.is_fit(directory):
         fit, params = fit_directory.read(directory), fit_directory.read_table(directory)
         kind, options, intercept = fit.kind, fit.options, fit.intercept
@@ -160,7 +161,10 @@ def read_model(directory: Path) -> TrainedModel:
         config, params = parse_config(run["config"]), read_result_params(directory)
         kind, options, intercept = config.model.kind, config.model.options, config.data.intercept
         lacks_latest = bool(config.data.time and config.data.test_fraction) and not (config.refits or config.sets_zeros)
+        has_asked = config.model.standard_errors is not None
     preparation = read_preparation(directory)
+    if has_asked and preparation.covariance is None:
+        doubts.append(f"The run {str(directory)!r} stopped before its standard errors. Continue it with --resume.")
     model: Any = fitted(kind, params, preparation, intercept, **options)
     if preparation.labels is None:
         return TrainedModel(
@@ -192,6 +196,7 @@ def fitted(kind: str, params: NDArray[np.float64], preparation: Preparation, int
     table = preparation.final_table(table, intercept)
     model = regressor_for(kind, **options) if labels is None else LogisticRegression()
     model._take_params(table, np.float64, target_ndim=min(table.shape[1], 2))
+    model._take_errors(Covariance.stored(preparation))
     describe_columns(model, len(table) - 1, preparation.feature_names, preparation.encoding)
     arrays = [] if preparation.offset_arrays is None else preparation.offset_arrays.tolist()
     take_roles(model, named_roles(model) | dict.fromkeys(arrays))

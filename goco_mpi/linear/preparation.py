@@ -37,6 +37,8 @@ class Preparation:
         With offsets, for methods that only take gradient steps. Their step size follows from the curvature there.
     deviations : ndarray of shape (n_features,) or None
         Estimates of the standard deviations of features that were not scaled. Only a report uses them.
+    covariance : ndarray of shape (), or None
+        With standard errors: the fields of the `goco_mpi.linear.covariance.Covariance` of `final_table`.
     """
 
     labels: NDArray[Any] | None = None
@@ -51,6 +53,7 @@ class Preparation:
     category_starts: NDArray[np.int64] | None = None
     first_intercept: NDArray[np.float64] | None = None
     deviations: NDArray[np.float64] | None = None
+    covariance: NDArray[Any] | None = None
 
     def first_params(self, n_params: int) -> NDArray[np.float64]:
         """Return the parameters at which a run begins."""

@@ -29,7 +29,7 @@ from goco_mpi.linear.paths.search import PathState
 from goco_mpi.linear.problem import Problem, measure_columns
 from goco_mpi.linear.solvers.solver import minimize
 from goco_mpi.linear.solvers.start import Start
-from goco_mpi.linear.solvers.state import InterimResult, Solution, SolverState, Watch
+from goco_mpi.linear.solvers.state import InterimResult, Solution, SolverState, Watch, WithFit
 from goco_mpi.pieces.sums import Reached, Sum, Sums, agreed
 
 FEW_HELD_OUT = 1 / 8
@@ -115,7 +115,7 @@ class HeldOutTest:
 
 
 @dataclass(eq=False, kw_only=True)
-class RefitState(InterimResult):
+class RefitState(WithFit):
     """The state of a run that scores and refits, between two iterations.
 
     Attributes
@@ -133,7 +133,6 @@ class RefitState(InterimResult):
         Those of the scored model, if the last fit does not begin at them.
     """
 
-    fit: InterimResult
     held_out: HeldOutTest | None = None
     test: ModelScores | None = None
     training_loss: float | None = None
@@ -148,8 +147,7 @@ class RefitState(InterimResult):
     def with_fit(self, fit: InterimResult) -> RefitState:
         """Return the state after an iteration of the fit in progress."""
         ending = None if self.test is None else fit.ending
-        n_passes, kept = self.n_passes - self.fit.n_passes + fit.n_passes, None if ending else self.scored_params
-        return replace(self, fit=fit, n_passes=n_passes, ending=ending, scored_params=kept)
+        return replace(super().with_fit(fit), ending=ending, scored_params=None if ending else self.scored_params)
 
     def params(self) -> Array:
         """See `InterimResult`."""
@@ -158,25 +156,6 @@ class RefitState(InterimResult):
     def loss(self) -> float | None:
         """See `InterimResult`. Only the last fit knows the loss of all rows."""
         return None if self.test is None or self.scored_params is not None else self.fit.loss()
-
-    @property
-    def can_be_saved(self) -> bool:
-        """See `InterimResult`."""
-        return self.fit.can_be_saved
-
-    @property
-    def has_params(self) -> bool:
-        """See `InterimResult`."""
-        return self.fit.has_params
-
-    def with_params(self) -> Sums[RefitState]:
-        """See `InterimResult`."""
-        return self.with_fit((yield from self.fit.with_params()))
-
-    def for_restart(self) -> RefitState:
-        """See `InterimResult`."""
-        fit = self.fit.for_restart()
-        return self if fit is self.fit else replace(self, fit=fit)
 
 
 def score_and_refit(

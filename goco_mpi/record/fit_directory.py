@@ -40,7 +40,7 @@ from goco_mpi.record.run_directory import PREPARATION
 FILE, CHECKPOINT, MODEL = "fit.json", "checkpoint.npz", "model.npz"
 SCHEMA_VERSION = 1
 ADDED_PARAMETERS = {"standardize": "False", "l1_ratio": "0.0", "alpha": "1.0", "multi_class": "'auto'"}
-ADDED_PARAMETERS |= {"weights_are_counts": "None", "alphas": "10", "n_alphas": "100"}
+ADDED_PARAMETERS |= {"weights_are_counts": "None", "alphas": "10", "n_alphas": "100", "bins": "None", "pairs": "None"}
 """The values that a fit has had if its directory is older than the parameter."""
 MAX_ATTEMPTS = 100
 """Attempts to replace a file while other ranks do the same."""

@@ -11,6 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.errors import InputError, shell_word
+from goco_mpi.estimators.contrasts import UNCERTAINTY, contrasts
 from goco_mpi.record.fit_directory import is_fit
 from goco_mpi.record.run_directory import PREPARATION
 from goco_mpi.report.console import print_table
@@ -39,6 +40,7 @@ class Coefficients:
     Attributes
     ----------
     directory : Path
+    model : estimator
     table : ndarray of shape (n_rows, n_outputs)
     names, columns, values : ndarray of str, shape (n_rows,)
         The name of each row, its column of the data, and its category. The last two may be empty.
@@ -54,9 +56,14 @@ class Coefficients:
     notes : list of str
     bases : tuple of str
         The categories that `relative_to` has set to 0.
+    has_factors : bool
+        Whether the exponential of a coefficient is a factor on the prediction.
+    uncertainty : ndarray of shape (n_rows, 3) or None
+        After `relative_to`, if the model has standard errors; see `goco_mpi.estimators.contrasts.Contrasts`.
     """
 
     directory: Path
+    model: Any
     table: NDArray[np.float64]
     names: NDArray[np.object_]
     columns: NDArray[np.object_]
@@ -69,28 +76,25 @@ class Coefficients:
     if_missing: NDArray[np.float64]
     notes: list[str]
     bases: tuple[str, ...] = ()
+    has_factors: bool = False
+    uncertainty: NDArray[np.float64] | None = None
 
     def relative_to(self, bases: Sequence[str]) -> Coefficients:
-        """Return the same model, in which these categories, such as ``city=Rome``, have the coefficient 0."""
-        table, moved = self.table.copy() if bases else self.table, set[str]()
-        for base in bases:
-            places = np.flatnonzero((self.names == base) & self.is_category)
-            if len(places) != 1 or not self.has_intercept or self.columns[places[0]] in moved:
-                example = "".join(f", such as {name!r}" for name in self.names[self.is_category][:1])
-                raise InputError(
-                    f"--base needs a model with an intercept, and at most one category of each column{example}. "
-                    f"Got {base!r}."
-                )
-            moved.add(column := self.columns[places[0]])
-            level = table[places[0]].copy()
-            table[(self.columns == column) & self.is_category] -= level
-            table[0] += level
-        return replace(self, table=table, bases=tuple(bases))
+        """Return the same model, in which these categories, such as ``city=Rome``, have the coefficient 0.
+
+        With standard errors, the other columns get a base too.
+        """
+        found = contrasts(self.model, bases, self.has_intercept, "--base")
+        first = int(self.has_intercept)
+        order, chosen = np.arange(-first, len(found.table) - 1), self.names[first:][found.bases]
+        uncertainty = None if found.uncertainty is None else found.uncertainty[order]
+        return replace(self, table=found.table[order], bases=tuple(chosen), uncertainty=uncertainty)
 
     @property
     def titles(self) -> list[str]:
         """The titles of the columns of `parts`."""
-        return ["name", "column", "value", *[self.output_title] * bool(self.outputs), "coefficient", "if_missing"]
+        numbers = ["coefficient", *UNCERTAINTY * (self.uncertainty is not None), "if_missing"]
+        return ["name", "column", "value", *[self.output_title] * bool(self.outputs), *numbers]
 
     def parts(self) -> Iterator[list[NDArray[Any]]]:
         """Yield all coefficients as columns with a row for each, in parts of a bounded size."""
@@ -100,7 +104,8 @@ class Coefficients:
             rows, output = np.divmod(places, self.table.shape[1])
             texts = [self.names[rows], self.columns[rows], self.values[rows]]
             texts += [outputs[output]] if self.outputs else []
-            yield [*texts, self.table[rows, output], self.if_missing[rows]]
+            errors = () if self.uncertainty is None else np.ma.masked_invalid(self.uncertainty[rows].T)
+            yield [*texts, self.table[rows, output], *errors, self.if_missing[rows]]
 
     def shown(self) -> Shown:
         """Return all coefficients if they are few, and otherwise the largest."""
@@ -112,17 +117,21 @@ class Coefficients:
             sizes += sizes.max() * (sizes > 0.0) * ~self.is_category[first:, None]
         if table.shape[1] <= MAX_SIDE_BY_SIDE:
             chosen = np.arange(len(sizes)) if len(sizes) <= MAX_SHOWN else _largest(sizes.max(axis=1))
-            rows = [
-                [_printable(self.names[row]), *map(_number, table[row])] for row in [*range(first), *chosen + first]
-            ]
+            listed = [*range(first), *chosen + first]
+            rows = [[_printable(self.names[row]), *map(_number, table[row])] for row in listed]
             titles, n_texts = ["name", *(map(_printable, self.outputs or ["coefficient"]))], 1
         else:
             places = zip(*np.divmod(_largest(sizes.ravel()) + first * table.shape[1], table.shape[1]), strict=True)
             rows = [[*map(_printable, (self.names[i], self.outputs[k])), _number(table[i, k])] for i, k in places]
             titles, n_texts = ["name", self.output_title, "coefficient"], 2
-        if n_zeros := sizes.size - np.count_nonzero(table[first:]):
+        n_shown = len(rows) * (len(titles) - n_texts)
+        if self.uncertainty is not None:
+            titles += ["error", *["factor"] * self.has_factors, "95 % from", "to"]
+            rows = [row + self._interval(self.uncertainty, place) for row, place in zip(rows, listed, strict=True)]
+            notes += self._about_errors(self.uncertainty)
+        elif n_zeros := sizes.size - np.count_nonzero(table[first:]):
             notes.append(f"Exactly 0: {n_zeros:,} of {sizes.size:,} coefficients.")
-        if len(rows) * (len(titles) - n_texts) < table.size:
+        if n_shown < table.size:
             unit = "per standard deviation of their feature"
             if self.deviations is None:
                 unit = "in absolute value, with numbers before categories. A new fit ranks them by their effect"
@@ -132,12 +141,33 @@ class Coefficients:
             )
         return Shown(titles, rows, n_texts, notes)
 
+    def _interval(self, uncertainty: NDArray[np.float64], row: int) -> list[str]:
+        """Return the cells behind a coefficient. They are empty without an estimate."""
+        error, *numbers = uncertainty[row]
+        if self.has_factors:
+            with np.errstate(over="ignore"):
+                numbers = list(np.exp([self.table[row, 0], *numbers]))
+        return ["" if np.isnan(error) else f"{number + 0.0:.4g}" for number in (error, *numbers)]
+
+    def _about_errors(self, uncertainty: NDArray[np.float64]) -> list[str]:
+        covariance, subject = self.model._covariance, "factor" if self.has_factors else "coefficient"
+        notes = [
+            f"The standard errors are {covariance.kind}, from {covariance.n_observations:,.0f} observations. The "
+            f"interval is that of the {subject}."
+        ]
+        if n_empty := np.count_nonzero(np.isnan(uncertainty[:, 0])):
+            notes.append(
+                f"Without an estimate: {n_empty} of {len(uncertainty)} coefficients. Their values lack rows or events, "
+                "or their columns follow from others."
+            )
+        return notes
+
     def _references(self) -> list[str]:
         """Return what the coefficients of categories are relative to."""
         based = [column for base in self.bases for column in self.columns[self.names == base]]
         notes = [f"The other categories of their columns are relative to {', '.join(map(_printable, self.bases))}."]
         notes *= bool(self.bases)
-        if set(self.columns[self.is_category]) - set(based):
+        if self.uncertainty is None and set(self.columns[self.is_category]) - set(based):
             notes.append(
                 f"{'Further columns have' if self.bases else 'Columns of words have'} no base category: only the "
                 "differences within a column have a meaning. To choose one, add --base COLUMN=VALUE."
@@ -197,6 +227,7 @@ def read(directory: Path) -> Coefficients:
     deviations = prepared.deviations if prepared.scale is None else prepared.scale
     return Coefficients(
         directory,
+        model,
         table,
         names=np.array(["intercept"] * first + names, object),
         columns=np.array([""] * first + columns, object),
@@ -208,6 +239,7 @@ def read(directory: Path) -> Coefficients:
         deviations=None if deviations is None else np.append(np.ones(first), deviations),
         if_missing=np.append(np.ones(first), if_missing),
         notes=notes,
+        has_factors=trained.loss.has_log_link,
     )
 
 
@@ -228,10 +260,11 @@ def _features_of_gaps(encoding: Any) -> NDArray[np.float64]:
     from goco_mpi.data.tables.cells import Words
     from goco_mpi.data.tables.table_rows import TableRows, Targets
 
-    n_numbers = len(encoding.numeric)
-    words = [Words(np.zeros(1, np.int32), texts([""]))] * len(encoding.categorical)
+    n_numbers, to_bin = len(encoding.columns) - len(encoding.of_words), np.full(1, np.nan)
+    words = [Words(np.zeros(1, np.int32), texts([""]))] * len(encoding.of_words)
     numbers, sums, counts = np.full((n_numbers, 1), np.nan), np.zeros(n_numbers), np.zeros(n_numbers, np.int64)
-    features = encoding.features(TableRows(1, 0, Targets(), numbers, words, sums, counts, []))
+    row = TableRows(1, 0, Targets(), numbers, words, sums, counts, [])
+    features = encoding.features(replace(row, to_bin=dict.fromkeys(encoding.plan.to_bin, to_bin)))
     return np.ravel(features if isinstance(features, np.ndarray) else features.toarray())
 
 

@@ -18,6 +18,7 @@ MOMENTS = {
     "parsing": (("open_source",), 1),
     "early": (STEPS, 3),
     "late": (STEPS, 8),
+    "errors": (("covariance_of",), 1),
     "end": (("Members.meet", "Members.together", "PartialMeans.finish"), 1),
     "evaluation": (("history",), 1),
     "writing": (("_write_csv",), 1),

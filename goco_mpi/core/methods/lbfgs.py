@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, cast
@@ -16,7 +17,9 @@ if TYPE_CHECKING:
     from goco_mpi.linear.problem import Problem
     from goco_mpi.linear.refit import RefitPlan
     from goco_mpi.linear.solvers.solver_run import SolverRun
-    from goco_mpi.linear.solvers.state import InterimResult
+    from goco_mpi.linear.solvers.state import InterimResult, Solution, Watch
+    from goco_mpi.linear.standard_errors import ErrorPlan
+    from goco_mpi.pieces.sums import Sums
 
 SOLVER_VERSION = 4
 """Recorded with each run. It rises when the solver takes other steps, as older runs then cannot be replayed."""
@@ -55,6 +58,7 @@ class Lbfgs(Method[Any]):
     """Starts the solver, whose sums `goco_mpi.protocol.standby.sum_rounds` takes.
 
     A ``plan`` chooses the penalty. With ``refit``, the solver scores the test rows, and then fits them too.
+    With ``errors``, the last rounds are the sums of the standard errors.
     """
 
     options = LbfgsOptions
@@ -66,8 +70,14 @@ class Lbfgs(Method[Any]):
     reaches_optimum = True
     sensitive = True
 
-    def __init__(self, tolerance: float, plan: PathPlan | None = None, refit: RefitPlan | None = None) -> None:
-        self.tolerance, self._plan, self._refit = tolerance, plan, refit
+    def __init__(
+        self,
+        tolerance: float,
+        plan: PathPlan | None = None,
+        refit: RefitPlan | None = None,
+        errors: ErrorPlan | None = None,
+    ) -> None:
+        self.tolerance, self._plan, self._refit, self._errors = tolerance, plan, refit, errors
 
     @classmethod
     def from_options(cls, options: LbfgsOptions, topology: Topology, seed: int) -> Lbfgs:
@@ -91,12 +101,23 @@ class Lbfgs(Method[Any]):
             from goco_mpi.linear.paths.path_run import PathRun
 
             return PathRun(cast("Problem", problem), self._plan, params.copy(), tolerance, self._refit)
+
+        def one_fit(state: Any, watch: Watch) -> Sums[Solution]:
+            return minimize(problem, state, tolerance, watch=watch)
+
+        algorithm: Callable[[Any, Watch], Sums[Solution]] = one_fit
+        first: InterimResult = Start(params.copy())
         if self._refit is not None:
             from goco_mpi.linear.refit import RefitState, score_and_refit
 
             algorithm = partial(score_and_refit, cast("Problem", problem), self._refit, None, tolerance)
-            return SolverRun(algorithm, RefitState(fit=Start(params.copy())))
-        return SolverRun(lambda state, watch: minimize(problem, state, tolerance, watch=watch), Start(params.copy()))
+            first = RefitState(fit=first)
+        if self._errors is not None:
+            from goco_mpi.linear.standard_errors import ErrorState, fit_with_errors
+
+            algorithm = partial(fit_with_errors, cast("Problem", problem), self._errors, algorithm)
+            first = ErrorState(fit=first)
+        return SolverRun(algorithm, first)
 
     def send(self, *arguments: object, **named: object) -> None:
         """Refuse the rounds of methods that exchange vectors."""

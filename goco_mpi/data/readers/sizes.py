@@ -39,9 +39,10 @@ def estimated_rows(
         n_rows = footer.num_rows * sum(file.size for file in files) / by_size[0].size
     reading = first_reading(table)
     n_words = reading.n_categories()
-    n_numbers = len(reading.plan.features) - len(n_words)
+    n_columns = len(reading.plan.features) + len(config.pairs)
+    n_numbers = n_columns - len(n_words)
     width = n_numbers + round(sum(n_words))
-    if 2 * width <= 3 * len(reading.plan.features):  # as in Encoding.sparse
+    if 2 * width <= 3 * n_columns:  # as in Encoding.sparse
         return n_rows, RowSize(width, value_bytes, width)
     form = "compact" if may_be_compact and width >= ALWAYS_TILED_COLUMNS else "csr"
     return n_rows, RowSize(width, value_bytes, n_numbers, len(n_words), form)

@@ -217,7 +217,8 @@ class TableSource(ParsedSource[Any]):
     def _use_features(self, summary: TableSummary) -> None:
         found = {"separator": self._table.separator} | ({"backslashes": True} if self._table.backslashes else {})
         keys = reading_keys(asdict(self._config) | found)
-        encoding = replace(self._reading.encoding(summary), keys=keys, may_have_titles=self._table.has_titles)
+        encoding = self._reading.encoding(summary, self.each_own_block, self._group)
+        encoding = replace(encoding, keys=keys, may_have_titles=self._table.has_titles)
         if not self._table.has_header:
             unnamed = tuple(name for name in self._table.stored_names(0) if name != self._reading.target)
             encoding = replace(encoding, unnamed=unnamed)
@@ -229,7 +230,7 @@ class TableSource(ParsedSource[Any]):
         self.layout = encoding.layout if encoding.sparse else None
         if not self._streaming:
             encoding.prepare()
-        self.n_stored = self.n_samples * len(encoding.columns)
+        self.n_stored = self.n_samples * (len(encoding.columns) + len(encoding.pairs))
         if not self.n_features:
             raise InputError(f"{self._subject} is empty: no column of features has a value.")
         if self.n_features > MAX_FEATURES:

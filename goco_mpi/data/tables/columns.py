@@ -63,6 +63,11 @@ class Column(msgspec.Struct, frozen=True, omit_defaults=True):
     first_year: int = cells.FIRST_YEAR
     n_digits: int = 0
 
+    @property
+    def width(self) -> int:
+        """The number of the features of a categorical column."""
+        return self.n_hashes or len(self.words)
+
 
 class Plan(msgspec.Struct, frozen=True):
     """The columns to read, and how their text is written.
@@ -79,6 +84,8 @@ class Plan(msgspec.Struct, frozen=True):
     ungrouped : set of str
         Columns in which a number such as 1,234 is refused if its mark would separate thousands.
     table_rules : int
+    to_bin : set of str
+        Features that get bins, unless they are categories.
     """
 
     features: tuple[Column, ...]
@@ -93,6 +100,7 @@ class Plan(msgspec.Struct, frozen=True):
     table_rules: int = TABLE_RULES
     groups: Column | None = None
     time: Column | None = None
+    to_bin: frozenset[str] = frozenset()
 
     @property
     def switches(self) -> TableSwitches:

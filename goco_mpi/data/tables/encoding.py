@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import copy
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -12,6 +13,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from goco_mpi.compute import threads
@@ -22,7 +24,9 @@ from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import WordIndex, take, text_of, texts
 from goco_mpi.data.tables.arrays import hashes as _hashes
+from goco_mpi.data.tables.bins import Bins
 from goco_mpi.data.tables.columns import Column, Names, Plan
+from goco_mpi.data.tables.pairs import Pair, as_words
 from goco_mpi.data.tables.table_rows import TableRows
 from goco_mpi.errors import InputError
 from goco_mpi.linear.objectives.categorical import CategoricalRows, Layout
@@ -34,6 +38,8 @@ _RESPELLED = r"^(-?0[0-9]+|-?[0-9]*\.[0-9]+|true|false|TRUE|FALSE)$"
 
 class Encoding(msgspec.Struct, frozen=True, dict=True):
     """The features of a table: its numbers and dates, then the indicators of their gaps, then the categories.
+
+    The categorical columns are those of the table, then the bins that replace numbers, then the pairs.
 
     A missing number becomes the mean of its column. A category that training has not seen sets no feature, unless its
     column is hashed.
@@ -60,6 +66,8 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         ``data.table_rules`` of the training. Rules before 4 have not stored them.
     may_have_titles : bool
         False if the training file is known to have had no lines above the table.
+    bins : tuple of Bins
+    pairs : tuple of Pair
     """
 
     columns: tuple[Column, ...]
@@ -76,6 +84,8 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     grouped: tuple[str, ...] | None = None
     rules: int = WITH_AMOUNTS
     may_have_titles: bool = True
+    bins: tuple[Bins, ...] = ()
+    pairs: tuple[Pair, ...] = ()
 
     def __repr__(self) -> str:
         return f"Encoding({len(self.columns)} columns, {self.n_features} features)"
@@ -97,7 +107,8 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     @property
     def plan(self) -> Plan:
         """The columns to read of new rows."""
-        return Plan(self.columns, decimal=self.decimal, missing=self.missing, table_rules=self.table_rules)
+        plan = Plan(self.columns, decimal=self.decimal, missing=self.missing, table_rules=self.table_rules)
+        return replace(plan, to_bin=frozenset(bins.name for bins in self.bins))
 
     @property
     def has_offsets(self) -> bool:
@@ -123,12 +134,25 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def numeric(self) -> list[Column]:
         """The columns that become one number."""
-        return [column for column in self.columns if column.kind != "category"]
+        replaced = {bins.name for bins in self.bins if bins.is_feature}
+        return [column for column in self.columns if column.kind != "category" and column.name not in replaced]
+
+    @cached_property
+    def of_words(self) -> list[Column]:
+        """The columns that are categorical in the table."""
+        return [column for column in self.columns if column.kind == "category"]
+
+    @cached_property
+    def parts(self) -> dict[str, Column]:
+        """The categorical columns of which pairs may consist: those of words, and all bins."""
+        kinds = {column.name: column.kind for column in self.columns} if self.bins else {}
+        return {one.name: one for one in (*self.of_words, *(bins.as_column(kinds[bins.name]) for bins in self.bins))}
 
     @cached_property
     def categorical(self) -> list[Column]:
         """The columns that become one feature per category."""
-        return [column for column in self.columns if column.kind == "category"]
+        bins = [self.parts[bins.name] for bins in self.bins if bins.is_feature]
+        return self.of_words + bins + [pair.as_column(*map(self.parts.__getitem__, pair.names)) for pair in self.pairs]
 
     @cached_property
     def _gaps(self) -> list[int]:
@@ -137,7 +161,7 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def _starts(self) -> list[int]:
         """The first feature of each categorical column, and the number of features."""
-        widths = (column.n_hashes or len(column.words) for column in self.categorical)
+        widths = (column.width for column in self.categorical)
         return [int(start) for start in np.cumsum([len(self.numeric) + len(self._gaps), *widths])]
 
     @property
@@ -153,12 +177,12 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     @property
     def sparse(self) -> bool:
         """Whether the features are CSR, as that takes less memory."""
-        return 2 * self.n_features > 3 * (len(self.columns) + len(self._gaps))
+        return 2 * self.n_features > 3 * (len(self.columns) + len(self.pairs) + len(self._gaps))
 
     @property
     def is_plain(self) -> bool:
         """Whether the features are the columns themselves."""
-        return all(column.kind in ("number", "boolean") and not column.has_gaps for column in self.columns)
+        return not self.bins and all(one.kind in ("number", "boolean") and not one.has_gaps for one in self.columns)
 
     def feature_names(self) -> list[str]:
         """Return a name for each feature, in the order of a model's coefficients."""
@@ -182,45 +206,67 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def _lookups(self) -> list[tuple[WordIndex, NDArray[np.int32]]]:
-        """For each categorical column its known words, and their positions followed by -1."""
+        """For each column of words its known words, and their positions followed by -1."""
 
         def lookup(column: Column) -> tuple[WordIndex, NDArray[np.int32]]:
             others = _other_positions(words := texts(column.words))
             positions = np.concatenate([np.arange(len(words)), [*others.values(), -1]], dtype=np.int32)
             return WordIndex(pa.concat_arrays([words, texts(others)])), positions
 
-        return threads.each(lookup, self.categorical, calls_blas=False)
+        return threads.each(lookup, self.of_words, calls_blas=False)
+
+    @cached_property
+    def _combinations(self) -> list[WordIndex]:
+        return [WordIndex(as_words(pair.keys)) for pair in self.pairs]
 
     def prepare(self) -> None:
         """Build the tables for `positions`. Otherwise each thread that begins with a block may build its own."""
-        _ = self._lookups
+        _ = self._lookups, self._combinations
 
     def positions(self, rows: TableRows) -> NDArray[np.int32]:
         """Return the position of each cell's category among those of its column, -1 for unseen ones."""
-        categories = rows.categories  # first, as another thread may replace them
-        if rows.positions is not None:
-            return rows.positions
+        own = copy.copy(rows)  # first, as another thread may replace the categories
+        if own.positions is not None:
+            return own.positions
         found = returnable((len(self.categorical), rows.n_rows), np.int32)
-        for place, (column, (codes, words)) in enumerate(zip(self.categorical, categories, strict=True)):
-            known, positions = self._lookups[place]
-            if column.n_hashes:
-                sizes = np.abs(_hashes(_with_zeros(words, column.n_digits))).view(np.uint32)  # also right for -2^31
-                found[place] = (sizes % np.uint32(column.n_hashes)).take(codes)
-            else:
-                found[place] = positions.take(known.find(words)).take(codes)
-        rows.positions, rows.categories = found, []
+        by_name = dict(zip((column.name for column in self.categorical), found, strict=True))
+        for name, positions in self.positions_of(own, self.parts):
+            by_name.setdefault(name, positions)[:] = positions
+        for pair, known in zip(self.pairs, self._combinations, strict=True):
+            keys = pair.keys_of(*map(by_name.__getitem__, pair.names))
+            by_name[pair.name][:] = pair.hashed(keys) if pair.n_hashes else known.find(as_words(keys))
+        rows.positions, rows.categories, rows.to_bin = found, [], {}
         return found
+
+    def positions_of(self, rows: TableRows, names: Container[str]) -> Iterator[tuple[str, NDArray[Any]]]:
+        """Yield some of the `parts` with their `positions`, for rows that are not encoded yet."""
+        for column, (known, positions), (codes, words) in zip(
+            self.of_words, self._lookups, rows.categories, strict=True
+        ):
+            if column.name in names and column.n_hashes:
+                sizes = np.abs(_hashes(_with_zeros(words, column.n_digits))).view(np.uint32)  # also right for -2^31
+                yield column.name, (sizes % np.uint32(column.n_hashes)).take(codes)
+            elif column.name in names:
+                yield column.name, positions.take(known.find(words)).take(codes)
+        yield from ((bins.name, bins.positions(rows.to_bin[bins.name])) for bins in self.bins if bins.name in names)
+
+    @cached_property
+    def _kept_numbers(self) -> Any:
+        """The index of the `numeric` columns among `TableRows.numbers`."""
+        kept, read = {column.name for column in self.numeric}, [one for one in self.columns if one.kind != "category"]
+        return slice(None) if len(kept) == len(read) else np.array([column.name in kept for column in read])
 
     def has_features_of(self, other: Encoding) -> bool:
         """Return whether the features of another encoding mean the same."""
         means = [[(one.kind, one.has_gaps and one.mean) for one in side.numeric] for side in (self, other)]
-        return self.feature_names() == other.feature_names() and means[0] == means[1]
+        return self.feature_names() == other.feature_names() and means[0] == means[1] and self.bins == other.bins
 
     def unseen(self, rows: TableRows) -> dict[str, int]:
         """Return for some columns how many values are of a kind that training has not seen: categories or gaps."""
         counts = (self.positions(rows) < 0).sum(axis=1).tolist()
         found = {column.name: count for column, count in zip(self.categorical, counts, strict=True) if count}
-        for place in np.flatnonzero(rows.counts < rows.n_rows).tolist():
+        n_known = rows.counts[self._kept_numbers]
+        for place in np.flatnonzero(n_known < rows.n_rows).tolist():
             column = self.numeric[place]
             if np.isnan(column.mean):
                 row = int(np.isnan(rows.numbers[place]).argmax())
@@ -229,12 +275,12 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
                     f": column {column.name!r} has a missing value", row, ". This model has no mean for it."
                 )
             if not column.has_gaps:
-                found[column.name] = rows.n_rows - int(rows.counts[place])
+                found[column.name] = rows.n_rows - int(n_known[place])
         return found
 
     def features(self, rows: TableRows) -> Any:
         """Return the features of rows: ndarray or csr_array."""
-        numbers, n_numeric = rows.numbers, len(self.numeric)
+        numbers, n_numeric = rows.numbers, len(self.numeric)  # without categories, no bins replace any of them
         if self.n_features == n_numeric and (rows.counts == rows.n_rows).all():
             return numbers.T
         if self.categorical:
@@ -247,7 +293,7 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
 
     def compact(self, rows: TableRows) -> CategoricalRows:
         """Return the features of rows without expanding their categories."""
-        return CategoricalRows(self.layout, rows.numbers.T, self.positions(rows).T)
+        return CategoricalRows(self.layout, rows.numbers[self._kept_numbers].T, self.positions(rows).T)
 
 
 def unseen_notice(counts: Mapping[str, int]) -> str | None:

@@ -39,9 +39,12 @@ FIRST_ROWS = 2000
 """Rows of each rank that propose the kinds of the columns."""
 
 
-def encoding_of(frame: Any, group: Ranks, rules: int = TABLE_RULES) -> Encoding:
-    """Return the encoding for the rows that the ranks of a group have together. Collective."""
-    config, table = DataConfig(target=NO_TARGET, table_rules=rules), {}
+def encoding_of(frame: Any, group: Ranks, rules: int = TABLE_RULES, keys: DataConfig | None = None) -> Encoding:
+    """Return the encoding for the rows that the ranks of a group have together. Collective.
+
+    ``keys`` may ask for bins and pairs.
+    """
+    config, table = replace(keys or DataConfig(), target=NO_TARGET, table_rules=rules), {}
 
     def own_names() -> list[str]:
         table.update(_columns(frame, None, rules))
@@ -72,6 +75,9 @@ def encoding_of(frame: Any, group: Ranks, rules: int = TABLE_RULES) -> Encoding:
         some = {name: table[name] for name in names}
         return group.on_all_ranks(lambda: Findings().include(*_each_block(some, reading.findings_of))).of_all(group)
 
+    def each_block(use: Callable[[TableRows], Any]) -> Iterator[Any]:
+        return _each_block(table, lambda block: use(convert(block, reading.plan, np.float64)))
+
     names = group.gather_or_raise(own_names)
     for rank, own in enumerate(names):
         if own != names[0]:
@@ -82,7 +88,7 @@ def encoding_of(frame: Any, group: Ranks, rules: int = TABLE_RULES) -> Encoding:
     reading = Reading(config, Names("X", names[0]), is_typed=True, has_keys=False)
     reading.propose(Findings().include(*group.gather_or_raise(first_rows)).evidence)
     summary = reading.settle(convert_all, examine)
-    encoding = reading.encoding(summary)
+    encoding = reading.encoding(summary, each_block, group)
     if not encoding.columns:
         raise InputError("X is empty: no column has a value.")
     for text in reading.notices(encoding, summary.n_rows) if group.rank == 0 else ():

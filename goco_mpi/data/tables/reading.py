@@ -11,6 +11,7 @@ further column of categories.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
@@ -18,16 +19,19 @@ from typing import Any, Literal
 import numpy as np
 from msgspec.structs import replace
 
+from goco_mpi.config.data_keys import BINS_OF_PAIR
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import cells, kinds
 from goco_mpi.data.tables.arrays import of_numpy, texts, whole
 from goco_mpi.data.tables.columns import IDENTIFIER, Column, Names, Plan, choose, listed, marks_by_column, similar
+from goco_mpi.data.tables.derived import EachBlock, derived_of, with_derived
 from goco_mpi.data.tables.encoding import Encoding, n_digits_of
 from goco_mpi.data.tables.evidence import MAX_WORDS, Evidence, Findings
 from goco_mpi.data.tables.summary import TableSummary
 from goco_mpi.data.tables.table_rows import TableRows, convert, numbers_of
 from goco_mpi.errors import InputError
+from goco_mpi.pieces.ranks import Ranks
 
 Identifiers = Literal["keep", "drop", "drop beside words"]
 """The use of columns that only identify rows or hold no single values. The last keeps them in a table of numbers."""
@@ -103,6 +107,7 @@ class Reading:
         self._config, self._subject, self._is_typed, self._untyped = config, names.subject, is_typed, set(untyped)
         self._identifiers, self._has_keys = identifiers, has_keys
         self._features, self.target, self._roles, self._fixed = choose(config, names, index)
+        self._derived = derived_of(config, names, self._features, self.target)
         self._own_marks, self._of_features = marks_by_column(config, names)
         self.used = [*self._features, *[self.target] * (self.target != NO_TARGET), *self._roles.values()]
         self._groups = None if config.groups is None else names.of_key("groups", config.groups)
@@ -281,6 +286,7 @@ class Reading:
             table_rules=config.table_rules,
             groups=Column(self._groups, "category") if self._groups else None,
             time=self._verdicts[self._time].column if self._time in self._verdicts else None,
+            to_bin=frozenset(self._derived.columns),
             **roles,
         )
         self._columns = {column.name: column for column in self.plan.columns()}
@@ -312,7 +318,10 @@ class Reading:
     def n_categories(self) -> list[float]:
         """Return for each categorical feature about the number of its values in the rows that are known so far."""
         names = [column.name for column in self.plan.features if column.kind == "category"]
-        return [min(max(self._counted(name).words.n_different(), 1), self._config.most_categories) for name in names]
+        sizes = {name: max(self._counted(name).words.n_different(), 1) for name in names}
+        sizes |= {name: bins if isinstance(bins, int) else len(bins) + 1 for name, bins in self._derived.bins.items()}
+        of_pairs = (math.prod(sizes.get(name, BINS_OF_PAIR) for name in pair) for pair in self._derived.pairs)
+        return [min(size, self._config.most_categories) for size in (*sizes.values(), *of_pairs)]
 
     def _unused(self, features: list[Column]) -> list[str]:
         found = self._identifying & self._named if self.trusts_names_only else self._identifying
@@ -437,8 +446,8 @@ class Reading:
             if (is_likely or column.name in self._named) and column.kind == "number" and column.name not in self._fixed:
                 yield place, column
 
-    def encoding(self, summary: TableSummary) -> Encoding:
-        """Return the encoding, given the result of `settle`."""
+    def encoding(self, summary: TableSummary, each_block: EachBlock, group: Ranks) -> Encoding:
+        """Return the encoding, given the result of `settle` and the blocks that it has converted. Collective."""
         encoding, columns = summary.encoding(self.plan), []
         for column in encoding.columns:
             if column.kind == "category":
@@ -449,7 +458,9 @@ class Reading:
                 column = replace(column, kept_marks=kept, n_digits=n_digits, n_hashes=n_hashes)
             columns.append(column)
         grouped = tuple(sorted(self._grouped)) if self._switches.decides_by_all_rows else None
-        return replace(encoding, columns=tuple(columns), grouped=grouped, rules=self._config.table_rules)
+        encoding = replace(encoding, columns=tuple(columns), grouped=grouped, rules=self._config.table_rules)
+        derived = self._derived
+        return with_derived(encoding, derived, self._config, each_block, group) if derived.columns else encoding
 
     def notices(self, encoding: Encoding, n_rows: int) -> list[str]:
         """Return the doubts about the columns."""
@@ -466,7 +477,7 @@ class Reading:
         ]:
             advice = "name it in data.ignore" if self._has_keys else "remove it"
             found.append(f"{listed(names)} is used as a feature. If it only identifies rows, {advice}.")
-        for column in encoding.categorical:
+        for column in encoding.of_words:
             found += self._mark_notices(column)
             found += similar(column.name, column.words[:COMPARED_WORDS], "categories")
         if self._has_keys and (hashed := [column for column in encoding.categorical if column.n_hashes]):

@@ -42,6 +42,11 @@ class Vocabulary:
         self._size, self._is_sorted = self._size + len(words), False
 
     @property
+    def has_too_many(self) -> bool:
+        """Whether the words are known to be more than the limit."""
+        return self._parts is None
+
+    @property
     def excess(self) -> int:
         """Above 0 if so many words may repeat others that `distinct` is worth its time."""
         return 0 if self._parts is None else self._size - 4 * len(self._parts[0]) - 1024

@@ -79,9 +79,11 @@ class TableRows(Parsed):
     spellings : dict of float to str
         The text of targets that are few whole numbers.
     positions : ndarray or None
-        Replaces ``categories`` when the rows are first encoded.
+        Replaces ``categories`` and ``to_bin`` when the rows are first encoded.
     findings : Findings or None
         The evidence of the block, until a summary has taken it.
+    to_bin : dict of str to ndarray
+        The numbers of `Plan.to_bin` as float64. Rounded ones could pass an edge.
     """
 
     numbers: NDArray[Any]
@@ -94,6 +96,7 @@ class TableRows(Parsed):
     spellings: dict[float, str] = field(default_factory=dict)
     positions: NDArray[np.int32] | None = None
     findings: Findings | None = None
+    to_bin: dict[str, Array] = field(default_factory=dict)
 
     def chosen(self, rows: Rows) -> TableRows:
         """Return some rows, whose ``positions`` are known. They can only be encoded."""
@@ -125,12 +128,14 @@ def convert(table: Mapping[str, Any], plan: Plan, dtype: Any, text: Mapping[str,
     rows, n_rows = (slice(None), n_lines) if kept is None else (kept, len(kept))
     targets = targets._replace(fold_keys=_fold_keys(table, plan, text, kept))
     numeric = [column for column in plan.features if column.kind != "category"]
-    numbers = returnable((len(numeric), n_rows), dtype)
+    numbers, to_bin = returnable((len(numeric), n_rows), dtype), {}
     with np.errstate(over="ignore", invalid="ignore"):
         errors = []
         for place, column in enumerate(numeric):
             try:
-                numbers[place] = numbers_of(table[column.name], column, plan, text.get(column.name))[rows]
+                numbers[place] = own = numbers_of(table[column.name], column, plan, text.get(column.name))[rows]
+                if column.name in plan.to_bin:
+                    to_bin[column.name] = numbers[place] if numbers.dtype == np.float64 else own.astype(np.float64)
             except CellError as error:
                 errors.append(error.args)
         if errors:
@@ -152,9 +157,8 @@ def convert(table: Mapping[str, Any], plan: Plan, dtype: Any, text: Mapping[str,
         categories.append(Words(found.codes[rows], found.words))
     categories = _packed(categories, n_rows)
     used = [words.used() for words in categories]
-    return TableRows(
-        n_rows, n_lines - n_rows, targets, numbers, categories, sums, counts, used, kept, unlabelled, spellings
-    )
+    parts = targets, numbers, categories, sums, counts, used, kept, unlabelled, spellings
+    return TableRows(n_rows, n_lines - n_rows, *parts, to_bin=to_bin)
 
 
 def _packed(columns: list[Words], n_rows: int) -> list[Words]:

@@ -11,6 +11,7 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError
+from goco_mpi.linear.covariance import Covariance
 from goco_mpi.linear.solvers.state import InterimResult, Watch
 from goco_mpi.pieces.sums import Computation, Entry, Share, Sums
 
@@ -126,6 +127,10 @@ class SolverRun(Computation[Any]):
         if isinstance(self.outcome, InputError):
             return str(self.outcome)
         return None if self.solver.ending is None else self.solver.ending.warning
+
+    def covariance(self) -> Covariance | None:
+        """Return that of the parameters, if the run has computed it."""
+        return getattr(self.solver, "covariance", None)
 
     def path(self) -> dict[str, Any] | None:
         """Return the scores of the penalties so far, if the run chooses one."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Self
 
 from goco_mpi.compute.vectors import Array
@@ -115,6 +115,44 @@ class InterimResult(ABC):
         """Return this state so that it `has_params`. In slices that takes one `Share`."""
         yield from ()
         return self
+
+
+@dataclass(eq=False, kw_only=True)
+class WithFit(InterimResult):
+    """The state of an algorithm that has further steps around a ``fit``, and so its own ending."""
+
+    fit: InterimResult
+
+    def with_fit(self, fit: InterimResult) -> Self:
+        """Return the state after an iteration of the fit."""
+        return replace(self, fit=fit, n_passes=self.n_passes - self.fit.n_passes + fit.n_passes)
+
+    def params(self) -> Array:
+        """See `InterimResult`."""
+        return self.fit.params()
+
+    def loss(self) -> float | None:
+        """See `InterimResult`."""
+        return self.fit.loss()
+
+    @property
+    def can_be_saved(self) -> bool:
+        """See `InterimResult`."""
+        return self.fit.can_be_saved
+
+    @property
+    def has_params(self) -> bool:
+        """See `InterimResult`."""
+        return self.fit.has_params
+
+    def with_params(self) -> Sums[Self]:
+        """See `InterimResult`."""
+        return self.with_fit((yield from self.fit.with_params()))
+
+    def for_restart(self) -> Self:
+        """See `InterimResult`."""
+        fit = self.fit.for_restart()
+        return self if fit is self.fit else replace(self, fit=fit)
 
 
 @dataclass(eq=False, kw_only=True)

@@ -76,11 +76,13 @@ class WeakDirections:
     ----------
     is_done : bool
         Whether the `directions` that are left are the null space.
+    norms : ndarray of shape (size,)
+        Those of the columns; 1 for an empty one.
     """
 
     def __init__(self, products: Array, resolution: float, weak: float = WEAK) -> None:
-        self._norms = np.sqrt(np.where(products.diagonal() > 0.0, products.diagonal(), 1.0))
-        values, vectors = np.linalg.eigh(products / self._norms / self._norms[:, None])
+        self.norms = np.sqrt(np.where(products.diagonal() > 0.0, products.diagonal(), 1.0))
+        values, vectors = np.linalg.eigh(products / self.norms / self.norms[:, None])
         is_strong = values > weak * values[-1]
         self._strong = vectors[:, is_strong] / np.sqrt(values[is_strong])  # X times these is orthonormal
         self._weak = vectors[:, ~is_strong]
@@ -90,13 +92,18 @@ class WeakDirections:
     @property
     def directions(self) -> Array:
         """N, the directions to measure, for the columns as they are."""
-        return np.asarray(self._weak / self._norms[:, None])
+        return np.asarray(self._weak / self.norms[:, None])
+
+    @property
+    def strong(self) -> Array:
+        """The other directions, for the columns as they are. X times these is orthonormal."""
+        return np.asarray(self._strong / self.norms[:, None])
 
     def take(self, directions: Array, with_columns: Array, with_themselves: Array) -> None:
         """Continue with N, X' (X N) and (X N)' (X N)."""
-        overlap = self._strong.T @ (with_columns / self._norms[:, None])
+        overlap = self._strong.T @ (with_columns / self.norms[:, None])
         values, vectors = np.linalg.eigh(with_themselves - overlap.T @ overlap)
-        weak = (directions * self._norms[:, None] - self._strong @ overlap) @ vectors
+        weak = (directions * self.norms[:, None] - self._strong @ overlap) @ vectors
         uncertain = WEAK * float(with_themselves.trace())
         is_strong = values > max(uncertain, self._null**2)
         self._strong = np.hstack([self._strong, weak[:, is_strong] / np.sqrt(values[is_strong])])
@@ -111,8 +118,8 @@ class WeakDirections:
         lengths = np.linalg.norm(self._strong, axis=0)
         root = np.linalg.inv(np.hstack([self._strong / lengths, self._weak]))[:rank] / lengths[:, None]
         basis = np.eye(size) if rank == size else self._basis(n_intercepts)
-        stacked = np.vstack([root @ basis, ((np.sqrt(l2) / self._norms)[:, None] * basis)[l2 > 0.0]])
-        return np.ascontiguousarray(np.linalg.inv(np.linalg.qr(stacked, mode="r")).T @ (basis.T / self._norms))
+        stacked = np.vstack([root @ basis, ((np.sqrt(l2) / self.norms)[:, None] * basis)[l2 > 0.0]])
+        return np.ascontiguousarray(np.linalg.inv(np.linalg.qr(stacked, mode="r")).T @ (basis.T / self.norms))
 
     def _basis(self, n_intercepts: int) -> Array:
         """Return a basis of the coefficients that are orthogonal to the null space in the units of the data.
@@ -123,7 +130,7 @@ class WeakDirections:
         import scipy.linalg
 
         n_null, counted = self._weak.shape[1], slice(-n_intercepts or None)
-        logs = np.log(self._norms) - np.log(self._norms.min())
+        logs = np.log(self.norms) - np.log(self.norms.min())
         preference = np.exp(-logs / max(1.0, logs.max() / np.log(MAX_PREFERENCE)))
         errors = np.minimum(self._null * np.linalg.norm(self._strong, axis=1), 1e-3)[:, None]
         certain = np.where(np.abs(self._weak) > errors, self._weak, 0.0)
@@ -133,9 +140,9 @@ class WeakDirections:
         null[np.abs(null) <= errors * np.linalg.norm(null, axis=0)] = 0.0
         null[dependent] = np.eye(n_null)
         in_units = np.zeros_like(null)
-        in_units[counted] = (null / self._norms[:, None])[counted]
+        in_units[counted] = (null / self.norms[:, None])[counted]
         lengths = np.linalg.norm(in_units, axis=0)
         in_units /= lengths
         basis = np.delete(np.eye(len(null)), dependent, axis=1)
         angles = in_units.T @ in_units + 4 * EPSILON * np.eye(n_null)
-        return np.asarray(basis - (null / lengths) @ np.linalg.solve(angles, (in_units.T / self._norms) @ basis))
+        return np.asarray(basis - (null / lengths) @ np.linalg.solve(angles, (in_units.T / self.norms) @ basis))

@@ -30,8 +30,9 @@ class Tested(NamedTuple):
 
 def tested(run: Run) -> Tested:
     """Return how far this rank of a run that refits has come with the test."""
-    state = cast("RefitState", cast("SumRounds", run.rank).computation.solver)
-    return Tested(state.held_out, state.test, state.training_loss)
+    state: Any = cast("SumRounds", run.rank).computation.solver
+    refit: RefitState = state if isinstance(state, RefitState) else state.fit
+    return Tested(refit.held_out, refit.test, refit.training_loss)
 
 
 def with_refit(outcome: Outcome, run: Run, found: Tested, of_saved: ModelScores | None = None) -> Outcome:

@@ -19,6 +19,8 @@ from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.received_weights import Given
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
 from goco_mpi.errors import RunError, divergence
+from goco_mpi.linear.covariance import Covariance
+from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment, Ended
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
 from goco_mpi.mpi.presence import answers
@@ -81,12 +83,14 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
     # A solver that has ended has the result, even if a rank that rounds differently has taken more rounds.
     newest = max(range(len(ends)), key=lambda place: (ends[place].merit, ends[place].round - ends[place].lag))
     result_round = ends[newest].round - ends[newest].lag
-    losses, path, tested = rank.losses, None, None
+    losses, path, tested, covariance = rank.losses, None, None, None
     if equal:
         own = losses, rank.params, rank.path(), final_scores.tested(run) if config.refits else None
         losses, params, path, tested = broadcast(session.comm, own, newest)
         rank.adopt(params)
         take_penalty(run, path)
+    if config.model.standard_errors:
+        covariance = broadcast(session.comm, cast("SumRounds", rank).computation.covariance(), newest)
     stopped_by, last_round = _first_reason(ends, config.rounds, session.size)
     if layout.grid is not None and ends[newest].reason in SOLVER_ENDS:
         stopped_by, last_round = str(ends[newest].reason), ends[newest].round
@@ -153,7 +157,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         loss_start=loss_start,
         resumed_from=run.resumed_from,
         failures=[_failure(one, ranks, noticed) for one in failed],
-        preparation=problem.local.preparation,
+        preparation=preparation_with(run, covariance),
         lost=shards_text(survivors.lost_shards, problem.loading.sizes) if survivors is not None and lost else None,
         path=path,
         left_out=attendance.left_out([end.rank for end in ends], [end.attendance for end in ends]),
@@ -217,6 +221,12 @@ def take_penalty(run: Run, path: dict[str, Any] | None) -> None:
     local.objective.penalty = rank.computation.penalty(strength)
     if local.preparation is not None and strength * sum(run.problem.loading.sizes or ()) >= WEAK_PENALTY:
         local.preparation = replace(local.preparation, warning=None, category_counts=None, category_starts=None)
+
+
+def preparation_with(run: Run, covariance: Covariance | None) -> Preparation | None:
+    """Return the preparation for the record, with the covariance if the run has one."""
+    prepared, intercept = run.problem.local.preparation, run.problem.layout.config.data.intercept
+    return prepared if prepared is None or covariance is None else covariance.stored_in(prepared, intercept)
 
 
 def _assessed(

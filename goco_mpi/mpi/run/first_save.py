@@ -8,9 +8,10 @@ import numpy as np
 
 from goco_mpi.errors import hosts_text
 from goco_mpi.mpi.run.final_scores import tested, with_refit
-from goco_mpi.mpi.run.finish import rank_counts, take_penalty
+from goco_mpi.mpi.run.finish import preparation_with, rank_counts, take_penalty
 from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.session import Session
+from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.outcome import Outcome
 
 
@@ -71,7 +72,7 @@ class FirstSave:
             loss_optimum=None,
             stopped_by=next(filter(None, reasons), "rounds" if rank.round >= rank.n_rounds else "failed_rank"),
             loss_start=next((loss for loss in rank.losses.values() if not np.isnan(loss)), None),
-            preparation=run.problem.local.preparation,
+            preparation=preparation_with(run, rank.computation.covariance() if isinstance(rank, SumRounds) else None),
             warning=" ".join(filter(None, [warning, rank.warning()])),
             path=path,
             absent=absent,

@@ -16,7 +16,7 @@ ADDED_KEYS = (
         *("inject.per_copy", "method.momentum", "data.table_rules", "data.groups", "data.time", "data.backslashes"),
         *("path.rules", "path.weights_are_counts", "stop.sum_wait_s", "edition", "model.search", "inject.freezes"),
         *("record.rank_loss", "model.refit", "model.scaled_penalty", "model.guessed"),
-        *("topology.matrix", "topology.schedule"),
+        *("topology.matrix", "topology.schedule", "data.bins", "data.pairs", "model.standard_errors"),
     ),
     ("data.offset", "data.exposure", "data.first_year", "method.average", "method.tolerance", "path"),
     (*(f"data.{key}" for key in TABLE_KEYS), "method.preconditioned", "model.l1", "model.positive", "model.power"),

@@ -1,0 +1,130 @@
+"""The coefficients of a model relative to a *base* category of each column, with their standard errors.
+
+A column has a coefficient for each category, so that only their differences have a meaning. A *move* subtracts one
+coefficient from a group, and adds it to one that all rows of the group have too. It changes no output of a known row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import numpy as np
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.errors import InputError
+from goco_mpi.linear.covariance import ROUNDING, Covariance
+
+if TYPE_CHECKING:
+    from goco_mpi.data.tables.encoding import Encoding
+
+Move = tuple[Any, int, Any]
+"""The index of a group of features, its base, and the index of those that get the coefficient of the base."""
+INTERCEPT = -1
+UNCERTAINTY = ("standard_error", "lower", "upper")
+"""The titles of the columns of `Contrasts.uncertainty`."""
+
+
+class Contrasts(NamedTuple):
+    """A row for each feature, and a last one for the intercept.
+
+    Attributes
+    ----------
+    table : ndarray of shape (n_features + 1, n_outputs)
+    bases : list of int
+        The features that are the base of their column.
+    uncertainty : ndarray of shape (n_features + 1, 3), or None
+        The standard error, and the two ends of the interval. A base has zeros, and a contrast without an estimate NaN.
+    """
+
+    table: Array
+    bases: list[int]
+    uncertainty: Array | None
+
+
+def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str) -> Contrasts:
+    """Return the coefficients with the ``named`` bases, such as ``city=Rome``. With errors, each column gets a base.
+
+    Raises
+    ------
+    InputError
+        If a name does not fit. The message names the ``option``.
+    """
+    coefficients = np.atleast_2d(model.coef_.toarray() if hasattr(model.coef_, "toarray") else model.coef_)
+    table = np.vstack([coefficients.T, np.broadcast_to(model.intercept_, len(coefficients))], dtype=np.float64)
+    encoding: Encoding | None = getattr(model, "encoding_", None)
+    covariance: Covariance | None = getattr(model, "_covariance", None)
+    bases = _named_bases(encoding, named, has_intercept, option) if named else {}
+    moves: list[Move] = []
+    if encoding is not None and covariance is not None:
+        bases = _usual_bases(encoding, covariance) | bases
+        moves += _moves_of_pairs(encoding, bases)
+    if encoding is not None and bases:
+        columns = list(map(slice, encoding.starts, encoding.starts[1:]))
+        if not has_intercept:  # the first column takes its place
+            del bases[0]
+        moves += [(columns[place], base, INTERCEPT if has_intercept else columns[0]) for place, base in bases.items()]
+    table = _moved(table, moves)
+    if covariance is None:
+        return Contrasts(table, [*bases.values()], None)
+    errors = covariance.mapped(_moved(np.eye(len(table)), moves)).errors()
+    margins = covariance.quantile() * errors
+    return Contrasts(table, [*bases.values()], np.column_stack([errors, table[:, 0] - margins, table[:, 0] + margins]))
+
+
+def _named_bases(encoding: Encoding | None, named: Sequence[str], has_intercept: bool, option: str) -> dict[int, int]:
+    """Return the base of some categorical columns, by their place among these."""
+    starts, found = [0] if encoding is None else encoding.starts, dict[int, int]()
+    names = np.array([] if encoding is None else encoding.feature_names()[starts[0] :], object)
+    for name in named:
+        features = starts[0] + np.flatnonzero(names == name)
+        places = np.searchsorted(starts, features, side="right") - 1
+        if len(features) != 1 or not has_intercept or places[0] in found:
+            example = "".join(f", such as {one!r}" for one in names[:1])
+            rule = f"needs a model with an intercept, and at most one category of each column{example}"
+            raise InputError(f"{option} {rule}. Got {name!r}.")
+        found[int(places[0])] = int(features[0])
+    return found
+
+
+def _usual_bases(encoding: Encoding, covariance: Covariance) -> dict[int, int]:
+    """Return for each column the first category with which the most contrasts have an estimate.
+
+    A pair has no base of its own if one of its columns is a feature.
+    """
+    marks = covariance.null @ np.cos(np.arange(covariance.null.shape[1]))  # equal if a difference has an estimate
+    features, found = {column.name for column in encoding.categorical}, {}
+    nested = {pair.name for pair in encoding.pairs if features.intersection(pair.names)}
+    for place, (column, start) in enumerate(zip(encoding.categorical, encoding.starts, strict=False)):
+        if column.name in nested:
+            continue
+        own, sizes = (one[start : start + column.width] for one in (marks, covariance.sizes))
+        merits = (np.abs(own[:, None] - own) <= ROUNDING * (sizes[:, None] + sizes)).sum(axis=1) * 2
+        for pair in (pair for pair in encoding.pairs if column.name in pair.names):
+            merits += 2 * np.bincount(pair.parts()[pair.names.index(column.name)], minlength=column.width)
+        found[place] = start + int(np.argmax(merits + np.array(list(map(bool, column.words)))))  # rather no gap
+    return found
+
+
+def _moves_of_pairs(encoding: Encoding, bases: dict[int, int]) -> Iterator[Move]:
+    """Yield the moves after which a combination with a base has 0. The others are then differences of differences."""
+    places, starts = {column.name: place for place, column in enumerate(encoding.categorical)}, encoding.starts
+    for pair in encoding.pairs:
+        start, parts = starts[places[pair.name]], dict(zip(pair.names, pair.parts(), strict=True))
+        for name, other in (pair.names, pair.names[::-1]):
+            if name not in places:
+                continue
+            base = (
+                bases[places[other]] - starts[places[other]] if other in places else np.bincount(parts[other]).argmax()
+            )
+            for cell in np.flatnonzero(parts[other] == base).tolist():
+                value = parts[name][cell]
+                yield start + np.flatnonzero(parts[name] == value), start + cell, starts[places[name]] + value
+
+
+def _moved(table: Array, moves: Sequence[Move]) -> Array:
+    for group, base, receivers in moves:
+        level = table[base].copy()
+        table[group] -= level
+        table[receivers] += level
+    return table
