@@ -53,6 +53,7 @@ ON_REQUEST = (
     "sparse_models",
     "penalty_paths",
     "agreement",
+    "pairs_and_errors",
     "paper",
     "regimes",
     "plan_accuracy",

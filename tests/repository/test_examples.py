@@ -11,7 +11,10 @@ import sys
 import warnings
 from pathlib import Path
 
+import numpy as np
+import pandas as pd
 import pytest
+from real_models import features, glm
 from sklearn.cluster import KMeans
 from sklearn.datasets import load_digits
 from sklearn.exceptions import ConvergenceWarning
@@ -152,3 +155,20 @@ def test_an_observer_writes_the_loss_to_a_socket(mpiexec: list[str]) -> None:
             rounds, losses = zip(*(line.split() for line in lines), strict=True)
     assert [int(round_) for round_ in rounds] == sorted(int(round_) for round_ in rounds)
     assert float(losses[-1]) < 0.5 * math.log(2.0)  # the loss at the start is log 2
+
+
+@pytest.mark.medium
+def test_the_claims_get_the_rates_and_intervals_of_statsmodels(mpiexec: list[str], tmp_path: Path) -> None:
+    rng, n = np.random.default_rng(0), 4000
+    table = pd.DataFrame({"veh_value": rng.uniform(0, 3, n), "area": rng.choice(["C", "D"], n)})
+    table = table.assign(agecat=rng.choice([4, 5], n), exposure=rng.uniform(0.1, 1, n))
+    table["numclaims"] = rng.poisson(0.2 * table.exposure * (1 + (table.area == "D")))
+    table.to_csv(tmp_path / "t.csv")
+    printed = run(mpiexec, 2, "claims.py", str(tmp_path / "t.csv"))
+    x = table[["area"]].assign(agecat=table.agecat.astype(str), value=pd.cut(table.veh_value, [0, 1, 2, 3]))
+    right = glm("poisson", features(x), table.numclaims, "robust", offset=np.log(table.exposure))
+    rate, factor = (
+        np.exp(right.loc[name].to_numpy() @ [[1, 1, 1], [0, -1.96, 1.96]]) for name in ("intercept", "area=D")
+    )
+    assert "categories: {:.3f} ({:.3f} to {:.3f})".format(*rate) in printed
+    assert "area=D x {:.2f} ({:.2f} to {:.2f})".format(*factor) in " ".join(printed.split())
