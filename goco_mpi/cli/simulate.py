@@ -6,6 +6,7 @@ import argparse
 from typing import TYPE_CHECKING, Any
 
 from goco_mpi.cli import experiment_commands
+from goco_mpi.data.tasks import notify
 from goco_mpi.errors import RunError, advice_for, check_range
 
 if TYPE_CHECKING:
@@ -26,7 +27,9 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
     check_range("--ranks", options.ranks, 1, 2**31)
-    config = with_one_fit(read_config(options.experiment, options.set, options.quiet))
+    config = with_one_fit(given := read_config(options.experiment, options.set, options.quiet))
+    if given.model.standard_errors:
+        notify("a simulation computes no standard errors. For these, use goco run.")
     out = experiment_commands.run_directory_of(options)
     environment: dict[str, Any] = {"simulated": True, "n_ranks": options.ranks}
     with Claim(out, "--out") as claim:

@@ -44,6 +44,7 @@ def of_keys(config: RunConfig) -> Obstacles:
         PENALTY: ", and ".join(change for change, is_needed in changes.items() if is_needed),
         GOSSIP: f"set method.kind = '{EXACT}'" * (not is_exact),
         CLASSES: "set model.kind = 'logistic' for two" * (model.kind == Softmax.name),
+        "an end before the optimum": "leave out stop.target_loss" * (config.stop.target_loss is not None),
     }
     is_unstated = config.data.weights is not None and config.path.weights_are_counts is None
     return {cause: change for cause, change in found.items() if change} | of_weights(is_unstated, COUNTS_KEY)

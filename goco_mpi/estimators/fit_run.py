@@ -66,6 +66,8 @@ class FitRun(FitProgress):
         settings |= (
             {} if path is None else {"cv": repr(path.folds) + f" by {path.held_out_by}" * bool(path.held_out_by)}
         )
+        if not hasattr(model, "cv"):  # without folds, only standard errors depend on it
+            settings.pop("weights_are_counts")
         self._record = FitRecord(
             estimator=type(model).__name__,
             parameters={name: text for name, text in settings.items() if name not in CHANGEABLE},

@@ -29,7 +29,7 @@ class Covariance:
         The scale of the rounding errors in each row of ``null``.
     kind : {'classical', 'robust'}
     n_observations : float
-        The rows that count, or their counts.
+        The rows with a weight, or their counts.
     degrees : float
         The degrees of freedom of the dispersion; infinite if the errors have no estimated one.
     """

@@ -10,7 +10,7 @@ robust     B G(w^2 s^2) B, with B = G(w c)^+ for the curvatures c. Counts have w
 The dispersion is Pearson's sum of w s^2 / e, divided by the observations minus the rank.
 
 A value without events has an infinite coefficient, at which its rows have no curvature. A solver stops somewhere on
-the way there. Such *separated* rows are left out, so that their coefficients have no estimate.
+the way there. Such *separated* rows are left out of G, so that their coefficients have no estimate.
 
 `covariance_of` is the algorithm. The functions below it follow in the order of their use.
 """
@@ -57,28 +57,26 @@ def covariance_of(problem: Problem, params: Array, plan: ErrorPlan) -> Sums[Cova
     columns = yield from measure_columns(problem)
     point = yield from agreed(columns.point(params))
     outputs = functools.cache(lambda piece: _outputs(problem.piece(piece, columns), point))
-    fit = _Fit(problem, columns, outputs, plan)
-    totals = yield from fit.totals()
-    may_separate = n_outcomes(problem.objective) > 0
-    fit = replace(fit, vanished=may_separate * VANISHED * totals.derivatives / totals.weight)
+    fit = whole = _Fit(problem, columns, outputs, plan)
+    totals = of_all = yield from whole.totals()
+    if may_separate := n_outcomes(problem.objective) > 0:
+        fit = replace(whole, vanished=VANISHED * of_all.derivatives / of_all.weight)
+        totals = yield from fit.totals()
 
     for _ in range(MAX_ATTEMPTS):
-        directions = yield from _directions(fit, totals.curvature)
-        root = directions.strong / math.sqrt(totals.curvature)
-        if not may_separate:
+        directions = yield from _directions(fit, lambda rows: rows.weights * rows.curvatures, totals.curvature)
+        root = directions.strong / math.sqrt(totals.curvature or 1.0)
+        if not may_separate or (fewer := (yield from _without_moving_rows(fit, totals, point, root))) is None:
             break
-        gradient = (yield from problem.gradient(point, columns))[:-1] / problem.objective.unit_weight
-        before = yield from fit.totals()
-        fit = replace(fit, steps=(*fit.steps, (yield from agreed(-root @ (root.T @ gradient)))))
-        if (kept := (yield from fit.totals())).n_rows == before.n_rows:
-            totals = kept
-            break
+        fit, totals = fewer
     else:
         root = root * math.nan
 
-    n_observations = totals.weight if plan.weights_are_counts else totals.n_rows
-    degrees = n_observations - root.shape[1]
+    n_observations, rank = of_all.weight if plan.weights_are_counts else of_all.n_rows, root.shape[1]
     has_dispersion = plan.kind == "classical" and problem.objective.name not in WITHOUT_DISPERSION
+    if has_dispersion and totals.n_rows < of_all.n_rows:
+        rank = (yield from _directions(whole, lambda rows: rows.weights, of_all.weight)).strong.shape[1]
+    degrees = n_observations - rank
     if plan.kind == "robust":
         root = (yield from _sandwich(fit, root, directions)) if degrees > 0 else root * math.nan
     elif has_dispersion:
@@ -89,6 +87,7 @@ def covariance_of(problem: Problem, params: Array, plan: ErrorPlan) -> Sums[Cova
 
 
 def _outputs(found: Piece, point: Array) -> Array:
+    """Return the outputs of the rows of a piece, without their offsets."""
     return found.rows.matrix.times(found.own(point[:, None]))[:, 0]
 
 
@@ -110,11 +109,14 @@ class _Rows(NamedTuple):
 
 
 class _Totals(NamedTuple):
+    """The sums over the rows that count of 1, w, w |s|, w c, w s^2 / e and 1 / (w c)."""
+
     n_rows: float
     weight: float
     derivatives: float
     curvature: float
     pearson: float
+    inverse_curvature: float
 
 
 @dataclass(frozen=True, eq=False)
@@ -148,7 +150,8 @@ class _Fit:
         def term(piece: int) -> Array:
             _, places, weights, derivatives, expected, curvatures = self.rows(piece)
             factors = np.abs(derivatives), curvatures, np.where(derivatives == 0.0, 0.0, derivatives**2 / expected)
-            return np.array([len(places), weights.sum(), *(weights @ one for one in factors)])
+            sums = weights.sum(), *(weights @ one for one in factors), np.sum(1.0 / (weights * curvatures))
+            return np.array([len(places), *sums])
 
         return (yield from agreed(_Totals(*(yield Sum("totals of errors", term, 0.5)).tolist())))
 
@@ -164,11 +167,11 @@ class _Fit:
         return product_passes(self.columns.n_entries / self.columns.n_rows, len(self.columns.used), 1)
 
 
-def _directions(fit: _Fit, total: float) -> Sums[WeakDirections]:
-    """Return the directions of the Hessian, with curvatures that add up to 1. An empty column then has a usual size."""
+def _directions(fit: _Fit, factors: Callable[[_Rows], Array], total: float) -> Sums[WeakDirections]:
+    """Return the directions of G(factors / total). With factors that add up to 1, an empty column has a usual size."""
 
     def curvatures(rows: _Rows) -> Array:
-        return rows.weights * rows.curvatures / total
+        return factors(rows) / (total or 1.0)
 
     def of_piece(piece: int, _: object) -> tuple[Piece, Any]:
         rows = fit.rows(piece)
@@ -176,6 +179,19 @@ def _directions(fit: _Fit, total: float) -> Sums[WeakDirections]:
 
     products = yield from fit.gram(curvatures)
     return (yield from measure_weak_directions({0: products}, fit.columns, fit.columns.used, of_piece, fit.work))[0]
+
+
+def _without_moving_rows(fit: _Fit, totals: _Totals, point: Array, root: Array) -> Sums[tuple[_Fit, _Totals] | None]:
+    """Return the fit without the rows that one more Newton step would move, and its totals; None if there are none.
+
+    A row's curvature times its squared move is at most the squared Newton decrement, which mostly saves a pass.
+    """
+    slopes = root.T @ (yield from fit.problem.gradient(point, fit.columns))[:-1] / fit.problem.objective.unit_weight
+    step, decrement = yield from agreed((-root @ slopes, float(slopes @ slopes)))
+    if decrement * totals.inverse_curvature < MAX_MOVE**2:
+        return None
+    fewer = replace(fit, steps=(*fit.steps, step))
+    return None if (kept := (yield from fewer.totals())).n_rows == totals.n_rows else (fewer, kept)
 
 
 def _sandwich(fit: _Fit, root: Array, directions: WeakDirections) -> Sums[Array]:

@@ -124,6 +124,8 @@ def test_a_value_without_events_has_no_error_and_spoils_no_other(kind, tol, flag
     empty = {"zone=a"} if flag is None else {"zone"} if flag else {"zone", "intercept"}
     assert set(found.index[found.standard_error.isna()]) == empty
     right = glm(kind, features((frame if flag is None else frame.drop(columns="zone"))[is_kept]), y[is_kept], errors)
+    if (kind, errors) == ("tweedie", "classical"):  # the dispersion has the degrees of freedom of all rows
+        right["standard_error"] *= np.sqrt((is_kept.sum() - len(right)) / (len(y) - len(right) - 1))
     assert_equal(found.reset_index(), right.drop(list(empty), errors="ignore"), max(1e-6, 10 * tol))
 
 
@@ -180,7 +182,9 @@ def test_errors_can_be_added_to_the_directory_of_a_fit(goco):
     frame, y = policies()
     frame = frame.assign(zone=np.where(y == 0, frame.zone.replace("d", "e"), frame.zone))
     estimator("poisson", out="fit").fit(frame, y)
-    right = table_of(estimator("poisson", out="fit", standard_errors="robust").fit(frame, y), "car=y")
+    right = table_of(
+        estimator("poisson", out="fit", standard_errors="robust", weights_are_counts=True).fit(frame, y), "car=y"
+    )
     pd.testing.assert_frame_equal(table_of(goco_mpi.load_model("fit"), "car=y"), right)
     for file, read in (("c.csv", pd.read_csv), ("c.parquet", pd.read_parquet)):
         goco("report", "fit", "--coefficients", file, "--base", "car=y")
@@ -211,6 +215,7 @@ def test_a_run_has_the_errors_of_all_rows_in_the_units_of_the_data(goco, data):
         ({"edition": 3, "model": {"kind": "poisson"}}, "set model.l2 = 0."),
         ({"model": {"l2": 0.0, "search": "auto"}}, ": set model.search = false."),
         ({"model": {"l1": 0.1, "positive": True}}, "set model.l1 = 0, and set model.positive = false"),
+        ({"stop": {"target_loss": 1.0}}, "leave out stop.target_loss"),
         ({"path": {"penalty": "l2"}}, "leave out [path] penalty"),
         ({"model": {"kind": "softmax", "l2": 0.0}}, "set model.kind = 'logistic'"),
         (

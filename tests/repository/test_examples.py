@@ -159,16 +159,14 @@ def test_an_observer_writes_the_loss_to_a_socket(mpiexec: list[str]) -> None:
 
 @pytest.mark.medium
 def test_the_claims_get_the_rates_and_intervals_of_statsmodels(mpiexec: list[str], tmp_path: Path) -> None:
-    rng, n = np.random.default_rng(0), 4000
-    table = pd.DataFrame({"veh_value": rng.uniform(0, 3, n), "area": rng.choice(["C", "D"], n)})
-    table = table.assign(agecat=rng.choice([4, 5], n), exposure=rng.uniform(0.1, 1, n))
-    table["numclaims"] = rng.poisson(0.2 * table.exposure * (1 + (table.area == "D")))
-    table.to_csv(tmp_path / "t.csv")
-    printed = run(mpiexec, 2, "claims.py", str(tmp_path / "t.csv"))
-    x = table[["area"]].assign(agecat=table.agecat.astype(str), value=pd.cut(table.veh_value, [0, 1, 2, 3]))
-    right = glm("poisson", features(x), table.numclaims, "robust", offset=np.log(table.exposure))
+    rng, levels = np.random.default_rng(0), {"District": ["1", "2"], "Group": ["<1l", ">2l"], "Age": [">35", "young"]}
+    x, holders = pd.DataFrame({name: rng.choice(own, 60) for name, own in levels.items()}), rng.integers(9, 400, 60)
+    claims = rng.poisson(0.1 * holders * (1 + (x.District == "2")))
+    x.assign(Holders=holders, Claims=claims).to_csv(tmp_path / "t.csv")
+    printed = " ".join(run(mpiexec, 2, "claims.py", str(tmp_path / "t.csv")).split())
+    right = glm("poisson", features(x), claims, "classical", offset=np.log(holders)).T
     rate, factor = (
-        np.exp(right.loc[name].to_numpy() @ [[1, 1, 1], [0, -1.96, 1.96]]) for name in ("intercept", "area=D")
+        np.exp(right[name].to_numpy() @ [[1, 1, 1], [0, -1.96, 1.96]]) for name in ("intercept", "District=2")
     )
     assert "categories: {:.3f} ({:.3f} to {:.3f})".format(*rate) in printed
-    assert "area=D x {:.2f} ({:.2f} to {:.2f})".format(*factor) in " ".join(printed.split())
+    assert "District=2 x {:.2f} ({:.2f} to {:.2f})".format(*factor) in printed
