@@ -249,7 +249,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         ----------
         base : str or sequence of str
             Categories such as ``"city=Rome"``, to which the others of their column are relative. By default that is
-            the first one that has an estimate.
+            the first one with which the most contrasts have an estimate.
 
         Returns
         -------

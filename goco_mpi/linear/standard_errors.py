@@ -27,6 +27,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.errors import ArgumentError
 from goco_mpi.linear.covariance import Covariance
 from goco_mpi.linear.objectives.gram import gram, product_passes, products_along, symmetric
 from goco_mpi.linear.problem import Columns, Piece, Problem, measure_columns
@@ -37,7 +38,7 @@ from goco_mpi.pieces.sums import Reached, Sum, Sums, agreed
 
 WITHOUT_DISPERSION = ("logistic", "poisson")
 VANISHED = 1e-8
-"""Derivative of a row's loss, relative to the mean one, below which the row is separated."""
+"""Derivative of a row's loss, relative to the mean one, up to which the row is separated."""
 MAX_MOVE = 0.5
 """Change of an output in one more Newton step from which a row is separated. Such rows move by 1, and others hardly."""
 MAX_ATTEMPTS = 10
@@ -53,8 +54,10 @@ class ErrorPlan(NamedTuple):
 
 
 def covariance_of(problem: Problem, params: Array, plan: ErrorPlan) -> Sums[Covariance]:
-    """Return the covariance of the optimum of a model with one output."""
+    """Return the covariance of the optimum of a model with one output, or raise an `ArgumentError`."""
     columns = yield from measure_columns(problem)
+    if not len(columns.used):
+        raise ArgumentError("Standard errors need an intercept, or a feature that is not 0 in all rows.")
     point = yield from agreed(columns.point(params))
     outputs = functools.cache(lambda piece: _outputs(problem.piece(piece, columns), point))
     fit = whole = _Fit(problem, columns, outputs, plan)
@@ -127,7 +130,7 @@ class _Fit:
     columns: Columns
     outputs: Callable[[int], Array]
     plan: ErrorPlan
-    vanished: float = 0.0
+    vanished: float = -1.0
     steps: tuple[Array, ...] = ()
 
     def rows(self, piece: int) -> _Rows:
@@ -135,7 +138,7 @@ class _Fit:
         rows = found.rows
         outputs = self.outputs(piece) + (0.0 if rows.offsets is None else rows.offsets)
         objective.residuals(derivatives := outputs.copy(), rows.targets, None)
-        is_separated = np.abs(derivatives) < self.vanished
+        is_separated = np.abs(derivatives) <= self.vanished
         for step in self.steps:
             is_separated |= _outputs(found, step) * np.sign(derivatives) < -MAX_MOVE
         is_separated &= rows.targets == 0.0 if objective.is_regression else True

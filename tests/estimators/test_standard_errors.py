@@ -131,11 +131,14 @@ def test_a_value_without_events_has_no_error_and_spoils_no_other(kind, tol, flag
 
 @BOTH
 @pytest.mark.filterwarnings("ignore::sklearn.exceptions.ConvergenceWarning")
-def test_separable_classes_and_a_perfect_fit_have_no_errors(errors):
+def test_separable_classes_no_events_and_a_perfect_fit_have_no_errors(errors):
     x = np.random.default_rng(0).standard_normal((80, 2))
     separable = estimator("logistic", standard_errors=errors).fit(x, x[:, 0] > 0.3)
     perfect = estimator("least_squares", standard_errors=errors).fit(x[:3], x[3:6, 0])
-    assert np.isnan([separable.standard_errors_[0], perfect.standard_errors_]).all()
+    without_events = estimator("tweedie", standard_errors=errors).fit(x, np.zeros(80))
+    assert np.isnan([separable.standard_errors_[0], perfect.standard_errors_, without_events.standard_errors_]).all()
+    with pytest.raises(ValueError, match="need an intercept, or a feature"):
+        estimator("poisson", standard_errors=errors, fit_intercept=False).fit(0 * x, np.ones(80))
 
 
 @BOTH
@@ -205,6 +208,12 @@ def test_a_run_has_the_errors_of_all_rows_in_the_units_of_the_data(goco, data):
     assert_equal(pd.read_csv("c.csv"), expected(case, frame, "robust"))
     assert "robust, from 944 observations" in goco("report", "run")
     goco("replay", "run")
+
+
+def test_a_simulation_says_that_it_has_no_errors(goco):
+    Path("e.toml").write_text('data.source = "diabetes"\nmodel = {kind = "least_squares", standard_errors = "robust"}')
+    assert "computes no standard errors" in goco("simulate", "e.toml", "--ranks=2")
+    assert "standard errors" not in goco("report", "runs/e")
 
 
 @pytest.mark.variants("all")
