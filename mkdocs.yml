@@ -62,6 +62,7 @@ nav:
       - Models of scikit-learn: scikit-learn.md
       - L1 penalties and counts: sparse-and-counts.md
       - Choose the penalty: penalty.md
+      - Standard errors: standard-errors.md
       - Your data: data.md
       - Tables: tables.md
       - Data larger than one node's memory: large-data.md

@@ -13,20 +13,18 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import numpy as np
+from sklearn.ensemble import HistGradientBoostingRegressor
 
 from benchmarks import workload_data
 from benchmarks.file_to_model import Cost, measured
 from benchmarks.measuring import Row, Setup, figure
 from benchmarks.real_tables import rdatasets
 
-REPEATS = 3
-OF_DIAMONDS = {
+NUMBERS, CATEGORIES = ["carat", "depth", "table", "x", "y", "z"], ["clarity", "color", "cut"]
+OF_DIAMONDS: dict[str, dict[str, object]] = {
     "goco init": {},
-    "bins": {"bins": ["carat", "depth", "table", "x", "y", "z"]},
-    "bins and three pairs": {
-        "bins": ["carat", "depth", "table", "x", "y", "z"],
-        "pairs": [["carat", "clarity"], ["carat", "color"], ["carat", "cut"]],
-    },
+    "bins": {"bins": NUMBERS},
+    "bins and three pairs": {"bins": NUMBERS, "pairs": [["carat", name] for name in CATEGORIES]},
 }
 OF_CLICKS = [["kind2", "kind5"], ["kind6", "kind9"], ["kind12", "kind20"]]
 """About 600 combinations, 50,000, and so many that they are hashed."""
@@ -80,6 +78,9 @@ def _diamonds(setup: Setup, folder: Path) -> Iterator[Row]:
         _goco(setup, folder / "printed", "predict", folder / "run", other, "--quiet")
         errors = np.loadtxt(folder / "printed", skiprows=1) - (prices := rows.price[30_000:].to_numpy())
         yield {"diamonds": name, "R2 on 10,000 other rows": f"{1.0 - np.mean(errors**2) / prices.var():.3f}"}
+    x = rows.drop(columns="price").astype(dict.fromkeys(CATEGORIES, "category"))
+    boosting = HistGradientBoostingRegressor(random_state=0).fit(x[:30_000], rows.price[:30_000])
+    yield {"diamonds": "gradient boosting", "R2 on 10,000 other rows": f"{boosting.score(x[30_000:], prices):.3f}"}
 
 
 def _clicks(setup: Setup, folder: Path) -> Iterator[Row]:
