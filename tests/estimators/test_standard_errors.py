@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from real_models import CASES, assert_equal, estimator, expected, experiment, features, fitted, frame_of, glm
+from real_models import CASES, Case, assert_equal, estimator, expected, experiment, features, fitted, frame_of, glm
 from sklearn.exceptions import ConvergenceWarning
 
 import goco_mpi
@@ -208,6 +208,15 @@ def test_a_run_has_the_errors_of_all_rows_in_the_units_of_the_data(goco, data):
     assert_equal(pd.read_csv("c.csv"), expected(case, frame, "robust"))
     assert "robust, from 944 observations" in goco("report", "run")
     goco("replay", "run")
+
+
+@BOTH
+def test_a_run_on_counts_has_the_errors_of_repeated_rows(goco, errors):
+    (frame, y), counts = policies(300), np.random.default_rng(1).integers(4, size=300)
+    frame.assign(y=y, n=counts).to_csv("t.csv", index=False)
+    case, rows = Case("", "y", [], [], "poisson", {"weights": "n"}), np.repeat(np.arange(300), counts)
+    goco_mpi.train(experiment(case, "t.csv", errors, path={"weights_are_counts": True}), out="run")
+    assert_equal(goco_mpi.load_model("run").coef_table(), glm("poisson", features(frame.iloc[rows]), y[rows], errors))
 
 
 def test_a_simulation_says_that_it_has_no_errors(goco):
