@@ -7,9 +7,10 @@ coefficient from a group, and adds it to one that all rows of the group have too
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
+from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError
@@ -70,6 +71,17 @@ def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str
     errors = covariance.mapped(_moved(np.eye(len(table)), moves)).errors()
     margins = covariance.quantile() * errors
     return Contrasts(table, [*bases.values()], np.column_stack([errors, table[:, 0] - margins, table[:, 0] + margins]))
+
+
+def columns_of(model: Any, named: Sequence[str]) -> dict[str, NDArray[Any]]:
+    """Return the `contrasts` of a model with errors as named columns, which begin with the intercept."""
+    has_intercept = bool(model._covariance.sizes[INTERCEPT])
+    table, _, uncertainty = contrasts(model, named, has_intercept, "base")
+    names = getattr(model, "feature_names_in_", [f"feature {place}" for place in range(len(table) - 1)])
+    names = model.encoding_.feature_names() if hasattr(model, "encoding_") else names
+    columns = {"name": np.array([*names, "intercept"], object), "coefficient": table[:, 0]}
+    columns |= zip(UNCERTAINTY, cast("Array", uncertainty).T, strict=True)
+    return {title: column[np.arange(-has_intercept, len(names))] for title, column in columns.items()}
 
 
 def _named_bases(encoding: Encoding | None, named: Sequence[str], has_intercept: bool, option: str) -> dict[int, int]:

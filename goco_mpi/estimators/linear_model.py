@@ -10,7 +10,7 @@ import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, ClassVar, cast
+from typing import Any, ClassVar
 
 import numpy as np
 import scipy.sparse as sp
@@ -26,7 +26,7 @@ from goco_mpi.errors import ArgumentError, InputError, out_of_memory
 from goco_mpi.estimators import fit_errors
 from goco_mpi.estimators.checks import check_positive
 from goco_mpi.estimators.comm_parameter import WithComm
-from goco_mpi.estimators.contrasts import UNCERTAINTY, contrasts
+from goco_mpi.estimators.contrasts import columns_of
 from goco_mpi.estimators.fit_input import FitInput, is_empty, new_features
 from goco_mpi.estimators.fit_preparation import deviations, preparation_of, with_lacking_outcomes
 from goco_mpi.estimators.fit_progress import FitProgress
@@ -262,28 +262,10 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
             raise ArgumentError(
                 "coef_table needs a fit that has converged, with standard_errors = 'classical' or 'robust'."
             )
-        has_intercept, numbered = (
-            bool(self._covariance.sizes[-1]),
-            (f"feature {k}" for k in range(self.coef_.shape[-1])),
-        )
         try:
-            found = contrasts(self, [base] if isinstance(base, str) else base, has_intercept, "base")
+            return columns_of(self, [base] if isinstance(base, str) else base)
         except InputError as error:
             raise ArgumentError(str(error)) from None
-        names = (
-            self.encoding_.feature_names()
-            if hasattr(self, "encoding_")
-            else getattr(self, "feature_names_in_", numbered)
-        )
-        columns = (
-            np.array([*names, "intercept"], object),
-            found.table[:, 0],
-            *np.transpose(cast("Array", found.uncertainty)),
-        )
-        order = np.arange(-has_intercept, len(found.table) - 1)
-        return {
-            title: column[order] for title, column in zip(("name", "coefficient", *UNCERTAINTY), columns, strict=True)
-        }
 
     def _outputs(self, x: Any, offset: Any = None, exposure: Any = None) -> Array:
         return self._outputs_and_offsets(x, offset, exposure)[0]
