@@ -123,9 +123,8 @@ def run_job(command, limit_s=LIMIT_S, idle_s=IDLE_S):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         out, err = process.communicate(timeout=END_LIMIT_S)
-    if is_idle and was_idle:
-        pytest.xfail("all ranks have ended, but the launcher hangs")
-    pytest.fail(f"the run did not end: {out}\n{err}")
+    cause = "all ranks have ended, but the launcher hangs" if is_idle and was_idle else "the run did not end"
+    pytest.fail(f"{cause}: {out}\n{err}")
 
 
 @pytest.mark.variants("all")
