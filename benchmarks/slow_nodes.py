@@ -28,11 +28,13 @@ def measure(setup: Setup) -> Iterator[Row]:
     check_range("--ranks", setup.n_ranks, 2, 1024)
     check_range("--rows", setup.n_rows, 1000, 1 << 40)
     for scenario in setup.scenarios:
-        cases.parse(scenario)
+        if cases.parse(scenario)[0] == cases.FROZEN and "run" not in setup.jobs:
+            raise InputError("The scenario frozen needs --jobs run.")
     known, seeds = cases.read(setup.results), setup.seeds or range(setup.repeats)
     wanted = dict.fromkeys(
         Case(job, data_name(setup, job), setup.n_ranks, scenario, seed, way)
         for job, seed, scenario in itertools.product(setup.jobs, seeds, setup.scenarios)
+        if job == "run" or scenario != cases.FROZEN
         for way in cases.WAYS[:: -1 if seed % 2 else 1]  # so that neither is always the first
     )
     if known:

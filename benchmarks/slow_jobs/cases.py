@@ -10,7 +10,7 @@ from typing import NamedTuple
 from goco_mpi.errors import InputError, RunError
 
 GOCO, WAITING = WAYS = "goco", "waiting"
-CALM = "calm"
+CALM, FROZEN = "calm", "frozen"
 TITLES = {
     "spread": "nodes spread from 1 to {:g}x",
     "one": "one node {:g}x",
@@ -24,13 +24,13 @@ MAX_DIFFERENCE = 1e-6
 
 def parse(scenario: str) -> tuple[str, float]:
     """Return the kind of a scenario, and its slowness or the seconds of its stalls."""
-    if scenario == CALM:
-        return CALM, 1.0
+    if scenario in (CALM, FROZEN):
+        return scenario, 1.0
     kind, _, number = scenario.partition(":")
     if kind in TITLES and number.replace(".", "", 1).isdecimal() and (float(number) >= 1.0 or kind == "stalls"):
         return kind, float(number)
     raise InputError(
-        f"--scenarios must be calm, stalls:SECONDS, or one:X, half:X, spread:X with X >= 1. Got {scenario!r}."
+        f"--scenarios must be calm, frozen, stalls:SECONDS, or one:X, half:X, spread:X with X >= 1. Got {scenario!r}."
     )
 
 
@@ -53,13 +53,21 @@ class Case(NamedTuple):
     def title(self) -> str:
         """The scenario in words."""
         kind, size = parse(self.scenario)
-        return TITLES.get(kind, CALM).format(size)
+        return "one node frozen for good" if kind == FROZEN else TITLES.get(kind, CALM).format(size)
+
+    @property
+    def frozen_rank(self) -> int | None:
+        """The rank that freezes for good when it has loaded its rows, if any."""
+        return self._places.index(0) if self.scenario == FROZEN else None
+
+    @property
+    def _places(self) -> list[int]:
+        return [(rank - self.n_ranks // 2 - 3 * self.seed) % self.n_ranks for rank in range(self.n_ranks)]
 
     @property
     def slowness(self) -> list[float]:
         """How many times as long each node takes."""
-        (kind, size), n = parse(self.scenario), self.n_ranks
-        places = [(rank - n // 2 - 3 * self.seed) % n for rank in range(n)]
+        (kind, size), n, places = parse(self.scenario), self.n_ranks, self._places
         if kind == "spread":
             return [1.0 + (size - 1.0) * place / (n - 1) for place in places]
         n_slow = {"one": 1, "half": n // 2}.get(kind, 0)
@@ -79,11 +87,15 @@ class Case(NamedTuple):
     @property
     def limit(self) -> float:
         """The least possible time relative to calm nodes: their speed over that of these nodes."""
-        return (1.0 + self.stall_s) * self.n_ranks / sum(1.0 / own for own in self.slowness)
+        speed = sum(1.0 / own for rank, own in enumerate(self.slowness) if rank != self.frozen_rank)
+        return (1.0 + self.stall_s) * self.n_ranks / speed
 
 
 class Result(NamedTuple):
-    """The figures of one run. ``n_standby`` counts the pieces for others, and ``model`` is a checksum."""
+    """The figures of one run. ``n_standby`` counts the pieces for others, and ``model`` is a checksum.
+
+    ``saved_s`` is the time at which the model is on disk. A job that leaves no model is `NO_MODEL`.
+    """
 
     seconds: float
     phases: dict[str, float]
@@ -91,8 +103,10 @@ class Result(NamedTuple):
     loss: float
     model: str
     slow_text: str = ""
+    saved_s: float = math.nan
 
 
+NO_MODEL = Result(math.inf, {}, 0, math.nan, "", saved_s=math.inf)
 Results = dict[Case, Result]
 
 
@@ -132,6 +146,8 @@ def check_same_model(results: Results) -> None:
     """Raise a RunError unless all runs of a workload have the same loss, and those of one way the same bits."""
     losses, models = dict[str, float](), dict[tuple[str, str], str]()
     for case, result in results.items():
+        if not result.model and (case.scenario, case.way) == (FROZEN, WAITING):
+            continue
         loss = losses.setdefault(case.workload, result.loss)
         model = models.setdefault((case.workload, case.way), result.model)
         if result.model != model or not math.isclose(result.loss, loss, rel_tol=MAX_DIFFERENCE):

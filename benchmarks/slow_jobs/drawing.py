@@ -7,13 +7,16 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from benchmarks.slow_jobs.cases import GOCO, PHASES, WAITING, Case, Results, by_scenario, over_waiting
+from benchmarks.slow_jobs.cases import FROZEN, GOCO, PHASES, WAITING, Case, Results, by_scenario, over_waiting
 from goco_mpi.report.figures import COLORS, FILE_STYLE, pyplot, save
 
 
 def draw(results: Results, path: Path) -> None:
     """Save a row of two panels for each workload: its time over that of waiting, and the phases of both ways."""
-    plt, workloads = pyplot(path), by_scenario(results)
+    ending = {case: result for case, result in results.items() if case.scenario != FROZEN}  # else waiting has no time
+    if not (workloads := by_scenario(ending)):
+        return
+    plt = pyplot(path)
     heights = [1.1 + 0.45 * len(scenarios) for scenarios in workloads.values()]
     with plt.rc_context(FILE_STYLE | {"legend.handlelength": 1.0, "legend.columnspacing": 1.0}):
         figure, grid = plt.subplots(

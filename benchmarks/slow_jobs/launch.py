@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import os
 import subprocess
 import sys
@@ -17,7 +18,7 @@ import numpy as np
 
 from benchmarks import workload_data
 from benchmarks.measuring import ROOT, Setup
-from benchmarks.slow_jobs.cases import PHASES, Case, Result
+from benchmarks.slow_jobs.cases import FROZEN, NO_MODEL, PHASES, WAITING, Case, Result
 from benchmarks.slow_jobs.pacer import Pacer
 from goco_mpi.errors import RunError
 from goco_mpi.record.run_directory import read_result_params, read_run
@@ -62,7 +63,14 @@ def launch(setup: Setup, case: Case, source: Path) -> Result:
     """Return the figures of a new job. Its phases end when they do on the median rank."""
     with tempfile.TemporaryDirectory() as folder, contextlib.closing(Pacer(Path(folder), case.slowness)) as pacer:
         command = setup.on_ranks("-m", "benchmarks.slow_jobs.rank", folder, case.job, case.way, str(source))
-        end_s = _paced(command, pacer, case, setup.limit_s)
+        if case.frozen_rank is not None:
+            command.append(str(case.frozen_rank))
+        end_s, code = _paced(command, pacer, case, setup.limit_s)
+        if code and (case.scenario, case.way) == (FROZEN, WAITING):
+            return NO_MODEL
+        if code:
+            raise RunError(f"The job failed with exit code {code}: {case}")
+        saved_s = math.nan
         notes = [json.loads(Path(folder, f"{rank}.json").read_text()) for rank in range(case.n_ranks)]
         if case.job == "fit":
             fits_s = np.max([[pacer.scaled(*ends) for ends in own["fits"]] for own in notes], axis=0).tolist()
@@ -72,14 +80,18 @@ def launch(setup: Setup, case: Case, source: Path) -> Result:
         else:
             ends_s = [median(own[key] for own in notes if key in own) for key in ("started", "loaded", "trained")]
             phases = dict(zip(PHASES, map(pacer.scaled, [0.0, *ends_s], [*ends_s, end_s]), strict=True))
+            saved_s = pacer.scaled(0.0, pacer.saved_s)
+            if case.scenario == FROZEN:  # the wait for the node is as long on any machine
+                phases["end"] = end_s - ends_s[-1]
             seconds, params = sum(phases.values()), read_result_params(Path(folder, "run"))
             record = read_run(Path(folder, "run")).run["result"]
     n_standby = sum(own.get("n_standby", 0) for own in notes)
-    return Result(seconds, phases, n_standby, record["loss"], f"{zlib.crc32(params.tobytes()):08x}", slow_text(record))
+    model = f"{zlib.crc32(params.tobytes()):08x}"
+    return Result(seconds, phases, n_standby, record["loss"], model, slow_text(record), saved_s)
 
 
-def _paced(command: list[str], pacer: Pacer, case: Case, limit_s: float) -> float:
-    """Run a launcher, and return the time at which its last rank ends."""
+def _paced(command: list[str], pacer: Pacer, case: Case, limit_s: float) -> tuple[float, int]:
+    """Run a launcher. Return the time at which its last rank ends, and its exit code."""
     until_s = time.monotonic() + limit_s
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, env=os.environ | VARIABLES, cwd=ROOT) as launcher:
         try:
@@ -87,9 +99,6 @@ def _paced(command: list[str], pacer: Pacer, case: Case, limit_s: float) -> floa
                 if launcher.poll() is not None or time.monotonic() > until_s:
                     raise RunError(f"The ranks did not start: {command}")
                 time.sleep(0.02)
-            end_s = pacer.run(limit_s, case.stall_s, case.seed)
-            if launcher.wait(limit_s):
-                raise RunError(f"The job failed with exit code {launcher.returncode}: {case}")
+            return pacer.run(limit_s, case.stall_s, case.seed), launcher.wait(limit_s)
         finally:
             launcher.kill()  # stopped ranks would not handle SIGTERM; they end with their parent
-    return end_s

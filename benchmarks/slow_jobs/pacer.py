@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import math
 import os
 import random
 import select
@@ -31,13 +32,17 @@ TIME_SLICE_NS = 100_000
 
 
 class Pacer:
-    """Gives turns to the processes that call `become_node` with its folder. Call `close` at the end."""
+    """Gives turns to the processes that call `become_node` with its folder. Call `close` at the end.
+
+    ``saved_s`` is the time at which the model appeared in the run directory ``run`` of that folder.
+    """
 
     def __init__(self, folder: Path, slowness: Sequence[float]) -> None:
         (folder / "nodes").write_bytes(b"".join(bytes(Node(slowness=own)) for own in slowness))
         os.mkfifo(folder / "bell")
         self._nodes, self._bell = nodes_in(str(folder)), os.open(folder / "bell", os.O_RDWR)
         self._probes_s: list[float] = []
+        self._model, self.saved_s = folder / "run" / "params.npy", math.inf
 
     def close(self) -> None:
         """Close the pipe through which nodes end their turns."""
@@ -48,13 +53,18 @@ class Pacer:
         return all(node.pid and "T" in _states(node.pid) for node in self._nodes)
 
     def run(self, limit_s: float, stall_s: float = 0.0, seed: int = 0) -> float:
-        """Give turns until all processes have ended, and return the latest clock. The seed places the stalls."""
+        """Give turns until all processes have ended, and return the latest clock. The seed places the stalls.
+
+        A node that sleeps for ever is left to its launcher.
+        """
         _wake_on_time()
         living = dict(enumerate(self._nodes))
         draws = [random.Random(1000 * seed + rank) for rank in living]
         next_stall_s = [own.expovariate(STALLS_PER_S) for own in draws]
         while living:
             rank, node = min(living.items(), key=lambda item: item[1].clock_s)
+            if node.clock_s == math.inf:
+                break
             if node.clock_s > limit_s:
                 raise RunError(f"The job did not end within {limit_s:g} s on the clocks of its nodes.")
             self._probe_until(node.clock_s)
@@ -67,7 +77,9 @@ class Pacer:
                 self._give_turn(node)
             except OSError:  # the process has ended
                 del living[rank]
-        return float(max(node.clock_s for node in self._nodes))
+        end_s = float(max(node.clock_s for node in self._nodes if node.clock_s < math.inf))
+        self.saved_s = min(self.saved_s, end_s)
+        return end_s
 
     def scaled(self, begin_s: float, end_s: float) -> float:
         """Return the length of a period on a machine on which the probe takes `USUAL_PROBE_S`."""
@@ -79,6 +91,8 @@ class Pacer:
             began_s = time.thread_time()
             sum(range(PROBE_LENGTH))
             self._probes_s.append(time.thread_time() - began_s)
+            if self.saved_s == math.inf and self._model.exists():
+                self.saved_s = clock_s
 
     def _give_turn(self, node: Node) -> None:
         processor_clock = ~node.pid << 3 | 2  # as clock_getcpuclockid makes it

@@ -1,8 +1,12 @@
-"""The program of a rank on an emulated node: ``rank.py FOLDER JOB WAY INPUT``. It writes ``FOLDER/RANK.json``."""
+"""The program of a rank on an emulated node: ``rank.py FOLDER JOB WAY INPUT [FROZEN_RANK]``.
+
+It writes ``FOLDER/RANK.json``.
+"""
 
 from __future__ import annotations
 
 import json
+import math
 import os
 import runpy
 import sys
@@ -12,6 +16,8 @@ from typing import Any
 from benchmarks.slow_jobs.node import become_node, nodes_in, pause
 
 N_FITS = 3
+SUM_WAIT_S = 20
+"""A job without copies cannot end beside a frozen node. This limit shortens its hour of waiting."""
 
 notes: dict[str, Any] = {}
 
@@ -23,28 +29,38 @@ def _replace(owner: object, name: str, new: object) -> Any:
     return old
 
 
-def _prepare_sums(n_ranks: int) -> None:
+def _save_notes(folder: str, rank: int) -> None:
+    with open(f"{folder}/{rank}.json", "w") as file:
+        json.dump(notes, file)
+
+
+def _prepare_sums(folder: str, rank: int, freezes: bool = False) -> None:
     """Make goco_mpi assume a core for each rank, and note when its sums begin and end."""
     from goco_mpi.mpi import launcher, polling
 
+    n_ranks = len(nodes_in(folder))
     _replace(launcher, "node_cores", lambda: n_ranks)
     _replace(polling, "pause", pause)  # before other modules import it
     from goco_mpi.mpi.standby.piece_sums import SumDriver
 
     def timed(driver: SumDriver, *arguments: Any, **options: Any) -> Any:
         notes.setdefault("loaded", time.perf_counter())
+        if freezes:
+            _save_notes(folder, rank)
+            time.sleep(math.inf)
         result = drive(driver, *arguments, **options)
         notes.update(trained=time.perf_counter(), n_standby=driver.rules.sums.n_standby)
+        _save_notes(folder, rank)  # a job with a frozen rank ends by an abort
         return result
 
     drive = _replace(SumDriver, "drive", timed)
 
 
-def run(folder: str, rank: int, waits: bool, experiment: str) -> None:
+def run(folder: str, rank: int, waits: bool, experiment: str, frozen_rank: str = "") -> None:
     """Run ``goco run``, with its imports."""
     become_node(folder, rank)
     os.environ["MPI4PY_RC_THREAD_LEVEL"] = "serialized"  # as the command, which finds MPI started here
-    _prepare_sums(len(nodes_in(folder)))
+    _prepare_sums(folder, rank, frozen_rank == str(rank))
     from goco_mpi.mpi.run import training
 
     def timed(*arguments: Any, **options: Any) -> Any:
@@ -55,6 +71,8 @@ def run(folder: str, rank: int, waits: bool, experiment: str) -> None:
     sys.argv = ["goco", "run", experiment, "--quiet", "--out", f"{folder}/run"]
     if waits:
         sys.argv.append("--set=placement.replication=1")
+        if frozen_rank:
+            sys.argv.append(f"--set=stop.sum_wait_s={SUM_WAIT_S}")
     runpy.run_module("goco_mpi", run_name="__main__")
 
 
@@ -63,7 +81,7 @@ def fit(folder: str, rank: int, waits: bool, stem: str) -> None:
     import numpy as np
     from mpi4py import MPI
 
-    _prepare_sums(MPI.COMM_WORLD.size)
+    _prepare_sums(folder, rank)
     from goco_mpi import LogisticRegression
     from goco_mpi.estimators import fit_input
     from goco_mpi.mpi.standby import fit_ranks
@@ -85,14 +103,13 @@ def fit(folder: str, rank: int, waits: bool, stem: str) -> None:
     notes["params"] = np.append(model.coef_, model.intercept_).tolist()
 
 
-def main(folder: str, job: str, way: str, source: str) -> None:
+def main(folder: str, job: str, way: str, *inputs: str) -> None:
     """Do a job, and write the notes."""
     rank = int(os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"])
     try:
-        {"run": run, "fit": fit}[job](folder, rank, way == "waiting", source)
+        {"run": run, "fit": fit}[job](folder, rank, way == "waiting", *inputs)
     finally:
-        with open(f"{folder}/{rank}.json", "w") as file:
-            json.dump(notes, file)
+        _save_notes(folder, rank)
 
 
 if __name__ == "__main__":

@@ -34,7 +34,7 @@ def _medians(results: Results, cases: Sequence[Case]) -> Row:
     ratios, phases = [over_waiting(results, case) for case in cases], own[0].phases
 
     def phases_of(runs: Sequence[Result]) -> str:
-        return ", ".join(f"{median(run.phases[name] for run in runs):.2f}" for name in phases)
+        return ", ".join(f"{median(run.phases[name] for run in runs):.2f}" for name in phases if runs[0].model)
 
     return {
         cases[0].workload: cases[0].title,
@@ -42,6 +42,7 @@ def _medians(results: Results, cases: Sequence[Case]) -> Row:
         "limit": f"{cases[0].limit:.2f}",
         "seconds": f"{median(run.seconds for run in own):.2f}",
         "waiting": f"{median(run.seconds for run in waiting):.2f}",
+        "model on disk": f"{median(run.saved_s for run in own):.2f}",
         RATIO: f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})",
         ", ".join(phases): phases_of(own),
         "the same, waiting": phases_of(waiting),
