@@ -1,7 +1,8 @@
 """Add pages to the documentation site; mkdocs calls the functions ``on_*``.
 
 The README and other pages of the repository become pages of the site. The reference of the experiment file and that of
-the command line are made from the code, so that neither is written twice.
+the command line are made from the code, so that neither is written twice. The first one is also a file of the package,
+which ``python docs/hooks.py`` writes again.
 """
 
 from __future__ import annotations
@@ -34,18 +35,15 @@ if TYPE_CHECKING:
     from mkdocs.structure.pages import Page
 
 ROOT = Path(__file__).resolve().parent.parent
+KEYS_PAGE = "goco_mpi/config/keys.md"
 MOVED = {
     "README.md": "index.md",
     "CONTRIBUTING.md": "contributing.md",
     "CHANGELOG.md": "changelog.md",
     "jobscripts/README.md": "jobscripts.md",
+    KEYS_PAGE: "reference/experiment-file.md",
 }
 """Pages of the repository outside docs/, and where they are on the site."""
-MADE = {
-    "goco_mpi/config/schema.py": "reference/experiment-file.md",
-    "goco_mpi/cli/main.py": "reference/command-line.md",
-}
-"""What a link to a source file leads to on the site: the page that is made from it."""
 WORDS = {int: "whole number", float: "number", str: "text", bool: "true or false", tuple: "list", dict: "table"}
 
 
@@ -100,9 +98,10 @@ def _row(name: str, key: Key, meaning: str) -> Row:
     kinds = [kind for kind in _plain(key.type) if kind is not type(None)]
     values = " or ".join(f"`{value}`" for value in key.needs_values)
     units = dict.fromkeys(meta.extra["unit"] for meta in metas(key.type) if meta.extra and "unit" in meta.extra)
+    names = [*names_in(key.type), *("true", "false") * (bool in kinds and str in kinds)]
     return Row(
         name=name,
-        type=", ".join(f"`{value}`" for value in names_in(key.type)) or " or ".join(WORDS[kind] for kind in kinds),
+        type=", ".join(f"`{value}`" for value in names) or " or ".join(WORDS[kind] for kind in kinds),
         default="" if key.default is None or key.default is msgspec.NODEFAULT else toml(key.default),
         unit=" ".join(units),
         meaning=meaning,
@@ -134,6 +133,7 @@ def toml(value: object) -> str:
 def keys_page() -> str:
     """Return the reference of the experiment file."""
     lines = [
+        "<!-- python docs/hooks.py writes this page from the classes of the keys. -->",
         "# The experiment file",
         "",
         "All keys with their types, defaults and units. The file is TOML. `--set KEY=VALUE` changes a key from the",
@@ -168,8 +168,9 @@ def commands_page() -> str:
     parser = main.parser()
     lines = ["# The command line", "", *_help(parser)]
     commands = subcommands(parser)
-    for name, purpose in _purposes(parser).items():
-        lines += ["", f"## `goco {name}`", "", f"{purpose[0].upper()}{purpose[1:]}.", "", *_help(commands[name])]
+    for purposes in main.COMMANDS.values():
+        for name, purpose in purposes.items():
+            lines += ["", f"## `goco {name}`", "", f"{purpose[0].upper()}{purpose[1:]}.", "", *_help(commands[name])]
     return "\n".join(lines) + "\n"
 
 
@@ -177,12 +178,6 @@ def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentP
     """Return the parsers of a parser's commands."""
     (commands,) = (action for action in parser._actions if isinstance(action, argparse._SubParsersAction))
     return dict(commands.choices)
-
-
-def _purposes(parser: argparse.ArgumentParser) -> dict[str, str]:
-    """Return what each command is for."""
-    (commands,) = (action for action in parser._actions if isinstance(action, argparse._SubParsersAction))
-    return {action.dest: action.help or "" for action in commands._choices_actions}
 
 
 def _help(parser: argparse.ArgumentParser) -> list[str]:
@@ -207,7 +202,7 @@ def moved_links(markdown: str, source: str, place: str) -> str:
         if re.match(r"[a-z]+:", target) or not target:
             return found[0]
         path = posixpath.normpath(posixpath.join(posixpath.dirname(source), target))
-        there = {**MOVED, **MADE}.get(path, path.removeprefix("docs/"))
+        there = MOVED.get(path, path.removeprefix("docs/"))
         return f"]({posixpath.relpath(there, posixpath.dirname(place) or '.')}{anchor})"
 
     return re.sub(r"\]\(([^)#\s]*)(#[^)\s]*)?\)", link, markdown)
@@ -236,8 +231,7 @@ def on_files(files: Files, *, config: MkDocsConfig) -> Files:
     """Add what is made, and what is elsewhere in the repository."""
     from mkdocs.structure.files import File
 
-    for page, text in zip(MADE.values(), (keys_page(), commands_page()), strict=True):
-        files.append(File.generated(config, page, content=text))
+    files.append(File.generated(config, "reference/command-line.md", content=commands_page()))
     for source, place in MOVED.items():
         files.append(File.generated(config, place, content=(ROOT / source).read_text()))
     for example in sorted((ROOT / "examples").rglob("*.*")):
@@ -261,3 +255,7 @@ def on_post_page(output: str, *, page: Page, config: MkDocsConfig) -> str:
     ):
         logging.getLogger("mkdocs.hooks").warning("%s fetches %s.", page.file.src_uri, address)
     return output
+
+
+if __name__ == "__main__":
+    (ROOT / KEYS_PAGE).write_text(keys_page())

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import functools
 import importlib
 import os
 import sys
@@ -13,6 +12,38 @@ from pathlib import Path
 from goco_mpi import __version__
 from goco_mpi.data import tasks
 from goco_mpi.errors import GocoError, out_of_memory
+
+COMMANDS = {
+    "train a model": {
+        "init": "print an experiment file for some data: goco init train.csv > experiment.toml",
+        "check": "check an experiment without MPI, and print what a run would do",
+        "run": "train on all ranks of an MPI job: mpiexec -n 8 goco run EXPERIMENT.toml",
+        "shard": "convert data to a shard store, from which each rank reads only its part",
+    },
+    "use a model": {
+        "score": "judge a trained model on samples with targets, beside the baseline of a constant",
+        "report": "show the coefficients of a model, or compare runs in tables and figures",
+        "predict": "print the predictions of a trained model for new samples",
+    },
+    "work on a cluster": {
+        "jobscript": "print a batch script for Slurm, PBS or LSF, or an MPIJob for Kubernetes",
+        "watch": "show the progress of a running job: speed, time left, loss, slow ranks",
+        "info": "show versions, MPI library, ranks and cores; with --check, check the job before a run",
+        "bench": "measure how fast ranks exchange vectors, compared with raw MPI: mpiexec -n 8 goco bench",
+    },
+    "study methods": {
+        "simulate": "simulate an experiment in one process, without MPI",
+        "sweep": "run many experiments and collect the results in one table; resumes if interrupted",
+        "plan": "recommend method, replication, graph and deadlines, by simulating candidates",
+        "replay": "recompute finished runs from their events and check that the result is the same",
+    },
+    "set up an editor or a shell": {
+        "schema": "print the JSON schema of the experiment file, with which editors complete and check its keys",
+        "completion": "print a script for command line completion in bash or zsh",
+    },
+}
+"""The purpose of each command, by task."""
+WHERE_KEYS_ARE = "The file goco_mpi/config/keys.md lists all keys, in a clone and in the installed package."
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -45,33 +76,58 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def parser() -> argparse.ArgumentParser:
     """Return the parser of the command line."""
-    parser = argparse.ArgumentParser(
+    parser = _GroupedHelp(
         prog="goco",
         description="Train on a CPU cluster without waiting for slow nodes.",
-        epilog="Exit codes: 0 success, 1 the run failed with an error message, 2 invalid input, above 2 a rank failed.",
+        epilog="goco COMMAND --help lists the options of a command. "
+        "Exit codes: 0 success, 1 the run failed with an error message, 2 invalid input, above 2 a rank failed.",
         formatter_class=_formatter,
     )
     parser.add_argument("--version", action="version", version=f"goco {__version__}")
-    commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    add = functools.partial(commands.add_parser, formatter_class=_formatter)
-    _add_init(add("init", help="print an experiment file for some data: goco init train.csv > experiment.toml"))
-    _add_check(add("check", help="check an experiment without MPI, and print what a run would do"))
-    _add_run(add("run", help="train on all ranks of an MPI job: mpiexec -n 8 goco run EXPERIMENT.toml"))
-    _add_predict(add("predict", help="print the predictions of a trained model for new samples"))
-    _add_score(add("score", help="judge a trained model on samples with targets, beside the baseline of a constant"))
-    _add_simulate(add("simulate", help="simulate an experiment in one process, without MPI"))
-    _add_shard(add("shard", help="convert data to a shard store, from which each rank reads only its part"))
-    _add_sweep(add("sweep", help="run many experiments and collect the results in one table; resumes if interrupted"))
-    _add_replay(add("replay", help="recompute finished runs from their events and check that the result is the same"))
-    _add_report(add("report", help="show the coefficients of a model, or compare runs in tables and figures"))
-    _add_watch(add("watch", help="show the progress of a running job: speed, time left, loss, slow ranks"))
-    _add_plan(add("plan", help="recommend method, replication, graph and deadlines, by simulating candidates"))
-    add("bench", help="measure how fast ranks exchange vectors, compared with raw MPI: mpiexec -n 8 goco bench")
-    _add_jobscript(add("jobscript", help="print a batch script for Slurm, PBS or LSF, or an MPIJob for Kubernetes"))
-    add("schema", help="print the JSON schema of the experiment file, with which editors complete and check its keys")
-    _add_completion(add("completion", help="print a script for command line completion in bash or zsh"))
-    _add_info(add("info", help="show versions, MPI library, ranks and cores; with --check, check the job before a run"))
+    commands = parser.add_subparsers(
+        dest="command", required=True, metavar="COMMAND", parser_class=argparse.ArgumentParser
+    )
+    of = {
+        name: commands.add_parser(name, help=purpose, formatter_class=_formatter)
+        for purposes in COMMANDS.values()
+        for name, purpose in purposes.items()
+    }
+    _add_init(of["init"])
+    _add_check(of["check"])
+    _add_run(of["run"])
+    _add_shard(of["shard"])
+    _add_score(of["score"])
+    _add_report(of["report"])
+    _add_predict(of["predict"])
+    _add_jobscript(of["jobscript"])
+    _add_watch(of["watch"])
+    _add_info(of["info"])
+    _add_simulate(of["simulate"])
+    _add_sweep(of["sweep"])
+    _add_plan(of["plan"])
+    _add_replay(of["replay"])
+    _add_completion(of["completion"])
     return parser
+
+
+class _GroupedHelp(argparse.ArgumentParser):
+    """A parser whose help lists the commands by task. argparse itself has one list for all of them."""
+
+    def format_help(self) -> str:
+        """Return the help of a parser that has the commands as arguments in groups."""
+        shown = argparse.ArgumentParser(
+            self.prog,
+            self.format_usage().partition(": ")[2].strip(),
+            self.description,
+            self.epilog,
+            formatter_class=self.formatter_class,
+            add_help=False,
+        )
+        for task, purposes in COMMANDS.items():
+            group = shown.add_argument_group(task)
+            for name, purpose in purposes.items():
+                group.add_argument(name, help=purpose)
+        return shown.format_help()
 
 
 def _formatter(prog: str) -> argparse.HelpFormatter:
@@ -87,6 +143,7 @@ def _formatter(prog: str) -> argparse.HelpFormatter:
 
 
 def _add_experiment(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = WHERE_KEYS_ARE
     parser.add_argument("experiment", metavar="EXPERIMENT.toml")
     parser.add_argument(
         "--set", action="append", default=[], metavar="KEY=VALUE", help="change a key, such as method.kind=dgd"
@@ -113,6 +170,7 @@ def _add_data_keys(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_check(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = WHERE_KEYS_ARE
     parser.add_argument("experiment", metavar="EXPERIMENT.toml")
     parser.add_argument("--ranks", type=int, default=8, metavar="N", help="number of ranks (default 8)")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="change a key")

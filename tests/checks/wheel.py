@@ -30,6 +30,7 @@ IN_WHEEL = (
     "goco_mpi/py.typed",
     "goco_mpi/cluster/batch_script/slurm.py",
     "goco_mpi/cli/run.py",
+    "goco_mpi/config/keys.md",
     "goco_mpi/report/templates/page.html",
     "/licenses/LICENSE",
 )

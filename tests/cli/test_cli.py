@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -215,6 +216,18 @@ def test_wrong_usage_prints_usage(arguments: list[str], capsys: pytest.CaptureFi
         main(arguments)
     assert caught.value.code == 2
     assert "usage: goco" in capsys.readouterr().err
+
+
+def test_help_lists_each_command_once_under_its_task(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        main(["--help"])
+    sections = re.findall(r"^(\w[\w ]*):\n((?:  .*\n)+)", capsys.readouterr().out, re.MULTILINE)
+    listed = {task: re.findall(r"^  (\w+)", text, re.MULTILINE) for task, text in sections}
+    assert listed["train a model"][:3] == ["init", "check", "run"]
+    assert "predict" in listed["use a model"]
+    modules = {path.stem for path in Path(main.__code__.co_filename).parent.glob("*.py")}
+    names = [name for some in listed.values() for name in some]
+    assert len(names) == len(modules.intersection(names)) == 17
 
 
 def test_version_and_help(capsys: pytest.CaptureFixture[str]) -> None:

@@ -46,6 +46,11 @@ def test_the_reference_has_all_keys_of_all_methods() -> None:
     assert all(f"\n### `{kind}`\n" in page for kind in method_kinds())
 
 
+def test_the_help_of_run_names_a_current_list_of_keys() -> None:
+    assert hooks.KEYS_PAGE in hooks.subcommands(main.parser())["run"].format_help().split()
+    assert (ROOT / hooks.KEYS_PAGE).read_text() == hooks.keys_page(), "python docs/hooks.py  # writes it again"
+
+
 def test_defaults_in_the_reference_are_those_of_the_config() -> None:
     for section, _, rows in hooks.sections():
         kind = section if section in method_kinds() else "goco"
@@ -98,7 +103,7 @@ def test_every_command_is_in_the_reference_with_its_purpose() -> None:
         ("[a](../README.md)", "docs/plan.md", "plan.md", "[a](index.md)"),
         ("[a](../jobscripts/README.md)", "docs/clusters.md", "clusters.md", "[a](jobscripts.md)"),
         ("[a](../adr/1.md#y)", "docs/methods/goco.md", "methods/goco.md", "[a](../adr/1.md#y)"),
-        ("[a](../goco_mpi/config/schema.py)", "docs/tutorial.md", "tutorial.md", "[a](reference/experiment-file.md)"),
+        ("[a](../goco_mpi/config/keys.md)", "docs/tutorial.md", "tutorial.md", "[a](reference/experiment-file.md)"),
         ("[a](../examples/x.py)", "docs/plan.md", "plan.md", "[a](examples/x.py)"),
         ("[a](#here) [b](https://x.org/y.md)", "README.md", "index.md", "[a](#here) [b](https://x.org/y.md)"),
         ("![a](docs/images/d.png)", "README.md", "index.md", "![a](images/d.png)"),
