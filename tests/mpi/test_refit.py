@@ -309,3 +309,13 @@ def test_guessed_kind_gives_way_to_the_targets(experiment, guess, value, kind):
     np.testing.assert_allclose(goco.train(tables, out="run", resume=True).x, result.x)
     with pytest.raises(goco.InputError):
         goco.train(tables | {"model": {"kind": guess}})
+
+
+@pytest.mark.parametrize(("rounds", "left"), [(200, ["run"]), (2, ["run", "run.checkpoints"])])
+def test_only_an_unfinished_run_leaves_a_directory_of_checkpoints(experiment, session, rounds, left):
+    keys = experiment(orders(), "least_squares") | {"rounds": rounds, "checkpoint": {"every_s": 300.0}}
+    goco.train(keys, out="run")
+    session.barrier()
+    folders = [path for path in Path().rglob("*") if path.is_dir()]
+    assert sorted(path.name for path in folders if len(path.parts) == 1) == left
+    assert all(any(path.iterdir()) for path in folders)
