@@ -24,8 +24,6 @@ BENCHMARKS = (
     "sums",
     "rank_groups",
     "planning",
-    "training",
-    "simulated_training",
     "peers",
     "networks",
     "network_accuracy",
@@ -66,6 +64,8 @@ REPLACED = {
     "slowed_fit": "slow_nodes",
     "slowed_job": "slow_nodes",
     "whole_job": "slow_nodes",
+    "training": "slow_nodes",
+    "simulated_training": "slow_nodes",
 }
 """Names of earlier releases."""
 
@@ -81,7 +81,8 @@ def main() -> int:
     parser.add_argument(
         "--against", type=_absolute, metavar="DIR", help="exchange: compare rounds with another checkout"
     )
-    parser.add_argument("--a9a", type=_absolute, metavar="FILE", help="training: also on this data set of LIBSVM")
+    parser.add_argument("--a9a", type=_absolute, metavar="FILE", help="gossip and others: this data set of LIBSVM")
+    parser.add_argument("--all-peers", action="store_true", help="workloads: also try the slower tools")
     parser.add_argument(
         "--peers-dir", type=_absolute, metavar="DIR", help="environment of the peers (default: in ~/.cache)"
     )
@@ -102,6 +103,7 @@ def main() -> int:
             against=options.against,
             a9a=options.a9a,
             peers_dir=options.peers_dir,
+            all_peers=options.all_peers,
             n_cores=options.cores,
             table=options.table,
             target=options.target,

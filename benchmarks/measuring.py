@@ -37,9 +37,11 @@ class Setup:
     against : Path or None
         Another checkout, for `exchange`.
     a9a : Path or None
-        The data set a9a, for `training`.
+        The data set a9a, for `gossip` and the benchmarks that build on it.
     peers_dir : Path or None
         The environment of `peers`.
+    all_peers : bool
+        Whether `workloads` tries all other tools, and not only the fastest one.
     n_rows : int
         Rows of the generated data of `file_to_model` and `slow_nodes`.
     n_cores : int or None
@@ -59,6 +61,7 @@ class Setup:
     against: Path | None = None
     a9a: Path | None = None
     peers_dir: Path | None = None
+    all_peers: bool = False
     n_rows: int = 1_600_000
     n_cores: int | None = None
     table: Path | None = None

@@ -36,7 +36,7 @@ PEERS = {
     "clicks": [*SPARSE, ("glum", "lbfgs")],
     "images": GENERAL,  # glum and Snap ML have no softmax
 }
-"""The peer that is likely the fastest comes first, as its time limits that of the others."""
+"""The fastest peer comes first. With ``--all-peers``, its time limits that of the others."""
 DISTRIBUTED = [("Spark ML", "lbfgs"), ("dask-ml", "lbfgs")]
 AIMS = {"dense": 8.0, "flights": 2.0, "text": 1.0, "clicks": 2.0, "images": 2.0}
 MIN_LIMIT_S, MAX_LIMIT_S, MARGIN = 10.0, 240.0, 1.25
@@ -54,12 +54,13 @@ class Tool(NamedTuple):
 
 
 def measure(setup: Setup) -> Iterator[Row]:
-    """Yield the rows of each workload in one process, and then single fits of the distributed tools."""
+    """Yield the rows of each workload in one process, and with all peers single fits of the distributed tools."""
     python = [str(peers.environment(setup.peers_dir or FOLDER.with_name("linear_peers"), PACKAGES, ()))]
     alone, on_two = Tool("goco", "", [sys.executable]), Tool("goco", "", [*setup.mpiexec, "-n", "2", sys.executable])
     for name in LOWEST:
-        yield from compared(name, alone, [Tool(*peer, python) for peer in PEERS[name]], AIMS[name], setup.repeats)
-    for name in ("dense", "clicks"):
+        others = [Tool(*peer, python) for peer in PEERS[name][: None if setup.all_peers else 1]]
+        yield from compared(name, alone, others, AIMS[name], setup.repeats)
+    for name in ("dense", "clicks") if setup.all_peers else ():
         for tool in (on_two, *(Tool(*peer, python) for peer in DISTRIBUTED)):
             yield _searched(name, tool, *_fits(tool, name, MAX_LIMIT_S))
 

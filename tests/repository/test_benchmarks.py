@@ -14,21 +14,17 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from experiment_tables import changed
 from scipy.special import expit
 from sklearn.metrics import log_loss
 
-from benchmarks import exchange, file_to_model, gradient, large_node, load, simulation, startup, training
+from benchmarks import exchange, file_to_model, gradient, large_node, load, simulation, startup
 from benchmarks.freezing import Freeze
 from benchmarks.isolation import frozen_rank, seconds_lost, slow_rank
 from benchmarks.measuring import Setup
 from benchmarks.memory import Growth, beyond_data, growth
 from benchmarks.recovery import recovery, rounds_to_trust
 from goco_mpi.compute import threads
-from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
 from goco_mpi.core.stragglers import Injection, StragglerModel
-from goco_mpi.data.problem import load_problem
 from goco_mpi.data.tasks import in_order
 from goco_mpi.errors import RunError
 from goco_mpi.linear import objectives
@@ -112,60 +108,6 @@ def test_the_other_checkout_runs_its_own_code(setup: Setup, tmp_path: Path) -> N
 @pytest.mark.parametrize("kind", load.WRITERS)
 def test_every_format_is_loaded_whole(kind: str) -> None:
     assert 0.0 < min(load.load(1, kind, n_rows=300, n_features=20)) < math.inf
-
-
-# --- training ---
-
-SMALL = changed(training.LEAST_SQUARES, data={"synthetic": {"n_samples": 400, "n_features": 10}})
-
-
-@pytest.mark.parametrize("method", training.METHODS)
-def test_gradient_time_is_proportional_to_its_copies(method: str) -> None:
-    usual = training.METHODS[method][0] * training.COPY_S
-    for situation in training.SITUATIONS:
-        layout = lay_out(parse_config(training.experiment(SMALL, method, situation)), 8)
-        if method not in training.RIVALS:
-            standby = method.startswith("lbfgs")  # its second copies are only used if a rank is late
-            assert set(layout.placement.replication.tolist()) == {training.METHODS[method][0] + standby}
-        for rank in range(8):
-            expected = {usual}
-            if situation == training.RANDOM:
-                expected = {usual, 10 * usual}
-            elif situation == training.SLOWER and rank == training.DISTURBED:
-                expected = {10 * usual}
-            durations = {layout.stragglers.duration_s(rank, round_) for round_ in range(50)}
-            assert sorted(durations) == pytest.approx(sorted(expected))
-
-
-@pytest.mark.parametrize("kind", ["least_squares", "logistic"])
-def test_gaps_are_those_of_the_objective(kind: str) -> None:
-    source = {"least_squares": "synthetic_regression", "logistic": "synthetic_classification"}[kind]
-    tables = {
-        "data": {"source": source, "synthetic": {"n_samples": 200, "n_features": 5}},
-        "model": {"kind": kind, "l2": 0.1},
-    }
-    problem = load_problem(parse_config(tables))
-    gaps = training.Gaps(problem)
-    points = np.stack([np.zeros_like(gaps.optimum), 0.5 * gaps.optimum, gaps.optimum])
-    losses = [problem.objective.loss(point, problem.pooled_rows()) for point in points]
-    expected = [1.0, (losses[1] - losses[2]) / (losses[0] - losses[2]), 0.0]
-    np.testing.assert_allclose(gaps(points), expected, rtol=0, atol=1e-12)
-
-
-@pytest.mark.release
-@pytest.mark.slow
-@pytest.mark.parametrize(("method", "n_gradients"), [("allreduce, L-BFGS", 5), ("allreduce, same preconditioner", 1)])
-def test_an_allreduce_waits_for_the_slow_rank_in_every_round(
-    setup: Setup, monkeypatch: pytest.MonkeyPatch, method: str, n_gradients: int
-) -> None:
-    monkeypatch.setattr(training, "COPY_S", 0.01)
-    monkeypatch.setattr(training, "LEAST_SQUARES", changed(SMALL, data={"synthetic": {"n_samples": 8000}}))
-    monkeypatch.setattr(training, "SITUATIONS", ("no slow rank", training.SLOWER))
-    monkeypatch.setattr(training, "METHODS", {method: training.METHODS[method]})
-    (row,) = training.measure(setup)
-    usual, slowed = (list(map(float, row[situation].split(" / "))) for situation in training.SITUATIONS)
-    assert 0.0 < float(row["first round"]) <= usual[0] <= usual[1] < slowed[1] < math.inf
-    assert slowed[1] > n_gradients * 10 * training.COPY_S
 
 
 # --- from the file to the model ---
