@@ -26,6 +26,9 @@ class Release:
     def method_of(self, run):
         return json.loads(self.contents[f"{run}/run.json"])["config"]["method"]["kind"]
 
+    def result_of(self, run):
+        return json.loads(self.contents[f"{run}/run.json"])["result"]
+
     def unpack(self, directory):
         for name, content in self.contents.items():
             (directory / name).parent.mkdir(parents=True, exist_ok=True)
@@ -38,6 +41,7 @@ WITH_TABLES = Release("3e35bb6", ["resumed"], later_states=["state-3", "state-4"
 WITH_PATHS = Release("0.2.0", ["stopped", "resumed", "warm"])
 UNFINISHED = [f"{run}-unfinished" for run in ("default", "first_edition", "search", "exact", "goco")]
 WITH_EDITIONS = Release("0.3.0", ["stopped", "resumed", "warm", *UNFINISHED])
+WITH_REFIT = Release("0.4.0", ["stopped", "resumed", "warm", *UNFINISHED])
 
 
 def check_predictions(release, run, capsys):

@@ -1,4 +1,4 @@
-"""The files of 0.2.0 and 0.3.0 open and continue, and their calls and experiment files give the same results."""
+"""The files from 0.2.0 on open and continue, and their calls and experiment files give the same results."""
 
 import contextlib
 import json
@@ -11,13 +11,15 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from calls_0_2_0 import DIRECTORIES, EXPERIMENT_FILES, rows_of
-from calls_0_3_0 import FITS, MANY_ROWS, OF_THREE_RANKS
+from calls_0_2_0 import EXPERIMENT_FILES, rows_of
+from calls_0_3_0 import MANY_ROWS, OF_THREE_RANKS
+from calls_0_4_0 import DIRECTORIES, FITS
 from goco_command import goco
 from released_files import (
     UNFINISHED,
     WITH_EDITIONS,
     WITH_PATHS,
+    WITH_REFIT,
     Release,
     assert_same,
     assert_same_model,
@@ -30,8 +32,9 @@ from goco_mpi import load_model, train
 
 pytestmark = pytest.mark.filterwarnings("ignore:The best", "ignore::sklearn.exceptions.InconsistentVersionWarning")
 
-RELEASES = {release.name: release for release in (WITH_PATHS, WITH_EDITIONS)}
+RELEASES = {release.name: release for release in (WITH_PATHS, WITH_EDITIONS, WITH_REFIT)}
 of_all_releases = pytest.mark.parametrize("release", RELEASES, indirect=True)
+from_0_3_0_on = pytest.mark.parametrize("release", list(RELEASES)[1:], indirect=True)
 
 
 def for_each(argument: str, values: Callable[[Release], Iterable[str]]) -> pytest.MarkDecorator:
@@ -48,6 +51,12 @@ def repeatable(release: Release) -> list[str]:
     """Return the runs that depend neither on the clock, nor on a range and folds that have been corrected since."""
     others = ("slow_rank", "path_l2", "path_l1") if release is WITH_PATHS else ("slow_rank",)
     return [run for run in release.expected["runs"] if run not in others]
+
+
+def simulable(release: Release) -> list[str]:
+    """Return the repeatable runs that have one fit, as a simulation has."""
+    runs = [run for run in repeatable(release) if not run.startswith(("path", "search"))]
+    return [run for run in runs if "refit" not in release.result_of(run)]
 
 
 @pytest.fixture(scope="module")
@@ -155,7 +164,7 @@ def test_a_stored_fit_continues_to_its_model(
 
 
 @pytest.mark.variants(5)
-@for_each("run", lambda release: [run for run in repeatable(release) if not run.startswith(("path", "search"))])
+@for_each("run", simulable)
 def test_a_simulation_gives_the_model_of_the_stored_run(release: Release, run: str) -> None:
     goco("simulate", f"{run}.toml", "--ranks", "3", "--out", f"{run}-simulated", "--quiet")
     assert_same_model(release, f"{run}-simulated", run)
@@ -173,19 +182,26 @@ def test_edition_2_keeps_its_test_rows_and_shards(release: Release, name: str) -
     assert_same(MANY_ROWS[name](), release.expected["many rows"][name], 1e-9)
 
 
-def check_continued(name: str) -> None:
+def check_continued(release: Release, name: str) -> None:
     """Check that the finished and the stopped fit of 3 ranks give their model, and keep their iterations."""
     fit = OF_THREE_RANKS[name]
     for out in (f"fits3/{name}", f"fits3/{name}@stopped"):
-        assert_same(fit.described(fit.fitted(out=out)), WITH_EDITIONS.expected["fits3"][name], accuracy_of(name))
-        before = json.loads(WITH_EDITIONS.contents[f"{out}/fit.json"])["history"]
+        assert_same(fit.described(fit.fitted(out=out)), release.expected["fits3"][name], accuracy_of(name))
+        before = json.loads(release.contents[f"{out}/fit.json"])["history"]
         assert json.loads(Path(out, "fit.json").read_text())["history"][: len(before)] == before
 
 
 @pytest.mark.variants(5)
 @pytest.mark.parametrize("name", OF_THREE_RANKS)
-def test_a_fit_of_three_ranks_continues_in_one_process(name: str) -> None:
-    check_continued(name)
+@from_0_3_0_on
+def test_a_fit_of_three_ranks_continues_in_one_process(release: Release, name: str) -> None:
+    check_continued(release, name)
+
+
+@pytest.mark.parametrize("release", [WITH_REFIT.name], indirect=True)
+def test_a_stored_run_keeps_its_standard_errors(release: Release) -> None:
+    errors = load_model("errors").coef_table()["standard_error"]
+    np.testing.assert_allclose(errors, release.expected["standard errors"], rtol=1e-9)
 
 
 @pytest.mark.mpi(min_size=3)
@@ -194,7 +210,8 @@ class TestOnThreeRanks:
     @pytest.mark.variants(1)
     @for_each("run", repeatable)
     def test_an_experiment_file_gives_the_same_model(self, release: Release, run: str, rank: int) -> None:
-        assert train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=f"{run}-again").success
+        result = train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=f"{run}-again")
+        assert result.success != bool(release.result_of(run).get("biased"))
         if rank == 0:
             assert_same_model(release, f"{run}-again", run)
 
@@ -212,13 +229,15 @@ class TestOnThreeRanks:
     @pytest.mark.medium
     @pytest.mark.variants("all")
     @pytest.mark.parametrize("out", UNFINISHED)
+    @from_0_3_0_on
     def test_an_unfinished_run_gets_more_rounds(self, release: Release, out: str, rank: int) -> None:
         self.check_resumed(release, out, out.removesuffix("-unfinished"), rank)
 
     @pytest.mark.variants(3)
     @pytest.mark.parametrize("name", OF_THREE_RANKS)
-    def test_a_fit_of_three_ranks_continues(self, name: str, rank: int) -> None:
-        check_continued(name)
+    @from_0_3_0_on
+    def test_a_fit_of_three_ranks_continues(self, release: Release, name: str, rank: int) -> None:
+        check_continued(release, name)
 
     @pytest.mark.variants(2)
     @for_each("directory", lambda release: release.fit_directories)
@@ -231,12 +250,12 @@ class TestOnThreeRanks:
     @staticmethod
     def check_resumed(release: Release, out: str, run: str, rank: int) -> None:
         result = train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=out, resume=True)
-        assert result.success
+        assert result.success != bool(release.result_of(run).get("biased"))
         if rank == 0:
             assert json.loads(Path(out, "run.json").read_text())["result"]["resumed_from"]["rounds"][0] > 0
             assert_same_model(release, out, run)
             assert "within" in goco("replay", out)
-            if path := json.loads(release.contents[f"{run}/run.json"])["result"].get("path"):
+            if path := release.result_of(run).get("path"):
                 np.testing.assert_allclose(result.path["values"], path["values"], rtol=1e-9)
                 np.testing.assert_allclose(result.path["losses"], path["losses"], rtol=1e-3)
 

@@ -49,7 +49,7 @@ def write_fit(name: str) -> dict[str, Any]:
         run._await_writer()
         is_far = len(run.scores.fits) > run.scores.strengths.size if run.scores else len(run.history) >= 2
         if WORLD.rank == 0 and is_far and not Path(f"{out}@stopped").exists():
-            shutil.copytree(out, f"{out}@stopped")
+            shutil.copytree(out, f"{out}@stopped", ignore=shutil.ignore_patterns(".*"))  # another rank may be writing
         if run._computation is not None:
             write_files.wait_for_checkpoint(None, None)  # rank 0 is not left behind
         return state

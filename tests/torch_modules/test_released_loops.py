@@ -11,12 +11,13 @@ from goco_mpi import InputError
 from goco_mpi.cli.main import main
 
 FILES = Path(__file__).with_name("released")
-LATER = [FILES / "0.2.0", FILES / "0.3.0"]
+LATER = [FILES / "0.2.0", FILES / "0.3.0", FILES / "0.4.0"]
+RELEASES = ["0.1.0", *(files.name for files in LATER)]
 of_later_releases = pytest.mark.parametrize("files", LATER, ids=lambda files: files.name)
 
 
 @pytest.mark.parametrize(
-    ("files", "seconds"), [(FILES, 0.652), (LATER[0], 0.482), (LATER[1], 0.235)], ids=["0.1.0", "0.2.0", "0.3.0"]
+    ("files", "seconds"), list(zip([FILES, *LATER], [0.652, 0.482, 0.235, 0.186], strict=True)), ids=RELEASES
 )
 def test_a_released_loop_directory_is_reported(capsys, files, seconds):
     assert main(["report", str(files / "record")]) == 0
@@ -26,7 +27,7 @@ def test_a_released_loop_directory_is_reported(capsys, files, seconds):
 @pytest.mark.usefixtures("no_rank_is_late")
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize(("within_epoch", "epochs", "n_left"), [(False, [2], 240), (True, [1, 2], 384)])
-@pytest.mark.parametrize("files", [FILES, *LATER], ids=["0.1.0", "0.2.0", "0.3.0"])
+@pytest.mark.parametrize("files", [FILES, *LATER], ids=RELEASES)
 def test_a_released_checkpoint_is_continued(session, files, within_epoch, epochs, n_left):
     torch = pytest.importorskip("torch")
     from goco_mpi.torch import DataParallel, Sampler
@@ -110,7 +111,7 @@ def test_released_classes_keep_their_import_paths_and_signatures(files: Path, mo
     assert broken_names(json.loads((files / "interface.json").read_text())) == {}
 
 
-@pytest.mark.parametrize("release", ["a9996ff", "3e35bb6", "0.2.0", "0.3.0"])
+@pytest.mark.parametrize("release", ["a9996ff", "3e35bb6", *RELEASES[1:]])
 def test_a_released_pickle_of_a_sampler_continues(release):
     """Each file is ``pickle.dumps`` of a ``Sampler(range(10))`` that has loaded ``{"seen": [24]}``."""
     pytest.importorskip("torch")
