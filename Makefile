@@ -38,7 +38,7 @@ install = $(if $(findstring $(1),$(TOOLS)),,$(PIP) --editable '.[$(1)]')
 
 help:
 	@grep -hE '^[a-z0-9%-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
-	@echo "Rarer checks are listed in docs/testing.md."
+	@echo "Rarer checks are listed in tests/README.md."
 
 $(READY): setup.cfg setup.py pyproject.toml $(shell find goco_mpi -name '*.[ch]')
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "goco_mpi needs Python >= 3.11: make PYTHON=/path/to/python3.11" >&2; exit 2; }

@@ -28,8 +28,7 @@ plugins:
           options:
             docstring_style: numpy
             docstring_section_style: list
-            show_root_heading: true
-            show_root_full_path: true
+            show_root_toc_entry: false
             show_source: false
             show_signature_annotations: true
             separate_signature: true
@@ -50,38 +49,50 @@ markdown_extensions:
   - pymdownx.highlight
   - pymdownx.superfences
 nav:
-  - Get started:
-      - index.md
-      - Install: installing.md
-      - First run: tutorial.md
-      - First cluster job: first-job.md
-      - Use the trained model: trained-model.md
-      - Which entry and method?: which-method.md
-      - Troubleshooting: troubleshooting.md
   - Guides:
-      - Models of scikit-learn: scikit-learn.md
-      - L1 penalties and counts: sparse-and-counts.md
-      - Choose the penalty: penalty.md
-      - Standard errors: standard-errors.md
-      - Your data: data.md
-      - Tables: tables.md
-      - Data larger than one node's memory: large-data.md
-      - PyTorch loops: torch.md
-      - Continue a PyTorch training: torch-checkpoints.md
-      - An objective of your own: own-objective.md
-      - A graph of your own: own-graph.md
-      - Sums without waiting: standby-sum.md
-      - Gradients without waiting: partial-mean.md
-      - "Slurm, PBS, LSF": clusters.md
-      - Kubernetes: kubernetes.md
-      - Watch and stop a run: watching.md
-      - Continue after failures: failures.md
-      - Reading a report: reading-a-report.md
-      - Plan a run: plan.md
-      - Sweeps: sweeps.md
-      - Straggler and scaling studies: studies.md
-      - Deadlines and late ranks: deadlines.md
-      - Examples: gallery.md
+      - index.md
+      - With a file:
+          - First run: tutorial.md
+          - First cluster job: first-job.md
+          - Size and failures of a job: job-size.md
+      - With arrays: arrays.md
+      - With PyTorch: torch.md
+      - Studying GOCO:
+          - The idea and a round: gossip.md
+          - Straggler and scaling studies: studies.md
+  - Look up:
+      - Begin:
+          - Install: installing.md
+          - Which entry and method?: which-method.md
+          - Troubleshooting: troubleshooting.md
+          - Examples: gallery.md
+      - Data:
+          - Your data: data.md
+          - Tables: tables.md
+          - Large data: large-data.md
+      - Models:
+          - Use the trained model: trained-model.md
+          - Choose the penalty: penalty.md
+          - L1 penalties and counts: sparse-and-counts.md
+          - Standard errors: standard-errors.md
+          - Reading a report: reading-a-report.md
+      - Clusters:
+          - "Slurm, PBS, LSF": clusters.md
+          - Kubernetes: kubernetes.md
+          - Watch and stop a run: watching.md
+          - Checkpoints and failures: failures.md
+          - Rendered job scripts: jobscripts.md
+      - Python:
+          - The estimators: scikit-learn.md
+          - PyTorch in detail: torch-details.md
+          - An objective of your own: own-objective.md
+          - Sums without waiting: standby-sum.md
+          - Gradients without waiting: partial-mean.md
+      - Studies:
+          - Sweeps: sweeps.md
+          - A graph of your own: own-graph.md
+          - Deadlines and late ranks: deadlines.md
+          - Plan a run: plan.md
   - Reference:
       - The experiment file: reference/experiment-file.md
       - The command line: reference/command-line.md
@@ -89,12 +100,11 @@ nav:
       - Python: reference/python.md
       - The core: reference/core.md
       - Records: reference/records.md
-      - Rendered job scripts: jobscripts.md
+      - Rules of earlier releases: earlier-releases.md
       - Glossary: glossary.md
   - Evidence:
-      - Beside other tools: workloads.md
       - Performance: performance.md
-      - Results: results.md
+      - What still waits: waiting.md
       - Guarantees: guarantees.md
       - Limits: limits.md
       - How this was tested: testing.md
@@ -103,4 +113,5 @@ nav:
       - Architecture: architecture.md
       - Adding a method: adding-a-method.md
       - Adding a loss: adding-a-loss.md
+      - tests.md
       - changelog.md

@@ -56,7 +56,7 @@ def measure(setup: Setup) -> Iterator[Row]:
     yield figure("nobody slow: time of a step, goco / DDP", ratios, at_most=1.05)
     for name, runs in zip(("goco", "DDP"), zip(*pairs, strict=True), strict=True):
         yield figure(f"nobody slow: processor time of a step, {name}", [1e3 * run["processor_s"] for run in runs], "ms")
-    rivals = ["goco", "ddp without a node"] + (["torchft"] if _has_torchft() else [])
+    rivals = ["goco", "ddp", "ddp without a node"] + (["torchft"] if _has_torchft() else [])
     rates = {}
     for who, seconds in (("nobody", 15.0), ("one", 20.0), ("moving", 80.0), ("frozen", 50.0)):
         for method in rivals:

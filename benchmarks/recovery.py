@@ -71,7 +71,7 @@ def rounds_to_trust(in_time: Sequence[bool], suspect: Sequence[bool]) -> int | N
     trusted. Those rounds are counted, the first and the last included.
 
     Catching up itself is not counted. A rank that was stopped may stay out of step by less than a round; its messages
-    may then be late for long, although it is as fast as the others. It is then trusted for its pace, on trial (ADR 2).
+    may then be late for long, although it is as fast as the others. It is then trusted for its pace, on trial.
     If that wait brings it into step, it was waited for before it was in time, which does not count here.
 
     Parameters

@@ -41,6 +41,7 @@ MOVED = {
     "CONTRIBUTING.md": "contributing.md",
     "CHANGELOG.md": "changelog.md",
     "jobscripts/README.md": "jobscripts.md",
+    "tests/README.md": "tests.md",
     KEYS_PAGE: "reference/experiment-file.md",
 }
 """Pages of the repository outside docs/, and where they are on the site."""

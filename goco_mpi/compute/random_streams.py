@@ -1,6 +1,8 @@
 """Counter-based random numbers: each draw is a function of seed, purpose, worker and round.
 
 Any process can therefore compute the draws of any worker, in any order and without sharing the state of a generator.
+
+A round has one stream, in which worker i jumps to number i. A stream per worker would take most of a simulation's time.
 """
 
 from __future__ import annotations

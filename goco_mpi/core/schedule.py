@@ -5,6 +5,8 @@
 A *link* is an entry of W_t beside the diagonal: worker j sends to worker i in round t. A round without links is a local
 step. Each matrix is doubly stochastic, so that it keeps the mean of the workers, and the product of a period brings all
 workers closer to that mean. `goco_mpi.core.timetable` has one worker's part of a schedule.
+
+The graph of a schedule is the undirected union of its links, so that communicator, channels and events need no change.
 """
 
 from __future__ import annotations

@@ -7,6 +7,10 @@ Each link counts once, with the weight of its own round:
 - An early message waits for its round. If it has replaced a message that was due, it also counts for that one.
 - If several messages meet, their weights add up, to at most 1. A lower limit would make the worker take in less than
   it sends, and its shards would then count more than the others.
+
+An older message is a whole period old, and would hold the run back. A frozen worker leaves a directed schedule
+unbalanced, which only the weights of ``push_sum`` could repair; `goco_mpi.record.bias` warns instead. Workers that all
+wait can be as far apart as news needs to come back, so only one that is further behind, or slow, skips rounds.
 """
 
 from __future__ import annotations

@@ -16,6 +16,9 @@
 ===================  =================================================================================
 
 A chunk is a few MiB of rows from one shard. It is read and verified at once.
+
+Each array is one file, as a file per shard is slow on parallel file systems. HDF5 would need h5py on every rank, and
+Parquet stores columns. The checksum is much faster than a CRC of all bytes, but misses changes that cancel.
 """
 
 from __future__ import annotations

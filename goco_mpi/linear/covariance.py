@@ -1,4 +1,8 @@
-"""The covariance of fitted coefficients, and the combinations of them that the data do not determine."""
+"""The covariance of fitted coefficients, and the combinations of them that the data do not determine.
+
+A contrast has an estimate if it is orthogonal to the stored null space. So any base can be chosen afterwards, and one
+test covers nested columns, constants and empty categories.
+"""
 
 from __future__ import annotations
 

@@ -13,6 +13,8 @@ A value without events has an infinite coefficient, at which its rows have no cu
 the way there. Such *separated* rows are left out of G, so that their coefficients have no estimate.
 
 `covariance_of` is the algorithm. The functions below it follow in the order of their use.
+
+The solver's preconditioner cannot serve for G, as it may be sampled, old or in single precision.
 """
 
 from __future__ import annotations

@@ -4,8 +4,11 @@ A job creates the file ``DIR.status/claim``, which only one job can do, also on 
 ranks change the second line every second. Another job watches that file: if it changes, the job is refused, and if not,
 it replaces the claim. On the same node it looks for the process instead.
 
-A job that was only suspended may thus lose its claim. So it asks `Claim.is_lost` before it writes (ADR 42).
+A job that was only suspended may thus lose its claim. So it asks `Claim.is_lost` before it writes.
 A single rank loses it when its job goes on without it, or has ended.
+
+Locks may be missing on Lustre, and NFS keeps the lock of a lost node. A rank may freeze between that check and its
+rename. So the rank that replaces it takes its temporary files away, without which the rename fails.
 """
 
 from __future__ import annotations

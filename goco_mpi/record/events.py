@@ -9,6 +9,8 @@ The events of a worker are a table of integers with one row per step:
 from the j-th neighbour. -1 stands for none. The mixing rule decides by its age whether that message is mixed. The last
 row is not a step: it has the round in which the worker ended, with the final parameters. Weights and step sizes are not
 recorded, as they follow from the config and the round.
+
+The events stay in memory until the end, as a busy file system would stall the rounds.
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ The status is in small files beside the run directory ``DIR``, which exist while
 =====================  ==========================================================================================
 
 A run never waits for these files. A reader ignores files that are missing or damaged.
+
+Each rank always writes its own: ports are rarely open, rank 0 may be frozen, and a shared file would need locks.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Write an HTML page about finished runs. It contains everything it needs and works without a network."""
+"""Write an HTML page about finished runs. It contains everything it needs and works without a network.
+
+It has no scripts, as a chart library would add megabytes.
+"""
 
 from __future__ import annotations
 

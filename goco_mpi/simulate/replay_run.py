@@ -2,6 +2,10 @@
 
 The recorded events (`goco_mpi.record.events`) say which gradients and messages each rank used. Everything else follows
 from the config and the data. If the parameters agree, the asynchronous run followed the equations.
+
+MPI does not fix the order of a sum, and L-BFGS amplifies rounding errors. An allreduce is therefore replayed twice,
+once with sums disturbed by one rounding. The run may differ by a hundred times that effect, but at most by a
+thousandth.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ namespace without access to the machine's network. Node i is ``node<i>``, and ha
 
 Nothing remains after this process: a namespace ends with its last process, and the process that keeps it ends when its
 pipe from this process is closed.
+
+A sleep does not show what TCP and MPI do with a lost link. A bad link is a process between two TAP devices, as many
+kernels lack netem. The nodes share cores, so one gains when another waits; ``benchmarks/slow_jobs`` avoids that.
 """
 
 from __future__ import annotations

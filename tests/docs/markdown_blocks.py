@@ -15,6 +15,7 @@ PAGES = sorted(
         ROOT / "README.md",
         ROOT / "CONTRIBUTING.md",
         ROOT / "jobscripts/README.md",
+        ROOT / "tests/README.md",
         *ROOT.glob("docs/**/*.md"),
     ]
 )

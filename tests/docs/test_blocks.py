@@ -1,4 +1,4 @@
-"""Every code block of the documentation is run, a page from its top to its bottom in a directory of its own.
+"""Run the code blocks of the documentation, a page from its top to its bottom, as its blocks build on each other.
 
 ``sh`` blocks go through bash, with the stand-ins of `standins` on the PATH: commands are run with smaller numbers of
 ranks and rounds, and by ``make test-large`` nearly as they stand. A block with a title (*in a clone*, *installing*,

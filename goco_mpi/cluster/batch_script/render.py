@@ -1,4 +1,9 @@
-"""Render the text of a batch script for a job and a scheduler."""
+"""Render the text of a batch script for a job and a scheduler.
+
+All schedulers share one script, as separate templates would drift apart. A chain is a job array that runs one element
+at a time, as a job cannot submit its successor when it is killed. Under mpiexec a signal creates the stop file, as
+older launchers swallow SIGUSR1. Divergence and invalid input are not requeued, as they would recur.
+"""
 
 from __future__ import annotations
 

@@ -15,6 +15,10 @@ stay old until they are sent again. If more than ``max_age`` messages in a row a
 then are used. With quantize, a part without its newest reference cannot be decoded, and is not used until the next
 reference.
 
+Acknowledged increments would need further messages and states. top_k draws some coordinates, or it would never repeat a
+lost one that has stopped changing. ``SLICES`` is prime, so that a rank that mixes in every other round receives all
+parts. The consensus step of the theory is tiny; `Compression.step` derives a larger one, which is not proven for top_k.
+
 References
 ----------
 Koloskova, Stich & Jaggi, "Decentralized stochastic optimization and gossip algorithms with compressed

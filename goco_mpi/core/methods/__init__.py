@@ -2,6 +2,10 @@
 
 A round is: compute a gradient; `Method.send` turns state and gradient into a message; messages are exchanged;
 `Method.receive` updates the state. `goco_mpi.mpi` exchanges messages by MPI and `goco_mpi.simulate` in one process.
+
+Variants are methods of their own, so that impossible combinations of options cannot be written down. An outside method
+is named ``module:CLASS``, so that the record says which code ran. Entry points would make every rank read the metadata
+of all installed packages.
 """
 
 import functools

@@ -9,6 +9,8 @@ steps, including those without a gradient, then stays stable. The longer steps w
 limit (`goco_mpi.core.step_limit`).
 
 The holders of a shard need not be neighbours: the tables spread with the messages, and the newest entry counts.
+
+A limit for each weight would bias shards with two slow holders, and shorter steps would slow all workers.
 """
 
 from __future__ import annotations

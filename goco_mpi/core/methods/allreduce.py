@@ -18,6 +18,8 @@ and y = g(x + t d) - g(x) is added to H, unless it shows no curvature. Before th
 more pairs are kept than the usual ten, as arithmetic is cheap compared with a round: the last 100, or as many as fit
 into 64 MiB.
 
+The scalar products avoid BLAS, whose rounding depends on the processor, as the workers would drift apart.
+
 References
 ----------
 Nocedal & Wright, "Numerical optimization", 2006, algorithm 7.4.

@@ -18,6 +18,10 @@ the stop                           ``progress.py``
 =================================  ==================
 
 This is our extension of GOCO, and not a method of the paper.
+
+A newer model replaces an older one, so that lost and reordered messages need no repair. Gradient tracking would need
+learning rates, and averaging the models on any graph takes twice the rounds. Computing a model has no deadline, as one
+with a whole Hessian takes many times as long as the others.
 """
 
 from __future__ import annotations

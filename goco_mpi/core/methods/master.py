@@ -6,6 +6,9 @@
 A message is a number and a vector: whether the sender's gradient is finished, and the coded gradient or x. A gradient
 is used only in the round of its x. The master sends the x before its step. It passes the decoded mean gradient to a
 solver of `goco_mpi.core.methods.allreduce`; the other workers compute gradients only.
+
+Worker 0 holds shards too, as a separate master would be idle. Its sends are synchronous, as are those to suspects in
+gossip. Otherwise MPICH fills its buffers with messages to a frozen rank.
 """
 
 from __future__ import annotations

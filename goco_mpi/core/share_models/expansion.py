@@ -5,6 +5,9 @@
 
 The limit on each row takes the place of a line search, which would need all ranks. It holds for each model of a share,
 whichever holder computes it and however many rounds have passed.
+
+The sum of a few sorted shares can have its minimum far away, and a row that follows it up an exponential loss comes
+back by only 1 per step. A sample serves for the Hessian only near the point, as its error grows with the distance.
 """
 
 from __future__ import annotations

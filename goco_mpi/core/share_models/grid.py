@@ -1,4 +1,7 @@
-"""The graph of exact GOCO: groups of ranks, groups of such groups, and so on. Each level is one hop of a round."""
+"""The graph of exact GOCO: groups of ranks, groups of such groups, and so on. Each level is one hop of a round.
+
+A rank's partners in another group are all holders of one share, so it loses a group only if the job has lost a share.
+"""
 
 from __future__ import annotations
 

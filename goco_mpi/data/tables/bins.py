@@ -1,4 +1,7 @@
-"""A column of numbers as categories: its bins, and their edges at the quantiles of all rows."""
+"""A column of numbers as categories: its bins, and their edges at the quantiles of all rows.
+
+The edges come from counts of values, which merge exactly. A sample or a usual sketch depends on the order of the rows.
+"""
 
 from __future__ import annotations
 

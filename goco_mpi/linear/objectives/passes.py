@@ -2,6 +2,8 @@
 
 A pass processes the rows in blocks. It computes the outputs of a block and its part of the gradient while the block is
 in the cache, so that each row is read from memory once. Wide sparse rows are read twice, as tiles.
+
+For gradients, float32 is only a storage format, as products in it would limit them to seven digits.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Divide rows into those that a fit sees and those that score it. A row's number decides, whichever rank has it."""
+"""Divide rows into those that a fit sees and those that score it. A row's number decides, whichever rank has it.
+
+The number modulo k could put one weekday into one fold, and a hash modulo k would leave folds empty with few groups.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Handling of failed ranks: the others take over their shards' weights and part of the loss, or end the run."""
+"""Handling of failed ranks: the others take over their shards' weights and part of the loss, or end the run.
+
+A method that conserves a sum loses a part of it with the rank, and an agreed restart would wait for the slowest. So
+each rank restarts alone, and only uses messages whose sender knows of as many failures. No edges are added, as
+exponential graphs stay connected. A replay would need all received vectors.
+"""
 
 from __future__ import annotations
 

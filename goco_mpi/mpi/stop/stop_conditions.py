@@ -1,6 +1,9 @@
 """Stop a run by its loss, its gradient norm, a time limit, or a request from outside.
 
 Each rank decides alone, from the messages that it has received. Its decision reaches all ranks with the next messages.
+
+The exact loss would need a collective, and a gossiped average drifts when messages are lost. The estimate here is too
+rough for ``method.tolerance``, which has `goco_mpi.protocol.gossip.loss_at_mean`.
 """
 
 from __future__ import annotations

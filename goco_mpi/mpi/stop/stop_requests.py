@@ -1,4 +1,9 @@
-"""Requests from outside to stop a run: a signal, a file, or the end of the batch job."""
+"""Requests from outside to stop a run: a signal, a file, or the end of the batch job.
+
+Schedulers signal all ranks, one, or only the launcher, so any rank may spread a request. A few ranks look for the stop
+file in turn: all would load the file system, and rank 0 may be frozen. A stop file at the start is an error. Deleting
+it would overrule a user who stopped a queued job, and a success would let it use up a chain of jobs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The failure detector: decide for which neighbours a rank waits."""
+"""The failure detector: decide for which neighbours a rank waits.
+
+The distance in rounds would not identify a slow rank, as that jumps to the newest round whenever it finishes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Decide for which neighbours a rank waits in a round, and for how long."""
+"""Decide for which neighbours a rank waits in a round, and for how long.
+
+Messages carry the sender's working time, or a slow neighbour would look like a slow network. More rows are no slowness:
+weights cannot make up for them without copies, and a placement cannot balance one large shard.
+"""
 
 from __future__ import annotations
 

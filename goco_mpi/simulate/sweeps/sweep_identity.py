@@ -1,4 +1,7 @@
-"""The checksum that names the run directory of a member, in this release and in earlier ones."""
+"""The checksum that names the run directory of a member, in this release and in earlier ones.
+
+Numbers would change with the sweep file, and names hide the base experiment. A checksum changes when the run would.
+"""
 
 from __future__ import annotations
 
