@@ -56,7 +56,7 @@ def _prepare_sums(folder: str, rank: int, freezes: bool = False) -> None:
     drive = _replace(SumDriver, "drive", timed)
 
 
-def run(folder: str, rank: int, waits: bool, experiment: str, frozen_rank: str = "") -> None:
+def run(folder: str, rank: int, waits: bool, experiment: str, frozen_rank: str) -> None:
     """Run ``goco run``, with its imports."""
     become_node(folder, rank)
     os.environ["MPI4PY_RC_THREAD_LEVEL"] = "serialized"  # as the command, which finds MPI started here
@@ -103,11 +103,14 @@ def fit(folder: str, rank: int, waits: bool, stem: str) -> None:
     notes["params"] = np.append(model.coef_, model.intercept_).tolist()
 
 
-def main(folder: str, job: str, way: str, *inputs: str) -> None:
+def main(folder: str, job: str, way: str, source: str, frozen_rank: str = "") -> None:
     """Do a job, and write the notes."""
     rank = int(os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"])
     try:
-        {"run": run, "fit": fit}[job](folder, rank, way == "waiting", *inputs)
+        if job == "run":
+            run(folder, rank, way == "waiting", source, frozen_rank)
+        else:
+            fit(folder, rank, way == "waiting", source)
     finally:
         _save_notes(folder, rank)
 

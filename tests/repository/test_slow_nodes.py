@@ -33,6 +33,16 @@ for _ in range(2):
         pass
     print(rank, end="", flush=True)
 """
+SAVES_OR_FREEZES = """
+import math, pathlib, sys, time
+from benchmarks.slow_jobs.node import become_node
+become_node(sys.argv[1], rank := int(sys.argv[2]))
+time.sleep(math.inf if rank else 1.0)
+(run := pathlib.Path(sys.argv[1], "run")).mkdir()
+(run / "params.npy").touch()
+for _ in range(20):
+    time.sleep(0.1)
+"""
 
 
 def test_nodes_finish_in_the_order_of_their_clocks(tmp_path):
@@ -52,10 +62,27 @@ def test_nodes_finish_in_the_order_of_their_clocks(tmp_path):
     assert (tmp_path / "out").read_text() == "110220"
 
 
+def test_the_others_end_beside_a_node_that_sleeps_for_ever(tmp_path):
+    with contextlib.ExitStack() as stack:
+        pacer, ends = stack.enter_context(contextlib.closing(Pacer(tmp_path, [1.0, 1.0]))), []
+        pool = stack.enter_context(ThreadPoolExecutor(3))
+        for rank in "01":
+            process = subprocess.Popen([sys.executable, "-c", SAVES_OR_FREEZES, tmp_path, rank], cwd=ROOT)
+            stack.callback(process.kill)
+            ends.append(pool.submit(process.wait))
+        while not pacer.is_ready():
+            assert not any(end.done() for end in ends)
+            time.sleep(0.01)
+        end_s = pool.submit(pacer.run, 60.0).result()
+        assert (ends[0].result(), ends[1].done()) == (0, False)
+    assert 1.0 <= pacer.saved_s < 3.0 <= end_s < 60.0  # on the clock of the node
+
+
 def test_five_seeds_slow_five_nodes_and_rank_0_too():
     assert [CASE._replace(seed=seed).slowness.index(3.0) for seed in range(5)] == [4, 7, 2, 5, 0]
     assert CASE._replace(scenario="half:1.5", seed=1).slowness == [1.5, 1.5, 1.5, 1, 1, 1, 1, 1.5]
     assert CASE._replace(scenario="spread:8").slowness == [5, 6, 7, 8, 1, 2, 3, 4]
+    assert [CASE._replace(scenario="frozen", seed=seed).frozen_rank for seed in (0, 4)] == [4, 0]
     assert CASE.limit == pytest.approx(8 / (7 + 1 / 3))
     for scenario in ("one", "one:0.5", "two:3", "one:nan", "stalls:-1"):
         with pytest.raises(InputError, match="--scenarios must be"):
