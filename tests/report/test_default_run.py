@@ -157,12 +157,12 @@ def test_recorded_penalty_is_shown(report, changed, given, penalty, wanted):
 
 
 def test_unfinished_search_shows_only_scored_fits(report, changed, searched):
-    path = {"best": None, "chosen": None, "fits": 6, "scored": 2, "values": [[0.9, 0.3, 0.1]]}
+    path = {"best": None, "chosen": None, "fits": 6, "scored": 2, "values": [[913.0, 0.3, 0.1]]}
     path |= {name: [[[None, value, None]] for value in (2.0, 3.0)] for name in ("losses", "scores", "nonzero")}
     for text in report(changed(searched, path=result_of(searched)["path"] | path)):
         assert "test score none, as the run has no model yet" in text
         assert re.search(r"not 0 \W*0\.3 5 3 ", text)
-        assert " 0.9 " not in text
+        assert " 913 " not in text  # unlike 0.9, it is no time of this run
 
 
 def test_score_is_attributed_to_the_fit_without_test_rows(report, changed, run_experiment, source, searched):
