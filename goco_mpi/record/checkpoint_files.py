@@ -278,12 +278,6 @@ class CheckpointFiles:
             if newest_number(self.directory) > number and not self._is_displaced():
                 remove_all(self.directory, after=number)
 
-    def remove_if_empty(self) -> None:
-        """Delete the directory that `check_writable` has made, unless something is in it."""
-        with contextlib.suppress(OSError):
-            if not self._is_displaced():
-                self.directory.rmdir()
-
     def _of_this_job(self) -> list[CompleteCheckpoint]:
         paths = [path for path in _checkpoints(self.directory) if path.name not in self._protected]
         return [found for found in _newest_first(paths) if found.document.get("job") == self._document.get("job")]

@@ -319,3 +319,12 @@ def test_only_an_unfinished_run_leaves_a_directory_of_checkpoints(experiment, se
     folders = [path for path in Path().rglob("*") if path.is_dir()]
     assert sorted(path.name for path in folders if len(path.parts) == 1) == left
     assert all(any(path.iterdir()) for path in folders)
+
+
+def test_a_run_that_diverges_leaves_no_directory(experiment, session):
+    method = {"kind": "goco", "learning_rate": 1e9}
+    keys = experiment(orders(), "least_squares") | {"method": method, "checkpoint": {"every_s": 300.0}}
+    with pytest.raises(goco.RunError, match="diverged"):
+        goco.train(keys, out="run")
+    session.barrier()
+    assert not list(Path().glob("run*"))

@@ -20,7 +20,7 @@ from goco_mpi.mpi.run.status_writer import StatusWriter
 from goco_mpi.mpi.run.training import check_data
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop.stop_requests import check_no_stop_file, stop_file
-from goco_mpi.record import atomic_files
+from goco_mpi.record import atomic_files, checkpoint_files
 from goco_mpi.record.outcome import Outcome
 
 
@@ -92,13 +92,18 @@ class RunDirectory(OutputDirectory):
 
     @contextlib.contextmanager
     def running(self) -> Iterator[StatusWriter]:
-        """Yield the observer that writes the status. The stop file is deleted when the run has ended."""
+        """Yield the observer that writes the status.
+
+        However the run ends, its stop file is deleted, and so is the directory of its checkpoints if it is empty.
+        """
         try:
             yield StatusWriter(self.status)
         finally:
             if self._session.root and not self.claim.is_lost():
                 with contextlib.suppress(OSError):
                     stop_file(self.path).unlink(missing_ok=True)
+                with contextlib.suppress(OSError):
+                    checkpoint_files.directory_of(self.path).rmdir()
 
     def save_first(self, config: RunConfig, verbose: bool, outcome: Outcome) -> None:
         """Write a provisional record on this rank alone, unless another rank of the job has written one."""

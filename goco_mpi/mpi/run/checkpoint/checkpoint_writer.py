@@ -119,7 +119,6 @@ class CheckpointWriter(Observer, ABC):
         if self._spare_after is not None:
             self._files.remove_after(self._spare_after)
         self._files.tidy()
-        self._files.remove_if_empty()
 
     def counts(self) -> dict[str, int]:
         """Return the counts, by column of the record."""
