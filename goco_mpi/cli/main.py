@@ -127,6 +127,9 @@ class _GroupedHelp(argparse.ArgumentParser):
             group = shown.add_argument_group(task)
             for name, purpose in purposes.items():
                 group.add_argument(name, help=purpose)
+        options = shown.add_argument_group("options")
+        options.add_argument("-h", "--help", action="help", help="show this help")
+        options.add_argument("--version", action="version", help="show the version")
         return shown.format_help()
 
 

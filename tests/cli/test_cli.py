@@ -222,6 +222,7 @@ def test_help_lists_each_command_once_under_its_task(capsys: pytest.CaptureFixtu
     with pytest.raises(SystemExit):
         main(["--help"])
     sections = re.findall(r"^(\w[\w ]*):\n((?:  .*\n)+)", capsys.readouterr().out, re.MULTILINE)
+    assert re.findall(r"--\w+", dict(sections)["options"]) == ["--help", "--version"]
     listed = {task: re.findall(r"^  (\w+)", text, re.MULTILINE) for task, text in sections}
     assert listed["train a model"][:3] == ["init", "check", "run"]
     assert "predict" in listed["use a model"]
