@@ -20,6 +20,7 @@ from benchmarks import workload_data
 from benchmarks.measuring import ROOT, Setup
 from benchmarks.slow_jobs.cases import FROZEN, NO_MODEL, PHASES, WAITING, Case, Result
 from benchmarks.slow_jobs.pacer import Pacer
+from benchmarks.slow_jobs.rank import SUM_WAIT_S
 from goco_mpi.errors import RunError
 from goco_mpi.record.run_directory import read_result_params, read_run
 from goco_mpi.record.slow_ranks import slow_text
@@ -66,7 +67,8 @@ def launch(setup: Setup, case: Case, source: Path) -> Result:
         if case.frozen_rank is not None:
             command.append(str(case.frozen_rank))
         end_s, code = _paced(command, pacer, case, setup.limit_s)
-        if code and (case.scenario, case.way) == (FROZEN, WAITING):
+        gave_up = code == 1 and end_s >= SUM_WAIT_S and not Path(folder, "run", "params.npy").exists()
+        if gave_up and (case.scenario, case.way) == (FROZEN, WAITING):
             return NO_MODEL
         if code:
             raise RunError(f"The job failed with exit code {code}: {case}")

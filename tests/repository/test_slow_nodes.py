@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -113,6 +114,22 @@ def test_an_interrupted_measurement_goes_on_from_its_file(tmp_path, monkeypatch)
     assert medians["one node 3x, slow rank 0: job / waiting"] == "1.05"
     assert "one node 3x" in (tmp_path / "runs.svg").read_text()
     assert list(slow_nodes.measure(Setup((), scenarios=(), results=setup.results))) == rows
+
+
+@pytest.mark.parametrize(("end_s", "code", "is_saved"), [(1.0, 1, False), (30.0, 2, False), (30.0, 1, True)])
+def test_only_a_job_that_has_waited_in_vain_counts_as_without_a_model(monkeypatch, tmp_path, end_s, code, is_saved):
+    def saves_and_fails(command, *_):
+        if is_saved:
+            (run := Path(command[-5], "run")).mkdir()
+            (run / "params.npy").touch()
+        return end_s, code
+
+    case, setup = CASE._replace(job="run", scenario="frozen", way="waiting"), Setup(("mpiexec",))
+    monkeypatch.setattr("benchmarks.slow_jobs.launch._paced", lambda *_: (30.0, 1))
+    assert slow_nodes.launch(setup, case, tmp_path) is cases.NO_MODEL
+    monkeypatch.setattr("benchmarks.slow_jobs.launch._paced", saves_and_fails)
+    with pytest.raises(RunError, match=f"exit code {code}"):
+        slow_nodes.launch(setup, case, tmp_path)
 
 
 def test_other_bits_or_another_loss_are_an_error():
