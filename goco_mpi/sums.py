@@ -105,7 +105,7 @@ def partial_mean(
     """Average gradients over the ranks that are ready, without waiting for slow ones. Collective.
 
     It takes the place of an allreduce in a training loop of your own. All ranks that take part in a step get the same
-    mean. A late rank receives the state of the others, and its gradient counts in the next step.
+    mean. A late rank receives the state of the others, and its gradient counts in one of the next steps.
 
     Parameters
     ----------

@@ -13,7 +13,7 @@ A rank that has the whole mean *holds* the step, and confirms that to the other 
 quorum holds it. Each later order has the report of one of these ranks, which passes the mean on if no member has
 ended the step. So a step that has ended for one rank is never repeated with other gradients.
 
-A late rank reports when its gradient is finished, and is a member of the next step. The others send it the state that
+A late rank reports when its gradient is finished, and is a member of the next order. The others send it the state that
 it lacks. Its gradient counts there, as any other. If it was counted before, in a step whose end the rank did not see,
 it does not count again: with each version of the state goes a list of the steps in which each rank was last counted.
 """
