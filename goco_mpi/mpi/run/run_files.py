@@ -94,7 +94,7 @@ class RunDirectory(OutputDirectory):
     def running(self) -> Iterator[StatusWriter]:
         """Yield the observer that writes the status.
 
-        However the run ends, its stop file is deleted, and so is the directory of its checkpoints if it is empty.
+        When the run ends or raises, its stop file is deleted, and so is the directory of its checkpoints if empty.
         """
         try:
             yield StatusWriter(self.status)
