@@ -24,6 +24,9 @@ STACKED_BYTES = 64 << 20
 SEARCH_ROWS, TRAINING_ROWS, ALL_ROWS = "search_rows", "training_rows", "all_rows"
 """The rows to which a model of `Outcome.refit` was fitted. The first lack those that a search has held out."""
 
+SOLVER_ENDS = ("tolerance", "no_progress")
+"""Values of ``stopped_by`` with which a solver has ended by itself."""
+
 TableRows = Sequence[dict[str, Any]]
 
 

@@ -368,13 +368,18 @@ class _Worker:
 
 
 def replay_sums(
-    run: SolverRun, contexts: Sequence[WorkerContext], events: Sequence[Events], disturbed: bool, last_round: int
+    run: SolverRun,
+    contexts: Sequence[WorkerContext],
+    events: Sequence[Events],
+    disturbed: bool,
+    last_round: int,
+    n_further: int = 0,
 ) -> Array:
     """Return the final parameters of all workers of a recorded run on exact sums.
 
     The events say which worker has computed which shard. That does not change the sums. ``disturbed`` adds rounding
     errors to each sum, which shows how much they affect the result. That is of ``last_round``, which some
-    workers of a stopped run may have passed.
+    workers of a stopped run may have passed. A solver that has not ended there gets up to ``n_further`` more rounds.
 
     Raises
     ------
@@ -384,7 +389,7 @@ def replay_sums(
     holders = contexts[0].holders
     assert holders is not None  # every context of a layout has them
     first = min(int(own.rounds[0]) for own in events)
-    for round_ in range(first, min(max(int(own.rounds[-1]) for own in events), last_round)):
+    for round_ in range(first, min(max(int(own.rounds[-1]) for own in events), last_round) + n_further):
         if run.end_reason() is not None:  # a run that resumed after its end has a round without a sum
             break
         _check_complete(contexts, events, round_)

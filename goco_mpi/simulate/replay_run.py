@@ -6,6 +6,10 @@ from the config and the data. If the parameters agree, the asynchronous run foll
 MPI does not fix the order of a sum, and L-BFGS amplifies rounding errors. An allreduce is therefore replayed twice,
 once with sums disturbed by one rounding. The run may differ by a hundred times that effect, but at most by a
 thousandth.
+
+With other rounding errors, the solver of exact sums may need more rounds than it did in the run. If it had ended there,
+both replays therefore go on to their own ends, in at most twice the rounds. As that may add a last step, the parameters
+may also agree in the last recorded round.
 """
 
 from __future__ import annotations
@@ -35,7 +39,7 @@ from goco_mpi.linear.problem import Problem
 from goco_mpi.record.checkpoint_files import LOOSE, DamagedError, in_mean, ranks_in, read_rank, solver_round
 from goco_mpi.record.events import Events
 from goco_mpi.record.missing_parts import Stored, begun_again, without_counts
-from goco_mpi.record.outcome import stores_one_row
+from goco_mpi.record.outcome import SOLVER_ENDS, stores_one_row
 from goco_mpi.record.run_directory import (
     PREPARATION,
     START,
@@ -141,12 +145,22 @@ def replay(run: RunRecord) -> Replay:
             f"The data of {str(run.path)!r} have changed since the run: its parameters have the shape "
             f"{recorded.shape}, and the present data need {shape}. Restore the data of that run."
         )
-    found, disturbed = _parameters(run, config, problem, tables, schedule)
     scale = np.abs(recorded).max(axis=1)
     scale = np.where(scale > 0.0, scale, 1.0)
-    differences = np.abs(found - recorded).max(axis=1) / scale
-    grown = float((np.abs(found - disturbed).max(axis=1) / scale).max())
-    return Replay(differences, sum(len(table) - 1 for table in tables), grown)
+
+    def distances(one: Array, other: Array) -> Array:
+        return np.asarray(np.abs(one - other).max(axis=1) / scale)
+
+    has_ended = config.method.kind == "lbfgs" and result["stopped_by"] in SOLVER_ENDS
+    n_further = int(run.history["round"][-1]) if has_ended else 0
+    found, disturbed = _parameters(run, config, problem, tables, schedule, n_further)
+    n_steps = sum(len(table) - 1 for table in tables)
+    replayed = Replay(distances(found, recorded), n_steps, float(distances(found, disturbed).max()))
+    if replayed.agrees or not has_ended:
+        return replayed
+    in_last_round, _ = _parameters(run, config, problem, tables, schedule, n_further=0)
+    differences = np.minimum(replayed.differences, distances(in_last_round, recorded))
+    return dataclasses.replace(replayed, differences=differences)
 
 
 def _recorded_scaling(run: RunRecord) -> Scaling | None:
@@ -165,7 +179,12 @@ def _has_this_solver(run: RunRecord) -> bool:
 
 
 def _parameters(
-    run: RunRecord, config: RunConfig, problem: PooledProblem, tables: list[NDArray[np.int32]], schedule: StepSchedule
+    run: RunRecord,
+    config: RunConfig,
+    problem: PooledProblem,
+    tables: list[NDArray[np.int32]],
+    schedule: StepSchedule,
+    n_further: int,
 ) -> tuple[Array, Array]:
     """Return the final parameters of all ranks, and for a sensitive method those with other rounding errors."""
     n_workers = len(tables)
@@ -194,7 +213,7 @@ def _parameters(
                 if "state" not in (newest := max(stored, key=solver_round, default={})):
                     raise InputError(f"{str(run.path / START)!r} is damaged: no file has the state of the solver.")
                 resume(solver, newest["state"])
-            return replay_sums(solver, contexts, events, disturbed, int(run.history["round"][-1]))
+            return replay_sums(solver, contexts, events, disturbed, int(run.history["round"][-1]), n_further)
 
         return replayed(disturbed=False), replayed(disturbed=True)
     if layout.method.exchange == "allreduce":

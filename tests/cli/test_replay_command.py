@@ -16,9 +16,11 @@ import numpy as np
 import pytest
 from numpy.typing import NDArray
 
+from goco_mpi import train
 from goco_mpi.cli.main import main
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError
+from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.record.events import NONE
 from goco_mpi.record.run_directory import FIRST_PARAMS, events_checksum, read_params, read_run, read_tables
 from goco_mpi.simulate.replay_run import TOLERANCE, replay
@@ -435,3 +437,34 @@ def test_missing_events_are_reported(copy: Path, capsys: pytest.CaptureFixture[s
 def test_other_directory_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert "not a run directory" in refusal(tmp_path, 2, capsys)
     assert "not a run directory" in refusal(tmp_path / "nowhere", 2, capsys)
+
+
+@pytest.mark.parametrize(
+    ("rounds", "n_lost", "agrees"),
+    [(200, (4, 4), True), (200, (0, 4), True), (8, (4, 4), False)],
+    ids=["finished", "only with disturbed sums", "stopped"],
+)
+def test_a_finished_run_replays_where_the_solver_needs_more_rounds(tmp_path, monkeypatch, rounds, n_lost, agrees):
+    def end_round_late(solver, total=None, end_round=SolverRun.end_round):
+        """Lose rounds, as a search can with other rounding errors. Every second solver has the disturbed sums."""
+        to_lose.setdefault(solver, n_lost[len(to_lose) % 2])
+        if total is not None and to_lose[solver]:
+            to_lose[solver] -= 1
+        else:
+            end_round(solver, total)
+
+    to_lose = {}
+    data = {"source": "breast_cancer", "standardize": True}
+    result = train({"rounds": rounds, "data": data, "model": {"kind": "logistic"}}, out=tmp_path / "run")
+    monkeypatch.setattr(SolverRun, "end_round", end_round_late)
+    assert replay(read_run(tmp_path / "run")).agrees == agrees
+    np.save(tmp_path / "run" / "params.npy", [(1 + 1e-7) * result.x])
+    assert not replay(read_run(tmp_path / "run")).agrees
+
+
+def test_a_run_replays_where_the_solver_takes_further_steps(tmp_path):
+    data = {"source": "breast_cancer", "standardize": True}
+    assert not train({"rounds": 8, "data": data, "model": {"kind": "logistic"}}, out=tmp_path / "run").success
+    run = read_run(tmp_path / "run")
+    run.run["result"]["stopped_by"] = "tolerance"
+    assert replay(run).agrees

@@ -25,7 +25,6 @@ from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment, Ended
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
 from goco_mpi.mpi.presence import answers
 from goco_mpi.mpi.run import evaluate, final_scores
-from goco_mpi.mpi.run.checkpoint.checkpoint_writer import SOLVER_ENDS
 from goco_mpi.mpi.run.pace import pace_of
 from goco_mpi.mpi.run.setup import Run
 from goco_mpi.mpi.run.stacked_params import stack
@@ -34,7 +33,7 @@ from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.memory import peak_mib
-from goco_mpi.record.outcome import Outcome, RankFailure, stores_one_row, strength_of
+from goco_mpi.record.outcome import SOLVER_ENDS, Outcome, RankFailure, stores_one_row, strength_of
 from goco_mpi.record.slow_ranks import find_slow
 
 Array = NDArray[np.float64]

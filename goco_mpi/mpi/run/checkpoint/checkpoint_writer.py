@@ -24,7 +24,6 @@ from goco_mpi.record.outcome import needs_more_rounds
 
 UNFINISHED = (*STOPPED_EARLY, LOST_SHARD, DISCONNECTED)
 """Values of ``stopped_by`` after which ``--resume`` always continues."""
-SOLVER_ENDS = ("tolerance", "no_progress")
 REST = 8.0
 """A rank skips fewer checkpoints when its last one began so many times longer ago than writing it took."""
 

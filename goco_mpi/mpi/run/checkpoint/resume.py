@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import InputError, shell_word
-from goco_mpi.mpi.run.checkpoint.checkpoint_writer import SOLVER_ENDS, UNFINISHED
+from goco_mpi.mpi.run.checkpoint.checkpoint_writer import UNFINISHED
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record import checkpoint_files
@@ -27,7 +27,7 @@ from goco_mpi.record.checkpoint_files import (
 )
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity, identity_in
-from goco_mpi.record.outcome import ALL_ROWS
+from goco_mpi.record.outcome import ALL_ROWS, SOLVER_ENDS
 
 Array = NDArray[np.float64]
 

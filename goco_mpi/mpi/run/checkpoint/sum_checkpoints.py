@@ -9,10 +9,11 @@ from typing import Any, cast
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import CheckpointConfig
-from goco_mpi.mpi.run.checkpoint.checkpoint_writer import SOLVER_ENDS, CheckpointWriter, Part
+from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, Part
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import CheckpointFiles
+from goco_mpi.record.outcome import SOLVER_ENDS
 
 MAX_ROUNDS_BEHIND = 10
 """Age of the parameters in a checkpoint by time. Ranks do not agree on a time, so that they join slices by rounds."""
