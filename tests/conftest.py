@@ -1,14 +1,19 @@
 """Choose the tests of a run by their markers, run them under mpiexec, and give them common fixtures.
 
-The short suite of ``make test`` has all tests but those marked ``medium`` or ``release``. The medium suite has the
-former, and CI runs both suites. Of a parametrized test, they have some variants:
+CI runs all tests but those marked ``release``. Of a parametrized test, it runs a few variants:
 
 - of stacked parametrizations, those that bring a new value of some parameter;
 - of these at most n, if the test is marked ``variants(n)``; `_most_variants` has the defaults;
 - only the first, if the test is marked ``slow``.
 
-The medium suite also has all other variants of ``tests/released``. On another number of ranks than 3, it consists of
-the tests that cannot run on 3. With ``--goco-ledger``, a run notes what CI must run, and what has run.
+These form the suites of ``--goco-combinations``:
+
+- *short* has the few variants of the tests that are not marked ``medium``;
+- *quick*, that of ``make test``, has one variant of each of these tests, except in `CHEAP_FOLDERS`;
+- *ci* has the few variants of all tests, and all variants of ``tests/released``;
+- *medium* is *ci* without *quick*. On another number of ranks than 3, it has the tests that cannot run on 3 instead.
+
+With ``--goco-ledger``, a run notes what CI must run, and what has run.
 
 Under mpiexec, rank 0 reports. A rank that fails prints its traceback and aborts the job, since the other ranks would
 wait for it for ever.
@@ -48,12 +53,14 @@ collect_ignore_glob = ["*conftest.py", "*seeded_loops.py", "*docs/outputs.py"]
 os.environ.setdefault("OMPI_MCA_mpi_yield_when_idle", "1")
 
 FOLDER_VARIANTS = {"core": 2, "simulate": 2, "protocol": 4}
-"""Most variants of a test in the short suite, in the folders whose tests simulate many rounds."""
+"""Most variants of a test in CI, in the folders whose tests simulate many rounds."""
+CHEAP_FOLDERS = "config", "docs"
+"""Their variants are keys or pages, which take milliseconds and cannot stand for each other."""
 USUAL_RANKS = 3
 PAUSE_S = 2e-3
 """Between two looks for the others at the beginning of a test."""
 SHORT_EXAMPLES = 10
-"""Examples of each property test in the short suite."""
+"""Examples of each property test in a suite."""
 RUN_LIMIT_S = 300
 """What a hanging run of a few seconds is ended by."""
 
@@ -86,8 +93,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--goco-combinations",
         default="all",
-        metavar="all|short|medium|K/N",
-        help="all tests, the short suite, the medium suite, or part K of N of the other tests",
+        metavar="all|quick|short|medium|ci|K/N",
+        help="all tests, a suite of tests/conftest.py, or part K of N of the tests that CI does not run",
     )
 
 
@@ -160,11 +167,17 @@ def _choose(items: list[pytest.Item], which: str, n_ranks: int) -> list[pytest.I
     for item in items:
         if not item.get_closest_marker("release"):
             tests.setdefault(_function_name(item), []).append(item)
-    few = {item for variants in tests.values() for item in _short_variants(variants)}
-    short = {item for item in few if not item.get_closest_marker("medium")}
-    in_ci = few.union(filter(_is_of_released_files, items))
-    if which in ("short", "medium"):
-        chosen = [item for item in items if item in in_ci and (item in short) == (which == "short")]
+    in_ci = set(filter(_is_of_released_files, items))
+    short: set[pytest.Item] = set()
+    quick: set[pytest.Item] = set()
+    for few in map(_few_variants, tests.values()):
+        light = [item for item in few if not item.get_closest_marker("medium")]
+        in_ci.update(few)
+        short.update(light)
+        quick.update(light if few[0].path.parent.name in CHEAP_FOLDERS else light[:1])
+    suites = {"quick": quick, "short": short, "medium": in_ci - quick, "ci": in_ci}
+    if which in suites:
+        chosen = [item for item in items if item in suites[which]]
         for item in chosen:
             _use_few_examples(getattr(item, "function", None))
         return chosen
@@ -192,8 +205,8 @@ def _note(config: pytest.Config, kind: str, names: Iterable[str]) -> None:
             file.writelines(f"{name}\n" for name in names)
 
 
-def _short_variants(variants: list[pytest.Item]) -> list[pytest.Item]:
-    """Return the variants of one test that are in the short suite."""
+def _few_variants(variants: list[pytest.Item]) -> list[pytest.Item]:
+    """Return the variants of one test that CI runs."""
     first = variants[0]
     if first.get_closest_marker("slow"):
         return [first]
@@ -213,7 +226,7 @@ def _checksum(item: pytest.Item) -> int:
 
 
 def _most_variants(item: pytest.Item) -> int | None:
-    """Return how many variants of a test the short suite may have; None if there is no limit."""
+    """Return how many variants of a test CI may run; None if there is no limit."""
     if marker := item.get_closest_marker("variants"):
         return None if marker.args == ("all",) else marker.args[0]
     return 1 if item.get_closest_marker("mpi") else FOLDER_VARIANTS.get(item.path.parent.name)

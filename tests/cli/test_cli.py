@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import csv
+import io
 import json
 import os
 import re
@@ -94,6 +96,17 @@ def run(*command: str | Path, cwd: Path, timeout: float = TIMEOUT_S, **more: str
     )
 
 
+def run_here(*words: str | Path, cwd: Path) -> subprocess.CompletedProcess[str]:
+    """Run a command of goco like `run`, but without a new interpreter."""
+    with (
+        contextlib.chdir(cwd),
+        contextlib.redirect_stdout(io.StringIO()) as printed,
+        contextlib.redirect_stderr(io.StringIO()) as said,
+    ):
+        code = main([str(word) for word in words])
+    return subprocess.CompletedProcess(words, code, printed.getvalue(), said.getvalue())
+
+
 def content(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
@@ -151,9 +164,8 @@ def test_run_writes_a_run_directory(experiment: Path, mpiexec: list[str], n_rank
     assert ended.stderr == ""
 
 
-@pytest.mark.medium
 def test_simulate_writes_a_run_directory(experiment: Path) -> None:
-    ended = run(*GOCO, "simulate", experiment, "--ranks", "5", "--out", "sim", cwd=experiment.parent)
+    ended = run_here("simulate", experiment, "--ranks", "5", "--out", "sim", cwd=experiment.parent)
     assert ended.returncode == 0, ended.stderr
     document = check_record(experiment.parent / "sim", 5)
     assert document["environment"]["simulated"] is True
@@ -199,6 +211,7 @@ def test_run_equals_simulate_on_the_quickstart(mpiexec: list[str], tmp_path: Pat
     assert results[0]["loss"] < 0.5 * results[0]["loss_start"]
 
 
+@pytest.mark.medium
 def test_info_prints_versions_and_ranks(mpiexec: list[str], tmp_path: Path) -> None:
     ended = run(*mpiexec, "-n", "2", *GOCO, "info", cwd=tmp_path)
     assert (ended.returncode, ended.stderr) == (0, "")
@@ -280,6 +293,7 @@ def assert_refused(ended: subprocess.CompletedProcess[str], words: list[str], di
     assert not (directory / "runs").exists()
 
 
+@pytest.mark.medium
 @pytest.mark.variants(1)
 @pytest.mark.parametrize("name", BAD_INPUT)
 def test_bad_input_prints_one_line(experiment: Path, bad_files: Path, mpiexec: list[str], name: str) -> None:
@@ -621,7 +635,7 @@ def two_runs(experiment: Path) -> list[Path]:
     outs = [experiment.parent / name for name in ("fast_one", "slow_one")]
     for out, rounds in zip(outs, (40, 20), strict=True):
         command = ["run", str(experiment), "--set", f"rounds={rounds}", "--out", str(out), "--quiet"]
-        ended = run(*GOCO, *command, cwd=experiment.parent)
+        ended = run_here(*command, cwd=experiment.parent)
         assert (ended.returncode, ended.stdout, ended.stderr) == (0, "", "")
     return outs
 
@@ -636,7 +650,7 @@ def test_report_prints_table_and_draws_figure(two_runs: list[Path], tmp_path: Pa
     assert "slow one" in ended.stdout
     assert "% of full speed" in ended.stdout.replace("\n", " ")
     picture = tmp_path / "pictures" / "loss.png"
-    ended = run(*GOCO, "report", *two_runs, "--figure", picture, cwd=tmp_path)
+    ended = run_here("report", *two_runs, "--figure", picture, cwd=tmp_path)
     assert (ended.returncode, ended.stderr) == (0, "")
     assert str(picture) in ended.stdout.replace("\n", "")
     assert picture.read_bytes().startswith(b"\x89PNG\r\n\x1a\n")

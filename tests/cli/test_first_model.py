@@ -43,6 +43,7 @@ def write_claims():
     pd.DataFrame(rows).to_csv("t.csv", index=False)
 
 
+@pytest.mark.medium
 @pytest.mark.filterwarnings("ignore:X has values that training has not seen")
 @pytest.mark.variants(2)
 @pytest.mark.parametrize(
@@ -83,6 +84,7 @@ def test_studies_keep_one_fit(goco, method):
     assert "refit" not in run.run["result"] and run.run["config"]["rounds"] == 200 and run.history["test_score"][-1] > 0
 
 
+@pytest.mark.medium
 @pytest.mark.variants(2)
 @pytest.mark.parametrize(("value", "kind"), [(np.nan, "logistic"), (2.0, "softmax"), (0.5, "least_squares")])
 def test_run_accepts_a_target_outside_the_sample(goco, monkeypatch, value, kind):
@@ -130,6 +132,7 @@ def test_init_hashes_early_only_if_the_values_explain_little(goco, monkeypatch, 
     assert ("one feature per value: item" in text) == (limit is None)
 
 
+@pytest.mark.medium
 def test_more_values_than_65536_keep_their_features(goco):
     n_values = write_items(200_000, 1.0, 100_000)
     assert f"{n_values} features" in goco("init t.csv") and f"{n_values} features" in goco("check e.toml")
@@ -181,6 +184,7 @@ def test_earlier_edition_warns_of_rates_without_a_penalty(goco):
     assert "Set model.search = true" in said and "unless one column lies within another" in said
 
 
+@pytest.mark.medium
 def test_warm_start_from_all_rows_gets_a_notice(goco):
     goco("init diabetes")
     goco("run e.toml")

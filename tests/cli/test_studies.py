@@ -72,6 +72,7 @@ def test_history_and_reports_have_the_median_rank(rows, capsys):
     assert text in capsys.readouterr().out
 
 
+@pytest.mark.medium
 def test_a_sweep_in_simulated_time_freezes_ranks(capsys):
     init(capsys, "dgd")
     grid = 'rounds = [6]\ntopology.kind = ["torus"]\ninject.freezes = [[], [[1, 0]]]'

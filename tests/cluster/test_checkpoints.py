@@ -20,7 +20,6 @@ from goco_mpi.record import checkpoint_files
 pytestmark = pytest.mark.cluster
 
 N_RANKS = 3
-N_WRITERS, N_RUNS = 180, 20
 LIMIT_S = 120
 """Time limit of one run."""
 EXPERIMENT = """\
@@ -46,11 +45,13 @@ every_s = 0.02
 """
 
 
-def test_killed_writers_leave_a_complete_checkpoint(tmp_path: Path) -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize("n_writers", [40, 180])
+def test_killed_writers_leave_a_complete_checkpoint(tmp_path: Path, n_writers: int) -> None:
     write_set(files(tmp_path, N_RANKS), 1, N_RANKS, 20_000)
     before = 1
     with Victims(tmp_path, N_RANKS, 20_000) as victims:
-        for delay_s in np.random.default_rng(11).uniform(0.0, 0.1, N_WRITERS):
+        for delay_s in np.random.default_rng(11).uniform(0.0, 0.1, n_writers):
             victims.kill_one(float(delay_s))
             number = newest(tmp_path, N_RANKS)
             assert number >= before
@@ -125,9 +126,11 @@ def wait_for(what: Callable[[], object], job: Job) -> None:
         time.sleep(0.01)
 
 
-def test_killed_runs_resume_and_can_be_replayed(start: Callable[..., Job], tmp_path: Path) -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize("n_runs", [4, 20])
+def test_killed_runs_resume_and_can_be_replayed(start: Callable[..., Job], tmp_path: Path, n_runs: int) -> None:
     directory, rng, before = tmp_path / "run.checkpoints", np.random.default_rng(7), 0
-    for number in range(N_RUNS):
+    for number in range(n_runs):
         job = start("--resume", "--quiet")
         known = {found.number for found in checkpoint_files.complete_checkpoints(directory)}
         wait_for(lambda: {one.number for one in checkpoint_files.complete_checkpoints(directory)} - known, job)  # noqa: B023

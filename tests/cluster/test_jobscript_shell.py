@@ -12,7 +12,6 @@ import shlex
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -357,6 +356,7 @@ def test_the_files_of_a_run_decide_its_ending(shell, name):
     assert shell.requeued() == ["requeue 17"] * is_requeued
 
 
+@pytest.mark.variants(2)
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "written", ["", record(provisional=True), STATUS + record(loss=1)], ids=["old", "provisional", "status"]
@@ -378,8 +378,9 @@ def test_a_series_ends_at_a_frozen_node(shell, scheduler, code):
 
 @pytest.mark.medium
 @pytest.mark.parametrize(("scale", "code"), [(1, 0), (30, 1)])
-def test_a_real_record_shows_its_exit_code(shell, scale, code):
+def test_a_real_record_shows_its_exit_code(shell, scale, code, capsys):
     words = f"run small.toml --out real --set method.kind=dgd --set method.learning_rate_scale={scale}"
-    assert subprocess.run([sys.executable, "-m", "goco_mpi", *words.split()], timeout=60).returncode == code
+    assert main(words.split()) == code
+    capsys.readouterr()
     assert "problem" in json.loads(Path("real/run.json").read_text())["result"]
     assert shell.run("pbs", "small.toml", behaviour='mv real "$out"; exit 142')[0] == code

@@ -166,24 +166,27 @@ def assert_optimal(ended: Ended, gap: float = 1e-8) -> None:
     assert abs(result["loss"] - result["loss_optimum"]) <= gap
 
 
-def test_three_failures_do_not_change_the_result(goco: Goco, tmp_path: Path) -> None:
-    ended = goco(16, {3: ["round", 30], 0: ["round", 60], 11: ["round", 90]}, "rounds=2700")
+@pytest.mark.slow
+@pytest.mark.parametrize(("n_ranks", "third", "rounds"), [(6, 5, 600), (16, 11, 2700)])
+def test_three_failures_do_not_change_the_result(goco: Goco, tmp_path: Path, n_ranks, third, rounds) -> None:
+    ended = goco(n_ranks, {3: ["round", 30], 0: ["round", 60], third: ["round", 90]}, f"rounds={rounds}")
     assert_optimal(ended)
     shutil.move(ended.path, tmp_path / "with_failures")
     ended = replace(ended, path=tmp_path / "with_failures")
-    undisturbed = goco(16, {}, "rounds=2700")
+    undisturbed = goco(n_ranks, {}, f"rounds={rounds}")
     assert undisturbed.failed == []
     assert abs(ended.result["loss"] - undisturbed.result["loss"]) <= 1e-8
-    assert ended.failed == [0, 3, 11]
+    assert ended.failed == [0, 3, third]
     assert ended.result["stopped_by"] == "rounds"
     rows = (ended.path / "ranks.csv").read_text().splitlines()
     noticed = {line.split(",")[0]: line.rsplit(",", 1)[1] for line in rows[1:]}
-    assert [rank for rank, round_ in noticed.items() if round_] == ["0", "3", "11"]
-    assert len(noticed) == 16
+    assert [rank for rank, round_ in noticed.items() if round_] == ["0", "3", str(third)]
+    assert len(noticed) == n_ranks
     # A rank that fails may take its own report with it, so that each message names all failed ranks.
     # On a busy machine, notices of a silent rank may follow.
     messages = [line for line in ended.err.splitlines() if "the run continues with" in line]
-    assert messages[-1].endswith("the run continues with 13 of 16 ranks, without ranks 0, 3 and 11")
+    remaining = f"{n_ranks - 3} of {n_ranks} ranks"
+    assert messages[-1].endswith(f"the run continues with {remaining}, without ranks 0, 3 and {third}")
 
 
 def test_the_tolerance_ends_gossip_after_failures(goco: Goco) -> None:
@@ -196,6 +199,9 @@ def test_the_tolerance_ends_gossip_after_failures(goco: Goco) -> None:
 @pytest.mark.parametrize("late", ["wait", "drop"])
 def test_one_peer_goes_on_after_a_failure(goco: Goco, late: str) -> None:
     method = "method.kind=goco", f"method.late_gradients={late}", "method.decay_rounds=10"
+    if late == "drop":  # with learned deadlines, the load of the machine would decide how many steps a rank makes
+        method += "method.gradient_deadline_s=inf", "method.message_deadline_s=2"
+        method += "inject.kind=bernoulli", "inject.probability=0.05"
     ended = goco(5, {2: ["round", 30]}, *method, "topology.kind=one_peer", "data.partition=iid", "rounds=150")
     assert (ended.code, ended.failed, ended.result["stopped_by"]) == (0, [2], "rounds")
     assert ended.result["suboptimality"] < 1e-3
@@ -207,6 +213,7 @@ def test_exact_diffusion_reaches_the_optimum_after_a_failure(goco: Goco) -> None
     assert ended.failed == [2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failed", [0, 5])
 def test_lbfgs_converges_without_a_failed_rank(goco: Goco, failed: int) -> None:
     ended = goco(8, {failed: ["job's round", 5]}, "method.kind=lbfgs", "data.shards=56")
@@ -278,6 +285,7 @@ def test_failures_at_every_stage_of_the_shutdown_are_tolerated(goco: Goco) -> No
     assert ended.result["stopped_by"] == "rounds"
 
 
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(
     "method",
     [("method.late_gradients=wait",), ("method.kind=lbfgs", "model.l2=1e-4", "inject.work_s=0.1")],
@@ -389,6 +397,7 @@ os.write(1, f"{json.dumps(facts)}\\n".encode())
 """
 
 
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(
     ("method", "has_directory"),
     [({"kind": "lbfgs"}, False), ({"kind": "lbfgs"}, True), ({"kind": "goco", "late_gradients": "wait"}, False)],
@@ -481,13 +490,14 @@ os.write(1, f"{np.allclose(model.coef_, [1, 2, 3], atol=0.02)}\\n".encode())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["default", "after"])
 def test_a_fit_continues_without_a_failed_rank(fault_tolerant_python, kind):
     done = run_program(fault_tolerant_python, 4, FAILING_FIT, kind)
     assert (done.returncode, done.stdout.split()) == (0, ["True"] * 3), done.stderr
 
 
-@pytest.mark.variants("all")
+@pytest.mark.variants(2)
 @pytest.mark.parametrize("kind", ["before", "distributed", "own"])
 def test_a_fit_that_needs_a_failed_rank_names_it(fault_tolerant_python, kind):
     done = run_program(fault_tolerant_python, 4, FAILING_FIT, kind)
@@ -530,7 +540,7 @@ if place == "after a failure":
 """
 
 
-@pytest.mark.variants("all")
+@pytest.mark.variants(2)
 @pytest.mark.parametrize("place", ["start", "run", "loop", "end", "after a failure"])
 def test_an_error_of_one_rank_ends_a_fault_tolerant_job(fault_tolerant_python, place):
     done = run_program(fault_tolerant_python, 5, ERROR_OF_ONE_RANK, place)
@@ -579,6 +589,7 @@ if "exit" in sys.argv[1]:
 """
 
 
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(("end", "said"), [("sys.exit(3)", "rank 1, which has ended"), ("1 / 0", "ZeroDivisionError")])
 def test_a_late_exit_or_error_ends_a_fault_tolerant_job(fault_tolerant_python, end, said):
     done = run_program(fault_tolerant_python, 5, LATE_END, end)

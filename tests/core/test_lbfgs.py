@@ -58,6 +58,7 @@ def optimum(tables: dict[str, Any]) -> tuple[np.ndarray, float]:
     return params, objective.loss(params, rows)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["logistic", "least squares", "sparse", "many rows"])
 def test_the_result_is_the_optimum_that_scipy_finds(name: str) -> None:
     tables = changed(RAW, **PROBLEMS[name], method={"tolerance": 1e-12})
@@ -68,6 +69,7 @@ def test_the_result_is_the_optimum_that_scipy_finds(name: str) -> None:
     np.testing.assert_allclose(found.stacked_params[0], params, rtol=0, atol=1e-10 * np.abs(params).max())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", PROBLEMS)
 def test_the_defaults_converge(name: str) -> None:
     found = simulate_experiment(parse_config(changed(RAW, **PROBLEMS[name], record={"optimum": True})), 8)
@@ -137,6 +139,7 @@ SLOW = {"kind": "slow", "ranks": [3], "factor": 10.0, "work_s": 0.1}
 RANDOM = {"kind": "delays", "probability": 0.3, "delay_s": 1.0, "work_s": 0.1}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("inject", [{}, SLOW, RANDOM], ids=["nobody slow", "one slow", "random delays"])
 def test_delays_do_not_change_the_result(inject: dict[str, Any]) -> None:
     config = parse_config(changed(RAW, inject=inject))
@@ -154,6 +157,7 @@ def test_without_slow_ranks_each_computes_its_own_pieces_alone() -> None:
         assert row["shard_gradients"] == 2 * row["gradients"]
 
 
+@pytest.mark.medium
 def test_one_slow_rank_costs_at_most_a_quarter_gradient() -> None:
     seconds = {}
     for factor in (1.0, 10.0, 1000.0):

@@ -56,6 +56,7 @@ def test_solver_takes_the_same_steps_with_groups(request, n_features, parameters
     np.testing.assert_allclose(grouped.predict_proba(x), whole.predict_proba(x), atol=1e-8)
 
 
+@pytest.mark.medium
 @pytest.mark.filterwarnings("ignore::sklearn.exceptions.ConvergenceWarning")
 def test_fit_and_predict_store_no_rows_times_classes():
     y = np.arange(24000) % 1000

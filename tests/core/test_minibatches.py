@@ -40,6 +40,7 @@ def test_batch_rows_are_drawn_without_replacement_and_scaled(case, worker):
     assert drawn.loss(case.params) == local.loss(case.params)
 
 
+@pytest.mark.medium
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3])
 def test_batch_gradient_and_its_shard_terms_are_unbiased(case, size):
@@ -53,12 +54,13 @@ def test_batch_gradient_and_its_shard_terms_are_unbiased(case, size):
     assert error.max() < 0.2 * np.abs(expected).max()  # wrong weights would cause a larger error
 
 
+@pytest.mark.slow
 @pytest.mark.medium
 def test_coded_batch_gradients_average_to_the_full_gradient(case):
+    objectives = [case.local_objective(i) for i in range(N_WORKERS)]
     means = np.mean(
         [
-            RATES
-            @ [Batch(2, seed=0).of(case.local_objective(i), i, step).gradient(case.params) for i in range(N_WORKERS)]
+            RATES @ [Batch(2, seed=0).of(local, i, step).gradient(case.params) for i, local in enumerate(objectives)]
             for step in range(1500)
         ],
         axis=0,

@@ -93,6 +93,7 @@ def test_reading_in_small_steps_decodes_each_block_once(tmp_path, write):
         assert source.bytes_read < 1.1 * path_of(options).stat().st_size
 
 
+@pytest.mark.medium
 @pytest.mark.variants(2)
 @pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="only Linux counts the bytes that a process reads")
 @pytest.mark.parametrize("write", [npy, npz, hdf5, hdf5_chunked, parquet, svmlight], ids=name_of)

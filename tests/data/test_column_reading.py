@@ -172,6 +172,7 @@ def test_hashed_codes_get_their_zeros_back_or_are_refused():
         Ridge().fit({"source": "t.csv", "max_categories": 50}, "y").predict(pd.read_csv("t.csv"))
 
 
+@pytest.mark.medium
 def test_identifiers_follow_from_all_rows(goco, monkeypatch, capsys):  # noqa: F811
     monkeypatch.setattr(block_files, "UNSAMPLED_BYTES", 0)
     monkeypatch.setattr(evidence, "MAX_WORDS", 1024)

@@ -186,3 +186,11 @@ def test_a_rank_parses_its_rows_once_and_shows_progress(tmp_path, monkeypatch, c
             read(source, [slice(400 * rank, 400 * rank + 400)])
         assert 0.9 < sum(len(given[2]) for given in parsed if given[0] is source) / len(BODY.encode() * 10) < 1.1
     assert "data.csv': 0 %" in capsys.readouterr().err
+
+
+def test_characters_that_only_windows_has_are_kept(tmp_path):
+    words = ("Škoda", "„5 €“")  # Latin-1 has control codes in their places
+    text = "name,target\n" + "".join(f"{words[row % 2]},{row}\n" for row in range(20))
+    for source in open_on_ranks(2, source=written(tmp_path, text.encode("cp1252"))):
+        with source:
+            assert source.categories == (words,)

@@ -52,6 +52,7 @@ def test_blocks_never_end_within_quotes(tmp_path, monkeypatch):
     assert 0 < n_wrong < N_CASES
 
 
+@pytest.mark.medium
 def test_damaged_tables_are_read_or_refused_in_one_line(tmp_path):
     rng, path, n_refused = random.Random(1), tmp_path / "data.csv", 0
     pieces = [

@@ -14,6 +14,7 @@ from goco_mpi.linear.objectives.features import nbytes
 from goco_mpi.linear.objectives.matrix import Matrix, with_csr_sums
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("edition", [1, 2])
 def test_the_choice_of_copies_knows_the_size_of_rows(tmp_path, monkeypatch, edition):
     monkeypatch.setattr(readers, "SMALL_BYTES", 0)

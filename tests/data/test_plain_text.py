@@ -62,6 +62,7 @@ def test_plain_text_gives_the_columns_of_pyarrow():
         assert_as_in_pyarrow(plain_columns(text.encode(), *form, MARKS), text, *form)
 
 
+@pytest.mark.medium
 def test_damaged_text_gives_these_columns_or_none():
     rng, n_parsed = random.Random(1), 0
     for text, form in (random_table(rng) for _ in range(N_CASES)):

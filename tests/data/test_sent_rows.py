@@ -113,6 +113,7 @@ def test_all_ranks_together_parse_a_block_once(tmp_path, parsed, name, partition
     assert set(parsed.values()) == {1}
 
 
+@pytest.mark.medium
 @pytest.mark.variants("all")
 @pytest.mark.parametrize(("key", "column"), [("groups", "customer"), ("time", "row")])
 def test_test_rows_by_a_column_need_no_further_parsing(tmp_path, parsed, key, column):

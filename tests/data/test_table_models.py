@@ -87,6 +87,8 @@ def test_an_array_may_have_words_but_not_their_codes():
         model.predict(rows.assign(city=2).to_numpy())
 
 
+@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("mark", ["NA", "N/A", "null", "nan"])
 def test_a_label_like_a_gap_needs_a_decision(goco, mark):  # noqa: F811
     regions = ["EU", "AS", mark] * 20

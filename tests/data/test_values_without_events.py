@@ -45,6 +45,7 @@ def test_fit_warns_and_gives_new_values_a_usual_rate(tmp_path, model, kind):
     np.testing.assert_allclose(load_model(tmp_path / "fit").predict(NEW), model.predict(NEW))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("n_classes", [2, 3])
 def test_a_value_that_lacks_a_class_is_named(n_classes):
     with pytest.warns(ConvergenceWarning, match=NAMED + ", none of class 1"):
@@ -60,6 +61,7 @@ def test_a_usual_penalty_keeps_the_optimum_without_a_warning():
     assert model.coef_[0, 1:].sum() == pytest.approx(0.0, abs=1e-7)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("data", [{}, {"standardize": True}], ids=str)
 def test_a_run_warns_and_gives_new_values_a_usual_rate(tmp_path, data):
     run, outcome = simulated(tmp_path, TABLE, KEYS | data, {"kind": "poisson"})
@@ -67,6 +69,7 @@ def test_a_run_warns_and_gives_new_values_a_usual_rate(tmp_path, data):
     check(load_model(run).predict(NEW))
 
 
+@pytest.mark.medium
 def test_no_new_value_gets_a_hash_without_events(tmp_path):
     rare = USUAL[:40].assign(region=[f"rare {row}" for row in range(40)], y=0)
     run, outcome = simulated(tmp_path, pd.concat([USUAL, rare]), KEYS | {"max_categories": 32}, {"kind": "poisson"})
@@ -75,6 +78,7 @@ def test_no_new_value_gets_a_hash_without_events(tmp_path):
     assert set(model.predict(new).round(12)) <= set(model.predict(NEW[:4]).round(12))
 
 
+@pytest.mark.medium
 def test_the_test_rows_get_the_usual_rate_too(tmp_path):
     unique = USUAL[:60].assign(region=[f"only {row}" for row in range(60)])
     _, outcome = simulated(tmp_path, pd.concat([TABLE, unique]), KEYS | {"test_fraction": 0.3}, {"kind": "poisson"})

@@ -52,5 +52,6 @@ def test_a_heading_is_a_message(heading: str) -> None:
     assert is_in_message or any(pattern(sentence).fullmatch(heading) for sentence in sentences())
 
 
+@pytest.mark.medium
 def test_another_heading_is_not_a_message() -> None:
     assert not any(pattern(sentence).fullmatch("The run directory … is full.") for sentence in sentences())

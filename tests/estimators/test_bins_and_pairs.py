@@ -56,6 +56,7 @@ def expected(model, new):
     return with_one_hot(linear_model.Ridge(3.0)).fit(by_pandas(train), train.y).predict(by_pandas(new, edges))
 
 
+@pytest.mark.medium
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("given_as", ["frame", "polars", "path", "keys"])
 def test_a_fit_predicts_as_scikit_learn_also_for_unseen_combinations(goco, given_as, monkeypatch):
@@ -140,6 +141,7 @@ def test_many_values_get_bins_of_nearly_equal_size_on_any_ranks(centre, scale):
     np.testing.assert_allclose(np.bincount(found[0][0].positions(frame.x.to_numpy())), 5000, rtol=0.01)
 
 
+@pytest.mark.medium
 def test_check_and_init_count_the_features_and_the_memory_of_pairs(goco):
     rng = np.random.default_rng(0)
     frame = pd.DataFrame({name: [f"w{k}" for k in rng.integers(900, size=60_000)] for name in "ab"}).assign(y=0.5)

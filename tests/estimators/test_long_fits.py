@@ -67,6 +67,7 @@ LogisticRegression(out="fit").fit(*load_iris(return_X_y=True))
 """
 
 
+@pytest.mark.medium
 def test_a_killed_fit_resumes_to_the_same_model(tmp_path, monkeypatch, capsys):
     def printed(*command):
         assert main(command) == 0

@@ -58,6 +58,7 @@ def test_an_outlier_does_not_hide_its_effect_on_counts():
     np.testing.assert_allclose(PoissonRegressor(alpha=0, tol=1e-4).fit(x, counts).coef_, expected, atol=2e-3)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("n_classes", "layout", "options"),
     [

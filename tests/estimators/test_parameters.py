@@ -112,6 +112,7 @@ def test_a_column_of_ones_counts_in_the_smallest_norm():
     np.testing.assert_allclose(goco_mpi.LinearRegression(fit_intercept=False).fit(x, y).coef_, np.linalg.pinv(x) @ y)
 
 
+@pytest.mark.medium
 @pytest.mark.filterwarnings("ignore:::sklearn", "ignore:The best")
 def test_estimators_fit_with_all_parameters_of_scikit_learn():
     theirs = {name: kind for name, kind in all_estimators() if name in goco_mpi.__all__}

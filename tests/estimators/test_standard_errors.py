@@ -129,6 +129,7 @@ def test_a_value_without_events_has_no_error_and_spoils_no_other(kind, tol, flag
     assert_equal(found.reset_index(), right.drop(list(empty), errors="ignore"), max(1e-6, 10 * tol))
 
 
+@pytest.mark.medium
 @BOTH
 @pytest.mark.filterwarnings("ignore::sklearn.exceptions.ConvergenceWarning")
 def test_separable_classes_no_events_and_a_perfect_fit_have_no_errors(errors):

@@ -32,6 +32,7 @@ def close(found, expected, tolerance=1e-6):
     np.testing.assert_allclose(found, expected, rtol=0, atol=tolerance * np.abs(expected).max())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 24), marks=pytest.mark.medium)])
 def test_exact_goco_misses_no_untidy_optimum_in_silence(tmp_path, seeds):
     verdicts = {seed: untidy_problems.judge(seed, tmp_path, "goco") for seed in (*seeds, 61, 63, 403, 1017)}
@@ -86,6 +87,7 @@ def test_more_columns_than_rows_get_the_smallest_coefficients(n_columns, alpha):
     close(Ridge(alpha).fit(x, y).coef_, lapack(x, y))
 
 
+@pytest.mark.medium
 def test_correlated_columns_of_few_rows_converge_soon():
     x, y, labels, rng = sample(60, 10)
     x = x @ rng.normal(size=(10, 5000)) + 0.1 * rng.normal(size=(60, 5000))
@@ -131,6 +133,7 @@ def test_separable_classes_are_named_as_the_cause():
         LogisticRegression(C=np.inf).fit(np.c_[x, labels & (np.arange(200) < 9)], labels)
 
 
+@pytest.mark.medium
 def test_rare_columns_without_a_penalty_do_not_stall_the_steps():
     x, labels = load_digits(return_X_y=True)  # some pixels are 0 in nearly all images
     with pytest.warns(ConvergenceWarning, match="features separate the classes"):

@@ -62,6 +62,7 @@ def test_bins_and_pairs_give_the_predictions_of_scikit_learn(session, write, way
     np.testing.assert_allclose(model.predict(frame), right, atol=1e-6)
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("errors", ["classical", "robust"])
 @pytest.mark.parametrize("name", CASES)
@@ -75,6 +76,7 @@ def test_errors_of_a_fit_and_a_run_are_those_of_statsmodels(session, write, name
     assert_equal(goco_mpi.load_model("run").coef_table(), right)
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 def test_a_run_that_stops_among_the_sums_of_errors_resumes_with_them(session, write):
     write(frame := frame_of(case := CASES["anes96"]))

@@ -203,6 +203,7 @@ def test_wide_components_survive_ranks_that_choose_other_signs(session, monkeypa
     np.testing.assert_allclose(found.components_, wanted.components_, atol=1e-8)
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 def test_ranks_continue_a_fit_and_one_prints(session, tmp_path, capsys):
     out, rows = Path(session.comm.bcast(str(tmp_path))) / "fit", load_iris(return_X_y=True)

@@ -73,6 +73,7 @@ def test_a_resumed_run_converges_replays_and_has_a_report(session, tmp_path, cap
         assert session.size == 1 or main(["report", str(out), "--round", "6"]) == 0
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("distributed", [True, False])
 def test_all_ranks_fit_the_same_optimal_model(session, distributed):
@@ -88,6 +89,7 @@ def test_all_ranks_fit_the_same_optimal_model(session, distributed):
         assert len(set(session.comm.allgather(model.coef_.tobytes() + model.intercept_.tobytes()))) == 1
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 def test_a_tolerance_ends_averaged_gossip_with_a_slow_rank(session, tmp_path):
     method = {"kind": "goco", "preconditioned": True, "average": True, "tolerance": 0.2}

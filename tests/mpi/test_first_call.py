@@ -53,13 +53,15 @@ with goco_mpi.standby_sum(float, range(12)) as total:
 """
 
 
+@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [
         "LogisticRegression().fit(x, x[:, 0] + x[::-1, 1] > 0)",
-        pytest.param("Ridge(comm=group).fit(x, x[:, 0])", marks=pytest.mark.medium),
-        pytest.param("PCA().fit(StandardScaler().fit_transform(x))", marks=pytest.mark.medium),
-        pytest.param(SUM, marks=pytest.mark.medium),
+        "Ridge(comm=group).fit(x, x[:, 0])",
+        "PCA().fit(StandardScaler().fit_transform(x))",
+        SUM,
     ],
     ids=["job", "group", "transformers", "sum"],
 )

@@ -48,6 +48,7 @@ def assert_optimal(model, x=X, c=1.0):
     np.testing.assert_allclose(model.coef_, right.coef_, atol=1e-4 if model.coef_.dtype == np.float32 else 1e-6)
 
 
+@pytest.mark.medium
 @pytest.mark.variants(4)
 @pytest.mark.parametrize(("kind", "frozen"), [("plain", 0), ("plain", 1), ("path", 0), ("goco", 0), ("slices", 0)])
 def test_checkpoints_go_on_beside_a_frozen_rank(session, out, monkeypatch, kind, frozen):

@@ -75,6 +75,7 @@ def test_every_estimator_fits_the_rows_of_its_group(group):
         assert copy.deepcopy(model).comm is group
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=3)
 def test_fits_of_ranks_groups_and_the_job_alternate(group):
     for parameters in ({}, {"distributed": True}, {"solver": "goco"}):
@@ -85,6 +86,7 @@ def test_fits_of_ranks_groups_and_the_job_alternate(group):
             check(Ridge(comm=MPI.COMM_SELF, **parameters), 10 + WORLD.rank, MPI.COMM_SELF)
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=3)
 def test_groups_have_searches_tables_and_directories(group, tmp_path):
     (x, y), directory = rows(COLOR), Path(group.bcast(str(tmp_path)))

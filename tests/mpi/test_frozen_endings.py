@@ -70,6 +70,7 @@ def test_one_of_two_ranks_ends_alone(start, entry, rank, moment):
     start(entry, rank, moment, n_ranks=2, keys="placement = {replication = 2}").check_end_without(rank)
 
 
+@pytest.mark.medium
 @pytest.mark.variants(1)
 @pytest.mark.filterwarnings("ignore:.*was not evaluated")
 @pytest.mark.parametrize("entry", ["lbfgs", "goco", "fit_file", "fit_goco"])
@@ -233,6 +234,7 @@ else:
     assert job.log.index("done") < job.log.index(f"ends without rank 1 on {HOST}")
 
 
+@pytest.mark.medium
 @pytest.mark.mpi
 def test_the_result_is_saved_if_the_first_checkpoint_was_deleted(session, tmp_path):
     out, experiment = session.broadcast(tmp_path) / "out", {"checkpoint": {"every_s": 300}}

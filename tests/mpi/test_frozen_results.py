@@ -124,6 +124,7 @@ class FrozenToTheEnd(Observer):
         (self.folder / f"ended{WORLD.rank}").touch()
 
 
+@pytest.mark.medium
 @pytest.mark.variants(2)
 @pytest.mark.parametrize(
     ("kind", "frozen", "since"), [("goco", 0, 7), ("goco_exact", 0, 1), ("goco", 2, 1), ("push_pull", 1, 6)]
@@ -144,6 +145,7 @@ def test_the_tolerance_ends_a_run_beside_a_frozen_rank(kind, frozen, since, tmp_
     assert result.nit < 500 and result.fun == pytest.approx(lowest, rel=0.05**2)
 
 
+@pytest.mark.medium
 def test_the_checks_have_each_shard_of_an_objective_once(monkeypatch):
     seen, has_settled = [], LossChecks.has_settled
     monkeypatch.setattr(LossChecks, "has_settled", lambda *given: seen.append(given[2:]) or has_settled(*given))

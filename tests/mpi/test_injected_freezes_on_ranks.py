@@ -22,6 +22,7 @@ class Distance:
 SHARDS = [np.array([float(k)]) for k in range(8)]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", ["goco", "lbfgs"])
 def test_a_run_with_freezes_ends_resumes_and_replays(session, tmp_path, kind):
     out, seen = session.comm.bcast(tmp_path / "run"), []

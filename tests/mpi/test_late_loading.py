@@ -89,6 +89,7 @@ ENTRIES = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("slow", [0, 1])
 @pytest.mark.parametrize("entry", ENTRIES)
@@ -122,6 +123,7 @@ def test_training_ends_without_a_stuck_rank(session, table, tmp_path, entry, ran
         np.testing.assert_array_equal(ENTRIES[entry](experiment, out), expected)
 
 
+@pytest.mark.medium
 def test_rank_0_sends_a_small_table_without_a_stuck_rank(session, table, tmp_path, monkeypatch):
     monkeypatch.setattr(readers, "SMALL_BYTES", 1 << 20)
     expected = train(experiment := table())
@@ -131,7 +133,8 @@ def test_rank_0_sends_a_small_table_without_a_stuck_rank(session, table, tmp_pat
     assert found.history[-1]["test_score"] == pytest.approx(expected.history[-1]["test_score"])
 
 
-@pytest.mark.variants("all")
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("rank", [0, 1])
 def test_a_run_resumes_without_a_stuck_rank(session, table, tmp_path, monkeypatch, rank):
     monkeypatch.setattr(same_data, "stamp_of_files", lambda _: None)
@@ -175,6 +178,7 @@ def test_a_late_rank_does_not_change_the_result(session, table, tmp_path, monkey
         assert main(["replay", str(out)]) == main(["report", str(out)]) == 0
 
 
+@pytest.mark.medium
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("form", ["scaled", "compact", "dense"])
 def test_a_rank_that_joins_late_computes_the_same_pieces(session, table, monkeypatch, form):

@@ -48,6 +48,7 @@ def test_ranks_of_a_node_share_its_memory(monkeypatch):
             check(on_nodes("abb"))
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 def test_a_model_for_one_rank_is_refused_on_several(experiment, monkeypatch):
     monkeypatch.setattr(memory, "node_bytes", lambda: 5 << 30)

@@ -34,6 +34,7 @@ def sums(session, monkeypatch):
     sums.end()
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 def test_rows_that_differ_by_rounding_give_one_model(session, sums):
     wanted = sklearn.linear_model.LogisticRegression(solver="newton-cholesky", tol=1e-10).fit(X, Y)

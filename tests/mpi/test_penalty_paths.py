@@ -57,6 +57,7 @@ def test_file_and_uneven_parts_have_the_same_folds(session, table, cv, splits):
         np.testing.assert_allclose(ours.coef_, theirs.coef_, atol=1e-7)
 
 
+@pytest.mark.medium
 def test_all_ranks_take_the_random_folds_of_one(session):
     model = goco.RidgeCV(cv=KFold(3, shuffle=True, random_state=session.rank)).fit(X, Y)
     theirs = linear_model.RidgeCV(cv=KFold(3, shuffle=True, random_state=0)).fit(X, Y)
@@ -80,6 +81,7 @@ def test_l1_path_of_a_run_is_that_of_lasso(session, table):
         assert replay(read_run(table.with_name("run"))).agrees
 
 
+@pytest.mark.medium
 def test_stopped_path_has_no_model_and_resumes(session, table, capsys):
     values, out = [0.001, 1.0, 0.03], table.with_name("run")
     tables = experiment(table, "logistic", penalty="l2", values=values, folds=1, held_out=0.3)

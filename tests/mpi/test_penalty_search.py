@@ -52,6 +52,7 @@ def curve(result):
     return result.path["values"][0], result.path["losses"][0][0]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("effect", [0.0, 0.6, 5.0], ids=["noise", "weak", "strong"])
 def test_search_ends_beside_the_best_ridge(experiment, effect):
     frame = orders(1000, 60, effect)
@@ -125,6 +126,7 @@ def test_stopped_search_resumes_whatever_the_limits(session, experiment, rounds)
     assert result.fun == pytest.approx(whole.fun, rel=1e-9)
 
 
+@pytest.mark.medium
 def test_run_without_search_resumes_without_it(experiment):
     tables = experiment(orders(1000, 60), "logistic", "is_dear") | {"checkpoint": {"every": 1}}
     assert goco.train(tables | {"rounds": 3}, out="run").path is None
@@ -145,6 +147,7 @@ def test_search_is_reported_replayed_and_started_warm(session, experiment, tmp_p
     session.barrier()
 
 
+@pytest.mark.medium
 def test_rows_that_cannot_be_held_out_get_a_guess(experiment):
     result = goco.train(experiment(orders(1000, 60).assign(key=1), "logistic", "is_dear", groups="key"), out="run")
     assert result.path["chosen"] > 0.0 and "has guessed the penalty" in read_run(Path("run")).run["result"]["warning"]

@@ -34,6 +34,7 @@ def test_a_run_ends_as_its_simulation(session):
         assert_ends_as_simulated(outcome, simulate_experiment(config, session.size))
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("momentum", [0.0, 0.7])
 def test_a_resumed_run_continues_and_replays(session, tmp_path, momentum):
@@ -104,6 +105,7 @@ def test_all_ranks_refuse_features_that_overflow(session, tmp_path):
         train_experiment(session, parse_config({**SCRIPTED, "data": data}), Control())
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 def test_bytes_include_the_set_up_once_after_resuming(session, tmp_path):
     out, tables = session.comm.bcast(tmp_path) / "run", {**SCRIPTED, "checkpoint": {"every": 4}}

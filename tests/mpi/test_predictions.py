@@ -21,6 +21,7 @@ class FirstColumn(list):
         return rows.features[:, 0].tolist()
 
 
+@pytest.mark.medium
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("groups_per_rank", [0, 2])
 def test_a_rank_decodes_only_its_own_row_groups(session, tmp_path, monkeypatch, groups_per_rank):

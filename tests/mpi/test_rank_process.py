@@ -58,6 +58,7 @@ def test_a_job_of_one_rank_needs_no_connection(run):
     assert run(*wrapper(), *python(SIZE), n_ranks=1).stdout == "1"
 
 
+@pytest.mark.variants(1)
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "words",
@@ -72,6 +73,7 @@ def test_imports_and_names_are_no_evidence(run, words):
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "55", "")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("before", "reason"),
     [

@@ -106,6 +106,7 @@ def test_regression_has_the_penalty_of_scaled_numbers_in_both_fits(experiment, p
     assert result.test_score == pytest.approx(fitted(~IS_TEST).score(x[IS_TEST], frame.price[IS_TEST]), abs=1e-6)
 
 
+@pytest.mark.medium
 def test_rates_with_categories_have_a_penalty_by_default(experiment):
     frame = orders()
     result, x = goco.train(experiment(frame, "poisson", {"exposure": "years"}), out="run"), scaled(frame)
@@ -170,7 +171,8 @@ def test_score_of_many_rows_is_that_of_a_fit_without_the_test_rows(experiment, m
     assert scored == ("search_rows" if few_held_out else "training_rows")
 
 
-@pytest.mark.variants(2)
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(
     ("kind", "column", "factor"),
     [
@@ -195,7 +197,8 @@ def test_unit_of_a_number_does_not_change_the_predictions(experiment, kind, colu
     np.testing.assert_allclose(found, predictions(frame, "first"), rtol=1e-5, atol=1e-6)
 
 
-@pytest.mark.variants(2)
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(("is_test", "search"), [(True, False), (False, True), (True, True)])
 def test_extreme_held_out_row_does_not_spoil_the_next_fit(experiment, is_test, search):
     frame = orders()
@@ -260,7 +263,8 @@ def assert_same_run(result, whole):
     np.testing.assert_allclose(result.x, whole.x, rtol=1e-4, atol=1e-5)
 
 
-@pytest.mark.variants(2)
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize("stage", range(5))
 def test_stopped_run_has_a_model_and_resumes_to_the_same_one(searched, stage):
     tables, whole = searched
@@ -275,8 +279,9 @@ def test_stopped_run_has_a_model_and_resumes_to_the_same_one(searched, stage):
     assert replay(read_run(Path("run"))).agrees
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
-@pytest.mark.variants(2)
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(("stage", "frozen"), [(2, 0), (0, 1), (1, 0), (3, 1), (4, 0)])
 def test_frozen_rank_changes_neither_the_model_nor_its_score(searched, stage, frozen):
     tables, whole = searched
@@ -284,7 +289,8 @@ def test_frozen_rank_changes_neither_the_model_nor_its_score(searched, stage, fr
     assert_same_run(goco.train(tables | {"inject": {"freezes": [[frozen, first, first + 6]]}}), whole)
 
 
-@pytest.mark.variants(2)
+@pytest.mark.medium
+@pytest.mark.variants(1)
 @pytest.mark.parametrize(
     "keys",
     [{"stop": {"time_limit_s": 600}}, {"record": {"optimum": True}}, {"method": {"kind": "lbfgs"}}, {"rounds": 5000}],
@@ -295,6 +301,7 @@ def test_limit_does_not_replace_the_search(searched, keys):
     assert_same_run(goco.train(tables | keys), whole)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("guess", "value", "kind"),
     [("logistic", 2, "softmax"), ("logistic", 0.5, "least_squares"), ("poisson", -1, "least_squares")],

@@ -13,6 +13,7 @@ from goco_mpi.errors import InputError
 TABLE = claims()
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("reading", ["on_root", "by_all", "late"])
 def test_a_run_with_exposures_reaches_the_optimum(session, monkeypatch, reading):

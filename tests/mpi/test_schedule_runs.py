@@ -57,6 +57,7 @@ def test_ranks_that_wait_multiply_by_the_matrices(session, seed):
     np.testing.assert_allclose(seen[-1], expected[session.rank], atol=1e-14)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [0, 3])
 def test_a_scripted_run_equals_its_simulation_and_resumes(session, seed):
     method = {"gradient_deadline_s": np.inf, "message_deadline_s": np.inf, "rates": "recent"}
@@ -67,6 +68,7 @@ def test_a_scripted_run_equals_its_simulation_and_resumes(session, seed):
     assert_resumes_bit_for_bit(raw)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [0, 4])
 @pytest.mark.parametrize("trouble", ["slow", "frozen"])
 def test_a_run_with_deadlines_resumes_and_replays(session, tmp_path, seed, trouble):

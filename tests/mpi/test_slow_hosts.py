@@ -7,6 +7,7 @@ from goco_mpi import train
 from goco_mpi.record import slow_ranks
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("method", ["lbfgs", "goco"])
 def test_a_resumed_run_names_its_slow_rank_0(method, tmp_path, monkeypatch):

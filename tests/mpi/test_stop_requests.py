@@ -159,6 +159,7 @@ def check_ended_well(running: Job, reason: str) -> None:
     assert left == ["out", "out.checkpoints"]
 
 
+@pytest.mark.medium
 @pytest.mark.variants(1)
 @pytest.mark.parametrize(
     ("number", "rank", "settings"),

@@ -28,17 +28,22 @@ SWEPT = {
 SLOWNESS = 3.0
 
 
-def sweep(make_run, n_ranks, slow_ranks):
+def sweep(make_run, n_ranks, slow_ranks, every=1):
     """Yield the checked runs in which each rank freezes or fails after each of its sends.
 
-    ``slow_ranks`` names the one slow rank of each series of runs; None for a series without one.
+    ``slow_ranks`` names the one slow rank of each series of runs; None for a series without one. With ``every`` = n,
+    only each n-th run is made.
     """
     for slow in slow_ranks:
         calm = Schedule(n_ranks, slowness={} if slow is None else {slow: SLOWNESS})
-        for transport in make_run(calm).run().check().network.transports:
-            for n_sends in range(1, transport.n_sent + 1):
-                for seconds in (LONG_S, FOR_EVER):
-                    yield make_run(replace(calm, stops=(Stop(transport.rank, seconds, n_sends),))).run().check()
+        stops = [
+            Stop(transport.rank, seconds, n_sends)
+            for transport in make_run(calm).run().check().network.transports
+            for n_sends in range(1, transport.n_sent + 1)
+            for seconds in (LONG_S, FOR_EVER)
+        ]
+        for stop in stops[::every]:
+            yield make_run(replace(calm, stops=(stop,))).run().check()
 
 
 PAUSED = {
@@ -50,14 +55,16 @@ PAUSED = {
 """Runs that are long enough to show whether a rank counts again after pauses of so many steps in all."""
 
 
-def sweep_pauses(make_run, n_ranks, n_moments, lengths):
+def sweep_pauses(make_run, n_ranks, n_moments, lengths, every=1):
     """Yield the checked runs in which ranks pause in their third step: one rank, two ranks, or one rank twice.
 
     A pause begins at one of ``n_moments`` times, or after one of as many sends. Its length is given in steps.
+    With ``every`` = n, only each n-th combination of ranks, moment and length is tried.
     """
     calm, last = make_run(Schedule(n_ranks), 0).run().check(), n_ranks - 1
     step_s, n_steps = calm.network.now / calm.n_steps, calm.n_steps
-    for ranks, moment, length in itertools.product([(0,), (last,), (0, 1), (last, last)], range(n_moments), lengths):
+    pauses = list(itertools.product([(0,), (last,), (0, 1), (last, last)], range(n_moments), lengths))
+    for ranks, moment, length in pauses[::every]:
         begin, seconds = 2.0 + (moment + 0.3) / n_moments, length * step_s
         n_sends = round(begin * calm.network.transports[ranks[0]].n_sent / n_steps)
         delay = length + 1.5 if ranks == (last, last) else 0.5 * length

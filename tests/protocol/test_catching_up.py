@@ -122,7 +122,8 @@ def bits(problem, ranks):
     return [np.asarray(part).tobytes() for part in problem.numbers(ranks[0].results[0])]
 
 
-@pytest.mark.variants(4)
+@pytest.mark.medium
+@pytest.mark.variants(2)
 @pytest.mark.parametrize(
     ("name", "kind", "mixed"),
     [
@@ -146,6 +147,7 @@ def test_a_woken_rank_replaces_one_that_freezes_later(name, kind, mixed, entered
     assert mixed or bits(problem, ranks) == bits(problem, calm)
 
 
+@pytest.mark.medium
 def test_a_lost_slice_takes_all_back_to_a_whole_state():
     problem = PROBLEMS["in slices"](0)
     ranks = solve([problem], 4, stops=[Stop(0, 1.0, at_s=0.02), Stop(2, FOR_EVER, at_s=0.07)])

@@ -15,6 +15,7 @@ from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Computation, Sum, agreed, checksum
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "draw"),
     [
@@ -27,6 +28,7 @@ def test_random_schedules_end_at_the_optimum_with_equal_bits(name, draw):
     judge(zlib.crc32(name.encode()) + draw, [name, "lasso", "wide", "in slices"], max_ranks=9)
 
 
+@pytest.mark.medium
 def test_mixed_ranks_reach_the_tolerance_after_a_stall_in_slices(monkeypatch):
     """The members of a team drift apart, so that one loss can be too low. All later steps are then rejected."""
     try_step, lowered = LineSearch.try_step, []
@@ -43,6 +45,7 @@ def test_mixed_ranks_reach_the_tolerance_after_a_stall_in_slices(monkeypatch):
     assert lowered
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])
 @pytest.mark.parametrize(("n_ranks", "frozen"), [(2, 0), (2, 1), (3, 0), (8, 0), (8, 5)])
 def test_the_others_end_while_a_rank_is_frozen(n_ranks, frozen, mixed):

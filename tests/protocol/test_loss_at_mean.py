@@ -87,6 +87,7 @@ def test_no_run_ends_by_a_loss_without_a_shard(frozen):
     assert all(rank.end is None and rank.checks.checks[-1][0] < 50 for rank in ranks)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("woken", [0, 1, 4])
 def test_a_woken_rank_counts_again(woken):
     for since, until in itertools.product(range(19, 26), (30, 130, 160)):

@@ -81,6 +81,7 @@ def test_a_stopped_rank_costs_the_others_less_than_a_step(stopped: int) -> None:
     assert max(np.diff(run.ended_s())) < 0.2
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("stopped", [0, 5])
 @pytest.mark.parametrize("until_s", [6.0, 6.025, 6.05, 6.075])
 def test_a_rank_that_wakes_up_disturbs_nobody(stopped: int, until_s: float) -> None:
@@ -118,6 +119,7 @@ def test_a_slow_rank_is_skipped_soon_after_long_steps(n_ranks, long_steps, slow,
     assert sum(with_slow[5:]) <= 0.3 * len(with_slow)
 
 
+@pytest.mark.medium
 @pytest.mark.slow
 @pytest.mark.parametrize("part", range(4))
 def test_steps_that_must_wait_have_all_ranks(part):

@@ -15,6 +15,7 @@ def test_a_rank_may_stop_after_any_send(name):
     assert set(n_stops) == {1}
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", PAUSED)
 def test_a_rank_counts_again_after_a_pause(name):
     lengths = [1.6, 40.0] if name == "gossip" else [1.6, 2.3]

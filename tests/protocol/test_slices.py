@@ -52,6 +52,7 @@ def ended_late(ranks):
     return [rank.number for rank in ranks if rank.ended_s[0] >= LONG_S]
 
 
+@pytest.mark.medium
 @pytest.mark.variants(2)
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])
@@ -83,6 +84,7 @@ def test_a_sum_that_missed_the_teammate_is_computed_again(monkeypatch):
     assert ranks[0].results[0].params.tobytes() == expected.tobytes()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("mixed", [False, True], ids=["equal", "mixed"])
 def test_a_rank_behind_replaces_its_failed_teammate(mixed):
     begin_s = 0.4 * solved(quick(), 4, mixed)[0].ended_s[0]
@@ -109,6 +111,7 @@ def test_a_rank_gets_only_the_columns_of_its_rows():
     assert 0 < n_numbers <= 6 * 6 + 8 < n_used / 3  # it holds 6 rows of about 5 entries, and the head
 
 
+@pytest.mark.medium
 def test_ranks_with_the_result_only_get_its_outline():
     problem = PROBLEMS["in slices"](0)
     problem.limits = SLICED | {f"{agreement.__name__}.MIN_OUTLINED_BYTES": 64}
@@ -120,6 +123,7 @@ def test_ranks_with_the_result_only_get_its_outline():
     assert with_value == {*agreement.voters(8, copies=2), 7}
 
 
+@pytest.mark.medium
 def test_each_team_factorises_some_classes():
     with spy(hessian_sums, "checked_factor") as factor:
         solved(quick("classes in slices"), 8)
@@ -132,6 +136,7 @@ def test_each_team_factorises_some_classes():
     assert n_calls < 0.6 * factor.call_count
 
 
+@pytest.mark.medium
 def test_joined_states_resume_with_the_same_bits():
     problem, states = PROBLEMS["in slices"](2), []
 

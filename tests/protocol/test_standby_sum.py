@@ -98,6 +98,7 @@ def test_groups_go_on_whoever_is_slow_frozen_or_fails(seed: int, monkeypatch: py
     random_totals(seed, n_groups * int(rng.integers(3, 10)) + int(rng.integers(n_groups)), 8, n_groups)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("seed", "n_ranks"), [(56, 55), (72, 38)])
 def test_parts_that_a_failed_rank_has_not_sent_are_computed(
     monkeypatch: pytest.MonkeyPatch, seed: int, n_ranks: int
@@ -159,6 +160,7 @@ def test_patience_is_short_again_right_after_long_rounds(long_rounds):
 LASTING = pytest.mark.xfail(strict=True, reason="standby pieces can fill slow links, so that their owners stay late")
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("is_uneven", [True, pytest.param(False, marks=LASTING)])
 def test_slow_links_cause_no_lasting_standby_work(is_uneven):
     early, all_ = (

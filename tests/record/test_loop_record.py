@@ -43,6 +43,7 @@ def recorded(tmp_path_factory: pytest.TempPathFactory, mpiexec: list[str]) -> tu
     return out, lines
 
 
+@pytest.mark.medium
 def test_the_report_names_the_late_rank(recorded: tuple[Path, list[str]], capsys: pytest.CaptureFixture[str]) -> None:
     out, _ = recorded
     assert main(["report", str(out)]) == 0

@@ -17,6 +17,7 @@ from goco_mpi.simulate.replay_run import replay
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=3)
 @pytest.mark.ranks(3)
 def test_stored_gossip_states_go_on_to_their_results(tmp_path):
@@ -41,6 +42,7 @@ def test_stored_gossip_states_go_on_to_their_results(tmp_path):
         np.testing.assert_allclose(result.x, expected, atol=1e-7)
 
 
+@pytest.mark.medium
 @pytest.mark.mpi(min_size=3)
 @pytest.mark.ranks(3)
 @pytest.mark.parametrize(("version", "name"), [(2, "push_pull"), (3, "push_pull"), (3, "momentum"), (4, "push_pull")])

@@ -233,6 +233,7 @@ class TestOnThreeRanks:
     def test_an_unfinished_run_gets_more_rounds(self, release: Release, out: str, rank: int) -> None:
         self.check_resumed(release, out, out.removesuffix("-unfinished"), rank)
 
+    @pytest.mark.medium
     @pytest.mark.variants(3)
     @pytest.mark.parametrize("name", OF_THREE_RANKS)
     @from_0_3_0_on

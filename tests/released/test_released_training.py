@@ -46,6 +46,7 @@ def test_an_old_checkpoint_resumes_to_the_same_model(checkpoint, rank):
         assert main(["replay", checkpoint]) == 0
 
 
+@pytest.mark.medium
 @pytest.mark.variants(2)
 @pytest.mark.parametrize(
     "run", [run for run in FIRST.expected["runs"] if run != "slow_rank"]

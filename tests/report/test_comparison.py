@@ -268,6 +268,7 @@ def test_figure_has_a_panel_for_each_recorded_cost(tmp_path: Path, suffix: str) 
     assert svg.read_text().count('id="axes_') == 3
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("length", [5, 40, 80])
 def test_legend_of_long_names_fits_into_the_figure(length):
     from matplotlib.figure import Figure

@@ -165,6 +165,7 @@ def test_unfinished_search_shows_only_scored_fits(report, changed, searched):
         assert " 913 " not in text  # unlike 0.9, it is no time of this run
 
 
+@pytest.mark.medium
 def test_score_is_attributed_to_the_fit_without_test_rows(report, changed, run_experiment, source, searched):
     run = run_experiment("all_rows", source, "edition=3")
     sentence = refit_text(result_of(run))
@@ -176,6 +177,7 @@ def test_score_is_attributed_to_the_fit_without_test_rows(report, changed, run_e
         assert "Before the fit to all rows, its mean squared error was 6 on the test data, and at most 1 in" in text
 
 
+@pytest.mark.medium
 def test_stopped_search_shows_its_best_model_so_far(report, run_experiment, source):
     run = run_experiment("stopped", source, "edition=3", "rounds=40")
     strength = result_of(run)["path"]["so_far"]

@@ -150,6 +150,7 @@ def test_run_of_an_earlier_release_joins_a_line(tmp_path: Path) -> None:
     assert values(read_study([tmp_path], 0.01), "speed_up") == {"lbfgs": [1.0, 2.0]}
 
 
+@pytest.mark.medium
 def test_report_prints_and_draws_a_scaling_study(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("matplotlib")
     for n_ranks, time_s in ((1, 8.0), (2, 5.0), (4, 2.5)):

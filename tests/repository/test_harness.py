@@ -172,7 +172,9 @@ def test_short_suite_and_parts_run_every_variant_once(tmp_path: Path) -> None:
     # The first row and the first column of the product have every value.
     assert Counter(name.partition("[")[0] for name in short) == {"product": 13, "limited": 3, "slow": 1}
     assert "slow[0]" in short
-    assert chosen("medium") == ["medium"]
+    quick = chosen("quick")
+    assert [name.partition("[")[0] for name in quick] == ["product", "limited", "slow"]
+    assert sorted(quick + chosen("medium")) == sorted(chosen("ci")) == sorted([*short, "medium"])
     every = [*short, "medium", *chosen("0/2"), *chosen("3/2")]
     assert len(every) == len(set(every)) == 49 + 7 + 7 + 2
 
@@ -211,5 +213,5 @@ def test_the_ledger_names_tests_that_have_not_run(tmp_path: Path) -> None:
         assert ended.returncode == 1
         return set(re.findall(r"NEVER RUN: .*test_(.*)", ended.stdout))
 
-    assert missing_after("short") == {"skipped", "module.py", "medium", "file[1]"}
+    assert missing_after("quick") == {"skipped", "module.py", "medium", "file[1]"}
     assert missing_after("medium") == {"skipped", "module.py"}

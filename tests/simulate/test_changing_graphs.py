@@ -150,6 +150,7 @@ def test_small_shards_do_not_use_up_the_rounds(n_local_steps):
     assert {rank["gradients"] for rank in ranks} == {64}
 
 
+@pytest.mark.medium
 def test_news_that_is_slow_by_the_schedule_is_no_silence():
     def params(rates):
         config = experiment(table_of([np.eye(16)] * 15 + [circulant(16, [1, -1])]), rounds=200, method={"rates": rates})
@@ -159,7 +160,7 @@ def test_news_that_is_slow_by_the_schedule_is_no_silence():
 
 
 @pytest.mark.medium
-@pytest.mark.variants(5)
+@pytest.mark.variants(3)
 @pytest.mark.parametrize(
     ("topology", "inject", "warning"),
     [
@@ -190,6 +191,7 @@ def test_shards_count_equally_or_the_run_warns(topology, inject, warning):
     assert found is None if warning is None else warning in found
 
 
+@pytest.mark.medium
 def test_a_run_that_a_frozen_rank_has_biased_is_marked():
     outcome = simulate_in_time(experiment(ONE_PEER, rounds=300, inject={"freezes": [[3, 5]]}), 8).outcome
     assert outcome.is_biased
@@ -221,6 +223,7 @@ def test_one_peer_needs_few_rounds_on_random_shards(inject, most):
     assert losses.min() <= 1e-3 * losses[0]
 
 
+@pytest.mark.medium
 def test_a_sweep_varies_matrices_and_notices_a_changed_file(tmp_path):
     (tmp_path / "sweep.toml").write_text(
         'ranks = 3\nbase = { rounds = 5, topology.kind = "matrix", data.source = "breast_cancer" }\n'
@@ -233,6 +236,7 @@ def test_a_sweep_varies_matrices_and_notices_a_changed_file(tmp_path):
     assert [len(variant.histories) for variant in read_variants([tmp_path / "out"])] == [1, 1]
 
 
+@pytest.mark.medium
 def test_the_page_names_the_period_and_shortens_the_schedule(tmp_path):
     ring = [[i, (i + 1) % 32, 0.5] for i in range(32)]
     path, out, page = (str(tmp_path / name) for name in ("e.toml", "run", "page.html"))

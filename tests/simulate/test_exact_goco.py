@@ -128,6 +128,7 @@ def test_a_long_stall_of_all_holders_uses_few_rounds():
     assert rounds <= 50
 
 
+@pytest.mark.medium
 def test_a_run_with_hops_and_slow_ranks_replays():
     inject = {"kind": "slow", "ranks": [2, 9], "work_s": 0.01, "probability": 0.2, "delay_s": 0.1, "message_loss": 0.1}
     simulation = Simulation(parse_config(experiment(inject=inject)), 18)
@@ -143,6 +144,7 @@ def test_the_simulation_in_time_ends_by_itself():
     assert_optimal(outcome, MODELS["logistic"][1](569), *load_breast_cancer(return_X_y=True))
 
 
+@pytest.mark.medium
 def test_a_plan_chooses_it_for_a_long_latency():
     config = parse_config(experiment(rounds=15, simulate={"latency_s": 0.3}))
     assert Planner(config, 3, gap=1e-4).plan().verdict == "goco_exact"

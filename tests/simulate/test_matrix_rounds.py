@@ -268,6 +268,7 @@ def mean_first_step(net, stragglers_of, round_, seeds):
     return -np.array(steps)
 
 
+@pytest.mark.medium
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "options",

@@ -65,6 +65,7 @@ def test_moderate_lateness_costs_little_progress(inject):
     assert late < 1.1 * calm
 
 
+@pytest.mark.medium
 def test_a_late_shard_gets_its_whole_weight_in_time(tmp_path):
     """The shards have the slopes 0 and 1. With the weights 1 and 3 the slope would be 0.75."""
     features = np.tile(np.linspace(-1.0, 1.0, 50), 2)[:, None]

@@ -50,12 +50,14 @@ def test_ranks_with_unequal_shards_finish_all_gradients(experiment, kind, topolo
     assert distance(result.x) < 0.03
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("inject", [{"kind": "slow", "ranks": [1], "factor": 100}, {"freezes": [[1, 5]]}])
 def test_unequal_shards_are_no_reason_to_wait_for_a_sick_node(experiment, inject):
     calm, sick = (timed(experiment(GOCO, "dirichlet:0.1", inject=one)) for one in ({}, inject))
     assert sick.wall_s < 1.2 * calm.wall_s  # simulated seconds
 
 
+@pytest.mark.medium
 def test_a_late_freeze_is_no_success(experiment):
     result = timed(experiment(GOCO, rounds=600, topology={"kind": "ring"}, inject={"freezes": [[1, 545], [3, 545]]}))
     assert distance(result.x) > 0.03
@@ -94,6 +96,7 @@ def test_preconditioned_push_pull_reaches_the_optimum_beside_a_slow_rank(experim
     assert distance(simulate_experiment(experiment(method, rounds=200, inject=inject), 4).params) < 1e-3
 
 
+@pytest.mark.medium
 def test_a_run_goes_on_while_its_bias_falls_with_the_rate(experiment):
     method = {**GOCO, "learning_rate": 0.5, "decay_rounds": 200, "tolerance": 0.01}
     outcome = simulate_experiment(experiment(method, rounds=5000, topology={"kind": "ring"}), 8)

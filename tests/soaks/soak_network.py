@@ -15,19 +15,19 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "protocol"))
 from schedules import PAUSED, SAMPLED, SWEPT, sample, sweep, sweep_pauses
 
 RUNS = {
-    "sweep": lambda name, n_ranks: sweep(SWEPT[name], n_ranks, [None, 0]),
-    "pauses": lambda name, n_ranks: sweep_pauses(PAUSED[name], n_ranks, 3, [0.4, 1.6, 3.9]),
-    "long pauses": lambda name, n_ranks: sweep_pauses(PAUSED[name], n_ranks, 1, [35.3]),
-    "many ranks": lambda name, n_ranks: sweep_pauses(PAUSED[name], n_ranks, 1, [1.6]),
-    "sample": lambda name, seed: [sample(name, seed)],
+    "sweep": lambda name, n_ranks, every: sweep(SWEPT[name], n_ranks, [None, 0], every),
+    "pauses": lambda name, n_ranks, every: sweep_pauses(PAUSED[name], n_ranks, 3, [0.4, 1.6, 3.9], every),
+    "long pauses": lambda name, n_ranks, every: sweep_pauses(PAUSED[name], n_ranks, 1, [35.3], every),
+    "many ranks": lambda name, n_ranks, every: sweep_pauses(PAUSED[name], n_ranks, 1, [1.6], every),
+    "sample": lambda name, seed, _: [sample(name, seed)],
 }
 
 
-def outcomes(task):
+def outcomes(task, every):
     """Return how the runs of a task have ended, and print a violation."""
     (kind, name), number = task
     try:
-        runs = RUNS[kind](name, number)
+        runs = RUNS[kind](name, number, every)
         return Counter("result" if run.error is None else "message" for run in runs)
     except Exception as error:
         print(repr(error), *getattr(error, "__notes__", ()), sep="\n", flush=True)
@@ -37,6 +37,7 @@ def outcomes(task):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--sweep", action="store_true", help="stop each rank after each send, and let ranks pause")
+    parser.add_argument("--every", type=int, default=1, metavar="N", help="make only each N-th run of the sweep")
     parser.add_argument("--runs", type=int, default=20_000, help="random schedules on up to 12 ranks")
     options = parser.parse_args()
     if options.sweep:
@@ -46,7 +47,8 @@ def main():
     else:
         tasks = [(("sample", name), seed) for seed, name in zip(range(options.runs), itertools.cycle(SAMPLED))]
     with ProcessPoolExecutor() as pool:
-        counts = sum(pool.map(outcomes, tasks, chunksize=1 if options.sweep else 50), Counter())
+        of_tasks = pool.map(outcomes, tasks, itertools.repeat(options.every), chunksize=1 if options.sweep else 50)
+        counts = sum(of_tasks, Counter())
     print(dict(counts))
     sys.exit(counts["violation"] > 0)
 

@@ -149,6 +149,8 @@ if __name__ == "__main__":
     entry, ranks, moment, n_calls, pause_s = [*sys.argv[1:], "0", "0"][:5]
     if entry.startswith("fit"):
         assert goco_mpi.LogisticRegressionCV  # its imports would be slow while calls are counted
+    if entry == "torch":
+        import torch._dynamo  # noqa: F401  (the same for the imports of an optimizer)
     if moment == "parsing":
         from goco_mpi.data import readers
 
