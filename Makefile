@@ -2,20 +2,22 @@
 #   PYTHON   interpreter
 #   EXTRA    MPI to install: mpich or openmpi
 #   MPIEXEC  a site's own launcher; no MPI is installed then
-#   ARGS     further options of pytest
+#   ARGS     further options of pytest, or of a soak
 PYTHON ?= python3
 NP ?= 8
 RANKS ?= 64
 EXTRA ?= mpich
 VENV ?= .venv
 BIN := $(VENV)/bin
-TOOLS ?= report,test,dev
+TOOLS ?= test,dev
 ifdef MPIEXEC
-extras := $(TOOLS)
+extras := report
 else
 MPIEXEC := $(abspath $(BIN))/mpiexec
-extras := $(EXTRA),$(TOOLS)
+extras := $(EXTRA),report
 endif
+# The first of these files shows that goco can run, and the second that the TOOLS are there too.
+INSTALLED := $(VENV)/.installed
 READY := $(VENV)/.ready
 # Use one BLAS thread per rank.
 PYTEST := PYTHONDONTWRITEBYTECODE= OMP_NUM_THREADS=1 OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytest
@@ -30,17 +32,19 @@ endif
 LIMIT_S ?= 7200
 LIMIT := $(shell command -v timeout >/dev/null && echo "timeout --kill-after=20 $(LIMIT_S)")
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
-# Install an extra, unless it is among the TOOLS.
-install = $(if $(findstring $(1),$(TOOLS)),,$(PIP) --editable '.[$(1)]')
+# Install the requirements of some extras. With the clone's path, pip would compile the kernels again.
+install = $(BIN)/python -c 'import configparser; setup = configparser.ConfigParser(); setup.read("setup.cfg"); \
+  print(*(setup["options.extras_require"][name] for name in "$(1)".split(",") if name), sep="\n")' \
+  > $(VENV)/$(@F).txt && $(PIP) --requirement $(VENV)/$(@F).txt
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-torch run test test-all test-serial test-mpi test-docs test-cluster test-torch test-large test-sklearn test-blas test-compilers test-sanitizers test-oldest test-newest jobscripts soak lint type docs package coverage ci bench graphs clean
+.PHONY: help setup setup-torch run test test-all test-serial test-mpi test-library test-docs test-cluster test-torch test-large test-sklearn test-blas test-compilers test-sanitizers test-oldest test-newest jobscripts soak soaks lint type docs package coverage ci bench graphs clean
 
 help:
 	@grep -hE '^[a-z0-9%-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-12s %s\n", $$1, $$2}'
 	@echo "Rarer checks are listed in tests/README.md."
 
-$(READY): setup.cfg setup.py pyproject.toml $(shell find goco_mpi -name '*.[ch]')
+$(INSTALLED): setup.cfg setup.py pyproject.toml $(shell find goco_mpi -name '*.[ch]')
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "goco_mpi needs Python >= 3.11: make PYTHON=/path/to/python3.11" >&2; exit 2; }
 	@echo "setting up $(VENV) (once) ..."
 	@$(PYTHON) -m venv $(VENV)
@@ -50,20 +54,25 @@ $(READY): setup.cfg setup.py pyproject.toml $(shell find goco_mpi -name '*.[ch]'
 	@PYTHONDONTWRITEBYTECODE= $(BIN)/python -c 'import mpi4py, numpy.ma, goco_mpi.config.layout, goco_mpi.record.run_directory, goco_mpi.cli.progress, networkx, rich.progress, scipy.sparse.linalg, sklearn.datasets'
 	@touch $@
 
+$(READY): $(INSTALLED)
+	@echo "adding the tools to $(VENV) (once) ..."
+	@$(call install,$(TOOLS))
+	@touch $@
+
 setup: $(READY)  ## create .venv with goco, an MPI and all tools
 
-run: $(READY)  ## train on real data with one rank ten times slower, and compare (NP=8)
+run: $(INSTALLED)  ## train on real data with one rank ten times slower, and compare (NP=8)
 	@$(BIN)/python examples/demo.py --mpiexec '$(MPIEXEC)' -n $(NP)
 
 # Run one test worker per core, up to 8.
 WORKERS ?= $(shell $(PYTHON) -c 'import os; n = os.cpu_count(); print(min(n, 8) if n > 1 else 0)')
-# The tests to run: short, medium, all, or a part such as 0/20 (tests/conftest.py).
-COMBINATIONS ?= short
+# The tests to run: quick, short, medium, ci, all, or a part such as 0/20 (tests/conftest.py).
+COMBINATIONS ?= quick
 test-cluster test-torch: COMBINATIONS = all
 CHOICE = --goco-combinations=$(COMBINATIONS:few=short) --goco-mpiexec='$(MPIEXEC)' $(GOCO_LEDGER:%=--goco-ledger=%) $(ARGS)
 
 # The tests on 3 ranks mostly wait, so they run beside the others. Their output comes last.
-test: $(READY)  ## the short suite, serially and on 3 ranks
+test: $(READY)  ## a quick check of every part, serially and on 3 ranks
 	@$(MAKE) test-3 > $(VENV)/test-3.log 2>&1 & $(MAKE) test-serial; serial=$$?; \
 	  wait $$!; ranks=$$?; cat $(VENV)/test-3.log; test $$serial$$ranks = 00
 
@@ -71,9 +80,9 @@ test: $(READY)  ## the short suite, serially and on 3 ranks
 ON_8_RANKS := against_simulator or central_runs or piece_sums or surviving
 test-all:  ## all variants of the tests, serially and on 3 ranks; some on 1, 2, 4 and 8 ranks
 	code=0; $(MAKE) COMBINATIONS=all test || code=1; \
-	  $(MAKE) --keep-going COMBINATIONS=short test-1 test-2 || code=1; \
+	  $(MAKE) --keep-going COMBINATIONS=ci test-1 test-2 || code=1; \
 	  $(MAKE) COMBINATIONS=medium test-4 || code=1; \
-	  $(MAKE) COMBINATIONS=short ARGS="-k '$(ON_8_RANKS)' $(ARGS)" test-8 && exit $$code
+	  $(MAKE) COMBINATIONS=ci ARGS="-k '$(ON_8_RANKS)' $(ARGS)" test-8 && exit $$code
 
 test-serial: $(READY)
 	$(PYTEST) -q -n $(WORKERS) --dist loadfile -m "not mpi" $(CHOICE)
@@ -85,13 +94,21 @@ test-mpi: $(READY)
 	$(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q tests/mpi tests/released $(ARGS)
 
 # The MPI tests on % ranks, such as make test-4.
+ON_RANKS := tests/mpi tests/released
 test-%: $(READY)
-	tests/support/keep_going.sh $(LIMIT) $(MPIEXEC) -n $* env $(PYTEST) --only-mpi -q $(CHOICE) tests/mpi tests/released
+	tests/support/keep_going.sh $(LIMIT) $(MPIEXEC) -n $* env $(PYTEST) --only-mpi -q $(CHOICE) $(ON_RANKS)
+
+# Transports, sessions and stops depend on the MPI library.
+OF_LIBRARY := central_runs deadline doctor_facts exchange exit_order fits_on_groups large_messages loading partial_means \
+  piece_sums polled_comm progress_thread session shared_tasks stopping surviving timely_ranks
+test-library:
+	$(MAKE) COMBINATIONS=ci ON_RANKS='$(OF_LIBRARY:%=tests/mpi/test_%.py)' test-4
 
 # The Python of an environment with the other MPI, for tests that need both.
 GOCO_OTHER_PYTHON ?=
+test-cluster: WORKERS = 2
 test-cluster: $(READY)
-	GOCO_OTHER_PYTHON='$(GOCO_OTHER_PYTHON)' $(LIMIT) env $(PYTEST) -n 2 --dist loadfile -m cluster \
+	GOCO_OTHER_PYTHON='$(GOCO_OTHER_PYTHON)' $(LIMIT) env $(PYTEST) -n $(WORKERS) --dist loadfile -m cluster \
 	  -o faulthandler_timeout=600 $(CHOICE) tests/cluster
 
 # For the small build without GPU support, set PIP_EXTRA_INDEX_URL to PyTorch's index for CPUs.
@@ -123,7 +140,7 @@ test-oldest:
 NEWEST_PYTHON ?= $(shell for minor in $$(seq 30 -1 11); do python3.$$minor -c '' 2>/dev/null && echo python3.$$minor && break; done)
 test-newest:
 	rm -rf .venv-newest
-	$(MAKE) VENV=.venv-newest PYTHON='$(or $(NEWEST_PYTHON),$(PYTHON))' test
+	$(MAKE) VENV=.venv-newest PYTHON='$(or $(NEWEST_PYTHON),$(PYTHON))' COMBINATIONS=ci test
 	@.venv-newest/bin/goco info
 
 jobscripts: $(READY)
@@ -141,16 +158,20 @@ soak.gossip = tests/soaks/soak.py $(RUNS:%=--runs %) --mpiexec '$(MPIEXEC)'
 soak.sums = tests/soaks/soak_sums.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
 soak.loading = tests/soaks/soak_loading.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
 soak.means = tests/soaks/soak_means.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
-soak.endings = tests/soaks/soak_endings.py $(RUNS:%=--runs %) $(ARGS) --mpiexec '$(MPIEXEC)'
+soak.endings = tests/soaks/soak_endings.py $(RUNS:%=--runs %) --mpiexec '$(MPIEXEC)'
 soak.groups = tests/soaks/soak_groups.py $(RUNS:%=--runs %)
 soak.sweep = tests/soaks/soak_network.py --sweep
 soak.network = tests/soaks/soak_network.py $(RUNS:%=--runs %)
 soak.schedules = tests/protocol/mixed_ranks.py 0 $(or $(RUNS),5000)
 soak.mixed = tests/soaks/mixed_fits.py $(RUNS:%=--fits %) --mpiexec '$(MPIEXEC)'
 soak.histories = tests/soaks/soak_histories.py $(RUNS:%=--histories %) --mpiexec '$(MPIEXEC)'
+SOAKS := $(sort $(patsubst soak.%,%,$(filter soak.%,$(.VARIABLES))))
 soak: $(READY)  ## random runs with slow and frozen ranks: SOAK=gossip, sums and others
 	$(if $(filter schedules sweep network,$(SOAK)),OMP_NUM_THREADS=1 )$(BIN)/python \
-	  $(or $(soak.$(SOAK)),$(error SOAK must be one of: $(sort $(patsubst soak.%,%,$(filter soak.%,$(.VARIABLES))))))
+	  $(or $(soak.$(SOAK)),$(error SOAK must be one of: $(SOAKS))) $(ARGS)
+
+soaks:
+	$(MAKE) --keep-going $(SOAKS:%=soak-%)
 
 lint: $(READY)  ## ruff and import-linter
 	$(BIN)/ruff check .
@@ -161,11 +182,11 @@ type: $(READY)  ## mypy --strict
 	$(BIN)/mypy
 
 docs: $(READY)  ## build the documentation into site/, and check its links
-	$(call install,docs)
+	@$(call install,docs)
 	NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs build --quiet --strict
 
 package: $(READY)
-	$(call install,package)
+	@$(call install,package)
 	$(BIN)/python tests/checks/wheel.py $(ARGS)
 
 coverage: $(READY)
@@ -188,7 +209,7 @@ ci:  ## what CI runs, in fresh environments
 
 clean:  ## remove what make and the tests created
 	find goco_mpi -name '*.so' -delete
-	rm -rf .venv .venv-ci* .venv-torch .venv-newest build dist runs *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
+	rm -rf .venv .venv-ci* .venv-torch .venv-newest .venv-openmpi build dist runs *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
 	find goco_mpi benchmarks tests examples -name __pycache__ -type d -exec rm -rf {} +
 
 # Names of earlier releases.
