@@ -72,7 +72,7 @@ test-cluster test-torch: COMBINATIONS = all
 CHOICE = --goco-combinations=$(COMBINATIONS:few=short) --goco-mpiexec='$(MPIEXEC)' $(GOCO_LEDGER:%=--goco-ledger=%) $(ARGS)
 
 # The tests on 3 ranks mostly wait, so they run beside the others. Their output comes last.
-test: $(READY)  ## a quick check of every part, serially and on 3 ranks
+test: $(READY)  ## the quick tests, serially and on 3 ranks
 	@$(MAKE) test-3 > $(VENV)/test-3.log 2>&1 & $(MAKE) test-serial; serial=$$?; \
 	  wait $$!; ranks=$$?; cat $(VENV)/test-3.log; test $$serial$$ranks = 00
 

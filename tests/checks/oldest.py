@@ -65,7 +65,7 @@ def checks(python, mpiexec):
         "ignore::DeprecationWarning",
         "-W",
         "ignore:`rcond` parameter",
-        "--goco-combinations=short",
+        "--goco-combinations=ci",
     ]
     pytest.append(f"--goco-mpiexec={mpiexec}")
     on_ranks = [mpiexec, "-n", "3", *pytest, "--only-mpi"]
