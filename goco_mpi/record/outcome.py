@@ -107,7 +107,7 @@ class Outcome:
         The test score of the best constant.
     refit : dict, optional
         For ``model.refit``: the ``test_score``, the rows to which the ``scored_model`` and the ``saved_model`` were
-        fitted, the number of ``test_rows``, and whether ``weights_are_counts``. The history then has no test scores.
+        fitted, the number of ``test_rows``, and whether ``weights_are_counts``. The history ends with this score.
     model : LinearLoss, optional
         The kind and the penalty with which a run began.
     path : dict, optional

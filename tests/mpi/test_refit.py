@@ -46,6 +46,10 @@ def predictions(frame, run="run"):
     return model.predict_proba(frame) if hasattr(model, "classes_") else model.predict(frame)
 
 
+def last_recorded_score():
+    return np.genfromtxt("run/history.csv", delimiter=",", names=True, ndmin=1)["test_score"][-1]
+
+
 @pytest.fixture
 def experiment(session, tmp_path, monkeypatch):
     """A function that writes a table, of which each rank reads its part, and returns an experiment of edition 3."""
@@ -87,7 +91,7 @@ def test_classifier_is_scored_without_the_test_rows_and_saved_with_them(experime
     assert result.test_baseline == pytest.approx(
         np.bincount(y[is_test], weights[is_test]).max() / weights[is_test].sum()
     )
-    assert all(row["test_score"] is None for row in result.history)
+    assert result.history[-1]["test_score"] == last_recorded_score() == result.test_score
     refit = read_run(Path("run")).run["result"]["refit"]
     assert (refit["scored_model"], refit["saved_model"], refit["test_rows"]) == ("training_rows", "all_rows", 240)
 
@@ -270,12 +274,14 @@ def test_stopped_run_has_a_model_and_resumes_to_the_same_one(searched, stage):
     tables, whole = searched
     stopped = goco.train(tables | {"rounds": stages(whole)[stage], "checkpoint": {"every": 3}}, out="run")
     assert not stopped.success and stopped.test_score > stopped.test_baseline + 0.03
+    assert last_recorded_score() == stopped.test_score
     refit = read_run(Path("run")).run["result"]["refit"]
     assert refit["saved_model"] == ["search_rows", "training_rows", *[refit["saved_model"]] * 2, "all_rows"][stage]
     if not stage:
         with pytest.warns(UserWarning, match="best model so far"):
             assert goco.load_model("run").coef_.any()
     assert_same_run(goco.train(tables, out="run", resume=True), whole)
+    assert last_recorded_score() == pytest.approx(whole.test_score)
     assert replay(read_run(Path("run"))).agrees
 
 

@@ -50,7 +50,8 @@ def with_refit(outcome: Outcome, run: Run, found: Tested, of_saved: ModelScores 
     }
     is_judged = training_loss is not None and run.problem.layout.config.chosen_penalty is None
     overfits = scores.overfitting(cast("float", training_loss)) if is_judged else None
-    return replace(outcome, refit=refit, test_baseline=scores.baseline, overfitting=overfits)
+    history = [*outcome.history[:-1], {**outcome.history[-1], "test_score": scores.score}]
+    return replace(outcome, history=history, refit=refit, test_baseline=scores.baseline, overfitting=overfits)
 
 
 def scores_before_refit(session: Session, run: Run, held_out: HeldOutTest, ranks: Sequence[int]) -> ModelScores:
