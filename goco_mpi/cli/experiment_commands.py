@@ -41,7 +41,7 @@ def print_result(out: Path) -> None:
     from goco_mpi.record.checkpoint_files import STOPPED_EARLY, directory_of, newest_number
     from goco_mpi.record.outcome import needs_more_rounds, strength_of
     from goco_mpi.record.problems import absence_text, left_out_text, refit_text
-    from goco_mpi.record.run_directory import absent_ranks, read_run, score_number, score_text
+    from goco_mpi.record.run_directory import absent_ranks, log_loss_text, read_run, score_number, score_text
     from goco_mpi.record.slow_ranks import slow_text
 
     run = read_run(out)
@@ -61,16 +61,19 @@ def print_result(out: Path) -> None:
         baseline = score_number(config, result.get("test_baseline"))
         constant = "a constant rate" if config["data"].get("exposure") else "a constant"
         facts.append(f"{score} on the test data" + (f" (baseline of {constant}: {baseline})" if baseline else ""))
+    log_loss = log_loss_text(result)
     if "path" in result:
         from goco_mpi.report.penalty_path import PenaltyPath
 
         choice = PenaltyPath(result["path"], config["model"]["kind"]).sentence()
         if strength_of(result["path"]) is None:
-            facts = [choice]
+            facts, log_loss = [choice], ""
         else:
             print(choice)
     seconds = "" if result["wall_s"] is None else f" in {result['wall_s']:.3g} s"
     print(f"{_ending(config, result, round_).format(rounds=f'{round_} rounds{seconds}')}: {', '.join(facts)}")
+    if log_loss:
+        print(log_loss)
     if "left_out" in result:
         print(left_out_text(result["left_out"]))
     absence = absence_text(absent_ranks(result), result.get("unscored_test_rows"))

@@ -51,6 +51,12 @@ class ModelScores:
     constant_loss: float = math.nan
     error: float = math.nan
 
+    def log_loss(self, objective: Objective) -> dict[str, float] | None:
+        """Return the losses of a classifier and of the constant for the record; None for a regression."""
+        if objective.is_regression or not math.isfinite(self.loss):
+            return None
+        return {"model": self.loss, "baseline": self.constant_loss}
+
     def overfitting(self, training_loss: float) -> dict[str, float] | None:
         """Return the losses for the record; None unless the model overfits heavily."""
         gain, explained = self.loss - self.cautious_loss, self.constant_loss - self.cautious_loss

@@ -105,6 +105,8 @@ class Outcome:
     data : DataIdentity, optional
     test_baseline : float, optional
         The test score of the best constant.
+    test_log_loss : dict, optional
+        For a classifier: that of the ``model`` which has the test score, and its ``baseline``.
     refit : dict, optional
         For ``model.refit``: the ``test_score``, the rows to which the ``scored_model`` and the ``saved_model`` were
         fitted, the number of ``test_rows``, and whether ``weights_are_counts``. The history ends with this score.
@@ -163,6 +165,7 @@ class Outcome:
     slow: TableRows | None = None
     refit: dict[str, Any] | None = None
     model: LinearLoss | None = None
+    test_log_loss: dict[str, float] | None = None
 
     @property
     def test_score(self) -> float | None:

@@ -199,16 +199,9 @@ def write_run(
         result["left_out"] = list(outcome.left_out)
     if outcome.is_biased:
         result["biased"] = True
-    if outcome.test_baseline is not None:
-        result["test_baseline"] = outcome.test_baseline
-    if outcome.refit is not None:
-        result["refit"] = outcome.refit
-    if outcome.penalty is not None:
-        result["penalty"] = outcome.penalty
-    if outcome.path is not None:
-        result["path"] = outcome.path
-    if outcome.overfitting is not None:
-        result["overfitting"] = outcome.overfitting
+    for name in ("test_baseline", "test_log_loss", "refit", "penalty", "path", "overfitting"):
+        if (value := getattr(outcome, name)) is not None:
+            result[name] = value
     if outcome.warning:
         result["warning"] = outcome.warning
     if outcome.mixed_ranks:
@@ -278,6 +271,13 @@ def score_number(config: Mapping[str, Any], score: float | None) -> str | None:
     if score is None:
         return None
     return f"{score:.3f}" if is_regression(config["model"]["kind"]) else f"{100 * score:.1f} %"
+
+
+def log_loss_text(result: Mapping[str, Any], name: str = "log loss ") -> str:
+    """Return the test log loss of a classifier beside that of a constant, after a name; empty if it is not recorded."""
+    if (losses := result.get("test_log_loss")) is None:
+        return ""
+    return f"{name}{losses['model']:.4g} on the test data (baseline of a constant: {losses['baseline']:.4g})"
 
 
 def _with_failed_ranks(outcome: Outcome) -> TableRows:

@@ -28,9 +28,10 @@ from goco_mpi.core.placement import Placement
 from goco_mpi.data.named_warnings import explained
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, divergence
+from goco_mpi.linear.model_scores import scores_of
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Ended, LossChecks, assess
-from goco_mpi.pieces.sums import in_one_piece
+from goco_mpi.pieces.sums import Computation, in_one_piece
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.protocol.observed_rounds import has_diverged
@@ -152,13 +153,18 @@ class Simulation:
         return self._checks.has_settled(round_, loss, first_loss) and not self._checks.is_far(first_loss)
 
     def judged(self, outcome: Outcome, needs_error: bool = True) -> Outcome:
-        """Return the outcome with its optimum, the warnings about its data, and for gossip its remaining error."""
+        """Return the outcome with its optimum, its log loss, its warnings, and for gossip its remaining error."""
         needs_error &= self.layout.method.exchange == "gossip"
         if needs_error or self.config.record.optimum:
             ended = Ended(outcome.params, outcome.history[-1]["loss"], outcome.first_loss, bool(self.start.any()))
             tolerance = gossip_tolerance(self.config) or DEFAULT_TOLERANCE if needs_error else None
             found = assess(self.problem.whole(), in_one_piece, ended, tolerance, self.config.record.optimum)
             outcome = judged(self.config, outcome, found)
+        objective, test = self.problem.objective, self.problem.test
+        if outcome.test_score is not None and not objective.is_regression:
+            final = self.problem.preparation.final_params(outcome.params)
+            scores = in_one_piece(Computation("scores", lambda: scores_of(objective, lambda _: test, final)))
+            outcome = replace(outcome, test_log_loss=scores.log_loss(objective))
         return replace(outcome, warning=explained(outcome.warning, outcome.preparation))
 
     def gradient_dissimilarity(self) -> float | None:

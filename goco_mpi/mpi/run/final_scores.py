@@ -51,6 +51,7 @@ def with_refit(outcome: Outcome, run: Run, found: Tested, of_saved: ModelScores 
     is_judged = training_loss is not None and run.problem.layout.config.chosen_penalty is None
     overfits = scores.overfitting(cast("float", training_loss)) if is_judged else None
     history = [*outcome.history[:-1], {**outcome.history[-1], "test_score": scores.score}]
+    outcome = replace(outcome, test_log_loss=scores.log_loss(cast("RowObjective", run.problem.local).objective))
     return replace(outcome, history=history, refit=refit, test_baseline=scores.baseline, overfitting=overfits)
 
 
@@ -61,14 +62,11 @@ def scores_before_refit(session: Session, run: Run, held_out: HeldOutTest, ranks
     return _summed(session, lambda: held_out.scores(problem, run.rank.result), own)
 
 
-def overfitting(
-    session: Session, local: RowObjective, params: Array, are_equal: bool, loss: float
-) -> dict[str, float] | None:
-    """Return the test losses if the mean of the parameters overfits, given its training loss. Collective."""
-    mean = params if are_equal else session.comm.allreduce(params) / session.comm.Get_size()
-    final, test = mean if local.preparation is None else local.preparation.final_params(mean), cast("Any", local.test)
-    scores = _summed(session, lambda: scores_of(local.objective, lambda _: test, final), [0] * (test is not None))
-    return scores.overfitting(loss)
+def scores_without_refit(session: Session, local: RowObjective, params: Array) -> ModelScores:
+    """Return the test scores of parameters that are the same on all ranks. Collective."""
+    final = params if local.preparation is None else local.preparation.final_params(params)
+    test: Any = local.test
+    return _summed(session, lambda: scores_of(local.objective, lambda _: test, final), [] if test is None else [0])
 
 
 def _summed(session: Session, algorithm: Callable[[], Sums[ModelScores]], own: Sequence[int]) -> ModelScores:

@@ -119,18 +119,16 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
     gathered = session.comm.gather((rank_counts(session, run), failures, rank.given(last_round), pace_of(session, run)))
     loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(problem.start))
     events = [] if recorders.events is None else list(one_by_one(session.comm, recorders.events.table()))
-    found = overfits = None
+    found = overfits = log_loss = None
     if isinstance(local, RowObjective) and not lost:  # without a shard F is different
         first_loss = history[0]["loss"] if loss_start is None else loss_start
         is_judged = layout.method.exchange == "gossip" and stopped_by not in STOPPED_EARLY  # its job may end soon
         found = _assessed(session, run, ends, (history[-1]["loss"], first_loss), is_judged)
-        if (
-            path is None
-            and stopped_by not in STOPPED_EARLY
-            and history[-1]["test_score"] is not None
-            and not n_unscored
-        ):
-            overfits = final_scores.overfitting(session, local, rank.result, equal, history[-1]["loss"])
+        if stopped_by not in STOPPED_EARLY and history[-1]["test_score"] is not None and not n_unscored:
+            mean = rank.result if equal else _mean_params(session, rank, ends)
+            scores = final_scores.scores_without_refit(session, local, mean)
+            overfits = scores.overfitting(history[-1]["loss"]) if path is None else None
+            log_loss = scores.log_loss(local.objective)
     of_saved = None
     if tested is not None and tested.held_out is not None and tested.scores is None and not lost:
         of_saved = final_scores.scores_before_refit(session, run, tested.held_out, [end.rank for end in ends])
@@ -164,6 +162,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         slow=find_slow(paces, problem.loading.late),
         unscored={"ranks": failed, "rows": n_unscored, "of": sum(n_test_rows)} if n_unscored else None,
         overfitting=overfits,
+        test_log_loss=log_loss,
         first_params=problem.start if problem.start.any() else None,
         test_baseline=local.objective.test_baseline if isinstance(local, RowObjective) else None,
     )
@@ -228,6 +227,13 @@ def preparation_with(run: Run, covariance: Covariance | None) -> Preparation | N
     return prepared if prepared is None or covariance is None else covariance.stored_in(prepared, intercept)
 
 
+def _mean_params(session: Session, rank: Rounds, ends: Sequence[_End]) -> Array:
+    """Return the mean of the results of the ranks that are not far behind. Collective."""
+    counts, total = attendance.counted([end.attendance for end in ends]), np.empty_like(rank.result)
+    session.comm.Allreduce(rank.result * counts[[end.rank for end in ends].index(session.rank)], total)
+    return np.asarray(total / counts.sum())
+
+
 def _assessed(
     session: Session, run: Run, ends: Sequence[_End], losses: tuple[float, float], is_judged: bool
 ) -> Assessment | None:
@@ -237,9 +243,7 @@ def _assessed(
         return None
     from goco_mpi.mpi.run.remaining_error import assessed
 
-    counts, total = attendance.counted([end.attendance for end in ends]), np.empty_like(run.rank.result)
-    session.comm.Allreduce(run.rank.result * counts[ranks.index(session.rank)], total)
-    ended = Ended(total / counts.sum(), *losses, is_warm=bool(run.problem.start.any()))
+    ended = Ended(_mean_params(session, run.rank, ends), *losses, is_warm=bool(run.problem.start.any()))
     best = max(ends, key=lambda end: (end.merit, end.round))
     has_own_error = layout.grid is not None and best.reason == "tolerance"
     tolerance = gossip_tolerance(layout.config) or DEFAULT_TOLERANCE if is_judged and not has_own_error else None
