@@ -13,24 +13,31 @@ from numpy.typing import NDArray
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.estimators.contrasts import UNCERTAINTY, contrasts
 from goco_mpi.record.fit_directory import is_fit
-from goco_mpi.record.run_directory import PREPARATION
-from goco_mpi.report.console import print_table
+from goco_mpi.record.run_directory import PREPARATION, read_run
+from goco_mpi.report.console import print_table, printable
 
 MAX_SHOWN = 25
 """Rows of a table for people."""
 MAX_SIDE_BY_SIDE = 6
 """Classes that get a column each in that table."""
 ROWS_PER_PART = 1 << 16
+LARGE_DISPERSION = 1.5
+"""Deviance per degree of freedom from which a report doubts classical errors. Poisson counts have up to about 1.2."""
 
 
 @dataclass(frozen=True)
 class Shown:
-    """A short table of coefficients with the sentences that explain it. The first ``n_texts`` columns hold names."""
+    """A short table of coefficients with the sentences that explain it. The first ``n_texts`` columns hold names.
+
+    ``effects`` has the largest ones for a figure: a name, and the effect with the ends of its interval, if it has one.
+    """
 
     titles: list[str]
     rows: list[list[str]]
     n_texts: int
     notes: list[str]
+    effects: Sequence[tuple[str, list[float]]] = ()
+    target: str | None = None
 
 
 @dataclass(frozen=True, eq=False)
@@ -56,8 +63,8 @@ class Coefficients:
     notes : list of str
     bases : tuple of str
         The categories that `relative_to` has set to 0.
-    has_factors : bool
-        Whether the exponential of a coefficient is a factor on the prediction.
+    ratio_title : {'odds ratio', 'factor', ''}
+        The meaning of the exponential of a coefficient, if it has one.
     uncertainty : ndarray of shape (n_rows, 3) or None
         After `relative_to`, if the model has standard errors; see `goco_mpi.estimators.contrasts.Contrasts`.
     """
@@ -76,7 +83,7 @@ class Coefficients:
     if_missing: NDArray[np.float64]
     notes: list[str]
     bases: tuple[str, ...] = ()
-    has_factors: bool = False
+    ratio_title: str = ""
     uncertainty: NDArray[np.float64] | None = None
 
     def relative_to(self, bases: Sequence[str]) -> Coefficients:
@@ -108,49 +115,85 @@ class Coefficients:
             yield [*texts, self.table[rows, output], *errors, self.if_missing[rows]]
 
     def shown(self) -> Shown:
-        """Return all coefficients if they are few, and otherwise the largest."""
+        """Return all coefficients if they are few, and otherwise those with the largest effects."""
         table, first, notes = self.table, int(self.has_intercept), [*self.notes, *self._references()]
-        sizes = np.abs(table[first:])
-        if self.deviations is not None:
-            sizes *= np.maximum(self.deviations[first:, None], 1e-150)  # a sample may have missed a rare feature
-        elif self.is_category.any():
-            sizes += sizes.max() * (sizes > 0.0) * ~self.is_category[first:, None]
+        sizes = self._sizes()
         if table.shape[1] <= MAX_SIDE_BY_SIDE:
-            chosen = np.arange(len(sizes)) if len(sizes) <= MAX_SHOWN else _largest(sizes.max(axis=1))
-            listed = [*range(first), *chosen + first]
-            rows = [[_printable(self.names[row]), *map(_number, table[row])] for row in listed]
-            titles, n_texts = ["name", *(map(_printable, self.outputs or ["coefficient"]))], 1
+            largest = [(row, sizes[row].argmax()) for row in _largest(sizes.max(axis=1))]
+            is_short = len(table) - first <= MAX_SHOWN
+            listed = list(enumerate(sizes.argmax(axis=1))) if is_short else [(0, 0)] * first + largest
+            rows = [[printable(self.names[row]), *self._numbers(row)] for row, _ in listed]
+            titles, n_texts = ["name", *(map(printable, self.outputs or ["coefficient"]))], 1
         else:
-            places = zip(*np.divmod(_largest(sizes.ravel()) + first * table.shape[1], table.shape[1]), strict=True)
-            rows = [[*map(_printable, (self.names[i], self.outputs[k])), _number(table[i, k])] for i, k in places]
+            listed = largest = [divmod(place, table.shape[1]) for place in _largest(sizes.ravel())]
+            rows = [[printable(self.names[i]), printable(self.outputs[k]), self._numbers(i)[k]] for i, k in listed]
             titles, n_texts = ["name", self.output_title, "coefficient"], 2
         n_shown = len(rows) * (len(titles) - n_texts)
+        titles += self._cells(0, 0).keys()
+        for cells, (row, output) in zip(rows, listed, strict=True):
+            cells += self._cells(row, output).values()
         if self.uncertainty is not None:
-            titles += ["error", *["factor"] * self.has_factors, "95 % from", "to"]
-            rows = [row + self._interval(self.uncertainty, place) for row, place in zip(rows, listed, strict=True)]
             notes += self._about_errors(self.uncertainty)
-        elif n_zeros := sizes.size - np.count_nonzero(table[first:]):
-            notes.append(f"Exactly 0: {n_zeros:,} of {sizes.size:,} coefficients.")
+        elif n_zeros := np.count_nonzero(table[first:] == 0.0):
+            notes.append(f"Exactly 0: {n_zeros:,} of {table[first:].size:,} coefficients.")
+        order, effects = "in absolute value, with numbers before categories. A new fit ranks them by their effect", []
+        if self.deviations is not None:
+            order, effects = "effects", [self._effect(*place, self.deviations) for place in largest]
+            which = "largest coefficient of a row" if self.outputs and n_texts == 1 else "coefficient"
+            notes.append(f"The effect is the {which} times the standard deviation of its feature.")
         if n_shown < table.size:
-            unit = "per standard deviation of their feature"
-            if self.deviations is None:
-                unit = "in absolute value, with numbers before categories. A new fit ranks them by their effect"
             notes.append(
-                f"These are the largest {unit}. For all {table.size:,} numbers: "
+                f"These are the largest {order}. For all {table.size:,} numbers: "
                 f"goco report {shell_word(self.directory)} --coefficients FILE.csv"
             )
-        return Shown(titles, rows, n_texts, notes)
+        target = self.model.encoding_.target if hasattr(self.model, "encoding_") else None
+        return Shown(titles, rows, n_texts, notes, effects, target)
 
-    def _interval(self, uncertainty: NDArray[np.float64], row: int) -> list[str]:
-        """Return the cells behind a coefficient. They are empty without an estimate."""
-        error, *numbers = uncertainty[row]
-        if self.has_factors:
-            with np.errstate(over="ignore"):
-                numbers = list(np.exp([self.table[row, 0], *numbers]))
-        return ["" if np.isnan(error) else f"{number + 0.0:.4g}" for number in (error, *numbers)]
+    def _sizes(self) -> NDArray[np.float64]:
+        """Return the numbers by which the coefficients are ranked; 0 for the intercept, and without an estimate."""
+        sizes = np.abs(self.table)
+        sizes[: int(self.has_intercept)] = 0.0
+        if self.uncertainty is not None:
+            sizes[np.isnan(self.uncertainty[:, 0])] = 0.0
+        if self.deviations is not None:
+            sizes *= np.maximum(self.deviations[:, None], 1e-150)  # a sample may have missed a rare feature
+        elif self.is_category.any():
+            sizes += sizes.max() * (sizes > 0.0) * ~self.is_category[:, None]
+        return sizes
+
+    def _has_estimate(self, row: int) -> bool:
+        return self.uncertainty is None or not np.isnan(self.uncertainty[row, 0])
+
+    def _numbers(self, row: int) -> list[str]:
+        return [_number(one, 6) for one in self.table[row]] if self._has_estimate(row) else ["no estimate"]
+
+    def _cells(self, row: int, output: int) -> dict[str, str]:
+        """Return the cells behind a coefficient by their titles. A class is compared with the farthest other one."""
+        coefficient, cells = self.table[row, output], {}
+        is_intercept = self.has_intercept and row == 0
+        if self.uncertainty is not None:
+            cells["error"] = _number(self.uncertainty[row, 0])
+        if self.outputs and self.output_title == "class":
+            farthest = np.argsort(-np.abs(self.table[row] - coefficient), kind="stable")
+            other = farthest[farthest != output][0]
+            cells[self.ratio_title] = _ratio(coefficient - self.table[row, other])
+            cells["of"] = f"{printable(self.outputs[output])} : {printable(self.outputs[other])}"
+        elif self.ratio_title:
+            cells[self.ratio_title] = _ratio(coefficient)
+        if self.uncertainty is not None:
+            cells["95 % from"], cells["to"] = map(_ratio if self.ratio_title else _number, self.uncertainty[row, 1:])
+        if self.deviations is not None:
+            cells["effect"] = "" if is_intercept else _number(coefficient * self.deviations[row], 3)
+        is_empty = not self._has_estimate(row) or (is_intercept and self.uncertainty is None)
+        return dict.fromkeys(cells, "") if is_empty else cells
+
+    def _effect(self, row: int, output: int, deviations: NDArray[np.float64]) -> tuple[str, list[float]]:
+        name = f"{self.names[row]} ({self.outputs[output]})" if self.outputs else self.names[row]
+        ends = () if self.uncertainty is None else self.uncertainty[row, 1:]
+        return printable(name), [float(one * deviations[row]) for one in (self.table[row, output], *ends)]
 
     def _about_errors(self, uncertainty: NDArray[np.float64]) -> list[str]:
-        covariance, subject = self.model._covariance, "factor" if self.has_factors else "coefficient"
+        covariance, subject = self.model._covariance, self.ratio_title or "coefficient"
         notes = [
             f"The standard errors are {covariance.kind}, from {covariance.n_observations:,.0f} observations. The "
             f"interval is that of the {subject}."
@@ -160,12 +203,22 @@ class Coefficients:
                 f"Without an estimate: {n_empty} of {len(uncertainty)} coefficients. Their values lack rows or events, "
                 "or their columns follow from others."
             )
+        run = None if is_fit(self.directory) else read_run(self.directory).run
+        if run and run["config"]["data"].get("groups"):
+            notes.append("The errors ignore data.groups, and may be far too small if the rows of a group are alike.")
+        if covariance.kind == "classical" and np.isinf(covariance.degrees) and self.output_title != "class":  # Poisson
+            assumed = "The errors assume a dispersion of 1"
+            degrees = covariance.n_observations - covariance.root.shape[1]
+            if run is None or run["config"]["data"].get("weights") or degrees < 1:  # the sum of weights is not recorded
+                notes.append(f"{assumed}. If the counts vary more, use robust errors.")
+            elif (found := 2.0 * run["result"]["loss"] * covariance.n_observations / degrees) > LARGE_DISPERSION:
+                notes.append(f"{assumed}, but the deviance shows {found:.1f}: they seem too small. Use robust errors.")
         return notes
 
     def _references(self) -> list[str]:
         """Return what the coefficients of categories are relative to."""
         based = [column for base in self.bases for column in self.columns[self.names == base]]
-        notes = [f"The other categories of their columns are relative to {', '.join(map(_printable, self.bases))}."]
+        notes = [f"The other categories of their columns are relative to {', '.join(map(printable, self.bases))}."]
         notes *= bool(self.bases)
         if self.uncertainty is None and set(self.columns[self.is_category]) - set(based):
             notes.append(
@@ -239,7 +292,7 @@ def read(directory: Path) -> Coefficients:
         deviations=None if deviations is None else np.append(np.ones(first), deviations),
         if_missing=np.append(np.ones(first), if_missing),
         notes=notes,
-        has_factors=trained.loss.has_log_link,
+        ratio_title="odds ratio" if trained.labels else "factor" if trained.loss.has_log_link else "",
     )
 
 
@@ -287,18 +340,25 @@ def _largest(sizes: NDArray[np.float64]) -> NDArray[np.intp]:
     return places[np.argsort(-np.ldexp(digits.astype(np.float32).astype(float), exponents), kind="stable")[:MAX_SHOWN]]
 
 
-def _number(value: float) -> str:
-    return f"{value + 0.0:.6g}"
+def _number(value: float, n_digits: int = 4) -> str:
+    return f"{value + 0.0:.{n_digits}g}"
 
 
-def _printable(name: str) -> str:
-    """Return a name in one short line, without characters that control a terminal."""
-    text = name if name.isprintable() else repr(name)[1:-1]
-    return text if len(text) <= 80 else f"{text[:50]}...{text[-27:]}"
+def _ratio(logarithm: float) -> str:
+    """Return the exponential with enough digits to tell it from 1.
+
+    Examples
+    --------
+    >>> _ratio(0.1), _ratio(1.6e-6), _ratio(0.0), _ratio(1e4)
+    ('1.105', '1.0000016', '1', 'inf')
+    """
+    n_digits = 2 - int(np.floor(np.log10(abs(logarithm)))) if 1e-12 < abs(logarithm) < 0.01 else 4
+    with np.errstate(over="ignore"):
+        return _number(np.exp(logarithm), n_digits)
 
 
-def print_shown(shown: Shown | None) -> None:
-    """Print a table of coefficients and its notes, if there is one."""
+def print_shown(shown: Shown | None, said: str = "") -> None:
+    """Print a table of coefficients, if there is one, and those of its notes that were not ``said`` before."""
     if shown is not None:
         print_table(shown.titles, shown.rows, shown.n_texts)
-        print(*shown.notes, sep="\n")
+        print(*(note for note in shown.notes if note not in said), sep="\n")

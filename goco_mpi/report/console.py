@@ -54,6 +54,12 @@ def number_cell(value: float | None, form: str) -> str:
     return UNKNOWN if value is None or math.isnan(value) else form.format(value)
 
 
+def printable(name: str) -> str:
+    """Return a name in one short line, without characters that control a terminal."""
+    text = name if name.isprintable() else repr(name)[1:-1]
+    return text if len(text) <= 80 else f"{text[:50]}...{text[-27:]}"
+
+
 def print_table(titles: Sequence[str], rows: Sequence[Sequence[object]], n_texts: int = 0) -> None:
     """Print a table if it has rows. Its first ``n_texts`` columns are aligned to the left."""
     from rich.table import Column, Table

@@ -9,7 +9,7 @@ from statistics import median
 from goco_mpi.record import fit_directory
 from goco_mpi.record.fit_directory import FitRecord, RankWork
 from goco_mpi.report import coefficients, penalty_path
-from goco_mpi.report.console import print_table
+from goco_mpi.report.console import print_table, printable
 
 MAX_ITERATION_ROWS = 12
 SLOW = 0.5
@@ -22,7 +22,7 @@ def print_fit(out: Path, bases: Sequence[str] = ()) -> None:
     """Print the state of a fit, the loss of some iterations, the work of each rank, and the coefficients."""
     fit = fit_directory.read(out)
     shown = coefficients.shown_of(out, bases)
-    print(f"{out.resolve().name}: {description(fit)}")
+    print(f"{out.resolve().name}: {description(fit, shown)}")
     print_table(*iterations(fit))
     print_table(*work(fit))
     if slow := slow_ranks(fit):
@@ -31,11 +31,12 @@ def print_fit(out: Path, bases: Sequence[str] = ()) -> None:
     coefficients.print_shown(shown)
 
 
-def description(fit: FitRecord) -> str:
+def description(fit: FitRecord, shown: coefficients.Shown | None) -> str:
     """Return the state of a fit in words."""
     state = "has not ended" if not fit.ranks else "ended with a warning" if fit.warnings else "converged"
+    target = f" of {printable(repr(shown.target))}" if shown and shown.target else ""
     first = (
-        f"{fit.estimator} on {fit.n_rows:,} rows of {fit.n_features:,} features {state} after "
+        f"{fit.estimator}{target} on {fit.n_rows:,} rows of {fit.n_features:,} features {state} after "
         f"{len(fit.history)} iterations and {fit.wall_s:.3g} s."
     )
     return " ".join(

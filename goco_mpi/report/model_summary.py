@@ -1,4 +1,4 @@
-"""Describe the model of a run: its test score, the baseline of that score, and its penalty."""
+"""Describe the model of a run: its kind and data, its test scores with their baselines, and its penalty."""
 
 from __future__ import annotations
 
@@ -6,23 +6,49 @@ from collections.abc import Mapping
 from typing import Any
 
 from goco_mpi.linear.objectives import is_regression
+from goco_mpi.record.data_identity import identity_in
 from goco_mpi.record.problems import refit_text
-from goco_mpi.record.run_directory import score_number, score_text
+from goco_mpi.record.run_directory import PREPARATION, RunRecord, log_loss_text, score_number, score_text
+from goco_mpi.report.console import printable
 
 PENALTIES = ("l2", "l1")
+KINDS = {"least_squares": "linear", "poisson": "Poisson", "tweedie": "Tweedie"}
+"""The names of regressions that differ from ``model.kind``."""
 
 
-def entries(run: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """Return the names and texts of the score, the baseline and the penalty, for the content of a ``run.json``."""
-    config, result = run["config"], run["result"]
+def subject(record: RunRecord) -> list[tuple[str, str]]:
+    """Return an entry with the kind of a built-in model, and with its target and its rows if these are recorded."""
+    if not (record.path / PREPARATION).exists():
+        return []
+    kind = record.run["config"]["model"]["kind"]
+    text = f"{KINDS.get(kind, kind)} regression"
+    if target := record.run["config"]["data"].get("target"):
+        text += f" of {printable(repr(target))}"
+    if identity := identity_in(record.run):
+        text += f", from {identity.n_rows:,} rows"
+    return [("model", text)]
+
+
+def sentence(record: RunRecord) -> str:
+    """Return the model, its log loss and its refit, for a report that begins with the speed; it may be empty."""
+    result = record.run["result"]
+    texts = [f"Model: {text}{log_loss_text(result, '; log loss ')}." for _, text in subject(record)]
+    return " ".join([*texts, refit_text(result)]).strip()
+
+
+def entries(record: RunRecord) -> list[tuple[str, str]]:
+    """Return the names and texts of the model, its scores and its penalty."""
+    config, result, found = record.run["config"], record.run["result"], subject(record)
     if "path" in result and _searched_strength(result) is None:
-        return [("test score", "none, as the run has no model yet"), ("penalty", "not chosen yet")]
+        return [*found, ("test score", "none, as the run has no model yet"), ("penalty", "not chosen yet")]
     score = score_text(config, result["test_score"])
     if score is None:
         has_test_rows = config["data"].get("test_fraction")
         reason = "the run ended before the scoring" if has_test_rows else "the run had no test rows"
-        return [("test score", f"none, as {reason}"), ("penalty", _penalty(config, result))]
-    found = [("test score", score)]
+        return [*found, ("test score", f"none, as {reason}"), ("penalty", _penalty(config, result))]
+    if log_loss := log_loss_text(result, name=""):
+        found.append(("log loss", log_loss))
+    found.append(("test score", score))
     if baseline := score_number(config, result.get("test_baseline")):
         constant = "constant rate" if config["data"].get("exposure") else "constant"
         found.append(("baseline", f"{baseline}, the score of the best {constant}"))

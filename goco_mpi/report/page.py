@@ -16,7 +16,6 @@ from goco_mpi.config.default_method import ONLY_GOSSIP
 from goco_mpi.errors import InputError
 from goco_mpi.record import fit_directory
 from goco_mpi.record.atomic_files import atomic_file
-from goco_mpi.record.problems import refit_text
 from goco_mpi.record.run_directory import score_number, score_text
 from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import coefficients, fit_table, model_summary, penalty_path, sections
@@ -58,7 +57,7 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
     first, model = runs[0], None
     if is_about_model(runs):
         model = {
-            "entries": model_summary.entries(first.record.run),
+            "entries": model_summary.entries(first.record),
             "notes": model_summary.notes(first.record.run),
             "progress": progress_text(first, gap),
         }
@@ -78,7 +77,7 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
                 "description": description(run),
                 "slow": slow_text(run.result),
                 "summary": rows[place],
-                "refit": refit_text(run.result),
+                "model": model_summary.sentence(run.record),
                 "coefficients": coefficients.shown_of(run.path, bases),
                 "penalty": penalty_path.read(run.path),
                 "resources": _resources(run),
@@ -100,11 +99,12 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
 def build_of_fit(out: Path, bases: Sequence[str] = ()) -> str:
     """Return the page about the directory of a fit; see `build`."""
     fit = fit_directory.read(out)
+    shown = coefficients.shown_of(out, bases)
     return _template("fit.html").render(
         title=out.resolve().name,
         version=__version__,
-        headline=fit_table.description(fit),
-        coefficients=coefficients.shown_of(out, bases),
+        headline=fit_table.description(fit, shown),
+        coefficients=shown,
         penalty=penalty_path.read(out),
         iterations=fit_table.iterations(fit),
         work=fit_table.work(fit),

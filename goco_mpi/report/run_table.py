@@ -6,7 +6,6 @@ import math
 from collections.abc import Sequence
 
 from goco_mpi.errors import InputError
-from goco_mpi.record.problems import refit_text
 from goco_mpi.record.run_directory import RunRecord, score_number, score_text
 from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import coefficients, model_summary, penalty_path
@@ -22,11 +21,11 @@ TARGETS = (1e-1, 1e-2, 1e-3, 1e-6)
 def print_model(run: RunReport, shown: coefficients.Shown | None, gap: float) -> None:
     """Print the score, the penalty and the coefficients of a run, and then how it went."""
     print(run.name)
-    for name, text in model_summary.entries(run.record.run):
+    for name, text in model_summary.entries(run.record):
         print(f"  {name:<12}{text}")
     for note in model_summary.notes(run.record.run):
         print(note)
-    coefficients.print_shown(shown)
+    coefficients.print_shown(shown, run.result.get("warning", ""))
     penalty_path.print_path(run.path)
     print(f"{description(run)} {progress_text(run, gap)}".rstrip())
     if slow := slow_text(run.result):
@@ -91,7 +90,7 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
     for sentence in filter(None, (run.rank_error_text for run in runs)):
         console.print(sentence, soft_wrap=True)
     for run in runs:
-        for sentence in filter(None, (refit_text(run.run["result"]), run.bias, slow_text(run.run["result"]))):
+        for sentence in filter(None, (model_summary.sentence(run), run.bias, slow_text(run.run["result"]))):
             print(f"{run.name}. {sentence}")
     if any(run.run["result"]["suboptimality"] is None for run in runs) and not any(map(searches, runs)):
         console.print(
