@@ -67,7 +67,7 @@ class _Block(NamedTuple):
     n_rows: int = 0
     n_skipped: int = 0
     n_unlabelled: int = 0
-    unseen: dict[str, int] | None = None
+    unseen: dict[tuple[str, str], int] | None = None
     n_unseen_labels: int = 0
 
 
@@ -115,7 +115,7 @@ class ModelPass:
 
     def _reset(self) -> None:
         self._lines: Counter[int] = Counter()
-        self._unseen: Counter[str] = Counter()
+        self._unseen: Counter[tuple[str, str]] = Counter()
         self._n_rows = self._n_unlabelled = self.n_unseen_labels = 0
 
     def run(self, ranks: Ranks, work: Work) -> None:

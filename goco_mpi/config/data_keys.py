@@ -140,7 +140,7 @@ class DataConfig(Table, frozen=True):
     """Tables: the first of the hundred years that years of two digits stand for. Default: 1969, with a notice."""
     table_rules: Annotated[int, unit("version"), msgspec.Meta(ge=ONLY_NUMBERS, le=TABLE_RULES)] = TABLE_RULES
     """Tables: the version of the rules that read the columns. 0 and 1 are those of goco 0.1.0, 2 of 0.2.0, and 5 of
-    0.3.0. A stored run keeps its rules without this key."""
+    0.3.0 and 0.4.0. A stored run keeps its rules without this key."""
     groups: str | None = None
     """Tables: a column such as the customer. All rows of one value are test rows, or in one fold of a path. It is no
     feature."""
@@ -152,10 +152,10 @@ class DataConfig(Table, frozen=True):
     from all rows."""
     bins: tuple[str, ...] | dict[str, _BINS] = ()
     """Tables: numbers or dates that become categories, in up to 16 bins with about equally many rows. Or by column, the
-    number of bins or their edges: ``{carat = 32, age = [17, 64]}``. A bin includes its upper edge."""
+    number of bins or up to 4,194,304 edges: ``{carat = 32, age = [17, 64]}``. A bin includes its upper edge."""
     pairs: tuple[tuple[str, str], ...] = ()
     """Tables: pairs of columns whose combinations are further categories, such as ``[["cut", "color"]]``. A number
-    takes part with its ``bins``, or else with 8 that only serve its pairs. With up to 8 values it is a category."""
+    takes part with its ``bins``, or else with 8 that only serve its pairs. With up to 8 values it loses its slope."""
 
     @property
     def switches(self) -> TableSwitches:

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 
 FIRST_EDITION, EDITION = 1, 3
 """Values of ``edition``. The last is the one that ``goco init`` writes."""
-ONLY_NUMBERS, BY_FIRST_ROWS, BY_ALL_ROWS, WITH_AMOUNTS, IN_WHOLE_GROUPS, IN_PARTS = range(6)
+ONLY_NUMBERS, BY_FIRST_ROWS, BY_ALL_ROWS, WITH_AMOUNTS, IN_WHOLE_GROUPS, IN_PARTS, WITH_FILLED_BINS = range(7)
 """Values of ``data.table_rules``. Add one whenever a table may give other rows."""
-TABLE_RULES = IN_PARTS
+TABLE_RULES = WITH_FILLED_BINS
 
 
 @dataclass(frozen=True)
@@ -106,6 +106,12 @@ class TableSwitches(_Switches):
     """A row group with more text than an Arrow array holds is read in parts."""
     divides_row_groups = _Since(IN_PARTS)
     """All large row groups are read in parts. The last bits of the means depend on that."""
+    rounds_edges = _Since(WITH_FILLED_BINS)
+    """A number on the edge of a bin stays in that bin as float32."""
+    avoids_empty_bins = _Since(WITH_FILLED_BINS)
+    """A new number in a bin without rows goes to the nearest bin with rows."""
+    limits_edges = _Since(WITH_FILLED_BINS)
+    """The number of given edges has a limit."""
 
 
 def with_marks_by_value(rules: int) -> int:

@@ -43,7 +43,7 @@ class NewRows:
     features : ndarray or csr_array
     keys : list of pyarrow.ChunkedArray
         The columns that are passed on.
-    unseen : dict of str to int
+    unseen : dict of (str, str) to int
         For some columns, the number of values of a kind that training has not seen.
     offsets : ndarray or None
         The offset plus the logarithm of the exposure, if the model has them. Exposure 0 gives minus infinity.
@@ -58,7 +58,7 @@ class NewRows:
 
     features: Any
     keys: list[Any] = field(default_factory=list)
-    unseen: dict[str, int] = field(default_factory=dict)
+    unseen: dict[tuple[str, str], int] = field(default_factory=dict)
     offsets: Array | None = None
     targets: Array | None = None
     weights: Array | None = None

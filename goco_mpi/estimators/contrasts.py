@@ -65,7 +65,8 @@ def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str
         if not has_intercept:  # the first column takes its place
             del bases[0]
         moves += [(columns[place], base, INTERCEPT if has_intercept else columns[0]) for place, base in bases.items()]
-    table = _moved(table, moves)
+    applied = slice(None) if encoding is None else np.append(encoding.stand_ins(), INTERCEPT)
+    table = _moved(table[applied], moves)[applied]
     if covariance is None:
         return Contrasts(table, [*bases.values()], None)
     errors = covariance.mapped(_moved(np.eye(len(table)), moves)).errors()

@@ -135,7 +135,7 @@ def learn_encoding(model: Any, ranks: Ranks, features: Any, rules: int) -> None:
     for name in ("encoding_", "_column_means"):
         vars(model).pop(name, None)
     group = ranks if model.distributed else Ranks()
-    keys = group.on_all_ranks(lambda: _keys_of_frame(model, features)) if derived_keys(model) else None
+    keys = group.on_all_ranks(lambda: _keys_of_frame(model, features, rules)) if derived_keys(model) else None
     has_words = keys is not None or (_is_frame(features) and not all(map(_holds_numbers, _types(features))))
     means = None if has_words else _means(features)
     has_gaps = means is not None and bool(np.isnan(means).any())
@@ -165,7 +165,7 @@ def derived_keys(model: Any, source: Mapping[str, Any] | None = None) -> dict[st
     return found
 
 
-def _keys_of_frame(model: Any, features: Any) -> DataConfig:
+def _keys_of_frame(model: Any, features: Any, rules: int) -> DataConfig:
     from goco_mpi.config.reading import parse_config
 
     keys = derived_keys(model)
@@ -173,7 +173,7 @@ def _keys_of_frame(model: Any, features: Any) -> DataConfig:
         got = type(features).__name__
         raise ArgumentError(f"{min(keys)} needs named columns: a data frame, or the path of a table. Got {got}.")
     try:
-        return parse_config({"data": keys}).data
+        return parse_config({"data": keys | {"table_rules": rules}}).data
     except InputError as error:
         raise ArgumentError(str(error).removeprefix("data.")) from None
 

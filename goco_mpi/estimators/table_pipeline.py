@@ -12,10 +12,11 @@ import numpy as np
 from sklearn.compose import ColumnTransformer
 from sklearn.feature_extraction import FeatureHasher
 from sklearn.impute import MissingIndicator, SimpleImputer
-from sklearn.pipeline import Pipeline, make_pipeline
+from sklearn.pipeline import Pipeline, make_pipeline, make_union
 from sklearn.preprocessing import FunctionTransformer, OneHotEncoder
 
 from goco_mpi.data.tables import cells
+from goco_mpi.data.tables.bins import Bins
 from goco_mpi.data.tables.columns import Column
 from goco_mpi.data.tables.encoding import Encoding, other_spellings
 from goco_mpi.data.tables.pairs import Pair
@@ -64,13 +65,26 @@ def _one_hot(name: str, encoding: Encoding) -> tuple[Pipeline, str]:
     column = encoding.parts[name]
     for bins in (bins for bins in encoding.bins if bins.name == name):
         steps = _to_numbers(next(one for one in encoding.columns if one.name == name), encoding)
-        steps.append(functools.partial(np.searchsorted, bins.upper_edges))
-        return _chain(steps, _encoder(np.arange(column.width))), name
+        lowest: Steps = [methodcaller("min", axis=1), functools.partial(np.take, bins.nearest)]
+        return _chain(lowest, _encoder(np.arange(column.width)), _intervals(bins, steps)), name
     encoder = _encoder(list(column.words))
     if column.n_hashes:
         encoder = FeatureHasher(column.n_hashes, input_type="string", alternate_sign=False)
         encoder = make_pipeline(encoder, FunctionTransformer())  # scikit-learn 1.6 takes a hasher for unfitted
     return _chain(_to_words(column, encoding), encoder), name
+
+
+def _intervals(bins: Bins, to_numbers: Steps) -> Any:
+    """Return a transformer whose lowest column is `Bins.intervals`. The second has gaps where it does not apply."""
+    ways: list[Steps] = [[*to_numbers, functools.partial(np.searchsorted, bins.upper_edges)]]
+    if bins.rounding != "never" and (bins.rounded_edges != bins.upper_edges).any():
+        steps: Steps
+        if bins.rounding == "always":
+            steps = [*to_numbers, pd.Series, methodcaller("where", methodcaller("isin", bins.rounded_edges))]
+        else:
+            steps = [pd.DataFrame, methodcaller("select_dtypes", "float32"), methodcaller("max", axis=1), *to_numbers]
+        ways.append([*steps, functools.partial(np.searchsorted, bins.rounded_edges)])
+    return make_union(*(_chain(steps, FunctionTransformer()) for steps in ways))
 
 
 def _one_hot_pair(pair: Pair, encoding: Encoding) -> tuple[Pipeline, list[str]]:

@@ -16,6 +16,7 @@ from sklearn import linear_model
 
 import goco_mpi
 from goco_mpi.cli.main import main
+from goco_mpi.config import compatibility
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.tables import bins, derived, frames
 
@@ -111,6 +112,79 @@ def test_single_precision_moves_no_row_over_an_edge(goco):
     pd.DataFrame({"x": [0.33, 0.34] * 9, "y": [0, 1] * 9}).to_csv("t.csv", index=False)
     model = goco_mpi.LinearRegression().fit({"source": "t.csv", "bins": {"x": [0.33]}, "dtype": "float32"}, "y")
     np.testing.assert_allclose(model.predict(pd.read_csv("t.csv")[:2]), [0, 1], atol=1e-5)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.filterwarnings("error:X has values")
+@pytest.mark.parametrize("trained", ["float32", "float64"])
+@pytest.mark.parametrize("keys", [{"bins": ["x"]}, {"bins": {"x": [0.1, 0.3, 0.7, 1.23e10]}}, {"pairs": [("x", "c")]}])
+def test_float32_and_float64_get_the_same_bins(trained, keys):
+    x, y = pd.DataFrame({"x": [0.1, 0.3, 0.7, 1.23e10, 2e10, np.nan], "c": "a"}), np.arange(6)
+    model = goco_mpi.LinearRegression(**keys).fit(own := x.astype({"x": trained}), y)
+    assert model.encoding_.bins[0].edges == (0.1, 0.3, 0.7, 1.23e10)
+    for predict in model.predict, model.to_sklearn().predict:
+        for new in x, x.astype({"x": "float32"}), x.astype({"x": "Float32"}), own.astype({"x": "float64"}):
+            np.testing.assert_allclose(predict(new), y, atol=1e-6)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    ("numbers", "edge"),
+    [([1700000100, 1700000128], 1700000100), ([0.3, 0.3 + 1e-12], 0.3), (np.float32([0.4, 0.5]), 0.5 - 1e-9)],
+)
+def test_exact_numbers_just_above_an_edge_stay_above_it(numbers, edge):
+    model = goco_mpi.LinearRegression(bins={"x": [edge]}).fit(x := pd.DataFrame({"x": numbers}), [0, 1])
+    np.testing.assert_allclose([model.predict(x), model.to_sklearn().predict(x)], [[0, 1]] * 2, atol=1e-6)
+
+
+def test_a_bin_without_rows_gets_its_nearest_neighbour(capsys):
+    x = pd.DataFrame({"x": [15, 45, 15, 45], "c": [*"aabb"]})
+    model = goco_mpi.LinearRegression(bins={"x": [10, 20, 30, 40, 50]}, pairs=[("x", "c")]).fit(x, [1, 2, 3, 9])
+    assert "column 'x' in '(-inf, 10]', '(20, 30]', '(30, 40]', '(50, inf)'." in capsys.readouterr().err
+    assert "x=(40, 50]" in model.encoding_.feature_names()
+    new = pd.DataFrame({"x": [5, 15, 25, 35, 55], "c": "b"})
+    with pytest.warns(UserWarning, match="seen: 4 in 'x'. A number in a bin without rows"):
+        np.testing.assert_allclose([model.predict(new), model.to_sklearn().predict(new)], [[3, 3, 3, 9, 9]] * 2)
+
+
+def test_the_file_of_coefficients_gives_empty_bins_their_neighbour(goco):
+    goco_mpi.LinearRegression(bins={"x": [1, 2]}, out="fit").fit(pd.DataFrame({"x": [1, 2]}), [3, 7])
+    goco("report", "fit", "--coefficients=c.csv", "--base=x=(1, 2]")
+    np.testing.assert_allclose(pd.read_csv("c.csv").coefficient, [7, -4, 0, 0], atol=1e-6)
+
+
+def test_a_bin_is_empty_only_if_no_rank_fills_it():
+    x, keys = pd.DataFrame({"x": [0.5, 2.5]}), DataConfig(bins={"x": (1.0, 2.0, 3.0)})
+    found = run_on_ranks(3, lambda ranks: frames.encoding_of(x[ranks.rank :][:1], ranks, keys=keys).bins[0].empty)
+    assert found == [(1, 3)] * 3
+
+
+def test_predictions_name_a_number_that_has_lost_its_slope(goco, capsys):
+    x = pd.DataFrame({"year": [2020, 2022], "c": "a"})
+    model = goco_mpi.LinearRegression(pairs=[("year", "c")], out="fit").fit(x, [1, 2])
+    new = pd.DataFrame({"year": [2019, 2020, 2021, 2027], "c": "a", "y": [1, 1, 2, 2]})
+    with pytest.warns(UserWarning, match=(said := "3 in 'year'. A number with few values has no slope")):
+        np.testing.assert_allclose(model.predict(new), new.y)
+    new.to_csv("new.csv", index=False)
+    for command in ["predict"], ["score", "--set=data.target=y"]:
+        assert main([*command, "fit", "new.csv"]) == 0
+        assert said in capsys.readouterr().err
+
+
+def test_a_notice_names_a_column_with_far_fewer_bins(capsys):
+    x = pd.DataFrame({"rare": np.arange(-950, 50).clip(0) / 7, "few": np.arange(1000) % 3})
+    goco_mpi.Ridge(bins=["rare", "few"]).fit(x, x.rare)
+    assert re.findall(r"'(\w+)' gets only (\d+) of 16 bins", capsys.readouterr().err) == [("rare", "2")]
+
+
+def test_too_many_edges_are_refused_except_by_earlier_rules(goco, monkeypatch):
+    monkeypatch.setattr(compatibility, "AUTO_CATEGORIES", 1)
+    said = "bins must have at most 1 edges per column. Got 2 for 'age'"
+    assert said in goco("run", "e.toml", code=2)
+    for arguments in (sales(), sales().y), ("t.csv", "y"):
+        with pytest.raises((ValueError, goco_mpi.InputError), match=said):
+            goco_mpi.Ridge(**KEYS).fit(*arguments)
+    goco_mpi.Ridge(**KEYS).fit({"source": "t.csv", "table_rules": 5}, "y")
 
 
 @pytest.mark.parametrize("limit", [3, 9])

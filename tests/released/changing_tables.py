@@ -70,6 +70,8 @@ TABLES = {
     "quarters.parquet": {"c": pd.PeriodIndex(cycle("2024Q1", "2024Q2", "2023Q4", "2025Q1"), freq="Q")},
     "times of day.parquet": {"c": cycle(*map(datetime.time, range(4)))},
     "escaped quotes.csv": {"c": cycle(r'"5\" nail"', "a", "b", "c"), "options": {"quotechar": "'"}},
+    "float32 bins.parquet": {"c": np.float32(cycle(0.1, 0.299, 0.3, 0.7)), "keys": {"bins": ["c"]}},
+    "float32 edges.parquet": {"c": np.float32(cycle(0.1, 0.2, 0.3, 0.7)), "keys": {"bins": {"c": [0.1, 0.3, 9]}}},
     "late zeros.csv": {"c": late(["10115", "80331"], ["01067", "04109"])},
     "late numbers.csv": {"c": late(["1", "2", "more"], map(str, range(40)))},
     "late words.csv": {"c": late(["1", "2", "3"], ["4", "more"])},
@@ -90,7 +92,7 @@ def write_table(name):
     else:
         table.to_parquet(name, **case.get("options", {}))
     keys = {"source": name, "target": "y", "standardize": True, **case.get("keys", {})}
-    lines = [f"data.{key} = {json.dumps(value)}" for key, value in keys.items()]
+    lines = [f"data.{key} = {json.dumps(value, separators=(', ', ' = '))}" for key, value in keys.items()]
     lines += [f'model.kind = "{"softmax" if "y" in case else "least_squares"}"', "model.l2 = 0.01"]
     Path(f"{name}.toml").write_text("\n".join(lines) + "\n")
 

@@ -33,7 +33,8 @@ def test_flags_and_keys_keep_their_defaults_and_values(released, part):
     now = getattr(public_interface, part)()
     assert sorted(released[part].keys() - now.keys()) == []
     for name, old in released[part].items():
-        assert now[name]["default"] == old["default"], name
+        if name != "data.table_rules":  # it rises with each corrected reading; see test_table_rules.py
+            assert now[name]["default"] == old["default"], name
         assert accepts_old_values(old, now[name]), name
 
 

@@ -14,7 +14,7 @@ from write_table_rules import printed
 
 from goco_mpi import load_model, train
 
-RELEASES = [Release(f"table-rules-{rules}", []) for rules in (0, 1, 2, "2-types", 3, "3-types", 4, 5)]
+RELEASES = [Release(f"table-rules-{rules}", []) for rules in (0, 1, 2, "2-types", 3, "3-types", 4, 5, "5-bins", 6)]
 RUNS = [(rules, name) for rules, release in enumerate(RELEASES) for name in release.runs]
 
 

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import decimal
 from collections.abc import Sequence
-from typing import NamedTuple
+from functools import cached_property
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 import numpy as np
@@ -23,7 +24,7 @@ MAX_DAYS = 3e6
 """Distance from 1970 up to which an edge is printed as a date."""
 
 
-class Bins(msgspec.Struct, frozen=True):
+class Bins(msgspec.Struct, frozen=True, dict=True):
     """The bins of a column. Each includes its upper edge, and a last one may have the gaps.
 
     Attributes
@@ -34,6 +35,12 @@ class Bins(msgspec.Struct, frozen=True):
     has_gaps : bool
     is_feature : bool
         Whether the bins replace the number. Otherwise they are only part of a pair.
+    rounding : {'never', 'float32', 'always'}
+        The columns to which `rounded_edges` applies. After training on float32, float64 may hold the same numbers.
+    empty : tuple of int
+        The bins without rows. They keep their features, but no row sets these.
+    values : tuple of float
+        All values of a number that has lost its slope to a pair.
 
     Examples
     --------
@@ -48,16 +55,52 @@ class Bins(msgspec.Struct, frozen=True):
     edges: tuple[float, ...]
     has_gaps: bool
     is_feature: bool
+    rounding: Literal["never", "float32", "always"] = "never"
+    empty: tuple[int, ...] = ()
+    values: tuple[float, ...] = ()
 
-    @property
+    @cached_property
     def upper_edges(self) -> Array:
         """The edges by which `numpy.searchsorted` finds a bin. It sorts a gap behind all numbers."""
         return np.array([*self.edges, np.inf])
 
-    def positions(self, numbers: Array) -> NDArray[np.intp]:
-        """Return the bin of each number; -1 for a gap if training had none."""
+    @cached_property
+    def rounded_edges(self) -> Array:
+        """The `upper_edges` for float32, whose 0.3 is above 0.3. An exact number such as 0.5 passes no edge."""
+        edges = self.upper_edges
+        rounded = _single(edges)
+        return np.where(_printed(rounded) == rounded, edges, np.maximum(edges, rounded))
+
+    @cached_property
+    def nearest(self) -> NDArray[np.intp]:
+        """For each bin the nearest one with rows, and then the position of a gap: -1 if training had none."""
+        places = np.arange(len(self.upper_edges))
+        filled = np.delete(places, self.empty)
+        middles = (filled[:-1] + filled[1:]) / 2
+        return np.append(filled[np.searchsorted(middles, places)], len(places) if self.has_gaps else -1)
+
+    def intervals(self, numbers: NDArray[Any]) -> NDArray[np.intp]:
+        """Return the bin in which each number lies, even if it is empty."""
+        if self.rounding != "never" and numbers.dtype == np.float32:
+            return np.searchsorted(self.rounded_edges, numbers)
         found = np.searchsorted(self.upper_edges, numbers)
-        return found if self.has_gaps else np.where(found > len(self.edges), -1, found)
+        if self.rounding == "always":
+            is_single = _single(numbers) == numbers
+            found[is_single] = np.searchsorted(self.rounded_edges, numbers[is_single])
+        return found
+
+    def positions(self, numbers: NDArray[Any]) -> NDArray[np.intp]:
+        """Return the `nearest` bin of each number."""
+        return self.nearest.take(self.intervals(numbers))
+
+    def n_unseen(self, numbers: NDArray[Any]) -> int:
+        """Return how many numbers are not among the ``values``, or lie in an ``empty`` bin."""
+        if not self.values:
+            return int(np.isin(self.intervals(numbers), self.empty).sum()) if self.empty else 0
+        known = np.array(self.values)
+        if numbers.dtype == np.float32 or self.rounding == "always":
+            numbers, known = _single(numbers), _single(known)
+        return int(np.isin(numbers[~np.isnan(numbers)], known, invert=True).sum())
 
     def as_column(self, kind: str) -> Column:
         """Return the categorical column, given the kind of the numbers."""
@@ -67,6 +110,17 @@ class Bins(msgspec.Struct, frozen=True):
         if kind == "boolean" and self.edges == (0.0,):
             words = ["false", "true"]
         return Column(self.name, "category", words=(*words, *[""] * self.has_gaps))
+
+
+def _single(numbers: NDArray[Any]) -> NDArray[np.float32]:
+    with np.errstate(over="ignore"):
+        return numbers.astype(np.float32)
+
+
+def _printed(numbers: NDArray[Any]) -> Array:
+    """Return the numbers that float32 holds exactly as their shortest decimals, and the others unchanged."""
+    rounded = _single(numbers)
+    return np.where(rounded == numbers, rounded.astype(str).astype(np.float64), numbers)
 
 
 def _number(edge: float) -> str:
@@ -91,7 +145,7 @@ class ValueCounts(NamedTuple):
     n_dropped: int = 0
 
     @classmethod
-    def of(cls, numbers: Array) -> ValueCounts:
+    def of(cls, numbers: NDArray[Any]) -> ValueCounts:
         """Return the counts of some numbers, without the gaps."""
         return cls.joined([cls(*np.unique(numbers[~np.isnan(numbers)] + 0.0, return_counts=True))])
 
@@ -100,13 +154,17 @@ class ValueCounts(NamedTuple):
         """Return the counts of the rows of all parts."""
         values, counts = np.concatenate([one.values for one in parts]), np.concatenate([one.counts for one in parts])
         order, n_dropped = np.argsort(values, kind="stable"), max(one.n_dropped for one in parts)
-        bits = values[order].view(np.int64)
+        bits = values[order].astype(np.float64).view(np.int64)
         while True:
             values = (bits & -(1 << n_dropped)).view(np.float64) + 0.0
             is_new = np.append(True, values[1:] != values[:-1])[: len(values)]
             if np.count_nonzero(is_new) <= MAX_VALUES:
                 return cls(values[is_new], np.add.reduceat(counts[order], np.flatnonzero(is_new)), n_dropped)
             n_dropped += 1
+
+    def as_decimals(self) -> ValueCounts:
+        """Return the counts of a float32 column with the values that it has as text."""
+        return self if self.n_dropped else self.joined([self._replace(values=_printed(self.values))])
 
     def edges(self, n_bins: int) -> tuple[float, ...]:
         """Return the edges of at most so many bins with about equally many rows. Few values get a bin each.

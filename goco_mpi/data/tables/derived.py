@@ -8,16 +8,19 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
+import numpy as np
 from msgspec.structs import replace
 
 from goco_mpi.compute import threads
 from goco_mpi.config.data_keys import BINS_OF_PAIR, DEFAULT_BINS, DataConfig
 from goco_mpi.data.tables.bins import Bins, ValueCounts
-from goco_mpi.data.tables.columns import Names
+from goco_mpi.data.tables.columns import Names, listed
 from goco_mpi.data.tables.encoding import Encoding
+from goco_mpi.data.tables.evidence import Findings
 from goco_mpi.data.tables.pairs import Pair, as_keys, as_words
 from goco_mpi.data.tables.summary import Vocabulary
 from goco_mpi.data.tables.table_rows import TableRows
+from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError
 from goco_mpi.pieces.ranks import Ranks
 
@@ -32,12 +35,12 @@ class Derived(NamedTuple):
 
     Attributes
     ----------
-    bins : dict of str to int or tuple of float
-        The number of the bins of each column, or their edges.
+    bins : dict of str to int or Bins
+        The number of the bins of each column, or those of its given edges.
     pairs : list of (str, str)
     """
 
-    bins: dict[str, int | tuple[float, ...]]
+    bins: dict[str, int | Bins]
     pairs: list[tuple[str, str]]
 
     @property
@@ -45,11 +48,23 @@ class Derived(NamedTuple):
         """The columns that are named, each with one of its keys."""
         return {name: "pairs" for pair in self.pairs for name in pair} | dict.fromkeys(self.bins, "bins")
 
+    def observe(self, rows: TableRows, found: Findings) -> None:
+        """Add the ``singles`` and the ``filled`` bins of a block to its findings."""
+        for name, numbers in rows.to_bin.items():
+            if numbers.dtype == np.float32:
+                found.singles.add(name)
+            if isinstance(bins := self.bins.get(name), Bins):
+                sizes = np.bincount(bins.intervals(numbers))
+                found.filled.update((name, place) for place in np.flatnonzero(sizes).tolist())
+
 
 def derived_of(config: DataConfig, names: Names, features: Sequence[str], target: str) -> Derived:
     """Return the bins and the pairs that the keys ask for, or raise an `InputError` before any rows are read."""
     given = config.bins if isinstance(config.bins, dict) else dict.fromkeys(config.bins, DEFAULT_BINS)
-    bins = {names.of_key("bins", name): value for name, value in given.items()}
+    given = {names.of_key("bins", name): value for name, value in given.items()}
+    bins = {
+        name: one if isinstance(one, int) else Bins(name, one, True, True, "float32") for name, one in given.items()
+    }
     found = Derived(bins, [(names.of_key("pairs", a), names.of_key("pairs", b)) for a, b in config.pairs])
     for name, key in found.columns.items():
         if name == target:
@@ -64,7 +79,7 @@ def derived_of(config: DataConfig, names: Names, features: Sequence[str], target
 
 
 def with_derived(
-    encoding: Encoding, wanted: Derived, config: DataConfig, each_block: EachBlock, group: Ranks
+    encoding: Encoding, wanted: Derived, found: Findings, config: DataConfig, each_block: EachBlock, group: Ranks
 ) -> Encoding:
     """Return the encoding with the bins and the pairs of the rows of all ranks. Collective."""
     columns = {column.name: column for column in encoding.columns}
@@ -76,10 +91,32 @@ def with_derived(
 
     sizes = {name: wanted.bins.get(name, BINS_OF_PAIR) for name in wanted.columns if columns[name].kind != "category"}
     counts = _value_counts([name for name, size in sizes.items() if isinstance(size, int)], each_block, group)
-    edges = {name: counts[name].edges(size) if isinstance(size, int) else size for name, size in sizes.items()}
-    replaced = {name for name in sizes if name in wanted.bins or len(counts[name].values) <= BINS_OF_PAIR}
-    bins = (Bins(name, edges[name], one.has_gaps, name in replaced) for name, one in columns.items() if name in sizes)
-    encoding = replace(encoding, bins=tuple(bins))
+
+    def bins_of(name: str, size: int | Bins) -> Bins:
+        bins = Bins(name, (), columns[name].has_gaps, name in wanted.bins)
+        if config.switches.rounds_edges:
+            bins = replace(bins, rounding="always" if name in found.singles else "float32")
+        if isinstance(size, Bins):
+            empty = (place for place in range(len(size.edges) + 1) if (name, place) not in found.filled)
+            return replace(bins, edges=size.edges, empty=tuple(empty) if config.switches.avoids_empty_bins else ())
+        own = counts[name].as_decimals() if bins.rounding == "always" else counts[name]
+        if not bins.is_feature and len(own.values) <= BINS_OF_PAIR:
+            bins = replace(bins, is_feature=True, values=tuple(own.values.tolist()))
+        return replace(bins, edges=own.edges(size))
+
+    encoding = replace(encoding, bins=tuple(bins_of(name, sizes[name]) for name in columns if name in sizes))
+    for bins in encoding.bins if group.rank == 0 else ():
+        name, size, n_bins = bins.name, wanted.bins.get(bins.name), len(bins.edges) + 1
+        if bins.empty:
+            empty = listed(encoding.parts[name].words[place] for place in bins.empty)
+            notify(
+                f"no row that was read has column {name!r} in {empty}. New rows there get the nearest bin with rows."
+            )
+        elif isinstance(size, int) and 2 * n_bins <= size < len(counts[name].values):
+            notify(
+                f"column {name!r} gets only {n_bins} of {size} bins, as many rows have the same value. For more, give "
+                "its edges or a larger number in bins."
+            )
 
     pairs = [Pair(names, encoding.parts[names[1]].width) for names in wanted.pairs]
     of_parts = {pair: max(encoding.parts[name].n_hashes for name in pair.names) for pair in pairs}

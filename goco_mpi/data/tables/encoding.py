@@ -33,6 +33,9 @@ from goco_mpi.linear.objectives.categorical import CategoricalRows, Layout
 
 READING_KEYS = ("separator", "encoding", "header", "skip_rows", "quotes", "skip_unlabelled", "backslashes")
 """Keys of ``[data]`` that new rows inherit from the training."""
+_NEW_CATEGORY = "A new category adds nothing; a gap gets the mean."
+_EMPTY_BIN = "A number in a bin without rows gets the nearest bin with rows."
+_NO_SLOPE = "A number with few values has no slope if it is in a pair: a new value counts as a known one next to it."
 _RESPELLED = r"^(-?0[0-9]+|-?[0-9]*\.[0-9]+|true|false|TRUE|FALSE)$"
 
 
@@ -193,6 +196,13 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
             names += [f"{column.name}#{number}" for number in range(column.n_hashes)]
         return names
 
+    def stand_ins(self) -> NDArray[np.intp]:
+        """Return for each feature the one whose coefficient applies: itself, unless it is a bin without rows."""
+        found, features = np.arange(self.n_features), (bins for bins in self.bins if bins.is_feature)
+        for bins, start in zip(features, self.starts[len(self.of_words) :], strict=False):
+            found[start : start + len(bins.upper_edges)] = start + bins.nearest[:-1]
+        return found
+
     def typed_labels(self, labels: NDArray[Any]) -> NDArray[Any]:
         """Return labels as booleans if the file had these."""
         are_booleans = self.spellings and all(word in cells.TRUE + cells.FALSE for _, word in self.spellings)
@@ -259,10 +269,15 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
     def has_features_of(self, other: Encoding) -> bool:
         """Return whether the features of another encoding mean the same."""
         means = [[(one.kind, one.has_gaps and one.mean) for one in side.numeric] for side in (self, other)]
-        return self.feature_names() == other.feature_names() and means[0] == means[1] and self.bins == other.bins
+        bins = [[(one.name, one.edges, one.has_gaps) for one in side.bins] for side in (self, other)]
+        return self.feature_names() == other.feature_names() and means[0] == means[1] and bins[0] == bins[1]
 
-    def unseen(self, rows: TableRows) -> dict[str, int]:
-        """Return for some columns how many values are of a kind that training has not seen: categories or gaps."""
+    def unseen(self, rows: TableRows) -> dict[tuple[str, str], int]:
+        """Count the values that training has not seen, by their column and their treatment. Call it before encoding."""
+        of_bins = {
+            (one.name, _NO_SLOPE if one.values else _EMPTY_BIN): one.n_unseen(rows.to_bin[one.name])
+            for one in self.bins
+        }
         counts = (self.positions(rows) < 0).sum(axis=1).tolist()
         found = {column.name: count for column, count in zip(self.categorical, counts, strict=True) if count}
         n_known = rows.counts[self._kept_numbers]
@@ -276,7 +291,7 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
                 )
             if not column.has_gaps:
                 found[column.name] = rows.n_rows - int(n_known[place])
-        return found
+        return {(name, _NEW_CATEGORY): count for name, count in found.items()} | of_bins
 
     def features(self, rows: TableRows) -> Any:
         """Return the features of rows: ndarray or csr_array."""
@@ -296,11 +311,13 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
         return CategoricalRows(self.layout, rows.numbers[self._kept_numbers].T, self.positions(rows).T)
 
 
-def unseen_notice(counts: Mapping[str, int]) -> str | None:
+def unseen_notice(counts: Mapping[tuple[str, str], int]) -> str | None:
     """Return the notice about the sums of `Encoding.unseen`, if there are any."""
-    found = ", ".join(f"{count} in {name!r}" for name, count in (+Counter(counts)).most_common(5))
-    text = f"values that training has not seen: {found}. A new category adds nothing; a gap gets the mean."
-    return text if found else None
+    found: dict[str, list[str]] = {}
+    for (name, treatment), count in (+Counter(counts)).most_common():
+        found.setdefault(treatment, []).append(f"{count} in {name!r}")
+    text = " Also ".join(f"{', '.join(found[treatment][:5])}. {treatment}" for treatment in sorted(found))
+    return f"values that training has not seen: {text}" if found else None
 
 
 def reading_keys(keys: Mapping[str, Any]) -> tuple[tuple[str, Any], ...]:

@@ -238,6 +238,10 @@ class Findings:
         Columns with cells that may change their reading, although they fit it.
     grouped : set of str
         Columns of numbers with a point or a comma between thousands.
+    singles : set of str
+        Columns with bins that have the type float32.
+    filled : set of (str, int)
+        The bins between given edges that have rows, each with its column.
     """
 
     n_rows: int = 0
@@ -245,6 +249,8 @@ class Findings:
     serials: dict[str, Evidence] = field(default_factory=dict)
     doubts: set[str] = field(default_factory=set)
     grouped: set[str] = field(default_factory=set)
+    singles: set[str] = field(default_factory=set)
+    filled: set[tuple[str, int]] = field(default_factory=set)
 
     def include(self, *others: Findings) -> Findings:
         """Include the findings of other rows, and return these."""
@@ -252,6 +258,8 @@ class Findings:
             self.n_rows += other.n_rows
             self.doubts |= other.doubts
             self.grouped |= other.grouped
+            self.singles |= other.singles
+            self.filled |= other.filled
             for own, more in ((self.evidence, other.evidence), (self.serials, other.serials)):
                 for name, evidence in more.items():
                     if name not in own:

@@ -171,7 +171,7 @@ def _as_categories(numbers: Any, column: Column, encoding: Encoding, rule: str) 
 
 def _features(table: dict[str, Any], encoding: Encoding) -> Any:
     found = _new_rows(table, encoding.plan, encoding, lambda rows: (encoding.unseen(rows), encoding.features(rows)))
-    if notice := unseen_notice(sum((Counter(unseen) for unseen, _ in found), Counter[str]())):
+    if notice := unseen_notice(sum((Counter(unseen) for unseen, _ in found), Counter[tuple[str, str]]())):
         warnings.warn(f"X has {notice}", UserWarning, stacklevel=2)
     parts = [features for _, features in found]
     return sp.vstack(parts, format="csr") if encoding.sparse else np.ascontiguousarray(np.concatenate(parts))

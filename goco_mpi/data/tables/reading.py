@@ -319,7 +319,7 @@ class Reading:
         """Return for each categorical feature about the number of its values in the rows that are known so far."""
         names = [column.name for column in self.plan.features if column.kind == "category"]
         sizes = {name: max(self._counted(name).words.n_different(), 1) for name in names}
-        sizes |= {name: bins if isinstance(bins, int) else len(bins) + 1 for name, bins in self._derived.bins.items()}
+        sizes |= {name: one if isinstance(one, int) else len(one.edges) + 1 for name, one in self._derived.bins.items()}
         of_pairs = (math.prod(sizes.get(name, BINS_OF_PAIR) for name in pair) for pair in self._derived.pairs)
         return [min(size, self._config.most_categories) for size in (*sizes.values(), *of_pairs)]
 
@@ -405,6 +405,7 @@ class Reading:
             if (rounded == numbers).all():
                 found.serials[column.name] = serial = Evidence(found.n_rows)
                 serial.numbers.add(of_numpy(rounded), np.broadcast_to(1, len(rounded)))
+        self._derived.observe(rows, found)
         rows.findings = found
         return rows
 
@@ -459,8 +460,8 @@ class Reading:
             columns.append(column)
         grouped = tuple(sorted(self._grouped)) if self._switches.decides_by_all_rows else None
         encoding = replace(encoding, columns=tuple(columns), grouped=grouped, rules=self._config.table_rules)
-        derived = self._derived
-        return with_derived(encoding, derived, self._config, each_block, group) if derived.columns else encoding
+        derived, found = self._derived, summary.findings
+        return with_derived(encoding, derived, found, self._config, each_block, group) if derived.columns else encoding
 
     def notices(self, encoding: Encoding, n_rows: int) -> list[str]:
         """Return the doubts about the columns."""

@@ -83,7 +83,7 @@ class TableRows(Parsed):
     findings : Findings or None
         The evidence of the block, until a summary has taken it.
     to_bin : dict of str to ndarray
-        The numbers of `Plan.to_bin` as float64. Rounded ones could pass an edge.
+        The numbers of `Plan.to_bin` as float64, or as float32 if the table has that type.
     """
 
     numbers: NDArray[Any]
@@ -96,7 +96,7 @@ class TableRows(Parsed):
     spellings: dict[float, str] = field(default_factory=dict)
     positions: NDArray[np.int32] | None = None
     findings: Findings | None = None
-    to_bin: dict[str, Array] = field(default_factory=dict)
+    to_bin: dict[str, NDArray[Any]] = field(default_factory=dict)
 
     def chosen(self, rows: Rows) -> TableRows:
         """Return some rows, whose ``positions`` are known. They can only be encoded."""
@@ -135,7 +135,8 @@ def convert(table: Mapping[str, Any], plan: Plan, dtype: Any, text: Mapping[str,
             try:
                 numbers[place] = own = numbers_of(table[column.name], column, plan, text.get(column.name))[rows]
                 if column.name in plan.to_bin:
-                    to_bin[column.name] = numbers[place] if numbers.dtype == np.float64 else own.astype(np.float64)
+                    precision = np.float32 if table[column.name].type == pa.float32() else np.float64
+                    to_bin[column.name] = numbers[place] if numbers.dtype == precision else own.astype(precision)
             except CellError as error:
                 errors.append(error.args)
         if errors:
