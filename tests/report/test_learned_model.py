@@ -122,6 +122,7 @@ def test_table_shows_the_effects_by_which_it_is_sorted(report):
     assert ">&lt;i&gt;$29$ #010203 w" in figure and "<i>" not in figure and "w" * 80 not in figure
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("n_rare", [1, 30])
 def test_features_without_an_estimate_get_no_number(train, report, n_rare):
     train(counted(a=[40, 10], b=[20, 30], **{f"z{k}": [4] for k in range(n_rare)}), "logistic", *WITH_ERRORS)
