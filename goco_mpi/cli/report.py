@@ -141,6 +141,8 @@ def _write_coefficients(options: argparse.Namespace) -> None:
         for part in found.parts():
             write(output.rows(part[columns]))
     print(f"coefficients in {options.coefficients}")
+    for notice in found.notices:
+        notify(notice)
     if not has_gap_values and any(name.endswith(" is missing") for name in found.names[~found.is_category]):
         notify("this file lacks the means that fill gaps. To score rows with gaps, add --if-missing.")
 

@@ -39,8 +39,8 @@ from goco_mpi.core.table import (
 from goco_mpi.linear import objectives
 
 ROUNDS_OF_EXACT_GOCO, ROUNDS_OF_FIT, ROUNDS_OF_SCORE = 1000, 200, 30
-ROUNDS_OF_ERRORS = 2000
-"""Further rounds of a run with standard errors. It has no penalty, so that values without events take hundreds."""
+ROUNDS_OF_ERRORS = 100
+"""Rounds for the sums of the standard errors, which are repeated until they have left out all separated rows."""
 FITS_OF_SEARCH, FOLDS_OF_SEARCH = 16, 10
 """The most penalties that ``model.search`` tries, and the most folds on which it scores each."""
 
@@ -217,7 +217,7 @@ class RunConfig(Table, frozen=True):
     """Determines everything random: data, partition, graph, placement, injected slowness, minibatches."""
     rounds: Annotated[Rounds, msgspec.Meta(ge=1, le=2**31 - 1)] = ROUNDS_OF_FIT
     """Number of rounds, unless [stop] or ``method.tolerance`` ends the run earlier. For ``goco_exact`` the default is
-    1000. A run with several fits has 200 for each that it may need. ``model.standard_errors`` add 2000."""
+    1000. A run with several fits has 200 for each that it may need. ``model.standard_errors`` add 100."""
     data: DataConfig = DataConfig()
     model: ModelConfig = ModelConfig()
     path: PathConfig = PathConfig()

@@ -197,7 +197,7 @@ class RowObjective(LocalObjective):
 
     def test_scores(self, params: Array) -> tuple[float, float] | None:
         """See `LocalObjective`."""
-        final = params if self.preparation is None else self.preparation.final_params(params)
+        final = params if self.preparation is None else self.preparation.final_params(params, self.objective.n_outputs)
         return None if self.test is None else self.objective.score_sums(final, self.test)
 
 

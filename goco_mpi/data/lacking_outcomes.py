@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 MAX_NAMED = 5
 
 
-def examined(prepared: Preparation, counts: Array, intercept: bool) -> Preparation:
+def examined(prepared: Preparation, counts: Array, intercept: bool, has_errors: bool) -> Preparation:
     """Return the preparation with a warning and the counts of its categories, if some value lacks an outcome.
 
     A gap in a column of 0 and 1 gets the mean, and so a part of an infinite coefficient. If training had no gaps there,
@@ -32,6 +32,8 @@ def examined(prepared: Preparation, counts: Array, intercept: bool) -> Preparati
         The `goco_mpi.linear.without_events.value_counts` of all training rows, before any scaling.
     intercept : bool
         Whether the model has one. Otherwise a new value has no usual output.
+    has_errors : bool
+        Standard errors allow no penalty, so that the warning does not advise one.
     """
     is_regression, seen = prepared.labels is None, counts[0, -1] > 0.0
     if is_regression and not seen[1]:
@@ -72,12 +74,15 @@ def examined(prepared: Preparation, counts: Array, intercept: bool) -> Preparati
         prepared = replace(
             prepared, encoding=_with_usual_gaps(encoding, is_lacking & ~others.any(axis=1)[:, None]).to_array()
         )
-    if encoding is not None and intercept and is_lacking[n_dense:].any():
-        known = _without_shared_hashes(ones, is_lacking[:, 1], encoding)
-        prepared = replace(prepared, category_counts=known, category_starts=np.array(encoding.starts))
-        text += f" New values{' and such hashes' * bool(known.sum() < ones.sum())} get a usual {result}"
-        text += ", unless one column lies within another." if len(encoding.categorical) > 1 else "."
-    return replace(prepared, warning=np.array(f"{text} Use a stronger L2 penalty, or merge rare values."))
+    if encoding is not None and is_lacking[n_dense:].any():
+        prepared = replace(prepared, category_counts=ones, category_starts=np.array(encoding.starts))
+        is_hash = np.repeat([column.n_hashes > 0 for column in encoding.categorical], np.diff(encoding.starts))
+        if is_lacking[n_dense:][is_hash].any():
+            text += " So does that of a new value with such a hash."
+        elif intercept:
+            text += f" New values get a usual {result}."
+    advice = "Merge rare values for an estimate." if has_errors else "Use a stronger L2 penalty, or merge rare values."
+    return replace(prepared, warning=np.array(f"{text} {advice}"))
 
 
 def _name(prepared: Preparation, encoding: Encoding | None, feature: int, value: int) -> str:
@@ -96,15 +101,6 @@ def _name(prepared: Preparation, encoding: Encoding | None, feature: int, value:
     if column.n_hashes:
         return f"those of hash {position} in column {column.name!r}"
     return f"{repr(column.words[position][:60]) if column.words[position] else 'a gap'} in column {column.name!r}"
-
-
-def _without_shared_hashes(counts: Array, is_lacking: NDArray[np.bool_], encoding: Encoding) -> Array:
-    """Return counts in which the hashes that lack an outcome have no rows, as new values have these hashes too."""
-    counts = counts.copy()
-    for column, own in zip(encoding.categorical, map(slice, encoding.starts, encoding.starts[1:]), strict=True):
-        if column.n_hashes and counts[own][~is_lacking[own]].any():
-            counts[own][is_lacking[own]] = 0.0
-    return counts
 
 
 def _with_usual_gaps(encoding: Encoding, is_lacking: NDArray[np.bool_]) -> Encoding:

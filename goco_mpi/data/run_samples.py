@@ -15,6 +15,7 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.schema import replace as replace_keys
 from goco_mpi.core.methods import method_class
 from goco_mpi.data import labels, standardize
+from goco_mpi.data.category_groups import with_groups
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.lacking_outcomes import examined
 from goco_mpi.data.number_scales import number_scales
@@ -89,6 +90,17 @@ class RunSamples(Samples):
             labels = source.words[labels.astype(np.intp)]
         prepared = replace(super().prepare(source, train, test, owned, group), labels=labels)
         prepared = self._with_lacking_outcomes(prepared, train, owned, group)
+        if (encoding := _encoding_of(source)) is not None:
+            prepared = with_groups(
+                prepared,
+                encoding,
+                {piece: (train, rows) for piece, rows in owned.items()},
+                group,
+                unit_weight=None if self.config.path.weights_are_counts is False else self.objective.unit_weight,
+                has_errors=bool(self.config.model.standard_errors),
+                is_positive=self.config.model.positive,
+                chooses_penalty=bool(self.config.chosen_penalty),
+            )
         prepared = replace(prepared, first_intercept=self._first_intercept(train, owned, group))
         if self.config.scales_penalty:
             self._scale_penalty(source, train, owned, group)
@@ -143,7 +155,7 @@ class RunSamples(Samples):
         n_features = objective.n_features - self.intercept
         counts = value_counts(objective, replace(train, weights=_is_owned(train.n_rows, owned)), n_features)
         total = standardize.ordered_sum({group.rank: counts.reshape(-1)}, counts.size, group)
-        return examined(prepared, total.reshape(counts.shape), self.intercept)
+        return examined(prepared, total.reshape(counts.shape), self.intercept, bool(model.standard_errors))
 
 
 def _is_owned(n_rows: int, owned: Mapping[int, Rows]) -> Array:

@@ -13,6 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError
 from goco_mpi.linear.covariance import ROUNDING, Covariance
 
@@ -24,6 +25,8 @@ Move = tuple[Any, int, Any]
 INTERCEPT = -1
 UNCERTAINTY = ("standard_error", "lower", "upper")
 """The titles of the columns of `Contrasts.uncertainty`."""
+MIN_ROWS = 10
+"""Rows of a base below which its robust variance is far too small. That variance is part of every contrast."""
 
 
 class Contrasts(NamedTuple):
@@ -36,11 +39,14 @@ class Contrasts(NamedTuple):
         The features that are the base of their column.
     uncertainty : ndarray of shape (n_features + 1, 3), or None
         The standard error, and the two ends of the interval. A base has zeros, and a contrast without an estimate NaN.
+    notices : sequence of str
+        About bases with too few rows.
     """
 
     table: Array
     bases: list[int]
     uncertainty: Array | None
+    notices: Sequence[str] = ()
 
 
 def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str) -> Contrasts:
@@ -57,8 +63,12 @@ def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str
     covariance: Covariance | None = getattr(model, "_covariance", None)
     bases = _named_bases(encoding, named, has_intercept, option) if named else {}
     moves: list[Move] = []
+    notices: list[str] = []
     if encoding is not None and covariance is not None:
-        bases = _usual_bases(encoding, covariance) | bases
+        first, usual = _usual_bases(encoding, covariance)
+        replaced = {first[place]: base for place, base in usual.items() if base != first[place] and place not in bases}
+        bases = usual | bases
+        notices += _notices(encoding, covariance.category_sizes, replaced, bases)
         moves += _moves_of_pairs(encoding, bases)
     if encoding is not None and bases:
         columns = list(map(slice, encoding.starts, encoding.starts[1:]))
@@ -71,13 +81,16 @@ def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str
         return Contrasts(table, [*bases.values()], None)
     errors = covariance.mapped(_moved(np.eye(len(table)), moves)).errors()
     margins = covariance.quantile() * errors
-    return Contrasts(table, [*bases.values()], np.column_stack([errors, table[:, 0] - margins, table[:, 0] + margins]))
+    uncertainty = np.column_stack([errors, table[:, 0] - margins, table[:, 0] + margins])
+    return Contrasts(table, [*bases.values()], uncertainty, notices)
 
 
 def columns_of(model: Any, named: Sequence[str]) -> dict[str, NDArray[Any]]:
     """Return the `contrasts` of a model with errors as named columns, which begin with the intercept."""
     has_intercept = bool(model._covariance.sizes[INTERCEPT])
-    table, _, uncertainty = contrasts(model, named, has_intercept, "base")
+    table, _, uncertainty, notices = contrasts(model, named, has_intercept, "base")
+    for notice in notices:
+        notify(notice)
     names = getattr(model, "feature_names_in_", [f"feature {place}" for place in range(len(table) - 1)])
     names = model.encoding_.feature_names() if hasattr(model, "encoding_") else names
     columns = {"name": np.array([*names, "intercept"], object), "coefficient": table[:, 0]}
@@ -100,23 +113,51 @@ def _named_bases(encoding: Encoding | None, named: Sequence[str], has_intercept:
     return found
 
 
-def _usual_bases(encoding: Encoding, covariance: Covariance) -> dict[int, int]:
-    """Return for each column the first category with which the most contrasts have an estimate.
+def _usual_bases(encoding: Encoding, covariance: Covariance) -> tuple[dict[int, int], dict[int, int]]:
+    """Return for each column the first category with which the most contrasts have an estimate, and its usual base.
 
+    That is the same, or if it has too few rows, the most frequent one that can be compared with as many categories.
     A pair has no base of its own if one of its columns is a feature.
     """
     marks = covariance.null @ np.cos(np.arange(covariance.null.shape[1]))  # equal if a difference has an estimate
     features, found = {column.name for column in encoding.categorical}, {}
+    frequent = {}
     nested = {pair.name for pair in encoding.pairs if features.intersection(pair.names)}
     for place, (column, start) in enumerate(zip(encoding.categorical, encoding.starts, strict=False)):
         if column.name in nested:
             continue
         own, sizes = (one[start : start + column.width] for one in (marks, covariance.sizes))
         merits = (np.abs(own[:, None] - own) <= ROUNDING * (sizes[:, None] + sizes)).sum(axis=1) * 2
+        comparable = start + np.flatnonzero(merits == merits.max())
         for pair in (pair for pair in encoding.pairs if column.name in pair.names):
             merits += 2 * np.bincount(pair.parts()[pair.names.index(column.name)], minlength=column.width)
         found[place] = start + int(np.argmax(merits + np.array(list(map(bool, column.words)))))  # rather no gap
-    return found
+        if (rows := covariance.category_sizes) is not None and _is_rare(rows[found[place]], rows[comparable]):
+            frequent[place] = int(comparable[rows[comparable].argmax()])
+    return found, found | frequent
+
+
+def _is_rare(n_rows: float, others: Array) -> bool:
+    """Return whether a base has too few rows, where another one would have far more."""
+    return round(n_rows) < MIN_ROWS and 2 * round(n_rows) <= round(others.max())
+
+
+def _notices(encoding: Encoding, rows: Array | None, replaced: dict[int, int], bases: dict[int, int]) -> Iterator[str]:
+    """Yield the notices about the bases that were replaced, and about a rare combination of two bases."""
+    if rows is None:
+        return
+    names, starts = encoding.feature_names(), encoding.starts
+    for first, base in replaced.items():
+        yield f"{names[first]!r} has too few rows for valid errors: {rows[first]:.0f}. The base is {names[base]!r}."
+    positions = {encoding.categorical[place].name: base - starts[place] for place, base in bases.items()}
+    for place, pair in enumerate(encoding.pairs, len(encoding.categorical) - len(encoding.pairs)):
+        of_first, of_second = (own == positions.get(name) for name, own in zip(pair.names, pair.parts(), strict=True))
+        for cell in (starts[place] + np.flatnonzero(of_first & of_second)).tolist():
+            if _is_rare(rows[cell], own := rows[starts[place] : starts[place + 1]]):
+                yield (
+                    f"{names[cell]!r} joins two bases, and has too few rows for valid errors: {rows[cell]:.0f}. "
+                    f"Name other bases, such as those of {names[starts[place] + int(own.argmax())]!r}."
+                )
 
 
 def _moves_of_pairs(encoding: Encoding, bases: dict[int, int]) -> Iterator[Move]:

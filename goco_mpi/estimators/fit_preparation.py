@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.data.category_groups import with_groups
 from goco_mpi.data.lacking_outcomes import examined
 from goco_mpi.data.standardize import from_moments, sampled_deviations
 from goco_mpi.estimators.column_moments import column_moments, without_duplicates
@@ -41,10 +42,24 @@ def preparation_of(model: Any, data: FitInput) -> Preparation:
     return replace(prepared, offset_arrays=np.array(arrays)) if arrays else prepared
 
 
-def with_lacking_outcomes(prepared: Preparation, data: FitInput, loss: LinearLoss, intercept: bool) -> Preparation:
+def with_lacking_outcomes(prepared: Preparation, model: Any, data: FitInput, loss: LinearLoss) -> Preparation:
     """Return the preparation for values without events, if the penalty is too weak for them. Collective."""
     n_features, objective = data.n_features, replace(loss, scales=None).objective(1, intercept=False)
     if not is_unbounded(objective, loss.l1 + loss.l2, is_table=prepared.encoding is not None):
         return prepared
     counts = data.total("outcomes", lambda rows, _: value_counts(objective, rows, n_features))
-    return examined(prepared, counts, intercept)
+    return examined(prepared, counts, bool(model.fit_intercept), model.standard_errors is not None)
+
+
+def with_categories(prepared: Preparation, model: Any, data: FitInput, loss: LinearLoss) -> Preparation:
+    """Return the preparation of a table with all that is known of its categories before the solver. Collective."""
+    pieces = {piece: data.piece(piece) for piece in data.summed}
+    return with_groups(
+        with_lacking_outcomes(prepared, model, data, loss),
+        model.encoding_,
+        {piece: (rows, slice(0, rows.n_rows)) for piece, rows in pieces.items()},
+        data.on_time,
+        unit_weight=None if model.weights_are_counts is False else 1.0,
+        has_errors=model.standard_errors is not None,
+        is_positive=loss.positive,
+    )

@@ -28,7 +28,7 @@ from goco_mpi.estimators.checks import check_positive
 from goco_mpi.estimators.comm_parameter import WithComm
 from goco_mpi.estimators.contrasts import columns_of
 from goco_mpi.estimators.fit_input import FitInput, is_empty, new_features
-from goco_mpi.estimators.fit_preparation import deviations, preparation_of, with_lacking_outcomes
+from goco_mpi.estimators.fit_preparation import deviations, preparation_of, with_categories, with_lacking_outcomes
 from goco_mpi.estimators.fit_progress import FitProgress
 from goco_mpi.estimators.linear_solver import UNFINISHED, TargetFit, solve
 from goco_mpi.estimators.row_offsets import NO_OFFSETS, RowOffsets, take_roles
@@ -156,15 +156,17 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
             scales = deviations(data)
             losses = [replace(loss, scales=scales) for loss in losses]
         intercept, plain = bool(self.fit_intercept), preparation_of(self, data)
-        prepared = plain if plain.encoding is None else with_lacking_outcomes(plain, data, losses[0], intercept)
+        prepared = plain if plain.encoding is None else with_categories(plain, self, data, losses[0])
         try:
             found = self._solve(replace(data, preparation=prepared), losses, **options)
         except MemoryError as failure:
             raise out_of_memory(failure) from None
         table, loss = np.hstack([fit.table for fit in found]), self._chosen_loss(losses[0])
-        is_suspect = plain.encoding is None and np.abs(table).max() > LARGE_COEFFICIENT
+        is_suspect = plain.encoding is None and (
+            found[0].warning is not None or np.abs(table).max() > LARGE_COEFFICIENT
+        )
         if is_suspect or (plain.encoding is not None and loss is not losses[0]):
-            prepared = with_lacking_outcomes(plain, data, loss, intercept)
+            prepared = with_lacking_outcomes(prepared, self, data, loss)
         if prepared.encoding is not plain.encoding:
             self.encoding_: Any = self.encoding_.from_array(prepared.encoding)
         self._take_params(prepared.final_table(table, intercept)[: len(table)], data.dtype, data.first.targets.ndim)
@@ -249,7 +251,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         ----------
         base : str or sequence of str
             Categories such as ``"city=Rome"``, to which the others of their column are relative. By default that is
-            the first one with which the most contrasts have an estimate.
+            the first one with which the most contrasts have an estimate, unless it has under 10 rows.
 
         Returns
         -------

@@ -158,7 +158,7 @@ class PenaltyChoice(LinearModel, ABC):
             scores = cast("PathScores", fit.path)
             strength, ratio = scores.chosen()
             self._chosen = replace(loss, l2=strength * (1.0 - ratio), l1=strength * ratio)
-            prepared = with_lacking_outcomes(data.preparation, data, self._chosen, intercept)
+            prepared = with_lacking_outcomes(data.preparation, self, data, self._chosen)
             warning = " ".join(filter(None, [*range_check.doubts(scores, plan), fit.warning])) or None
             fit = replace(fit, warning=warning, table=self._final_table(fit.table, scores))
             progress.finish(fit.table, doubts([fit], prepared), prepared)

@@ -93,6 +93,8 @@ class TrainedModel:
             return []
         encoding = self.estimator.encoding_
         is_zero = np.asarray(~np.atleast_2d(self.estimator.coef_).any(axis=0))
+        if self.preparation.category_sizes is not None:  # a pair may have given all of an effect to its columns
+            is_zero &= self.preparation.category_sizes == 0.0
         return [
             f"{column.name}={column.words[place]}"
             for column, start in zip(encoding.categorical, encoding.starts, strict=False)

@@ -36,6 +36,8 @@ class Covariance:
         The rows with a weight, or their counts.
     degrees : float
         The degrees of freedom of the dispersion; infinite if the errors have no estimated one.
+    category_sizes : ndarray or None
+        Those of the `Preparation` of a stored one.
     """
 
     root: Array
@@ -44,6 +46,7 @@ class Covariance:
     kind: str
     n_observations: float
     degrees: float
+    category_sizes: Array | None = None
 
     def mapped(self, matrix: Array) -> Covariance:
         """Return that of the product of a matrix with the combinations."""
@@ -63,9 +66,9 @@ class Covariance:
 
     def stored_in(self, prepared: Preparation, intercept: bool) -> Preparation:
         """Return a preparation with the covariance of its `Preparation.final_table`, given that of the parameters."""
-        in_units = replace(prepared, category_counts=None)  # usual values change no combination that has an estimate
-        fields = vars(self.mapped(in_units.final_table(np.eye(len(self.sizes)), intercept)))
-        arrays = {name: np.asarray(value) for name, value in fields.items()}
+        # The other steps of that table change no combination that has an estimate.
+        fields = vars(self.mapped(prepared.in_units(np.eye(len(self.sizes)), intercept)))
+        arrays = {name: np.asarray(value) for name, value in fields.items() if value is not None}
         layout = [(name, array.dtype, array.shape) for name, array in arrays.items()]
         return replace(prepared, covariance=np.array(tuple(arrays.values()), layout))
 
@@ -76,4 +79,4 @@ class Covariance:
             return None
         fields: dict[str, Any] = {name: stored[name] for name in stored.dtype.names or ()}
         fields = {name: array.copy() if array.ndim else array.item() for name, array in fields.items()}
-        return Covariance(**fields)
+        return Covariance(**fields, category_sizes=prepared.category_sizes)

@@ -8,7 +8,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.linear.without_events import with_usual_values
+from goco_mpi.linear.inner_columns import with_effects_outside
+from goco_mpi.linear.without_events import guessed_effects, lacking, with_usual_values
 
 
 @dataclass(frozen=True, eq=False)
@@ -33,6 +34,12 @@ class Preparation:
         Names the values whose rows have no events, or lack a class, if the penalty is too weak for them.
     category_counts, category_starts : ndarray or None
         If such a value is a category: the arguments of `goco_mpi.linear.without_events.with_usual_values`.
+    category_sizes : ndarray of shape (n_features,), or None
+        With standard errors, bins or groups: the training rows of each category. It comes with ``category_starts``.
+    category_groups : ndarray or None
+        For pairs, and for nested columns with such a value: the groups of `goco_mpi.linear.inner_columns`.
+    nearest_bins : ndarray of shape (n_features,), or None
+        The feature whose coefficient each one gets. It is another one for a bin without training rows.
     first_intercept : ndarray of shape (), or None
         With offsets, for methods that only take gradient steps. Their step size follows from the curvature there.
     deviations : ndarray of shape (n_features,) or None
@@ -54,6 +61,9 @@ class Preparation:
     first_intercept: NDArray[np.float64] | None = None
     deviations: NDArray[np.float64] | None = None
     covariance: NDArray[Any] | None = None
+    category_sizes: NDArray[np.float64] | None = None
+    category_groups: NDArray[np.int32] | None = None
+    nearest_bins: NDArray[np.intp] | None = None
 
     def first_params(self, n_params: int) -> NDArray[np.float64]:
         """Return the parameters at which a run begins."""
@@ -61,25 +71,42 @@ class Preparation:
         params[-1] = 0.0 if self.first_intercept is None else self.first_intercept
         return params
 
-    def final_table(self, table: NDArray[np.float64], intercept: bool) -> NDArray[np.float64]:
-        """Return the model for a solver's parameters, which have a column per output and perhaps an ``intercept``.
-
-        It is in the units of the data, gives new categories a usual output, and always ends with an intercept.
-        """
+    def in_units(self, table: NDArray[np.float64], intercept: bool) -> NDArray[np.float64]:
+        """Return a solver's parameters in the units of the data, always with an intercept at the end."""
         table = table.copy() if intercept else np.pad(table, ((0, 1), (0, 0)))
         if self.scale is not None and self.shift is not None:
             table[:-1] /= self.scale[:, None]
             table[-1] -= self.shift @ table[:-1]
-        if self.category_counts is None or self.category_starts is None:
-            return table
-        return with_usual_values(table, self.category_counts, self.category_starts.tolist(), self.labels is None)
+        return table
 
-    def final_params(self, params: NDArray[np.float64]) -> NDArray[np.float64]:
+    def final_table(self, table: NDArray[np.float64], intercept: bool) -> NDArray[np.float64]:
+        """Return the model for a solver's parameters, which have a column per output and perhaps an ``intercept``.
+
+        It is `in_units`, and gives new categories a usual output. All training rows keep their outputs.
+        """
+        table = self.in_units(table, intercept)
+        if self.category_starts is None:
+            return table
+        counts, starts, is_regression = self.category_counts, self.category_starts.tolist(), self.labels is None
+        if self.category_groups is not None and self.category_sizes is not None:
+            weights, guesses = self.category_sizes, np.zeros_like(table[:-1])
+            if counts is not None:
+                weights = np.where(lacking(counts, is_regression).any(axis=1), 0.0, weights)
+                guesses = guessed_effects(counts, starts, is_regression, table.shape[1])
+            table = with_effects_outside(table, self.category_groups, starts, weights, guesses, intercept)
+        if counts is not None and intercept:
+            table = with_usual_values(table, counts, starts, is_regression)
+        if self.nearest_bins is not None:
+            table[:-1] = table[self.nearest_bins]
+        return table
+
+    def final_params(self, params: NDArray[np.float64], n_outputs: int) -> NDArray[np.float64]:
         """Return the parameters of `final_table` for scaled rows, such as the test rows."""
-        if self.category_counts is None:
+        if self.category_starts is None:
             return params
-        table = self.final_table(params.reshape(len(self.category_counts) + 1, -1), intercept=True)
+        given = params.reshape(-1, n_outputs)
+        table = self.final_table(given, intercept=len(given) > self.category_starts[-1])
         if self.scale is not None and self.shift is not None:
             table[-1] += self.shift @ table[:-1]
             table[:-1] *= self.scale[:, None]
-        return table.reshape(-1)
+        return table[: len(given)].reshape(-1)

@@ -235,10 +235,12 @@ class Problem:
     has_earlier_steps : bool
         For a replay of solvers before version 4. Their L-BFGS had no balance, and a shorter history and a smaller head
         on more ranks.
+    follows_infinity : bool
+        For a replay of solvers before version 5. They followed infinite coefficients through all their checks.
     """
 
     slices = WHOLE
-    is_on_path = has_earlier_steps = False
+    is_on_path = has_earlier_steps = follows_infinity = False
 
     def __init__(
         self,
@@ -376,6 +378,12 @@ def measure_columns(problem: Problem) -> Sums[Columns]:
     ArgumentError
         If the rows have no weight, or values with which float64 cannot compute.
     """
+    columns, _ = yield from columns_with_means(problem)
+    return columns
+
+
+def columns_with_means(problem: Problem) -> Sums[tuple[Columns, Callable[[], Array]]]:
+    """Return `measure_columns`, and a function for the weighted means of the shifted columns that are used."""
     n_all = problem.objective.n_features
     columns = Columns(n_all, np.arange(n_all))
     if n_all > MAX_WHOLE:
@@ -386,9 +394,10 @@ def measure_columns(problem: Problem) -> Sums[Columns]:
         if len(used) and used[-1] == n_all - 1:
             columns = replace(columns, one_hot=used[ranges_with_all_rows(counts[used], tags[used])])
     while not columns.weight:
+        measured = columns.used
         total = yield _moment_sum(problem, columns)
         columns = yield from agreed(_with_moments(problem, columns, total))
-    return columns
+    return columns, lambda: total[2 * np.searchsorted(measured, columns.used)] / columns.weight
 
 
 def best_intercept(objective: Objective, columns: Columns) -> float:

@@ -21,8 +21,6 @@ from goco_mpi.linear.objectives.features import entries_of
 
 WEAK_PENALTY = 0.1
 """Strength beside the sum of the losses below which a penalty does not hold such a coefficient back: C above 10."""
-MAX_DISTANCE = 15.0
-"""Largest distance of such a coefficient from the usual one. A solver stops anywhere behind it."""
 
 
 def n_outcomes(objective: Objective) -> int:
@@ -30,6 +28,11 @@ def n_outcomes(objective: Objective) -> int:
     if not objective.is_regression:
         return max(objective.n_outputs, 2)
     return 2 if objective.has_log_link and objective.target_error(np.zeros(1)) is None else 0
+
+
+def outcomes_of(objective: Objective, rows: WeightedRows) -> NDArray[np.intp]:
+    """Return the outcome of each row."""
+    return (rows.targets if objective.n_outputs > 1 else rows.targets > 0.0).astype(np.intp)
 
 
 def is_unbounded(objective: Objective, strength: float, is_table: bool) -> bool:
@@ -49,7 +52,7 @@ def value_counts(objective: Objective, rows: WeightedRows, n_features: int) -> A
         The last feature stands for an intercept. Rows of weight 0 do not count.
     """
     counts = np.zeros((2, n_features + 1, n_outcomes(objective)))
-    outcomes = (rows.targets if objective.n_outputs > 1 else rows.targets > 0.0).astype(np.intp)
+    outcomes = outcomes_of(objective, rows)
     counts[:, -1] = np.bincount(outcomes[rows.weights > 0.0], minlength=counts.shape[2])
     for block in rows.blocks():
         x, own, counted = entries_of(rows.features, block), outcomes[block], rows.weights[block] > 0.0
@@ -76,8 +79,8 @@ def lacking(counts: Array, is_regression: bool) -> NDArray[np.bool_]:
 def with_usual_values(table: Array, counts: Array, starts: Sequence[int], is_regression: bool) -> Array:
     """Return parameters with which a value without training rows has the coefficient of a typical one.
 
-    That is the median over the rows whose value has all outcomes, or else the most frequent value. The outputs of the
-    training rows stay, but for those beyond `MAX_DISTANCE`.
+    That is the median over the rows whose value has all outcomes, or else a mean in which all classes weigh alike.
+    The outputs of the training rows stay.
 
     Parameters
     ----------
@@ -93,7 +96,7 @@ def with_usual_values(table: Array, counts: Array, starts: Sequence[int], is_reg
     --------
     >>> table, counts = np.array([[11.0], [12.0], [-23.0], [0.0], [-13.0]]), np.array([[5, 9], [3, 1], [4, 0], [0, 0]])
     >>> with_usual_values(table, counts, [0, 4], is_regression=True).ravel().tolist()
-    [0.0, 1.0, -15.0, 0.0, -2.0]
+    [0.0, 1.0, -34.0, 0.0, -2.0]
     """
     table, has_one_output = table.copy(), table.shape[1] == 1
     for column in map(slice, starts[:-1], starts[1:]):
@@ -101,15 +104,41 @@ def with_usual_values(table: Array, counts: Array, starts: Sequence[int], is_reg
         values = np.pad(table[column], ((0, 0), (int(has_one_output), 0)))
         values -= values[:, :1] if has_one_output else values.mean(axis=1, keepdims=True)
         complete = np.flatnonzero((sizes > 0.0) & ~lacks.any(axis=1))
-        usual = _medians(values[complete], sizes[complete]) if len(complete) else values[sizes.argmax()].copy()
+        usual = _medians(values[complete], sizes[complete]) if len(complete) else _between(values, counts[column])
         values -= usual
-        if len(complete):
-            lowest = np.where(lacks, np.inf, values).min(axis=1, keepdims=True) - MAX_DISTANCE
-            values = np.where(lacks, np.maximum(values, lowest), values)
         values[sizes == 0.0] = 0.0
         table[column] = np.diff(values) if has_one_output else values - values.mean(axis=1, keepdims=True)
         table[-1] += usual[1:] if has_one_output else usual - usual.mean()
     return table
+
+
+def _between(values: Array, counts: Array) -> Array:
+    """Return the outputs between those of the values of each class, with the odds of the classes in all rows."""
+    totals = counts.sum(axis=0)
+    return np.asarray(np.average(values, axis=0, weights=(counts / totals).sum(axis=1)) + _log(totals / totals[0]))
+
+
+def guessed_effects(counts: Array, starts: Sequence[int], is_regression: bool, n_outputs: int) -> Array:
+    """Return finite effects for the values that lack an outcome, as if each had one more row of every outcome.
+
+    Examples
+    --------
+    The second value has no event where one is expected. It gets half of the usual rate.
+
+    >>> np.exp(guessed_effects(np.array([[80, 10], [10, 0]]), [0, 2], True, 1)).round(3).ravel().tolist()
+    [1.0, 0.5]
+    """
+    totals = counts[starts[0] : starts[1]].sum(axis=0)
+    effects = _log((counts + 1.0) / (np.outer(counts.sum(axis=1), totals / totals.sum()) + 1.0))
+    effects[~lacking(counts, is_regression).any(axis=1)] = 0.0
+    if is_regression:
+        return effects[:, 1:]
+    return np.diff(effects) if n_outputs == 1 else effects - effects.mean(axis=1, keepdims=True)
+
+
+def _log(ratios: Array) -> Array:
+    """Return logarithms without their last bits, which depend on the processor."""
+    return np.asarray(np.log(ratios).round(4))
 
 
 def _medians(values: Array, weights: Array) -> Array:

@@ -67,6 +67,8 @@ class Coefficients:
         The meaning of the exponential of a coefficient, if it has one.
     uncertainty : ndarray of shape (n_rows, 3) or None
         After `relative_to`, if the model has standard errors; see `goco_mpi.estimators.contrasts.Contrasts`.
+    notices : sequence of str
+        Those of the same contrasts.
     """
 
     directory: Path
@@ -85,6 +87,7 @@ class Coefficients:
     bases: tuple[str, ...] = ()
     ratio_title: str = ""
     uncertainty: NDArray[np.float64] | None = None
+    notices: Sequence[str] = ()
 
     def relative_to(self, bases: Sequence[str]) -> Coefficients:
         """Return the same model, in which these categories, such as ``city=Rome``, have the coefficient 0.
@@ -95,7 +98,9 @@ class Coefficients:
         first = int(self.has_intercept)
         order, chosen = np.arange(-first, len(found.table) - 1), self.names[first:][found.bases]
         uncertainty = None if found.uncertainty is None else found.uncertainty[order]
-        return replace(self, table=found.table[order], bases=tuple(chosen), uncertainty=uncertainty)
+        return replace(
+            self, table=found.table[order], bases=tuple(chosen), uncertainty=uncertainty, notices=found.notices
+        )
 
     @property
     def titles(self) -> list[str]:
@@ -116,7 +121,7 @@ class Coefficients:
 
     def shown(self) -> Shown:
         """Return all coefficients if they are few, and otherwise those with the largest effects."""
-        table, first, notes = self.table, int(self.has_intercept), [*self.notes, *self._references()]
+        table, first, notes = self.table, int(self.has_intercept), [*self.notes, *self._references(), *self.notices]
         sizes = self._sizes()
         if table.shape[1] <= MAX_SIDE_BY_SIDE:
             largest = [(row, sizes[row].argmax()) for row in _largest(sizes.max(axis=1))]

@@ -62,6 +62,8 @@ MAX_TOLERANCE = 1e-3
 """Upper limit of the tolerance: a larger one would accept wrong parameters."""
 SOLVER_OF_ONE_RANK, SOLVER_OF_ALL_RANKS = 2, 3
 """Earlier versions of the solver. They planned all steps for a single rank, and all for the ranks of the run."""
+SOLVER_TO_INFINITY = 4
+"""The last version that followed infinite coefficients."""
 SIMILAR_STATES = 3, 4, 5
 """Earlier versions of its state from which it takes the same steps."""
 
@@ -175,7 +177,7 @@ def _has_this_solver(run: RunRecord) -> bool:
     """Return whether this solver takes the steps of a run: from the start, or from the state that the run resumed."""
     environment, is_resumed = run.run["environment"], run.run["result"].get("resumed_from") is not None
     has_state = not is_resumed or environment.get("solver_state") in (STATE_VERSION, *SIMILAR_STATES)
-    return environment.get("solver") in (SOLVER_VERSION, SOLVER_OF_ONE_RANK, SOLVER_OF_ALL_RANKS) and has_state
+    return environment.get("solver") in range(SOLVER_OF_ONE_RANK, SOLVER_VERSION + 1) and has_state
 
 
 def _parameters(
@@ -202,7 +204,9 @@ def _parameters(
 
     if layout.method.exchange == "standby":
         version = run.run["environment"].get("solver")
-        if isinstance(terms := contexts[0].problem, Problem) and version != SOLVER_VERSION:
+        if isinstance(terms := contexts[0].problem, Problem) and version <= SOLVER_TO_INFINITY:
+            terms.follows_infinity = True
+        if isinstance(terms, Problem) and version <= SOLVER_OF_ALL_RANKS:
             terms.has_earlier_steps, terms.n_ranks = True, 1 if version == SOLVER_OF_ONE_RANK else n_workers
         events = [Events(table, 0) for table in tables]
 

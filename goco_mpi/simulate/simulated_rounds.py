@@ -129,7 +129,7 @@ class Simulation:
     def evaluate(self, stacked_params: Array) -> dict[str, float | None]:
         """Return loss, consensus distance and test score of parameters of shape (n_workers, n_params)."""
         problem, mean = self.problem, stacked_params.mean(axis=0)
-        final = problem.preparation.final_params(mean)
+        final = problem.preparation.final_params(mean, problem.objective.n_outputs)
         scores, weight = problem.objective.score_sums(final, problem.test) or (0.0, 0.0)
         own = [problem.objective.loss(x, self._pooled) for x in stacked_params] if self.config.record.rank_loss else []
         return {
@@ -162,7 +162,7 @@ class Simulation:
             outcome = judged(self.config, outcome, found)
         objective, test = self.problem.objective, self.problem.test
         if outcome.test_score is not None and not objective.is_regression:
-            final = self.problem.preparation.final_params(outcome.params)
+            final = self.problem.preparation.final_params(outcome.params, objective.n_outputs)
             scores = in_one_piece(Computation("scores", lambda: scores_of(objective, lambda _: test, final)))
             outcome = replace(outcome, test_log_loss=scores.log_loss(objective))
         return replace(outcome, warning=explained(outcome.warning, outcome.preparation))

@@ -46,8 +46,9 @@ def tables(rng: np.random.Generator) -> Iterator[tuple[str, Any, Any]]:
             continue
         table = table.dropna(subset=(target := rng.choice(targets)))
         y = table.pop(target).to_numpy()
-        words = {name: "v" + table[name].map(str) for name in table if name not in numbers}
-        x = table.assign(**words).set_axis([f"x{place}" for place in range(table.shape[1])], axis=1)
+        for name in table.columns.difference(numbers):
+            table[name] = "v" + table[name].map(str)
+        x = table.set_axis([f"x{place}" for place in range(table.shape[1])], axis=1)
         if len(y) >= 100:
             yield f"{source}/{item}: {target}", x, (y == y[0]).astype(int) if sizes[target] == 2 else y.astype(float)
 

@@ -181,7 +181,7 @@ def test_earlier_edition_warns_of_rates_without_a_penalty(goco):
     write_claims()
     earlier(model='kind = "poisson"')
     said = goco("run e.toml --set data.target=claims")
-    assert "Set model.search = true" in said and "unless one column lies within another" in said
+    assert "Set model.search = true" in said and "New values get a usual rate." in said
 
 
 @pytest.mark.medium

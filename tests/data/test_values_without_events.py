@@ -70,12 +70,11 @@ def test_a_run_warns_and_gives_new_values_a_usual_rate(tmp_path, data):
 
 
 @pytest.mark.medium
-def test_no_new_value_gets_a_hash_without_events(tmp_path):
+def test_a_hash_without_events_keeps_its_rate_and_the_warning_says_so(tmp_path):
     rare = USUAL[:40].assign(region=[f"rare {row}" for row in range(40)], y=0)
     run, outcome = simulated(tmp_path, pd.concat([USUAL, rare]), KEYS | {"max_categories": 32}, {"kind": "poisson"})
-    assert re.search(r"those of hash \d+ in column 'region'", outcome.warning)
-    model, new = load_model(run), NEW.iloc[[0] * 200].assign(region=[f"new {row}" for row in range(200)])
-    assert set(model.predict(new).round(12)) <= set(model.predict(NEW[:4]).round(12))
+    assert re.search(r"those of hash \d+ in column 'region'.* a new value with such a hash", outcome.warning)
+    assert np.median(load_model(run).predict(rare)) < 1e-6
 
 
 @pytest.mark.medium
@@ -127,5 +126,5 @@ def test_no_order_of_rows_blames_another_feature(n_outcomes: int, one: float, se
 def test_a_warning_of_the_solver_names_the_column():
     rows = X[["x"]].assign(dose=np.where(TABLE.region == "Small", 2.5, 0.0))
     with pytest.warns(ConvergenceWarning, match="coefficient of feature 'dose' does not settle"):
-        PoissonRegressor(alpha=0.0).fit(rows, TABLE.y)
+        assert PoissonRegressor(alpha=0.0).fit(rows, TABLE.y).n_iter_ < 60
     assert explained("feature 1 does not settle", None) == "feature 1 does not settle"

@@ -33,7 +33,9 @@ def test_flags_and_keys_keep_their_defaults_and_values(released, part):
     now = getattr(public_interface, part)()
     assert sorted(released[part].keys() - now.keys()) == []
     for name, old in released[part].items():
-        if name != "data.table_rules":  # it rises with each corrected reading; see test_table_rules.py
+        if name == "data.table_rules":  # a format version; test_table_rules.py checks what each one changes
+            assert now[name]["default"] >= old["default"]
+        else:
             assert now[name]["default"] == old["default"], name
         assert accepts_old_values(old, now[name]), name
 

@@ -26,12 +26,14 @@ MAX_OVERESTIMATE, MAX_OVERESTIMATE_OF_ROUGH = 2.0, 1e3
 """Largest ratio of the preconditioner's curvature to the true one, if it should be accurate and if not."""
 MAX_STEPS = 2.0 * MAX_OVERESTIMATE_OF_ROUGH
 """Steps ahead. They reach the end of an outlier's curvature even if an overestimate shortens them."""
+MAX_FAILED_CHECKS = 25
 SEPARATED = 1e-12
 """Loss of a classification, relative to the first one, at which all rows are classified without doubt."""
 DEPENDENT = 1e12
 """Inflation of the variance of a coefficient from which a message names its column."""
 
 SEPARABLE = "The features separate the classes, so that the coefficients grow without bound. Use a stronger L2 penalty."
+WITHOUT_EVENTS = "The coefficient of a value without events, or without some class, has no finite optimum."
 NOT_SMALLEST = (
     f"With more than {MAX_WHOLE} features of different sizes and no penalty, the loss is the lowest, but the "
     "coefficients may not be the smallest with that loss. If features depend on each other, use a small L2 penalty."
@@ -79,7 +81,7 @@ def check_curvature(
     search: LineSearch,
     tolerance: float,
     is_accurate: bool,
-) -> Sums[tuple[int | None, int, bool]]:
+) -> Sums[tuple[int | None, int, int]]:
     """Test in one sum whether a small Newton decrement means a small error.
 
     It does not if one row with a huge value has all the curvature of a column. Each Newton step then only takes a
@@ -94,8 +96,9 @@ def check_curvature(
     named : int
         The column for a warning. Steps without curvature are rounding errors, which can spoil all ratios ahead. So of
         the columns whose curvature changes, it is the one that has least of it left at the point itself.
-    is_endless : bool
-        Whether only an intercept has lost its curvature. It has no outliers, behind which there could be an optimum.
+    n_allowed : int
+        The failed checks after which the steps end. Only outliers may hide an optimum. An intercept has none, and
+        neither has a column in which no row keeps any curvature: that one separates its rows.
     """
     slices, shape = problem.slices, matrix.diagonal.shape
     ahead, *_ = yield from matrix.applied([(1.0, search.gradient)], slices=slices)
@@ -110,17 +113,23 @@ def check_curvature(
     ratios = vectors.mapped(lambda own, total, l2: own / (total + l2 + TINY), matrix.diagonal.reshape(-1), total, l2)
     ratios = ratios if shape[1] == 1 else ratios.reshape(shape).max(axis=1)
     limit = MAX_OVERESTIMATE if is_accurate else MAX_OVERESTIMATE_OF_ROUGH
-    own = [ratios.max(), slices.column(int(ratios.argmax())), ratios[:-1].max(initial=0.0), math.inf, 0]
+    own = [ratios.max(), slices.column(int(ratios.argmax())), ratios[:-1].max(initial=0.0), 0.0, math.inf, 0]
     if not own[0] <= limit:
         squares = slices.local(columns.squares)  # 0 in the places that a slice does not use
         changes = ~((1.0 / limit <= ratios) & (ratios <= limit)) & (squares > 0.0)
         left = np.divide(matrix.diagonal.min(axis=1), squares, out=np.full(len(squares), math.inf), where=changes)
-        own[3:] = left.min(), slices.column(int(left.argmin()))
-    largest, places, of_features, least, flattest = np.array((yield from slices.gathered(np.array(own)))).T
+        is_curved = (total.reshape(shape) > TINY).all(axis=1)
+        own[3:] = ratios[is_curved].max(initial=0.0), left.min(), slices.column(int(left.argmin()))
+    largest, places, of_features, of_curved, least, flattest = np.array((yield from slices.gathered(np.array(own)))).T
     column = None if largest.max() <= limit else int(columns.used[int(places[largest.argmax()])])
     is_intercept = columns.has_intercept and of_features.max() <= limit
     named = int(columns.used[int(flattest[least.argmin()])])
-    return (yield from agreed((column, named, bool(is_intercept and ratios[-1] > MAX_OVERESTIMATE_OF_ROUGH))))
+    n_allowed = MAX_FAILED_CHECKS
+    if is_intercept and ratios[-1] > MAX_OVERESTIMATE_OF_ROUGH:
+        n_allowed = 1
+    elif 0.0 < of_curved.max() <= limit and not problem.follows_infinity:
+        n_allowed = 0
+    return (yield from agreed((column, named, n_allowed)))
 
 
 def unbounded(column: int, columns: Columns) -> str:

@@ -29,7 +29,7 @@ from goco_mpi.errors import ArgumentError
 from goco_mpi.linear.one_hot import Balance
 from goco_mpi.linear.problem import EPSILON, Columns, Problem
 from goco_mpi.linear.solvers import checks
-from goco_mpi.linear.solvers.checks import IdleCount
+from goco_mpi.linear.solvers.checks import MAX_FAILED_CHECKS, IdleCount
 from goco_mpi.linear.solvers.hessian_plan import HessianPlan, plans_in_turn
 from goco_mpi.linear.solvers.hessian_sums import preconditioner
 from goco_mpi.linear.solvers.line_search import LineSearch
@@ -54,7 +54,6 @@ SLOW = 0.1
 """Ratio of two successive squared decrements that is slow with the whole Hessian."""
 GAIN_OF_RENEWAL = 15.0
 """Rounds that a new preconditioner saves, per step and per relative fall of the loss since the last one."""
-MAX_FAILED_CHECKS = 25
 RARE_ROWS = 100
 """Entries of a column of wide data up to which a fit on a path need not settle its coefficient, if that only grows."""
 TIGHTENING = 0.1
@@ -145,6 +144,8 @@ class LbfgsState(SolverState):
         The exact Hessian of an earlier solution.
     balance : Balance or None
         Applied to the first point and to each step. The gradient then has no part in the directions that it removes.
+    vanishing_penalty : float or None
+        If ``l2`` is a `goco_mpi.linear.solvers.vanishing_penalty`: its value at the point, which `loss` leaves out.
     """
 
     columns: Columns
@@ -158,6 +159,7 @@ class LbfgsState(SolverState):
     matrix: Preconditioner | None = None
     known_hessian: Preconditioner | None = None
     balance: Balance | None = None
+    vanishing_penalty: float | None = None
 
     def iterate(self, problem: Problem, tolerance: float) -> Sums[LbfgsState]:
         """See `SolverState`."""
@@ -184,7 +186,8 @@ class LbfgsState(SolverState):
             gradient_at = partial(problem.gradient, columns=state.columns, fraction=state.course.fraction)
             is_conjugate = state.quadratic and not state.has_whole_head
             noise = state.noise + checks.jump_of_loss(problem, state.columns, state.course.output_size)
-            _count_sum(state, (yield from search.try_step(gradient_at, state.l2, noise, is_conjugate, slices)))
+            accepted = yield from search.try_step(gradient_at, state.l2, noise, is_conjugate, slices)
+            yield from _note_sum(state, slices, accepted)
         elif move is Move.RENEW:
             state.matrix = None
         elif move is Move.LEAVE_SAMPLE:
@@ -215,7 +218,9 @@ class LbfgsState(SolverState):
 
     def loss(self) -> float | None:
         """See `SolverState`."""
-        return self.search.value if self.course.fraction == 1.0 else None
+        if self.search.value is None or self.course.fraction < 1.0:
+            return None
+        return self.search.value - (self.vanishing_penalty or 0.0)
 
     def solution(self) -> Solution:
         """See `SolverState`."""
@@ -291,7 +296,7 @@ def _evaluate_first_point(state: LbfgsState, problem: Problem) -> Sums[None]:
         yield from state.balance.apply(state.search.point, state.l2, problem.slices)
     gradient_at = partial(problem.gradient, columns=state.columns, fraction=course.fraction)
     value = yield from state.search.evaluate(gradient_at, state.l2, problem.slices)
-    _count_sum(state, accepted=True)
+    yield from _note_sum(state, problem.slices, accepted=True)
     if course.is_from_sample and not value <= course.first_value:
         _start_again(state, problem)
     elif not math.isfinite(value):
@@ -302,10 +307,13 @@ def _evaluate_first_point(state: LbfgsState, problem: Problem) -> Sums[None]:
         course.renewed_value = value
 
 
-def _count_sum(state: LbfgsState, accepted: bool) -> None:
+def _note_sum(state: LbfgsState, slices: Slices, accepted: bool) -> Sums[None]:
     state.n_passes += state.course.fraction == 1.0
     state.course.n_sample_steps += state.course.fraction < 1.0
     state.course.age += accepted
+    if state.vanishing_penalty is not None:
+        own = combine(totals=[(0.5, state.l2, state.search.point, state.search.point)], uncounted=slices.uncounted)
+        state.vanishing_penalty = yield from agreed(float((yield from slices.summed(own))[0]))
 
 
 def _renew_preconditioner(state: LbfgsState, problem: Problem) -> Sums[None]:
@@ -463,12 +471,12 @@ def _check(state: LbfgsState, matrix: Preconditioner, problem: Problem, toleranc
     """End the fit if the curvature ahead confirms the decrement. Otherwise the steps go on to a tighter tolerance."""
     course, columns = state.course, state.columns
     is_accurate = len(matrix.head) == len(columns.used) and not course.is_from_sample and tolerance <= ROUNDED_DECREMENT
-    column, named, is_endless = yield from checks.check_curvature(
+    column, named, n_allowed = yield from checks.check_curvature(
         problem, columns, state.l2, matrix, state.search, course.tightening * tolerance, is_accurate
     )
     if column is None or (problem.is_on_path and _is_rare(column, columns)):
         state.ending = yield from agreed((yield from _ending(state, problem, tolerance)))
-    elif course.n_failed_checks >= (1 if is_endless else MAX_FAILED_CHECKS):
+    elif course.n_failed_checks >= n_allowed:
         is_converged = yield from _is_converged(state, problem.slices, tolerance)
         state.ending = yield from agreed(Ending(is_converged, checks.unbounded(named, columns)))
     else:
@@ -485,11 +493,13 @@ def _is_rare(column: int, columns: Columns) -> bool:
 def _ending(state: LbfgsState, problem: Problem, tolerance: float) -> Sums[Ending]:
     columns, matrix = state.columns, state.matrix
     assert matrix is not None
+    is_separated = state.classifies and state.value <= math.sqrt(checks.SEPARATED) * state.course.first_value
     if not (yield from _is_converged(state, problem.slices, tolerance)):
-        is_separated = state.classifies and state.value <= math.sqrt(checks.SEPARATED) * state.course.first_value
         return Ending(
             False, checks.SEPARABLE if is_separated else checks.stalled(columns, matrix, state.course.plan.head)
         )
+    if state.vanishing_penalty is not None and not _has_penalty(state, problem):
+        return Ending(True, checks.SEPARABLE if is_separated else checks.WITHOUT_EVENTS)
     in_span_of_rows = state.course.plan.is_isotropic and len(matrix.head) == columns.has_intercept
     may_not_be_smallest = state.quadratic and not (matrix.is_whole or in_span_of_rows or _has_penalty(state, problem))
     return Ending(True, checks.NOT_SMALLEST if may_not_be_smallest else None)

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.linear.problem import CustomProblem, Problem, measure_columns
+from goco_mpi.linear.problem import CustomProblem, Problem, columns_with_means
 from goco_mpi.linear.solvers import l1_solver, lbfgs, plain_lbfgs
 from goco_mpi.linear.solvers.state import Ending, Solution, SolverState
+from goco_mpi.linear.solvers.vanishing_penalty import with_vanishing_penalty
 from goco_mpi.pieces.sums import Sums
 
 if TYPE_CHECKING:
@@ -45,12 +46,13 @@ class Start(SolverState):
         state: SolverState
         if isinstance(problem, CustomProblem):
             return plain_lbfgs.first_state(self.first_params, self.first_norm)
-        columns = yield from measure_columns(problem)
+        columns, means = yield from columns_with_means(problem)
         params = self.first_params if self.first_params.any() else None
         if not len(columns.used):
             return Start(np.zeros_like(self.first_params), ending=Ending(converged=True))
         if problem.objective.penalty.is_smooth:
-            state = yield from lbfgs.first_state(problem, columns, params, self.needs_hessian, self.known_hessian)
+            first = yield from lbfgs.first_state(problem, columns, params, self.needs_hessian, self.known_hessian)
+            state = yield from with_vanishing_penalty(first, problem, means)
         else:
             state = yield from l1_solver.first_state(problem, columns, params)
         return replace(state, n_passes=self.n_passes)

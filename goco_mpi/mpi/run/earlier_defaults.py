@@ -36,9 +36,10 @@ def notify_of_rows(config: RunConfig, rows: HeldRows) -> None:
             notify(
                 f"if the weights are counts, the test rows take whole counts from the model. To fit them too, {way}."
             )
-    if rows.preparation.category_counts is not None and objective.is_regression and not config.chosen_penalty:
+    may_take_penalty = not (config.chosen_penalty or config.model.standard_errors)
+    if rows.preparation.category_counts is not None and objective.is_regression and may_take_penalty:
         way = "model.search = true" if can_refit else "model.l2"
-        notify(f"without a penalty, a new category may get an extreme rate. Set {way}.")
+        notify(f"without a penalty, a rare category may get an extreme rate. Set {way}.")
 
 
 def notify_of_units(config: RunConfig, outcome: Outcome) -> None:

@@ -64,7 +64,7 @@ def scores_before_refit(session: Session, run: Run, held_out: HeldOutTest, ranks
 
 def scores_without_refit(session: Session, local: RowObjective, params: Array) -> ModelScores:
     """Return the test scores of parameters that are the same on all ranks. Collective."""
-    final = params if local.preparation is None else local.preparation.final_params(params)
+    final = params if local.preparation is None else local.preparation.final_params(params, local.objective.n_outputs)
     test: Any = local.test
     return _summed(session, lambda: scores_of(local.objective, lambda _: test, final), [] if test is None else [0])
 

@@ -218,7 +218,7 @@ def take_penalty(run: Run, path: dict[str, Any] | None) -> None:
     assert isinstance(local, RowObjective) and isinstance(rank, SumRounds) and isinstance(rank.computation, PathRun)
     local.objective.penalty = rank.computation.penalty(strength)
     if local.preparation is not None and strength * sum(run.problem.loading.sizes or ()) >= WEAK_PENALTY:
-        local.preparation = replace(local.preparation, warning=None, category_counts=None, category_starts=None)
+        local.preparation = replace(local.preparation, warning=None, category_counts=None)
 
 
 def preparation_with(run: Run, covariance: Covariance | None) -> Preparation | None:

@@ -1,0 +1,170 @@
+"""Fits with infinite coefficients converge, and what training has not seen falls back on what it has."""
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import goco_mpi as goco
+from goco_mpi.cli.main import main
+from goco_mpi.data import readers
+
+pytestmark = [
+    pytest.mark.mpi(min_size=1),
+    pytest.mark.filterwarnings("ignore:X has values that training has not seen", "ignore:Some values"),
+]
+PAIR = [["shop", "plan"]]
+ENTRIES = pytest.mark.parametrize("entry", ["fit", "run"])
+
+
+@pytest.fixture
+def trained(session, tmp_path, monkeypatch):
+    """A function that returns the model of a table without a penalty, from a fit or a run."""
+    monkeypatch.setattr(readers, "SMALL_BYTES", 0)
+    monkeypatch.chdir(session.comm.bcast(tmp_path))
+
+    def train(table, entry, kind, errors=None, **data):
+        session.from_root(lambda: table.to_csv("t.csv", index=False))
+        data |= {"source": "t.csv", "target": "y"}
+        if entry == "fit":
+            models = {"least_squares": goco.LinearRegression(), "poisson": goco.PoissonRegressor(alpha=0)}
+            model = models.get(kind, goco.LogisticRegression(C=np.inf))
+            return model.set_params(standard_errors=errors, out="out").fit(data)
+        model = {"kind": kind, "l2": 0} | ({"standard_errors": errors} if errors else {})
+        assert goco.train({"edition": 3, "data": data, "model": model}, out="out").success
+        return goco.load_model("out")
+
+    return train
+
+
+def orders(n_rows=700):
+    """Return sorted counts, with rare shops and plans."""
+    rng = np.random.default_rng(0)
+    shop, plan = np.sort(rng.geometric(0.2, n_rows)), rng.choice(3, n_rows, p=[0.7, 0.2, 0.1])
+    table = pd.DataFrame(
+        {"shop": [f"s{k}" for k in shop], "plan": [f"p{k}" for k in plan], "x": rng.normal(size=n_rows)}
+    )
+    return table.assign(y=rng.poisson(np.exp(0.3 * np.sin(shop) + 0.3 * plan + 0.4 * table.x - 1.0)))
+
+
+def new_combinations(table):
+    every = pd.MultiIndex.from_product([table.shop.unique(), table.plan.unique()], names=PAIR[0])
+    return every.difference(pd.MultiIndex.from_frame(table[PAIR[0]])).to_frame(index=False).assign(x=0.0)
+
+
+def means(model, rows):
+    return model.predict_proba(rows)[:, 1] if hasattr(model, "classes_") else model.predict(rows)
+
+
+@pytest.mark.medium
+@pytest.mark.variants("all")
+@ENTRIES
+@pytest.mark.parametrize("kind", ["logistic", "poisson"])
+def test_combinations_without_events_converge_to_the_result_of_statsmodels(trained, entry, kind):
+    import statsmodels.api as sm
+
+    table = orders().assign(y=orders().y.clip(upper=1 if kind == "logistic" else None))
+    model = trained(table, entry, kind, "classical", pairs=PAIR)
+    x = pd.get_dummies(table.shop + table.plan, dtype=float).assign(x=table.x)
+    right = sm.GLM(table.y, x, sm.families.Binomial() if kind == "logistic" else sm.families.Poisson()).fit()
+    np.testing.assert_allclose(means(model, table), right.mu, atol=1e-6)
+    found = pd.DataFrame(model.coef_table()).set_index("name")
+    np.testing.assert_allclose(found.loc["x"][:2], [right.params.x, right.bse.x], rtol=1e-6)
+    events = table.groupby("shop").y.sum()
+    assert set(found.standard_error["shop=" + events.index[events == 0]].isna()) == {True}
+    assert entry == "run" or np.max(model.n_iter_) <= 40
+    ratios = means(model, new_combinations(table)) / table.y.mean()
+    assert 0.1 < ratios.min() < ratios.max() < 10
+
+
+@pytest.mark.variants("all")
+@ENTRIES
+def test_a_new_combination_gets_the_model_without_the_pair(trained, entry):
+    table = orders().assign(w=lambda rows: np.exp(rows.x)).drop(columns="x")
+    new = new_combinations(table)
+    x = pd.get_dummies(pd.concat([table, new])[PAIR[0]]).to_numpy(float)
+    roots = np.sqrt(table.w.to_numpy())
+    right = x[len(table) :] @ np.linalg.lstsq(x[: len(table)] * roots[:, None], table.y * roots, rcond=None)[0]
+    model = trained(table, entry, "least_squares", pairs=PAIR, weights="w")
+    np.testing.assert_allclose(model.predict(new), right, atol=1e-7)
+    np.testing.assert_allclose(goco.load_model("out").predict(new), right, atol=1e-7)
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    "model",
+    [goco.Ridge(0.01), goco.RidgeCV([0.01]), goco.Lasso(0.01), goco.ElasticNet(1e-4), goco.Ridge(0.01, fit_intercept=False)],
+    ids=repr,
+)
+@pytest.mark.parametrize("pair", [("shop", "plan"), ("x", "plan")], ids="-".join)
+def test_prices_that_add_up_do_so_for_new_combinations(model, pair):
+    rng = np.random.default_rng(0)
+    rows = pd.DataFrame(
+        {"shop": rng.choice([*"ABC"], 900), "plan": rng.choice([*"ab"], 900), "x": rng.normal(size=900)}
+    )
+    prices = rows.shop.map({"A": 100, "B": 150, "C": 200}) + 100 * (rows.plan == "b") + 20 * rows.x
+    is_new = (rows.plan == "b") & ((rows.shop == "C") | (rows.x > 0.0))
+    model.set_params(pairs=[pair]).fit(rows[~is_new], prices[~is_new])
+    np.testing.assert_allclose(model.predict(rows), prices, atol=1.0)
+    in_new_shop = model.predict(pd.DataFrame({"shop": "new", "plan": ["a", "b"], "x": -1.0}))
+    assert in_new_shop[1] - in_new_shop[0] == pytest.approx(100, abs=1.0)
+
+
+def test_test_rows_of_new_combinations_are_scored_as_the_saved_model_predicts_them(trained):
+    rows = pd.DataFrame({"shop": [*"AABB"] * 50 + [*"CC"] * 30, "plan": [*"abab"] * 50 + ["a"] * 30 + ["b"] * 30})
+    table = rows.assign(y=rows.shop.map(ord) + 5 * (rows.plan == "b"), day=range(260))
+    trained(table, "fit", "least_squares")
+    data = {"source": "t.csv", "target": "y", "time": "day", "pairs": PAIR, "columns": PAIR[0]}
+    assert goco.train({"data": data, "model": {"kind": "least_squares"}}).test_score == pytest.approx(1.0)
+
+
+@pytest.mark.medium
+@pytest.mark.variants(4)
+@ENTRIES
+@pytest.mark.parametrize("kind", ["poisson", "logistic", "softmax"])
+@pytest.mark.parametrize("n_on_border", [0, 60])
+def test_a_new_postcode_gets_the_rate_of_its_region(trained, entry, kind, n_on_border):
+    """Each region has three equal postcodes. The first two also have many small ones without events."""
+    rows = [
+        (f"r{r}", f"c{r}{c}", (1 + k % 2) * (k < 10 + 10 * r)) for r in range(4) for c in range(3) for k in range(60)
+    ]
+    rows += [(f"r{c % 2}", f"small{c}", 0) for c in range(30) for _ in range(3)]
+    rows += [(f"r{r}", "border", (1 + k % 2) * (k < 10 + 10 * r)) for r in range(2) for k in range(n_on_border)]
+    table = pd.DataFrame(rows, columns=["region", "postcode", "y"])
+    model = trained(table.assign(y=table.y.clip(upper=1 if kind == "logistic" else 2)), entry, kind)
+    new = pd.DataFrame({"region": ["r0", "r1", "r2", "r3"], "postcode": "new"})
+    per_event = {"poisson": 1.5, "logistic": 1.0, "softmax": 0.5}[kind]
+    np.testing.assert_allclose(means(model, new), per_event * np.arange(1, 5) / 6, rtol=1e-5)
+
+
+@pytest.mark.filterwarnings("ignore:The features separate")
+def test_a_new_value_is_in_doubt_if_each_known_one_has_a_single_class(trained):
+    table = pd.DataFrame({"shop": [f"s{k // 10}" for k in range(200)], "y": [1] * 50 + [0] * 150})
+    assert 0.1 < means(trained(table, "fit", "logistic"), pd.DataFrame({"shop": ["new"]}))[0] < 0.5
+
+
+def test_a_bin_whose_rows_have_no_weight_gets_its_neighbour():
+    ages = pd.DataFrame({"age": np.arange(20.0, 90.0)})
+    model = goco.LinearRegression(bins={"age": [40, 60, 80]}).fit(ages, ages.age, sample_weight=1.0 * (ages.age <= 80))
+    assert model.predict(ages)[-1] == pytest.approx(70.5)
+
+
+@pytest.mark.variants(4)
+@ENTRIES
+@pytest.mark.parametrize(("n_rows", "base"), [(9, "Rome"), (10, "Aachen")])
+def test_only_a_base_with_too_few_rows_is_replaced(trained, session, capsys, entry, n_rows, base):
+    table = pd.DataFrame({"city": ["Aachen"] * n_rows + ["Bonn"] * 40 + ["Rome"] * 50, "y": np.sin(range(n_rows + 90))})
+    model = trained(table, entry, "least_squares", "robust")
+    variances = table.groupby("city").y.var(ddof=0) / table.city.value_counts()
+    assert model.coef_table()["standard_error"][2] == pytest.approx(np.sqrt(variances["Bonn"] + variances[base]))
+    assert ("'city=Aachen' has too few rows" in capsys.readouterr().err) == (base == "Rome")
+    assert model.coef_table("city=Aachen")["coefficient"][1] == 0.0
+    assert not capsys.readouterr().err
+    for flags in ([], ["--coefficients=c.csv"]) if session.root else ():
+        assert main(["report", "out", *flags]) == 0
+        assert ("too few rows" in " ".join("".join(capsys.readouterr()).split())) == (base == "Rome")
+
+
+def test_a_rare_combination_of_two_bases_is_named(trained, capsys):
+    table = pd.DataFrame({"shop": ["A", *"ABB" * 30], "plan": ["a", *"bab" * 30], "y": np.sin(range(91))})
+    trained(table, "fit", "least_squares", "robust", pairs=PAIR).coef_table()
+    assert "'shop & plan=A & a' joins two bases" in capsys.readouterr().err
