@@ -36,6 +36,8 @@ class Covariance:
         The rows with a weight, or their counts.
     degrees : float
         The degrees of freedom of the dispersion; infinite if the errors have no estimated one.
+    dispersion : float or None
+        Pearson's estimate, for counts whose errors assume that it is 1.
     category_sizes : ndarray or None
         Those of the `Preparation` of a stored one.
     """
@@ -46,6 +48,7 @@ class Covariance:
     kind: str
     n_observations: float
     degrees: float
+    dispersion: float | None = None
     category_sizes: Array | None = None
 
     def mapped(self, matrix: Array) -> Covariance:

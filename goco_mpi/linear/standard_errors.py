@@ -88,6 +88,8 @@ def covariance_of(problem: Problem, params: Array, plan: ErrorPlan) -> Sums[Cova
         root = root * (math.sqrt(totals.pearson / degrees) if degrees > 0 else math.nan)
     facts = plan.kind, n_observations, degrees if has_dispersion else math.inf
     found = Covariance(root, directions.directions, 1.0 / directions.norms, *facts)
+    if plan.kind == "classical" and problem.objective.name == "poisson" and degrees > 0:
+        found = replace(found, dispersion=totals.pearson / degrees)
     return (yield from agreed(_of_parameters(found, columns)))
 
 

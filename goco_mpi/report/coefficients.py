@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.estimators.contrasts import UNCERTAINTY, contrasts
+from goco_mpi.linear.without_events import lacking
 from goco_mpi.record.fit_directory import is_fit
 from goco_mpi.record.run_directory import PREPARATION, read_run
 from goco_mpi.report.console import print_table, printable
@@ -22,7 +23,7 @@ MAX_SIDE_BY_SIDE = 6
 """Classes that get a column each in that table."""
 ROWS_PER_PART = 1 << 16
 LARGE_DISPERSION = 1.5
-"""Deviance per degree of freedom from which a report doubts classical errors. Poisson counts have up to about 1.2."""
+"""Dispersion of counts from which a report doubts classical errors. The true ones are then over a fifth larger."""
 
 
 @dataclass(frozen=True)
@@ -60,6 +61,8 @@ class Coefficients:
         The scale of each feature in training, if it is stored.
     if_missing : ndarray of shape (n_rows,)
         The value of each feature in a row that has a gap in its column. NaN if the model accepts no gaps.
+    has_estimate : ndarray of bool, shape (n_rows,)
+        False for a category without events, and after `relative_to` for any contrast without an error.
     notes : list of str
     bases : tuple of str
         The categories that `relative_to` has set to 0.
@@ -83,6 +86,7 @@ class Coefficients:
     is_category: NDArray[np.bool_]
     deviations: NDArray[np.float64] | None
     if_missing: NDArray[np.float64]
+    has_estimate: NDArray[np.bool_]
     notes: list[str]
     bases: tuple[str, ...] = ()
     ratio_title: str = ""
@@ -97,10 +101,10 @@ class Coefficients:
         found = contrasts(self.model, bases, self.has_intercept, "--base")
         first = int(self.has_intercept)
         order, chosen = np.arange(-first, len(found.table) - 1), self.names[first:][found.bases]
-        uncertainty = None if found.uncertainty is None else found.uncertainty[order]
-        return replace(
-            self, table=found.table[order], bases=tuple(chosen), uncertainty=uncertainty, notices=found.notices
-        )
+        moved = replace(self, table=found.table[order], bases=tuple(chosen), notices=found.notices)
+        if found.uncertainty is None:
+            return moved
+        return replace(moved, uncertainty=found.uncertainty[order], has_estimate=~np.isnan(found.uncertainty[order, 0]))
 
     @property
     def titles(self) -> list[str]:
@@ -138,9 +142,14 @@ class Coefficients:
         for cells, (row, output) in zip(rows, listed, strict=True):
             cells += self._cells(row, output).values()
         if self.uncertainty is not None:
-            notes += self._about_errors(self.uncertainty)
+            notes += self._about_errors()
         elif n_zeros := np.count_nonzero(table[first:] == 0.0):
             notes.append(f"Exactly 0: {n_zeros:,} of {table[first:].size:,} coefficients.")
+        if n_empty := np.count_nonzero(~self.has_estimate):
+            notes.append(
+                f"Without an estimate: {n_empty} of {len(table)} coefficients. Their values lack rows or events, or "
+                "their columns follow from others."
+            )
         order, effects = "in absolute value, with numbers before categories. A new fit ranks them by their effect", []
         if self.deviations is not None:
             order, effects = "effects", [self._effect(*place, self.deviations) for place in largest]
@@ -158,19 +167,15 @@ class Coefficients:
         """Return the numbers by which the coefficients are ranked; 0 for the intercept, and without an estimate."""
         sizes = np.abs(self.table)
         sizes[: int(self.has_intercept)] = 0.0
-        if self.uncertainty is not None:
-            sizes[np.isnan(self.uncertainty[:, 0])] = 0.0
+        sizes[~self.has_estimate] = 0.0
         if self.deviations is not None:
             sizes *= np.maximum(self.deviations[:, None], 1e-150)  # a sample may have missed a rare feature
         elif self.is_category.any():
             sizes += sizes.max() * (sizes > 0.0) * ~self.is_category[:, None]
         return sizes
 
-    def _has_estimate(self, row: int) -> bool:
-        return self.uncertainty is None or not np.isnan(self.uncertainty[row, 0])
-
     def _numbers(self, row: int) -> list[str]:
-        return [_number(one, 6) for one in self.table[row]] if self._has_estimate(row) else ["no estimate"]
+        return [_number(one, 6) for one in self.table[row]] if self.has_estimate[row] else ["no estimate"]
 
     def _cells(self, row: int, output: int) -> dict[str, str]:
         """Return the cells behind a coefficient by their titles. A class is compared with the farthest other one."""
@@ -189,7 +194,7 @@ class Coefficients:
             cells["95 % from"], cells["to"] = map(_ratio if self.ratio_title else _number, self.uncertainty[row, 1:])
         if self.deviations is not None:
             cells["effect"] = "" if is_intercept else _number(coefficient * self.deviations[row], 3)
-        is_empty = not self._has_estimate(row) or (is_intercept and self.uncertainty is None)
+        is_empty = not self.has_estimate[row] or (is_intercept and self.uncertainty is None)
         return dict.fromkeys(cells, "") if is_empty else cells
 
     def _effect(self, row: int, output: int, deviations: NDArray[np.float64]) -> tuple[str, list[float]]:
@@ -197,27 +202,16 @@ class Coefficients:
         ends = () if self.uncertainty is None else self.uncertainty[row, 1:]
         return printable(name), [float(one * deviations[row]) for one in (self.table[row, output], *ends)]
 
-    def _about_errors(self, uncertainty: NDArray[np.float64]) -> list[str]:
+    def _about_errors(self) -> list[str]:
         covariance, subject = self.model._covariance, self.ratio_title or "coefficient"
         notes = [
             f"The standard errors are {covariance.kind}, from {covariance.n_observations:,.0f} observations. The "
             f"interval is that of the {subject}."
         ]
-        if n_empty := np.count_nonzero(np.isnan(uncertainty[:, 0])):
-            notes.append(
-                f"Without an estimate: {n_empty} of {len(uncertainty)} coefficients. Their values lack rows or events, "
-                "or their columns follow from others."
-            )
-        run = None if is_fit(self.directory) else read_run(self.directory).run
-        if run and run["config"]["data"].get("groups"):
+        if not is_fit(self.directory) and read_run(self.directory).run["config"]["data"].get("groups"):
             notes.append("The errors ignore data.groups, and may be far too small if the rows of a group are alike.")
-        if covariance.kind == "classical" and np.isinf(covariance.degrees) and self.output_title != "class":  # Poisson
-            assumed = "The errors assume a dispersion of 1"
-            degrees = covariance.n_observations - covariance.root.shape[1]
-            if run is None or run["config"]["data"].get("weights") or degrees < 1:  # the sum of weights is not recorded
-                notes.append(f"{assumed}. If the counts vary more, use robust errors.")
-            elif (found := 2.0 * run["result"]["loss"] * covariance.n_observations / degrees) > LARGE_DISPERSION:
-                notes.append(f"{assumed}, but the deviance shows {found:.1f}: they seem too small. Use robust errors.")
+        if (found := covariance.dispersion) is not None and found > LARGE_DISPERSION:
+            notes.append(f"The errors assume a dispersion of 1, but the counts have {found:.1f}. Use robust errors.")
         return notes
 
     def _references(self) -> list[str]:
@@ -283,6 +277,10 @@ def read(directory: Path) -> Coefficients:
         if_missing = np.full(n_features, np.nan)
     outputs = trained.labels or [str(number) for number in range(table.shape[1])]
     deviations = prepared.deviations if prepared.scale is None else prepared.scale
+    has_estimate = np.ones(len(table), np.bool_)
+    if prepared.category_counts is not None and table.shape[1] == 1:
+        lacks = lacking(prepared.category_counts[n_numbers:], is_regression=not trained.labels)
+        has_estimate[first + n_numbers :] = ~lacks.any(axis=1)
     return Coefficients(
         directory,
         model,
@@ -296,6 +294,7 @@ def read(directory: Path) -> Coefficients:
         is_category=np.arange(len(table)) >= first + n_numbers,
         deviations=None if deviations is None else np.append(np.ones(first), deviations),
         if_missing=np.append(np.ones(first), if_missing),
+        has_estimate=has_estimate,
         notes=notes,
         ratio_title="odds ratio" if trained.labels else "factor" if trained.loss.has_log_link else "",
     )

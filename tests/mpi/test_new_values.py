@@ -1,5 +1,7 @@
 """Fits with infinite coefficients converge, and what training has not seen falls back on what it has."""
 
+from pathlib import Path
+
 import numpy as np
 import pandas as pd
 import pytest
@@ -7,6 +9,8 @@ import pytest
 import goco_mpi as goco
 from goco_mpi.cli.main import main
 from goco_mpi.data import readers
+from goco_mpi.record.run_directory import read_run
+from goco_mpi.simulate.replay_run import replay
 
 pytestmark = [
     pytest.mark.mpi(min_size=1),
@@ -76,6 +80,35 @@ def test_combinations_without_events_converge_to_the_result_of_statsmodels(train
     assert 0.1 < ratios.min() < ratios.max() < 10
 
 
+@pytest.mark.medium
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("solver", [4, 5])
+def test_a_run_with_infinite_coefficients_replays_with_the_steps_of_its_solver(session, trained, monkeypatch, solver):
+    with monkeypatch.context() as earlier:
+        earlier.setattr("goco_mpi.record.software.SOLVER_VERSION", solver)
+        earlier.setattr("goco_mpi.linear.problem.Problem.follows_infinity", solver == 4)
+        session.from_root(lambda: orders().to_csv("t.csv", index=False))
+        tables = {"data": {"source": "t.csv", "target": "y"}, "model": {"kind": "poisson"}}
+        goco.train(tables | {"rounds": 15}, out="out")
+    assert replay(read_run(Path("out"))).agrees
+
+
+@pytest.mark.medium
+def test_a_resumed_run_keeps_its_coefficients_finite(session, trained):
+    session.from_root(lambda: orders().to_csv("t.csv", index=False))
+    tables = {"data": {"source": "t.csv", "target": "y"}, "model": {"kind": "poisson"}, "checkpoint": {"every": 5}}
+    goco.train(tables | {"rounds": 15}, out="out")
+    resumed, whole = goco.train(tables | {"rounds": 200}, out="out", resume=True), goco.train(tables, out="whole")
+    assert resumed.fun == pytest.approx(whole.fun, rel=1e-12)
+    assert np.abs(resumed.x).max() < 25
+
+
+def test_a_number_that_only_one_class_has_takes_few_more_passes():
+    table = orders()
+    rows = table.drop(columns="y").assign(refunds=np.where((table.y == 0) & (table.x > 1), 1 + table.index % 3, 0))
+    assert goco.LogisticRegression(C=np.inf).fit(rows, table.y > 0).n_iter_[0] <= 45
+
+
 @pytest.mark.variants("all")
 @ENTRIES
 def test_a_new_combination_gets_the_model_without_the_pair(trained, entry):
@@ -92,7 +125,13 @@ def test_a_new_combination_gets_the_model_without_the_pair(trained, entry):
 @pytest.mark.variants("all")
 @pytest.mark.parametrize(
     "model",
-    [goco.Ridge(0.01), goco.RidgeCV([0.01]), goco.Lasso(0.01), goco.ElasticNet(1e-4), goco.Ridge(0.01, fit_intercept=False)],
+    [
+        goco.Ridge(0.01),
+        goco.RidgeCV([0.01]),
+        goco.Lasso(0.01),
+        goco.ElasticNet(1e-4),
+        goco.Ridge(0.01, fit_intercept=False),
+    ],
     ids=repr,
 )
 @pytest.mark.parametrize("pair", [("shop", "plan"), ("x", "plan")], ids="-".join)
@@ -109,10 +148,10 @@ def test_prices_that_add_up_do_so_for_new_combinations(model, pair):
     assert in_new_shop[1] - in_new_shop[0] == pytest.approx(100, abs=1.0)
 
 
-def test_test_rows_of_new_combinations_are_scored_as_the_saved_model_predicts_them(trained):
+def test_test_rows_of_new_combinations_are_scored_as_the_saved_model_predicts_them(session, trained):
     rows = pd.DataFrame({"shop": [*"AABB"] * 50 + [*"CC"] * 30, "plan": [*"abab"] * 50 + ["a"] * 30 + ["b"] * 30})
     table = rows.assign(y=rows.shop.map(ord) + 5 * (rows.plan == "b"), day=range(260))
-    trained(table, "fit", "least_squares")
+    session.from_root(lambda: table.to_csv("t.csv", index=False))
     data = {"source": "t.csv", "target": "y", "time": "day", "pairs": PAIR, "columns": PAIR[0]}
     assert goco.train({"data": data, "model": {"kind": "least_squares"}}).test_score == pytest.approx(1.0)
 

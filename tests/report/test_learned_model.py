@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from sklearn.metrics import log_loss, mean_poisson_deviance
+from sklearn.metrics import log_loss
 
 from goco_mpi import LinearRegression, LogisticRegression, PoissonRegressor, load_model
 from goco_mpi.cli.main import main
@@ -124,8 +124,9 @@ def test_table_shows_the_effects_by_which_it_is_sorted(report):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("n_rare", [1, 30])
-def test_features_without_an_estimate_get_no_number(train, report, n_rare):
-    train(counted(a=[40, 10], b=[20, 30], **{f"z{k}": [4] for k in range(n_rare)}), "logistic", *WITH_ERRORS)
+@pytest.mark.parametrize("settings", [WITH_ERRORS, ["model.l2=0"]], ids=["with errors", "without"])
+def test_features_without_an_estimate_get_no_number(train, report, n_rare, settings):
+    train(counted(a=[40, 10], b=[20, 30], **{f"z{k}": [4] for k in range(n_rare)}), "logistic", *settings)
     for text in report():
         assert "city=b 1.791" in text
         assert re.findall(r"city=z\d+ (\S+ \S+)", text) == (["no estimate"] if n_rare == 1 else [])
@@ -139,13 +140,14 @@ def test_report_says_when_errors_may_be_too_small(train, report, factor, kind):
     frame = pd.DataFrame({"city": ["a", "b"] * 50, "house": np.arange(100) // 4, "y": y})
     settings = f"model.standard_errors={kind}", "model.l2=0", "data.groups=house", "data.columns=['city']"
     train(frame, "poisson", *settings)
-    dispersion = mean_poisson_deviance(y, frame.groupby("city").y.transform("mean")) * 100 / 98
+    means = frame.groupby("city").y.transform("mean")
+    dispersion = np.sum((y - means) ** 2 / means) / 98
     for text in report():
         assert "ignore data.groups" in text
         wanted = [f"{dispersion:.1f}"] if (factor, kind) == (9, "classical") else []
-        assert re.findall(r"dispersion of 1, but the deviance shows (\d+\.\d)", text) == wanted
+        assert re.findall(r"dispersion of 1, but the counts have (\d+\.\d)", text) == wanted
 
 
 def test_poisson_fit_names_the_assumed_dispersion(report):
-    PoissonRegressor(alpha=0, standard_errors="classical", out="out").fit([[0], [0], [1], [1]], [1, 9, 2, 30])
-    assert all("assume a dispersion of 1" in text for text in report())
+    PoissonRegressor(alpha=0, standard_errors="classical", out="out").fit([[0], [0], [1], [1]], [1, 9, 4, 28])
+    assert all("dispersion of 1, but the counts have 12.2" in text for text in report())

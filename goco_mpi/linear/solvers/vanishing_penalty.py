@@ -1,8 +1,9 @@
 """A penalty that keeps the coefficients of values without events finite, and is too weak to change the others.
 
 Without it, a solver follows such coefficients until their curvature is a rounding error, and then takes huge steps.
-With it, they end near 20, where their rows have about 1e-8 of a usual rate. Only *indicators* get it: columns of 0 and
-1. The coefficient of another column can have any size, so that no penalty would be weak enough for it.
+With it, they end near 20, where their rows have about 1e-8 of a usual rate. Only two kinds of columns get it:
+*indicators*, which have 0 and 1, and *pure* ones, which are 0 in all rows of some outcome. The coefficient of another
+column can have any size, so that no penalty would be weak enough for it.
 """
 
 from __future__ import annotations
@@ -11,7 +12,6 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import numpy as np
-from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.problem import Columns, Problem
@@ -43,9 +43,17 @@ def with_vanishing_penalty(state: LbfgsState, problem: Problem, means: Callable[
     squares = columns.squares + shift * (2.0 * shares - shift)
     is_indicator = (np.abs(shares - squares) <= ROUNDING * squares) & (shares < 1.0 - ROUNDING)
     is_indicator = yield from agreed(is_indicator)
-    if not is_indicator.any() or not (yield from _lack_an_outcome(problem, columns, shift, is_indicator)):
+    if not is_indicator.any():
         return state
-    l2 = np.where(np.repeat(is_indicator, objective.n_outputs), strength, state.l2)
+
+    sums, n_rows = yield from _sums_by_outcome(problem, columns)
+    sums = sums + np.outer(shift, n_rows)
+    ones = np.rint(sums[is_indicator])
+    if not lacking(np.vstack([ones, n_rows - ones]), objective.is_regression)[:, n_rows > 0.0].any():
+        return state
+    is_pure = lacking(sums, objective.is_regression)[:, n_rows > 0.0].any(axis=1)
+    factors = yield from agreed(np.select([is_indicator, is_pure], [1.0, np.minimum(squares, 1.0)]))
+    l2 = np.maximum(state.l2, np.repeat(strength * factors, objective.n_outputs))
     return replace(state, l2=l2, vanishing_penalty=0.0)
 
 
@@ -57,8 +65,8 @@ def _curvature(problem: Problem, columns: Columns) -> float:
     return float(objective.curvatures(np.log(mean), mean)[0]) if columns.mean_target > 0.0 else 0.0
 
 
-def _lack_an_outcome(problem: Problem, columns: Columns, shift: Array, is_indicator: NDArray[np.bool_]) -> Sums[bool]:
-    """Return whether the zeros or the ones of an indicator lack an outcome that other rows have."""
+def _sums_by_outcome(problem: Problem, columns: Columns) -> Sums[tuple[Array, Array]]:
+    """Return the sum of each shifted column over the rows of each outcome, and the numbers of these rows."""
     objective = problem.objective
     width = n_outcomes(objective)
 
@@ -69,7 +77,4 @@ def _lack_an_outcome(problem: Problem, columns: Columns, shift: Array, is_indica
         return found.term(np.append(np.hstack(sums), np.bincount(outcomes, minlength=width)[:width]), width)
 
     total = (yield Sum("outcomes", term)).reshape(-1, width)
-    n_rows = total[-1]
-    ones = np.rint(total[:-1] + np.outer(shift, n_rows))[is_indicator]
-    lacks = lacking(np.vstack([ones, n_rows - ones]), objective.is_regression)
-    return bool(lacks[:, n_rows > 0.0].any())
+    return total[:-1], total[-1]
