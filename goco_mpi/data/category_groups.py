@@ -34,7 +34,7 @@ def with_groups(
     prepared: Preparation,
     encoding: Encoding,
     parts: Parts,
-    group: Ranks,
+    ranks: Ranks,
     *,
     unit_weight: float | None,
     has_errors: bool,
@@ -49,7 +49,7 @@ def with_groups(
     encoding : Encoding
     parts : Parts
         Before any scaling.
-    group : Ranks
+    ranks : Ranks
     unit_weight : float or None
         The weight that counts as one row. None if each row counts once.
     has_errors : bool
@@ -61,8 +61,8 @@ def with_groups(
     """
     links = [] if is_positive else list(_of_pairs(encoding))
     if prepared.category_counts is not None and not (is_positive or chooses_penalty):
-        lacks = lacking(prepared.category_counts, prepared.labels is None).any(axis=1)
-        links += _of_nested_columns(encoding, lacks, parts, group)
+        lacks = lacking(prepared.category_counts, prepared.labels is None)
+        links += _of_nested_columns(encoding, lacks, parts, ranks)
     fills_bins = encoding.plan.switches.avoids_empty_bins and any(bins.is_feature for bins in encoding.bins)
     if not (links or fills_bins or (has_errors and encoding.categorical)):
         return prepared
@@ -76,7 +76,7 @@ def with_groups(
         return found
 
     own = dict(zip(parts, threads.each(sizes_of, list(parts.values()), calls_blas=False), strict=True))
-    sizes = ordered_sum(own, encoding.n_features, group)
+    sizes = ordered_sum(own, encoding.n_features, ranks)
     if fills_bins and not sizes[encoding.starts[len(encoding.of_words)] :].all():
         prepared = replace(prepared, nearest_bins=encoding.stand_ins(sizes))
     groups = _members(links, sizes) if links else None
@@ -93,7 +93,7 @@ def _of_pairs(encoding: Encoding) -> Iterator[Link]:
             yield places[pair.name], np.append(cells, outer), np.append(positions, np.arange(len(outer)))
 
 
-def _of_nested_columns(encoding: Encoding, lacks: NDArray[np.bool_], parts: Parts, group: Ranks) -> Iterator[Link]:
+def _of_nested_columns(encoding: Encoding, lacks: NDArray[np.bool_], parts: Parts, ranks: Ranks) -> Iterator[Link]:
     """Yield the links of the columns in which a value ``lacks`` an outcome, with narrower ones. Collective.
 
     Values that share a row are in one group. So a postcode on a border joins two regions, and crossed columns have a
@@ -116,7 +116,7 @@ def _of_nested_columns(encoding: Encoding, lacks: NDArray[np.bool_], parts: Part
         values = np.arange(len(of_ranks[0]), dtype=np.int32)
         return _joined(values, np.tile(values, len(of_ranks)), np.concatenate(of_ranks))
 
-    for (inner, outer), found in group.merged(labels, merged).items():
+    for (inner, outer), found in ranks.merged(labels, merged).items():
         if np.ptp(found[widths[inner] :]):
             yield inner, np.append(_features(encoding, inner), _features(encoding, outer)), found
 

@@ -78,10 +78,12 @@ def examined(prepared: Preparation, counts: Array, intercept: bool, has_errors: 
         prepared = replace(prepared, category_counts=ones, category_starts=np.array(encoding.starts))
         is_hash = np.repeat([column.n_hashes > 0 for column in encoding.categorical], np.diff(encoding.starts))
         if is_lacking[n_dense:][is_hash].any():
-            text += " So does that of a new value with such a hash."
+            text += f" A new value with such a hash also gets a {result} near 0."
         elif intercept:
             text += f" New values get a usual {result}."
-    advice = "Merge rare values for an estimate." if has_errors else "Use a stronger L2 penalty, or merge rare values."
+    advice = (
+        "To estimate them, merge rare values." if has_errors else "Use a stronger L2 penalty, or merge rare values."
+    )
     return replace(prepared, warning=np.array(f"{text} {advice}"))
 
 

@@ -148,14 +148,14 @@ def _notices(encoding: Encoding, rows: Array | None, replaced: dict[int, int], b
         return
     names, starts = encoding.feature_names(), encoding.starts
     for first, base in replaced.items():
-        yield f"{names[first]!r} has too few rows for valid errors: {rows[first]:.0f}. The base is {names[base]!r}."
+        yield f"{names[first]!r} has too few rows ({rows[first]:.0f}) for valid errors. The base is {names[base]!r}."
     positions = {encoding.categorical[place].name: base - starts[place] for place, base in bases.items()}
     for place, pair in enumerate(encoding.pairs, len(encoding.categorical) - len(encoding.pairs)):
         of_first, of_second = (own == positions.get(name) for name, own in zip(pair.names, pair.parts(), strict=True))
         for cell in (starts[place] + np.flatnonzero(of_first & of_second)).tolist():
             if _is_rare(rows[cell], own := rows[starts[place] : starts[place + 1]]):
                 yield (
-                    f"{names[cell]!r} joins two bases, and has too few rows for valid errors: {rows[cell]:.0f}. "
+                    f"{names[cell]!r} joins two bases, and has too few rows ({rows[cell]:.0f}) for valid errors. "
                     f"Name other bases, such as those of {names[starts[place] + int(own.argmax())]!r}."
                 )
 

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.linear.inner_columns import with_effects_outside
-from goco_mpi.linear.without_events import guessed_effects, lacking, with_usual_values
+from goco_mpi.linear.inner_columns import Categories, with_effects_outside
+from goco_mpi.linear.without_events import with_usual_values
 
 
 @dataclass(frozen=True, eq=False)
@@ -33,7 +33,7 @@ class Preparation:
     warning : ndarray of str, shape (), or None
         Names the values whose rows have no events, or lack a class, if the penalty is too weak for them.
     category_counts, category_starts : ndarray or None
-        If such a value is a category: the arguments of `goco_mpi.linear.without_events.with_usual_values`.
+        If such a value is a category: the rows of each feature by outcome, and the first feature of each column.
     category_sizes : ndarray of shape (n_features,), or None
         With standard errors, bins or groups: the training rows of each category. It comes with ``category_starts``.
     category_groups : ndarray or None
@@ -88,14 +88,13 @@ class Preparation:
         if self.category_starts is None:
             return table
         counts, starts, is_regression = self.category_counts, self.category_starts.tolist(), self.labels is None
-        if self.category_groups is not None and self.category_sizes is not None:
-            weights, guesses = self.category_sizes, np.zeros_like(table[:-1])
-            if counts is not None:
-                weights = np.where(lacking(counts, is_regression).any(axis=1), 0.0, weights)
-                guesses = guessed_effects(counts, starts, is_regression, table.shape[1])
-            table = with_effects_outside(table, self.category_groups, starts, weights, guesses, intercept)
+        columns = list(map(slice, starts, starts[1:]))
+        if (groups := self.category_groups) is not None and self.category_sizes is not None:
+            known = Categories(starts, self.category_sizes, counts, is_regression)
+            table = with_effects_outside(table, groups, known, intercept)
+            columns = [column for place, column in enumerate(columns) if place not in groups[0]]
         if counts is not None and intercept:
-            table = with_usual_values(table, counts, starts, is_regression)
+            table = with_usual_values(table, counts, columns, is_regression)
         if self.nearest_bins is not None:
             table[:-1] = table[self.nearest_bins]
         return table

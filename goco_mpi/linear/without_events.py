@@ -76,7 +76,7 @@ def lacking(counts: Array, is_regression: bool) -> NDArray[np.bool_]:
     return found
 
 
-def with_usual_values(table: Array, counts: Array, starts: Sequence[int], is_regression: bool) -> Array:
+def with_usual_values(table: Array, counts: Array, columns: Sequence[slice], is_regression: bool) -> Array:
     """Return parameters with which a value without training rows has the coefficient of a typical one.
 
     That is the median over the rows whose value has all outcomes, or else a mean in which all classes weigh alike.
@@ -88,18 +88,18 @@ def with_usual_values(table: Array, counts: Array, starts: Sequence[int], is_reg
         In the units of the data, with the intercept at the end.
     counts : ndarray of shape (n_features, n_outcomes)
         The training rows in which each feature is 1.
-    starts : sequence of int
-        The first feature of each categorical column, and the end of the last one.
+    columns : sequence of slice
+        The features of some categorical columns.
     is_regression : bool
 
     Examples
     --------
     >>> table, counts = np.array([[11.0], [12.0], [-23.0], [0.0], [-13.0]]), np.array([[5, 9], [3, 1], [4, 0], [0, 0]])
-    >>> with_usual_values(table, counts, [0, 4], is_regression=True).ravel().tolist()
+    >>> with_usual_values(table, counts, [slice(4)], is_regression=True).ravel().tolist()
     [0.0, 1.0, -34.0, 0.0, -2.0]
     """
     table, has_one_output = table.copy(), table.shape[1] == 1
-    for column in map(slice, starts[:-1], starts[1:]):
+    for column in columns:
         sizes, lacks = counts[column].sum(axis=1), lacking(counts[column], is_regression)
         values = np.pad(table[column], ((0, 0), (int(has_one_output), 0)))
         values -= values[:, :1] if has_one_output else values.mean(axis=1, keepdims=True)
@@ -114,29 +114,17 @@ def with_usual_values(table: Array, counts: Array, starts: Sequence[int], is_reg
 
 def _between(values: Array, counts: Array) -> Array:
     """Return the outputs between those of the values of each class, with the odds of the classes in all rows."""
-    totals = counts.sum(axis=0)
-    return np.asarray(np.average(values, axis=0, weights=(counts / totals).sum(axis=1)) + _log(totals / totals[0]))
+    return np.asarray(
+        np.average(values, axis=0, weights=balanced(counts)) + rounded_log(counts.sum(axis=0) / counts[:, 0].sum())
+    )
 
 
-def guessed_effects(counts: Array, starts: Sequence[int], is_regression: bool, n_outputs: int) -> Array:
-    """Return finite effects for the values that lack an outcome, as if each had one more row of every outcome.
-
-    Examples
-    --------
-    The second value has no event where one is expected. It gets half of the usual rate.
-
-    >>> np.exp(guessed_effects(np.array([[80, 10], [10, 0]]), [0, 2], True, 1)).round(3).ravel().tolist()
-    [1.0, 0.5]
-    """
-    totals = counts[starts[0] : starts[1]].sum(axis=0)
-    effects = _log((counts + 1.0) / (np.outer(counts.sum(axis=1), totals / totals.sum()) + 1.0))
-    effects[~lacking(counts, is_regression).any(axis=1)] = 0.0
-    if is_regression:
-        return effects[:, 1:]
-    return np.diff(effects) if n_outputs == 1 else effects - effects.mean(axis=1, keepdims=True)
+def balanced(counts: Array) -> Array:
+    """Return weights of the values with which all outcomes weigh alike."""
+    return np.asarray((counts / counts.sum(axis=0)).sum(axis=1))
 
 
-def _log(ratios: Array) -> Array:
+def rounded_log(ratios: Array) -> Array:
     """Return logarithms without their last bits, which depend on the processor."""
     return np.asarray(np.log(ratios).round(4))
 

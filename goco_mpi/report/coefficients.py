@@ -175,7 +175,7 @@ class Coefficients:
         return sizes
 
     def _numbers(self, row: int) -> list[str]:
-        return [_number(one, 6) for one in self.table[row]] if self.has_estimate[row] else ["no estimate"]
+        return [_number(one, 6) if self.has_estimate[row] else "no estimate" for one in self.table[row]]
 
     def _cells(self, row: int, output: int) -> dict[str, str]:
         """Return the cells behind a coefficient by their titles. A class is compared with the farthest other one."""
@@ -187,7 +187,7 @@ class Coefficients:
             farthest = np.argsort(-np.abs(self.table[row] - coefficient), kind="stable")
             other = farthest[farthest != output][0]
             cells[self.ratio_title] = _ratio(coefficient - self.table[row, other])
-            cells["of"] = f"{printable(self.outputs[output])} : {printable(self.outputs[other])}"
+            cells["classes"] = f"{printable(self.outputs[output])} : {printable(self.outputs[other])}"
         elif self.ratio_title:
             cells[self.ratio_title] = _ratio(coefficient)
         if self.uncertainty is not None:
@@ -278,7 +278,7 @@ def read(directory: Path) -> Coefficients:
     outputs = trained.labels or [str(number) for number in range(table.shape[1])]
     deviations = prepared.deviations if prepared.scale is None else prepared.scale
     has_estimate = np.ones(len(table), np.bool_)
-    if prepared.category_counts is not None and table.shape[1] == 1:
+    if prepared.category_counts is not None:
         lacks = lacking(prepared.category_counts[n_numbers:], is_regression=not trained.labels)
         has_estimate[first + n_numbers :] = ~lacks.any(axis=1)
     return Coefficients(

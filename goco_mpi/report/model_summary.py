@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import json
+import zipfile
 from collections.abc import Mapping
 from typing import Any
+
+import numpy as np
 
 from goco_mpi.linear.objectives import is_regression
 from goco_mpi.record.data_identity import identity_in
@@ -22,11 +26,21 @@ def subject(record: RunRecord) -> list[tuple[str, str]]:
         return []
     kind = record.run["config"]["model"]["kind"]
     text = f"{KINDS.get(kind, kind)} regression"
-    if target := record.run["config"]["data"].get("target"):
+    if target := record.run["config"]["data"].get("target") or _stored_target(record):
         text += f" of {printable(repr(target))}"
     if identity := identity_in(record.run):
         text += f", from {identity.n_rows:,} rows"
     return [("model", text)]
+
+
+def _stored_target(record: RunRecord) -> str | None:
+    """Return the target of a table whose keys do not name it, such as that of a shard store."""
+    try:
+        with np.load(record.path / PREPARATION, allow_pickle=False) as arrays:
+            target: str | None = json.loads(arrays["encoding"].tobytes())["target"]
+    except (OSError, KeyError, ValueError, EOFError, zipfile.BadZipFile):  # the table of coefficients names a damage
+        return None
+    return target
 
 
 def sentence(record: RunRecord) -> str:

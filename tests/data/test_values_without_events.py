@@ -73,7 +73,7 @@ def test_a_run_warns_and_gives_new_values_a_usual_rate(tmp_path, data):
 def test_a_hash_without_events_keeps_its_rate_and_the_warning_says_so(tmp_path):
     rare = USUAL[:40].assign(region=[f"rare {row}" for row in range(40)], y=0)
     run, outcome = simulated(tmp_path, pd.concat([USUAL, rare]), KEYS | {"max_categories": 32}, {"kind": "poisson"})
-    assert re.search(r"those of hash \d+ in column 'region'.* a new value with such a hash", outcome.warning)
+    assert re.search(r"those of hash \d+ in column 'region'.* A new value with such a hash", outcome.warning)
     assert np.median(load_model(run).predict(rare)) < 1e-6
 
 

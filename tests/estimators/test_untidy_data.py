@@ -129,7 +129,7 @@ def test_separable_classes_are_named_as_the_cause():
     x, _, labels, _ = sample(200)
     with pytest.warns(ConvergenceWarning, match="features separate the classes"):
         assert LogisticRegression(C=np.inf).fit(x, x[:, 0] > 0).score(x, x[:, 0] > 0) == 1.0
-    with pytest.warns(ConvergenceWarning, match="feature 2 does not settle"):
+    with pytest.warns(ConvergenceWarning, match="lack a class in the training rows: 1 in feature 2"):
         LogisticRegression(C=np.inf).fit(np.c_[x, labels & (np.arange(200) < 9)], labels)
 
 

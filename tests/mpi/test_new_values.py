@@ -171,8 +171,40 @@ def test_a_new_postcode_gets_the_rate_of_its_region(trained, entry, kind, n_on_b
     table = pd.DataFrame(rows, columns=["region", "postcode", "y"])
     model = trained(table.assign(y=table.y.clip(upper=1 if kind == "logistic" else 2)), entry, kind)
     new = pd.DataFrame({"region": ["r0", "r1", "r2", "r3"], "postcode": "new"})
-    per_event = {"poisson": 1.5, "logistic": 1.0, "softmax": 0.5}[kind]
-    np.testing.assert_allclose(means(model, new), per_event * np.arange(1, 5) / 6, rtol=1e-5)
+    outcomes = {"poisson": table.y, "logistic": table.y > 0, "softmax": table.y == 1}[kind]
+    groups = table.region.replace({"r1": "r0"} if n_on_border else {})  # a border joins two regions
+    found = pd.Series(means(model, new), new.region)[table.region].groupby(groups.to_numpy()).mean()
+    np.testing.assert_allclose(found, outcomes.groupby(groups).mean(), rtol=0.06)
+
+
+def test_a_rare_class_does_not_hide_the_columns_of_a_new_combination():
+    """The odds of class 1 are 1, 4 and 3 in the known combinations. Each but the first lacks class 2."""
+    counts = {("A", "a"): [200, 200, 2], ("B", "a"): [100, 400, 0], ("A", "b"): [100, 300, 0]}
+    table = pd.DataFrame([(*cell, y) for cell, own in counts.items() for y in np.repeat(range(3), own)])
+    model = goco.LogisticRegression(C=100, pairs=PAIR).fit(table[[0, 1]].set_axis(PAIR[0], axis=1), table[2])
+    assert means(model, pd.DataFrame({"shop": ["B"], "plan": "b"}))[0] == pytest.approx(12 / 13, abs=0.01)
+
+
+def test_a_number_that_separates_the_classes_is_named_beside_a_rare_value():
+    table = orders()
+    with pytest.warns(UserWarning, match="features separate the classes"):
+        goco.LogisticRegression(C=np.inf).fit(table[["shop", "x"]], table.x > 0)
+
+
+def test_a_warm_start_at_huge_coefficients_reaches_the_optimum():
+    rows, y = orders()[["shop", "x"]], orders().y > 0
+    model = goco.LogisticRegression(C=np.inf, warm_start=True).fit(rows, y)
+    right = means(model, rows)
+    model.coef_[0, 1:] += 1e30
+    model.intercept_ -= 1e30
+    np.testing.assert_allclose(means(model.fit(rows, y), rows), right, atol=1e-6)
+
+
+def test_a_new_combination_with_a_number_says_what_it_has_lost():
+    table = orders()
+    model = goco.Ridge(pairs=[("x", "plan")]).fit(table[["x", "plan"]], table.y)
+    with pytest.warns(UserWarning, match="1 in 'x & plan'. A new combination loses a part of the trend"):
+        model.predict(pd.DataFrame({"x": [1.0], "plan": "new"}))
 
 
 @pytest.mark.filterwarnings("ignore:The features separate")

@@ -1,6 +1,7 @@
 """The files from 0.2.0 on open and continue, and their calls and experiment files give the same results."""
 
 import contextlib
+import copy
 import json
 import pickle
 import re
@@ -143,10 +144,21 @@ def test_a_pickled_pipeline_or_loaded_model_predicts_the_same(release: Release, 
     )
 
 
+def assert_same_fit(fit, model, expected, accuracy):
+    """Compare all results. Since 0.4.0 a pair has given effects to its columns, which no output of a row may show."""
+    found = fit.described(model)
+    if getattr(model, "pairs", None):
+        earlier, rows = copy.copy(model), rows_of(fit.form)
+        earlier.coef_, earlier.intercept_ = np.array(expected["coef_"]), expected["intercept_"]
+        np.testing.assert_allclose(model.predict(rows), earlier.predict(rows), rtol=accuracy)
+        found |= {name: expected[name] for name in ("coef_", "intercept_")}
+    assert_same(found, expected, accuracy)
+
+
 @pytest.mark.variants(10)
 @for_each("call", lambda release: release.expected["estimators"])
 def test_a_fit_gives_the_same_model(release: Release, call: str) -> None:
-    assert_same(FITS[call].described(FITS[call].fitted()), release.expected["estimators"][call], accuracy_of(call))
+    assert_same_fit(FITS[call], FITS[call].fitted(), release.expected["estimators"][call], accuracy_of(call))
 
 
 @pytest.mark.variants(4)
@@ -159,7 +171,7 @@ def test_a_stored_fit_continues_to_its_model(
     assert fit.kind in goco("report", str(out))
     if name == directory:
         assert load_model(out).coef_.ravel().tolist() == np.ravel(expected["coef_"]).tolist()
-    assert_same(fit.described(fit.fitted(out=out, verbose=1)), expected, accuracy_of(name))
+    assert_same_fit(fit, fit.fitted(out=out, verbose=1), expected, accuracy_of(name))
     assert "resumed after" in capsys.readouterr().out
 
 

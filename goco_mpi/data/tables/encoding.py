@@ -36,6 +36,7 @@ READING_KEYS = ("separator", "encoding", "header", "skip_rows", "quotes", "skip_
 _NEW_CATEGORY = "A new category adds nothing; a gap gets the mean."
 _EMPTY_BIN = "A number in a bin without rows gets the nearest bin with rows."
 _NO_SLOPE = "A number with few values has no slope if it is in a pair: a new value counts as a known one next to it."
+_NO_BIN = "A new combination loses a part of the trend of its number. To keep that, train with the number in bins."
 _RESPELLED = r"^(-?0[0-9]+|-?[0-9]*\.[0-9]+|true|false|TRUE|FALSE)$"
 
 
@@ -297,7 +298,9 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
                 )
             if not column.has_gaps:
                 found[column.name] = rows.n_rows - int(n_known[place])
-        return {(name, _NEW_CATEGORY): count for name, count in found.items()} | of_bins
+        with_slope = {bins.name for bins in self.bins if not bins.is_feature}
+        of_pairs = {pair.name: _NO_BIN for pair in self.pairs if with_slope.intersection(pair.names)}
+        return {(name, of_pairs.get(name, _NEW_CATEGORY)): count for name, count in found.items()} | of_bins
 
     def features(self, rows: TableRows) -> Any:
         """Return the features of rows: ndarray or csr_array."""

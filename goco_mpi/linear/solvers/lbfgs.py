@@ -494,6 +494,9 @@ def _ending(state: LbfgsState, problem: Problem, tolerance: float) -> Sums[Endin
     columns, matrix = state.columns, state.matrix
     assert matrix is not None
     is_separated = state.classifies and state.value <= math.sqrt(checks.SEPARATED) * state.course.first_value
+    if state.classifies and state.vanishing_penalty is not None:  # a row on the wrong side has a loss above log 2
+        of_row = min(columns.weight / columns.n_rows, problem.objective.unit_weight)
+        is_separated = state.value - state.vanishing_penalty < math.log(2.0) * of_row
     if not (yield from _is_converged(state, problem.slices, tolerance)):
         return Ending(
             False, checks.SEPARABLE if is_separated else checks.stalled(columns, matrix, state.course.plan.head)

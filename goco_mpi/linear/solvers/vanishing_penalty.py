@@ -15,13 +15,15 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.problem import Columns, Problem
-from goco_mpi.linear.solvers.lbfgs import LbfgsState
+from goco_mpi.linear.solvers.lbfgs import LbfgsState, first_state
 from goco_mpi.linear.without_events import lacking, n_outcomes, outcomes_of
 from goco_mpi.pieces.sums import Sum, Sums, agreed
 from goco_mpi.pieces.terms import Term
 
 STRENGTH = 1e-9
 """The penalty, relative to the curvature of one row."""
+MAX_START = 1e3
+"""Coefficient from which a warm start is dropped: it has followed an infinity, and its penalty would hide the loss."""
 ROUNDING = 1e-9
 """Relative difference up to which the mean of a column equals its mean square."""
 
@@ -54,6 +56,9 @@ def with_vanishing_penalty(state: LbfgsState, problem: Problem, means: Callable[
     is_pure = lacking(sums, objective.is_regression)[:, n_rows > 0.0].any(axis=1)
     factors = yield from agreed(np.select([is_indicator, is_pure], [1.0, np.minimum(squares, 1.0)]))
     l2 = np.maximum(state.l2, np.repeat(strength * factors, objective.n_outputs))
+    first = state.search.point.reshape(len(factors), -1)[is_indicator]
+    if (yield from agreed(bool(np.abs(first).max() > MAX_START))):
+        state = yield from first_state(problem, columns, None, False, None)
     return replace(state, l2=l2, vanishing_penalty=0.0)
 
 

@@ -25,6 +25,8 @@ def overfitting(run: Mapping[str, Any]) -> list[Finding]:
     choice = f"path.penalty={penalty}" if config["model"]["l1"] or config["model"]["positive"] else "model.search=true"
     can_choose = config["method"]["kind"] == "lbfgs" and config["stop"]["target_loss"] is None
     way = f"a larger `model.{penalty}`" + f", or choose it with `--set {choice}`" * can_choose
+    if config["model"].get("standard_errors"):
+        way = "fewer columns or pairs, or merge rare values, as standard errors allow no penalty"
     return [Finding("overfitting", "The model overfits", text, (way,))]
 
 
