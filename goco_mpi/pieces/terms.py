@@ -102,25 +102,27 @@ def add_to(total: Array | None, term: Term, spare: Array | None = None) -> Array
     free = [array for array in (total, spare) if array is not None and array.flags.writeable]
     out = free[0] if free else np.empty(term.shape, term.dtype)
     start = term.dtype.type(0) if total is None else total
-    if not isinstance(term, np.ndarray):
-        if out is not start:
-            out[...] = start
-        if isinstance(term, SparseTerm):
-            np.add.at(out, term.indices, term.values)
+    with np.errstate(all="ignore"):  # a solver rejects a trial whose terms overflow
+        if not isinstance(term, np.ndarray):
+            if out is not start:
+                out[...] = start
+            if isinstance(term, SparseTerm):
+                np.add.at(out, term.indices, term.values)
+            else:
+                term.add_into(out)
+        elif threads.count() > 1 and out.nbytes > threads.MIN_TASK_BYTES:
+            first, parts = np.broadcast_to(start, out.shape), threads.parts(len(out), out.nbytes)
+            threads.each(lambda part: np.add(first[part], term[part], out=out[part]), parts, calls_blas=False)
         else:
-            term.add_into(out)
-    elif threads.count() > 1 and out.nbytes > threads.MIN_TASK_BYTES:
-        first, parts = np.broadcast_to(start, out.shape), threads.parts(len(out), out.nbytes)
-        threads.each(lambda part: np.add(first[part], term[part], out=out[part]), parts, calls_blas=False)
-    else:
-        np.add(start, term, out=out)
+            np.add(start, term, out=out)
     return out
 
 
 def plus(total: Term | None, term: Term) -> Term:
     """Return a total plus a term, as `add_to` does; without a vector of all columns if neither has one."""
     if isinstance(term, ColumnTerm) and (total is None or isinstance(total, ColumnTerm)):
-        return term if total is None else total.plus(term)
+        with np.errstate(all="ignore"):
+            return term if total is None else total.plus(term)
     return add_to(None if total is None else dense(total), term)
 
 
