@@ -82,7 +82,7 @@ def examined(prepared: Preparation, counts: Array, intercept: bool, has_errors: 
         elif intercept:
             text += f" New values get a usual {result}."
     advice = (
-        "To estimate them, merge rare values." if has_errors else "Use a stronger L2 penalty, or merge rare values."
+        "Merge rare values to get their errors." if has_errors else "Use a stronger L2 penalty, or merge rare values."
     )
     return replace(prepared, warning=np.array(f"{text} {advice}"))
 
