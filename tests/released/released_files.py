@@ -1,10 +1,12 @@
 """The archives of files that releases wrote. The programs ``write_*.py`` list their contents."""
 
+import copy
 import json
 import tarfile
 from pathlib import Path
 
 import numpy as np
+from calls_0_2_0 import frame
 
 from goco_mpi import load_model
 from goco_mpi.cli.main import main
@@ -66,10 +68,21 @@ def assert_same(found, expected, accuracy):
             assert found[name] == values, name
 
 
+def assert_same_outputs(model, coefficients, intercept, accuracy):
+    """A pair gives effects to its columns, which it did not in 0.4.0. No training row may show that."""
+    earlier, rows = copy.copy(model), frame()
+    earlier.coef_, earlier.intercept_ = np.array(coefficients), np.array(intercept)
+    call = "predict_proba" if hasattr(model, "classes_") else "predict"
+    np.testing.assert_allclose(getattr(model, call)(rows), getattr(earlier, call)(rows), rtol=accuracy)
+
+
 def assert_same_model(release, out, run):
     """An exact method must find the same optimum. All others must take the same steps."""
     tolerance = 1e-4 if release.method_of(run) in ("lbfgs", "goco_exact") else 1e-8
     model, expected = load_model(out), release.expected["runs"][run]
+    if hasattr(model, "encoding_") and model.encoding_.pairs:
+        assert_same_outputs(model, expected["coef"], expected["intercept"], tolerance)
+        return
     np.testing.assert_allclose(model.coef_, expected["coef"], rtol=tolerance, atol=tolerance / 100)
     found, old = np.ravel(model.intercept_), np.ravel(expected["intercept"])
     if len(old) > 1:  # the same number added to all classes gives the same model

@@ -1,7 +1,6 @@
 """The files from 0.2.0 on open and continue, and their calls and experiment files give the same results."""
 
 import contextlib
-import copy
 import json
 import pickle
 import re
@@ -24,6 +23,7 @@ from released_files import (
     Release,
     assert_same,
     assert_same_model,
+    assert_same_outputs,
     check_predictions,
 )
 from sklearn.base import clone
@@ -145,12 +145,9 @@ def test_a_pickled_pipeline_or_loaded_model_predicts_the_same(release: Release, 
 
 
 def assert_same_fit(fit, model, expected, accuracy):
-    """Compare all results. Since 0.4.0 a pair has given effects to its columns, which no output of a row may show."""
     found = fit.described(model)
     if getattr(model, "pairs", None):
-        earlier, rows = copy.copy(model), rows_of(fit.form)
-        earlier.coef_, earlier.intercept_ = np.array(expected["coef_"]), expected["intercept_"]
-        np.testing.assert_allclose(model.predict(rows), earlier.predict(rows), rtol=accuracy)
+        assert_same_outputs(model, expected["coef_"], expected["intercept_"], accuracy)
         found |= {name: expected[name] for name in ("coef_", "intercept_")}
     assert_same(found, expected, accuracy)
 
@@ -256,9 +253,7 @@ class TestOnThreeRanks:
     @for_each("directory", lambda release: release.fit_directories)
     def test_a_fit_of_one_process_continues(self, release: Release, directory: str, rank: int) -> None:
         fit = DIRECTORIES[name := directory.partition("@")[0]]
-        assert_same(
-            fit.described(fit.fitted(out=f"fits/{directory}")), release.expected["fits"][name], accuracy_of(name)
-        )
+        assert_same_fit(fit, fit.fitted(out=f"fits/{directory}"), release.expected["fits"][name], accuracy_of(name))
 
     @staticmethod
     def check_resumed(release: Release, out: str, run: str, rank: int) -> None:
