@@ -185,10 +185,12 @@ def test_a_rare_class_does_not_hide_the_columns_of_a_new_combination():
     assert means(model, pd.DataFrame({"shop": ["B"], "plan": "b"}))[0] == pytest.approx(12 / 13, abs=0.01)
 
 
-def test_a_number_that_separates_the_classes_is_named_beside_a_rare_value():
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("shift", [0.0, 0.7], ids=["alone", "with a category"])
+def test_a_number_that_separates_the_classes_is_named_beside_a_rare_value(shift):
     table = orders()
     with pytest.warns(UserWarning, match="features separate the classes"):
-        goco.LogisticRegression(C=np.inf).fit(table[["shop", "x"]], table.x > 0)
+        goco.LogisticRegression(C=np.inf).fit(table[["shop", "x"]], table.x > shift * (table.shop < "s3"))
 
 
 def test_a_warm_start_at_huge_coefficients_reaches_the_optimum():
