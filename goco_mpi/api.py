@@ -249,12 +249,12 @@ def _run_session(
     comm: MPI.Intracomm | None, ranks: int | None = None, ends_process: bool = False
 ) -> Iterator[tuple[Session, StopSignals]]:
     """Yield the session of a run, in which a thread answers for a busy rank, and the signals that stop it."""
-    from goco_mpi.mpi import job_end
-    from goco_mpi.mpi.presence import answers  # it sets BLAS threads before numpy loads
+    from goco_mpi.mpi.membership import exit_hooks
+    from goco_mpi.mpi.membership.presence import answers  # it sets BLAS threads before numpy loads
     from goco_mpi.mpi.session import Session
     from goco_mpi.mpi.stop.signals import StopSignals
 
-    answers.is_command = job_end.is_command()
+    answers.is_command = exit_hooks.is_command()
     with StopSignals(ignore_afterwards=ends_process) as signals, Session(comm, expected_ranks=ranks) as session:
         if answers.are_possible:
             session.members.patience = replace(session.members.patience, is_stopped=lambda: signals.received)
@@ -267,14 +267,14 @@ def _run_session(
 
 def _obey_limits(session: Session, config: RunConfig, signals: StopSignals, stop_file: Path | None) -> StopRequests:
     """Let the waits before the rounds, and at the exit of the command, follow ``[stop]``; return the requests."""
-    from goco_mpi.mpi import ending, job_end
+    from goco_mpi.mpi.membership import exit_hooks, last_meeting
     from goco_mpi.mpi.run import limits
     from goco_mpi.mpi.stop.stop_requests import StopRequests
 
     requests = StopRequests(session.rank, session.size, signals, stop_file, config.stop.margin_s)
     session.members.patience = limits.in_loading(config.stop, requests)
-    if job_end.is_command():
-        session.members.presence.meets_at_exit, ending.Job.patience = True, limits.in_evaluation(config.stop)
+    if exit_hooks.is_command():
+        session.members.presence.meets_at_exit, last_meeting.Job.patience = True, limits.in_evaluation(config.stop)
     return requests
 
 

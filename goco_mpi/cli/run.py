@@ -9,7 +9,7 @@ from pathlib import Path
 from goco_mpi.cli import experiment_commands
 from goco_mpi.cli.progress import Progress
 from goco_mpi.errors import RunError
-from goco_mpi.mpi import job_end
+from goco_mpi.mpi.membership import exit_hooks
 
 
 def run(options: argparse.Namespace) -> int:
@@ -18,7 +18,7 @@ def run(options: argparse.Namespace) -> int:
 
     if options.ends_process:  # at a higher level Open MPI may leave the fast network for TCP
         os.environ.setdefault("MPI4PY_RC_THREAD_LEVEL", "serialized")
-        job_end.note_command(1)
+        exit_hooks.note_command(1)
     out = experiment_commands.run_directory_of(options)
     with Progress(options.quiet, lambda n_ranks: experiment_commands.first_lines(options, n_ranks)) as progress:
         result = train(
@@ -41,7 +41,7 @@ def run(options: argparse.Namespace) -> int:
         error.silent = result.record is None  # only the rank that wrote the record prints the error
         raise error
     if options.ends_process:
-        job_end.note_command(0)
+        exit_hooks.note_command(0)
     return 0
 
 

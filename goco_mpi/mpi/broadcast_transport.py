@@ -13,9 +13,9 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.mpi.members import Members
+from goco_mpi.mpi.membership.members import Members
+from goco_mpi.mpi.membership.presence import EMPTY_TESTS, abandoned, attend
 from goco_mpi.mpi.polling import pause
-from goco_mpi.mpi.presence import EMPTY_TESTS, abandoned, attend
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.array_messages import Message, decode, encode, header, n_bytes

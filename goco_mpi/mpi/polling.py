@@ -10,7 +10,7 @@ import math
 import os
 import time
 
-from goco_mpi.mpi.aborting import exit_if_aborted
+from goco_mpi.mpi.membership.mpi_abort import exit_if_aborted
 from goco_mpi.mpi.start import MPI
 
 YIELD_S = 50 * 50e-6

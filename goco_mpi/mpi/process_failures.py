@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 
 from goco_mpi.mpi import launcher
-from goco_mpi.mpi.aborting import exit_delay_s, exit_if_aborted
+from goco_mpi.mpi.membership.mpi_abort import exit_delay_s, exit_if_aborted
 from goco_mpi.mpi.start import MPI
 
 ABORT_DELAY_S = 1.5

@@ -13,14 +13,15 @@ from typing import Any, TypeVar, cast
 
 from goco_mpi.compute import threads
 from goco_mpi.errors import GocoError, RunError, SilenceError, out_of_memory
-from goco_mpi.mpi import ending, job_end, large_messages, launcher, process_failures, rank_process
-from goco_mpi.mpi.members import Members
-from goco_mpi.mpi.polled_comm import PolledComm
-from goco_mpi.mpi.presence import absent, answers, hosts_of, job_ranks_of
+from goco_mpi.mpi import large_messages, launcher, process_failures, rank_process
+from goco_mpi.mpi.membership import exit_hooks, last_meeting
+from goco_mpi.mpi.membership.members import Members
+from goco_mpi.mpi.membership.polled_comm import PolledComm
+from goco_mpi.mpi.membership.presence import absent, answers, hosts_of, job_ranks_of
+from goco_mpi.mpi.membership.timely_ranks import TimelyRanks
+from goco_mpi.mpi.membership.waiting import left_out_error, user_patience
 from goco_mpi.mpi.rank_places import RankPlaces
 from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
-from goco_mpi.mpi.timely_ranks import TimelyRanks
-from goco_mpi.mpi.waiting import left_out_error, user_patience
 from goco_mpi.pieces import rank_groups
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.memory import node_bytes
@@ -80,11 +81,11 @@ class Session(Ranks):
         rank_process.check_ranks_can_meet(parent, is_default=comm is None)
         if comm is None and check_size:
             check_job_size(parent.Get_size(), expected_ranks)
-        job_end.register()
+        exit_hooks.register()
         if absent and (needed := absent.intersection(job_ranks_of(parent))):
-            ending.fail(left_out_error(hosts_of(needed)))
+            last_meeting.fail(left_out_error(hosts_of(needed)))
         if parent == MPI.COMM_WORLD and not is_hurried:
-            job_end.needs_all_ranks(waits=True)
+            exit_hooks.needs_all_ranks(waits=True)
         places = RankPlaces(parent)  # at the same time as the next call
         private = parent.Dup()
         private.Set_name("goco_mpi")
@@ -171,7 +172,7 @@ class Session(Ranks):
     def abort(self, message: str, cause: BaseException | None = None) -> None:
         """Print ``message`` and end the whole job, unless this is a session of one rank."""
         if self.size > 1:
-            ending.abort(message, silent=cause.hosts if isinstance(cause, SilenceError) else None)
+            last_meeting.abort(message, silent=cause.hosts if isinstance(cause, SilenceError) else None)
         print(message, file=sys.stderr, flush=True)
 
     def end_job(self, error: BaseException) -> None:

@@ -13,7 +13,8 @@ import torch
 
 from goco_mpi.compute import threads
 from goco_mpi.errors import InputError
-from goco_mpi.mpi import binding, job_end, launcher
+from goco_mpi.mpi import binding, launcher
+from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.torch.equal_state import copy_from_root, say
 from goco_mpi.torch.loop_hooks import untraced
 from goco_mpi.torch.parallel_steps import ParallelSteps
@@ -109,7 +110,7 @@ class DataParallel:
             if other._comm == comm and not other.finished:
                 self._steps.share_loop(other._steps)
         _unfinished.append(self)
-        job_end.at_end(_finish_all, is_first=True)
+        exit_hooks.at_end(_finish_all, is_first=True)
 
     @property
     def step(self) -> int:

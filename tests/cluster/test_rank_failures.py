@@ -373,7 +373,7 @@ def run_program(python, n_ranks, code, *arguments):
 LOSS_AFTER_RESULT = """
 import json, os, sys
 from goco_mpi import train
-from goco_mpi.mpi.members import Members
+from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.start import MPI
 
 def fail_when_others_have_arrived(rules):
@@ -551,13 +551,13 @@ def test_an_error_of_one_rank_ends_a_fault_tolerant_job(fault_tolerant_python, p
 LAST_STEP = """
 import os, types
 from goco_mpi import train
-from goco_mpi.mpi import ending
+from goco_mpi.mpi.membership import last_meeting
 from goco_mpi.mpi.start import MPI
 
-rank, sleep = MPI.COMM_WORLD.rank, ending.time.sleep
+rank, sleep = MPI.COMM_WORLD.rank, last_meeting.time.sleep
 
 def noted(seconds):
-    if seconds > ending.MAX_PAUSE_S:
+    if seconds > last_meeting.MAX_PAUSE_S:
         os.write(1, f"{seconds}\\n".encode())
     sleep(seconds)
 
@@ -567,7 +567,7 @@ if rank == 0:
     os.kill(os.getpid(), 9)
 while not MPI.COMM_WORLD.Get_failed().size:
     MPI.COMM_SELF.Iprobe()
-ending.time = types.SimpleNamespace(sleep=noted, perf_counter=ending.time.perf_counter)
+last_meeting.time = types.SimpleNamespace(sleep=noted, perf_counter=last_meeting.time.perf_counter)
 """
 
 

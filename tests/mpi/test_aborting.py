@@ -7,13 +7,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from goco_mpi.mpi import aborting
+from goco_mpi.mpi.membership import mpi_abort
 
 # The launcher's process on this node is frozen until after an abort that would not wait for it.
 LATE_LAUNCHER = """
 import os, signal, subprocess, sys
 from goco_mpi.errors import RunError
-from goco_mpi.mpi import job_end
+from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.session import Session
 try:
     with Session() as session:
@@ -61,10 +61,10 @@ def aborted(monkeypatch):
         rank = Rank(now, read_at, reading)
         os.write(writing, b"message")
         with monkeypatch.context() as patch:
-            patch.setattr(aborting, "time", rank)
-            patch.setattr(aborting, "STDERR", writing)
+            patch.setattr(mpi_abort, "time", rank)
+            patch.setattr(mpi_abort, "STDERR", writing)
             patch.setattr(os, "_exit", lambda code: rank.events.append(("exit", code)))
-            aborting.abort_job(SimpleNamespace(Abort=rank.abort), 3)
+            mpi_abort.abort_job(SimpleNamespace(Abort=rank.abort), 3)
         return rank
 
     yield abort
@@ -89,7 +89,7 @@ def test_no_abort_comes_near_the_start_of_a_second(aborted):
 @pytest.mark.variants(1)
 @pytest.mark.parametrize(
     "statement",
-    ["raise RunError('no way on')", "job_end.abort('no way on')"],
+    ["raise RunError('no way on')", "exit_hooks.abort('no way on')"],
     ids=["in a session", "in the roll call"],
 )
 def test_a_late_launcher_gets_one_message_and_the_program_does_not_continue(mpiexec, tmp_path, statement):

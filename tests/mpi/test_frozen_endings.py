@@ -131,7 +131,7 @@ def test_a_suspended_job_leaves_nobody_out(start):
 def test_a_busy_rank_is_not_ended(start, library, limit_s):
     program = f"""
 import ctypes, goco_mpi
-from goco_mpi.mpi import waiting
+from goco_mpi.mpi.membership import waiting
 from mpi4py import MPI
 waiting.NOTICE_S = 2.0
 goco_mpi.train("experiment.toml")

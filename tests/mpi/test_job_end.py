@@ -7,9 +7,9 @@ import pytest
 
 PROGRAM = """
 import os, sys, time
-from goco_mpi.mpi import job_end
+from goco_mpi.mpi.membership import exit_hooks
 
-job_end.EXIT_GRACE_S = {grace_s}
+exit_hooks.EXIT_GRACE_S = {grace_s}
 rank = int(os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"])
 
 def start():
@@ -18,7 +18,7 @@ def start():
 
 def call():
     start()
-    job_end.needs_all_ranks()
+    exit_hooks.needs_all_ranks()
     MPI.COMM_WORLD.barrier()
 
 {before}
@@ -70,6 +70,6 @@ def test_a_common_exit_keeps_its_code(mpiexec):
 
 
 def test_last_actions_run_before_the_program_finalizes_mpi(mpiexec):
-    before = "call(); job_end.at_end(lambda: print(MPI.COMM_WORLD.allreduce(1), end=''))"
+    before = "call(); exit_hooks.at_end(lambda: print(MPI.COMM_WORLD.allreduce(1), end=''))"
     ended = run(mpiexec, before, "MPI.Finalize()", "")
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "22", "")

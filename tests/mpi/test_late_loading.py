@@ -14,9 +14,9 @@ from goco_mpi.data.readers.tables import TableSource
 from goco_mpi.data.samples import Samples
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import polling
-from goco_mpi.mpi.members import Members
+from goco_mpi.mpi.membership.members import Members
+from goco_mpi.mpi.membership.timely_ranks import TimelyRanks
 from goco_mpi.mpi.run import same_data
-from goco_mpi.mpi.timely_ranks import TimelyRanks
 from goco_mpi.record import memory
 
 pytestmark = pytest.mark.mpi(min_size=2)

@@ -113,7 +113,7 @@ from mpi4py import MPI
 group = MPI.COMM_WORLD.Split(MPI.COMM_WORLD.rank > 0)
 if MPI.COMM_WORLD.rank > 0:
     from goco_mpi import Ridge
-    from goco_mpi.mpi import roll_call
+    from goco_mpi.mpi.membership import roll_call
     roll_call.ANSWER_LIMIT_S = float("inf")
     Ridge(comm=group).fit([[0.0], [1.0]], [0.0, 1.0])
 """

@@ -21,9 +21,9 @@ from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.data.problem import load_problem
-from goco_mpi.mpi import presence
 from goco_mpi.mpi.gossip import gossip_connection
 from goco_mpi.mpi.gossip.gossip_transport import FaultTolerantTransport
+from goco_mpi.mpi.membership import presence
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.run import setup, training
 from goco_mpi.mpi.run.rank_failures import RankFailureHandler

@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 
 from goco_mpi.errors import InputError
-from goco_mpi.mpi import timely_ranks
-from goco_mpi.mpi.timely_ranks import TimelyRanks
-from goco_mpi.mpi.waiting import Patience
+from goco_mpi.mpi.membership import timely_ranks
+from goco_mpi.mpi.membership.timely_ranks import TimelyRanks
+from goco_mpi.mpi.membership.waiting import Patience
 
 pytestmark = pytest.mark.mpi(min_size=2)
 

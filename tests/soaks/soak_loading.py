@@ -54,7 +54,7 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
     from goco_mpi.data.files import text_files
     from goco_mpi.data.readers.tables import TableSource
     from goco_mpi.data.tables import parquet_files
-    from goco_mpi.mpi import timely_ranks
+    from goco_mpi.mpi.membership import timely_ranks
     from goco_mpi.mpi.session import Session
 
     rng, leave_out_slow = np.random.default_rng(seed), slow_readers.leave_out_slow_readers

@@ -9,9 +9,9 @@ from typing import cast
 
 import numpy as np
 
-from goco_mpi.mpi.members import Members
+from goco_mpi.mpi.membership.members import Members
+from goco_mpi.mpi.membership.presence import abandoned
 from goco_mpi.mpi.polling import waitsome_until
-from goco_mpi.mpi.presence import abandoned
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.gossip.channels import ReceiveChannel, SendChannel

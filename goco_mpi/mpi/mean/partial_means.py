@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
 from goco_mpi.mpi.mean.loop_files import LoopFiles
-from goco_mpi.mpi.presence import LOOK_S, attend
+from goco_mpi.mpi.membership.presence import LOOK_S, attend
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.mean.partial_mean import PartialMean, Review

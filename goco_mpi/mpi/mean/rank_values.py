@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from goco_mpi.mpi import job_end
-from goco_mpi.mpi.presence import abandoned, absent
+from goco_mpi.mpi.membership import exit_hooks
+from goco_mpi.mpi.membership.presence import abandoned, absent
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI, pkl5
 
@@ -33,7 +33,7 @@ class RankValues:
         self._members = session.members
         self._others = set(range(self.size)) - {self.rank}
         self._running = set(self._others)
-        job_end.at_end(self._end)
+        exit_hooks.at_end(self._end)
 
     @property
     def is_first(self) -> bool:

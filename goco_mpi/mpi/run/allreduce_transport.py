@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.mpi.members import Members
+from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.polling import waitsome_until
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.allreduce_exchange import AllreduceExchange

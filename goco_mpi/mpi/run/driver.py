@@ -12,9 +12,9 @@ from numpy.typing import NDArray
 
 from goco_mpi.core.methods import Encoding
 from goco_mpi.core.methods.base import Task
-from goco_mpi.mpi.members import Members
-from goco_mpi.mpi.presence import LOOK_S, attend
-from goco_mpi.mpi.waiting import Waiting
+from goco_mpi.mpi.membership.members import Members
+from goco_mpi.mpi.membership.presence import LOOK_S, attend
+from goco_mpi.mpi.membership.waiting import Waiting
 from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.rounds import RankRounds

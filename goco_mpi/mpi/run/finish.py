@@ -23,7 +23,7 @@ from goco_mpi.linear.covariance import Covariance
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment, Ended
 from goco_mpi.mpi.large_messages import broadcast, one_by_one
-from goco_mpi.mpi.presence import answers
+from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.run import evaluate, final_scores
 from goco_mpi.mpi.run.pace import pace_of
 from goco_mpi.mpi.run.setup import Run

@@ -5,7 +5,8 @@ from __future__ import annotations
 import math
 
 from goco_mpi.core.stragglers import Injection
-from goco_mpi.mpi import polling, presence, process_failures
+from goco_mpi.mpi import polling, process_failures
+from goco_mpi.mpi.membership import presence
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.observed_rounds import Rounds

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from goco_mpi.config.schema import StopConfig
-from goco_mpi.mpi.presence import answers
+from goco_mpi.mpi.membership.presence import answers
+from goco_mpi.mpi.membership.waiting import Patience, user_patience
 from goco_mpi.mpi.stop.stop_requests import StopRequests
-from goco_mpi.mpi.waiting import Patience, user_patience
 
 
 def in_loading(stop: StopConfig, requests: StopRequests | None) -> Patience:

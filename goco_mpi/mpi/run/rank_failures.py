@@ -18,8 +18,8 @@ from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Encoding
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, Survivors, ranks_text, shards_text
 from goco_mpi.errors import SilenceError, hosts_text
+from goco_mpi.mpi.membership.waiting import leave_out
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.waiting import leave_out
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds

@@ -13,7 +13,7 @@ from goco_mpi.core.placement import Placement
 from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.remaining_error import Assessment, Ended, assess
-from goco_mpi.mpi.presence import abandoned, answers
+from goco_mpi.mpi.membership.presence import abandoned, answers
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.pieces.sums import Computation

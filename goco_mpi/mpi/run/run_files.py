@@ -12,7 +12,7 @@ from typing import Any
 
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import GocoError, InputError, RunError, hosts_text
-from goco_mpi.mpi import ending, job_end
+from goco_mpi.mpi.membership import exit_hooks, last_meeting
 from goco_mpi.mpi.output import Check, OutputDirectory
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
@@ -54,8 +54,8 @@ class RunDirectory(OutputDirectory):
         """
         session = self._session
         point = self.open(lambda: self._find_resume_point(config, verbose))
-        if job_end.is_command():
-            ending.Job.end_file = self._end_file
+        if exit_hooks.is_command():
+            last_meeting.Job.end_file = self._end_file
         if point.is_finished:
             if point.data is not None and (point.stamp is None or point.stamp != point.data.files):
                 check_data(session, config, point)

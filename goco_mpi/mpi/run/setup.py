@@ -32,7 +32,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.mpi import launcher
-from goco_mpi.mpi.presence import answers
+from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.run import limits
 from goco_mpi.mpi.run.checkpoint.beginning import begin
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter

@@ -17,7 +17,7 @@ from goco_mpi.core.methods.preconditioned import safe_step
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.remaining_error import LossChecks
 from goco_mpi.mpi import process_failures
-from goco_mpi.mpi.polled_comm import PolledComm
+from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.process_failures import FailedRanks
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI

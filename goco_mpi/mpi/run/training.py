@@ -16,7 +16,7 @@ from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.data.load import HeldRows
 from goco_mpi.errors import InputError, SilenceError
 from goco_mpi.linear.preparation import Preparation
-from goco_mpi.mpi.presence import answers
+from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.run import earlier_defaults, evaluate, limits, same_data
 from goco_mpi.mpi.run.checkpoint import resume

@@ -11,12 +11,13 @@ from collections.abc import Callable, Collection
 from typing import TypeVar
 
 from goco_mpi.compute import threads
-from goco_mpi.mpi import job_end, launcher
+from goco_mpi.mpi import launcher
+from goco_mpi.mpi.membership import exit_hooks
+from goco_mpi.mpi.membership.waiting import user_patience
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.wait_notice import WaitNotice
-from goco_mpi.mpi.waiting import user_patience
 from goco_mpi.pieces.piece_holders import PieceHolders, default_copies, default_n_pieces
 from goco_mpi.pieces.rank_groups import default_n_groups
 from goco_mpi.pieces.ranks import Ranks
@@ -112,13 +113,13 @@ class FitRanks(Session):
             self._meet_in_call()
 
     def _meet_in_call(self) -> None:
-        job_end.needs_all_ranks()
+        exit_hooks.needs_all_ranks()
         self.notice.wait_for_all(self.comm.Ibarrier(), self.members.wait)
 
     def end_with_process(self, on_all_ranks: bool = True) -> None:
         """End when the process does. It first leaves all its sums, as a rank may wait in another one than the first."""
-        job_end.at_end(self.leave, is_first=True, on_all_ranks=on_all_ranks)
-        job_end.at_end(self.end, on_all_ranks=on_all_ranks)
+        exit_hooks.at_end(self.leave, is_first=True, on_all_ranks=on_all_ranks)
+        exit_hooks.at_end(self.end, on_all_ranks=on_all_ranks)
 
     def leave(self) -> None:
         """Begin no further sum. A rank that needs this one then fails, and does not wait."""
@@ -139,7 +140,7 @@ class FitRanks(Session):
 @functools.cache
 def job_ranks(for_gossip: bool) -> Ranks:
     """Return all ranks of the job. Collective; only the first call waits for the other ranks."""
-    if not job_end.needs_all_ranks(waits=True):
+    if not exit_hooks.needs_all_ranks(waits=True):
         WaitNotice().wait_for_start(MPI.COMM_WORLD.Ibarrier())
     if MPI.COMM_WORLD.Get_size() == 1:
         Session().close()  # which checks that the launcher has started no more

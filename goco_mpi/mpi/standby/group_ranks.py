@@ -12,7 +12,7 @@ from array import array
 from typing import cast
 
 from goco_mpi.errors import RunError
-from goco_mpi.mpi import job_end
+from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.standby.fit_ranks import TIME_LIMIT_S, FitRanks, job_ranks
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
@@ -120,12 +120,12 @@ def _shared_or_new(comm: MPI.Intracomm, for_gossip: bool) -> GroupRanks:
     """Return the sums of an earlier communicator with these ranks, unless one of the ranks has freed that."""
     for sums in [sums for sums in _all_sums if sums.has_ended]:
         _all_sums.remove(sums)
-        job_end.cancel(sums.leave, sums.end)
+        exit_hooks.cancel(sums.leave, sums.end)
     earlier = next((sums for sums in _all_sums if sums.serves(comm, for_gossip)), None)
     all_have_it = array("i", [earlier is not None])
     # A rank that ends before its first fit cannot report that, as it does not know the communicator.
     if not WaitNotice().wait_for_start(comm.Iallreduce(MPI.IN_PLACE, all_have_it, MPI.MIN), TIME_LIMIT_S):
-        job_end.abort(f"has waited {TIME_LIMIT_S:g} s for the other ranks of comm to join a fit. {ADVICE}")
+        exit_hooks.abort(f"has waited {TIME_LIMIT_S:g} s for the other ranks of comm to join a fit. {ADVICE}")
     if earlier is not None:
         if all_have_it[0]:
             return earlier

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import NoReturn
 
 from goco_mpi.errors import InputError, SilenceError, hosts_text
+from goco_mpi.mpi.membership.presence import Presence, answers, attend, lock
 from goco_mpi.mpi.polling import MAX_PAUSE_S, MIN_PAUSE_S
-from goco_mpi.mpi.presence import Presence, answers, attend, lock
 
 VARIABLE = "GOCO_SHUTDOWN_S"
 STOPPED = "The job ends, as it was asked to stop."

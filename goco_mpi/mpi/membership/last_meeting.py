@@ -18,11 +18,11 @@ from typing import NoReturn
 
 from goco_mpi.errors import SilenceError, hosts_text
 from goco_mpi.mpi import launcher, process_failures
-from goco_mpi.mpi.aborting import abort_job, exit_delay_s, flush_output
+from goco_mpi.mpi.membership.mpi_abort import abort_job, exit_delay_s, flush_output
+from goco_mpi.mpi.membership.presence import Presence, absent, answers, hosts_of, look_all, presences
+from goco_mpi.mpi.membership.waiting import Patience, Waiting
 from goco_mpi.mpi.polling import MAX_PAUSE_S
-from goco_mpi.mpi.presence import Presence, absent, answers, hosts_of, look_all, presences
 from goco_mpi.mpi.start import MPI, REQUESTED_LEVEL
-from goco_mpi.mpi.waiting import Patience, Waiting
 
 LEFT_OUT_CODE = 75
 """Exit code of a program that has left ranks out, whose own work may be missing: EX_TEMPFAIL of sysexits.h."""

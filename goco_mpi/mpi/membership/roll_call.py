@@ -1,4 +1,4 @@
-"""Find out whether a rank has ended while the others still need it, for `goco_mpi.mpi.job_end`."""
+"""Find out whether a rank has ended while the others still need it, for `goco_mpi.mpi.membership.exit_hooks`."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from goco_mpi.errors import InputError
-from goco_mpi.mpi import ending, launcher, process_failures
+from goco_mpi.mpi import launcher, process_failures
+from goco_mpi.mpi.membership import last_meeting
+from goco_mpi.mpi.membership.presence import Presence, absent, lock, presences
+from goco_mpi.mpi.membership.waiting import ERROR_DELAY_S, Patience, Waiting, user_patience
 from goco_mpi.mpi.polling import wait
-from goco_mpi.mpi.presence import Presence, absent, lock, presences
 from goco_mpi.mpi.start import LAUNCH, MPI
 from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
-from goco_mpi.mpi.waiting import ERROR_DELAY_S, Patience, Waiting, user_patience
 
 ANSWER_LIMIT_S = 30.0
 """Longest wait of a rank that cannot publish its end. A rank that has not imported goco_mpi never answers."""
@@ -45,12 +46,12 @@ class RollCall:
         self._ended_rank = array("i", [-1])
         self._n_calls = 0
         with contextlib.suppress(InputError):  # the first session raises it
-            ending.Job.patience = user_patience()
+            last_meeting.Job.patience = user_patience()
         MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=lambda *_: before_finalize()), True)
 
     def abort(self, message: str, code: int = 1) -> NoReturn:
         """Print a message about this rank, and end the job."""
-        ending.abort(f"[rank {self._rank}/{self._size} on {MPI.Get_processor_name()}] {message}", code)
+        last_meeting.abort(f"[rank {self._rank}/{self._size} on {MPI.Get_processor_name()}] {message}", code)
 
     def abort_if_ranks_failed(self, error: BaseException) -> None:
         """End the job with a message if an error of MPI comes from the failure of other ranks."""
@@ -63,7 +64,7 @@ class RollCall:
         if self._presence is None:
             self._meet()
         elif waits:
-            waiting = Waiting(self._presence, ending.Job.patience, ending.fail)
+            waiting = Waiting(self._presence, last_meeting.Job.patience, last_meeting.fail)
             WaitNotice().wait_for_all(self._presence.comm.Ibarrier(), waiting.until)
 
     def end(self, code: object, grace_s: float, last_actions: Callable[[], None]) -> None:
@@ -98,7 +99,7 @@ class RollCall:
                 return wait(answer, time.perf_counter() + limit_s)
             return False
         assert self._presence is not None
-        rules, waiting = self._presence.rules, Waiting(self._presence, Patience(leaves_out=True), ending.fail)
+        rules, waiting = self._presence.rules, Waiting(self._presence, Patience(leaves_out=True), last_meeting.fail)
         waiting.until(lambda: self._ended().keys() >= rules.reports.keys() or waiting.waited_s >= limit_s)
         return waiting.waited_s < limit_s
 

@@ -5,7 +5,7 @@ from collections import defaultdict, deque
 
 import pytest
 
-from goco_mpi.pieces.meetings import Meetings
+from goco_mpi.protocol.membership.roster import Meetings
 
 N_MEETINGS = 3
 

@@ -19,11 +19,11 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from goco_mpi.errors import GocoError, hosts_text
-from goco_mpi.mpi.mailbox import Label, Mailbox
+from goco_mpi.mpi.membership.mailbox import Label, Mailbox
+from goco_mpi.mpi.membership.presence import answers
+from goco_mpi.mpi.membership.waiting import SUSPECT_S
 from goco_mpi.mpi.polling import MAX_PAUSE_S, MIN_PAUSE_S, pause
-from goco_mpi.mpi.presence import answers
 from goco_mpi.mpi.shared_tasks import share_tasks
-from goco_mpi.mpi.waiting import SUSPECT_S
 from goco_mpi.pieces.ranks import Failure, Ranks, tried
 
 if TYPE_CHECKING:

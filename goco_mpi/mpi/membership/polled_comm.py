@@ -10,14 +10,14 @@ from contextlib import AbstractContextManager
 from itertools import accumulate, pairwise
 from typing import Any
 
-from goco_mpi.mpi.presence import abandoned, answers
+from goco_mpi.mpi.membership.presence import abandoned, answers
 from goco_mpi.mpi.start import MPI
 
 
 class PolledComm(MPI.Intracomm):
     """Has mpi4py's blocking calls that the package uses, built from nonblocking ones.
 
-    A receive takes the tag 0 by default, as the reports of `goco_mpi.mpi.presence` use the same communicator.
+    A receive takes the tag 0 by default, as the reports of `goco_mpi.mpi.membership.presence` use the same communicator.
 
     Attributes
     ----------

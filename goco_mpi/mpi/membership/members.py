@@ -10,13 +10,14 @@ from dataclasses import replace
 from typing import Any, TypeVar, cast
 
 from goco_mpi.errors import GocoError
-from goco_mpi.mpi import ending, process_failures
-from goco_mpi.mpi.polled_comm import PolledComm
+from goco_mpi.mpi import process_failures
+from goco_mpi.mpi.membership import last_meeting
+from goco_mpi.mpi.membership.polled_comm import PolledComm
+from goco_mpi.mpi.membership.presence import Presence, answers
+from goco_mpi.mpi.membership.waiting import SUSPECT_S, Patience, Waiting, left_out_error
 from goco_mpi.mpi.polling import MAX_PAUSE_S, pause
-from goco_mpi.mpi.presence import Presence, answers
 from goco_mpi.mpi.start import MPI
-from goco_mpi.mpi.waiting import SUSPECT_S, Patience, Waiting, left_out_error
-from goco_mpi.pieces.meetings import Missing
+from goco_mpi.protocol.membership.roster import Missing
 
 GROUP_TAG = 32004
 """Open MPI creates a communicator of some ranks with ordinary messages."""
@@ -152,7 +153,7 @@ class Members:
         """Return a new wait."""
         is_closing = leaves_out or self.is_together
         patience = replace(self.closing, leaves_out=True) if is_closing else self.patience
-        return Waiting(self.presence, patience, ending.fail)
+        return Waiting(self.presence, patience, last_meeting.fail)
 
     def wait(self, condition: Callable[[], object]) -> None:
         """Wait without using the core for a condition that needs all ranks of `comm`."""
@@ -184,7 +185,7 @@ class Members:
     def require_all(self) -> None:
         """End the job, or raise the error of MPI, if any rank is missing."""
         if self.missing.absent:
-            ending.fail(left_out_error(self.presence.hosts_of(self.missing.absent)))
+            last_meeting.fail(left_out_error(self.presence.hosts_of(self.missing.absent)))
         if self.missing.failed and process_failures.FailedRanks(self.presence.comm).update():
             raise MPI.Exception(MPI.ERR_PROC_FAILED)
 
@@ -208,13 +209,13 @@ class Members:
         with answers.turn(False), contextlib.ExitStack() as stack:
             if has_limit and self._rules.size > 1:
                 self.barrier()
-                stack.enter_context(ending.watchdog(self.patience))
+                stack.enter_context(last_meeting.watchdog(self.patience))
             yield
 
     def _shrink(self, missing: Missing) -> None:
         """Make a communicator of the remaining ranks. Only they take part in that, also without ULFM."""
         whole = self.presence.comm
-        with answers.turn(False), ending.watchdog(self.closing):
+        with answers.turn(False), last_meeting.watchdog(self.closing):
             if missing.absent:
                 self._use(whole.Create_group(whole.Get_group().Excl(sorted(missing.ranks)), GROUP_TAG))
                 return

@@ -6,7 +6,7 @@
 - ``sys.exit`` with an error aborts it, unless all ranks end within `EXIT_GRACE_S`.
 - Any other end aborts it as soon as another rank begins a call that needs all ranks (`needs_all_ranks`).
 
-The last step of every rank is `goco_mpi.mpi.ending`. This module imports MPI only when it needs it.
+The last step of every rank is `goco_mpi.mpi.membership.last_meeting`. This module imports MPI only when it needs it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from goco_mpi.errors import GocoError
 from goco_mpi.mpi import rank_process
 
 if TYPE_CHECKING:
-    from goco_mpi.mpi.roll_call import RollCall
+    from goco_mpi.mpi.membership.roll_call import RollCall
 
 EXIT_GRACE_S = 5
 """Time in which the other ranks may end by themselves after one has exited with an error."""
@@ -151,7 +151,7 @@ def _roll_call() -> RollCall | None:
     if not rank_process.sees_other_ranks():
         return None
     if _Process.roll_call is None:
-        from goco_mpi.mpi.roll_call import RollCall
+        from goco_mpi.mpi.membership.roll_call import RollCall
 
         _Process.roll_call = RollCall(before_finalize=lambda: _exit(is_finalizing=True))
     return _Process.roll_call
@@ -169,8 +169,8 @@ def _exit(is_finalizing: bool = False) -> None:
     if _Process.registered_id != os.getpid():
         return
     _Process.registered_id = 0
-    if "goco_mpi.mpi.ending" in sys.modules and rank_process.running_mpi():
-        from goco_mpi.mpi.ending import finalize_or_abort
+    if "goco_mpi.mpi.membership.last_meeting" in sys.modules and rank_process.running_mpi():
+        from goco_mpi.mpi.membership.last_meeting import finalize_or_abort
 
         code, roll_call = _Process.exit_code, _Process.roll_call
         number = code % 256 if isinstance(code, int) else int(bool(code))

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from goco_mpi.mpi import large_messages, process_failures
-from goco_mpi.mpi.presence import EMPTY_TESTS, abandoned, lock
+from goco_mpi.mpi.membership.presence import EMPTY_TESTS, abandoned, lock
 from goco_mpi.mpi.start import MPI
-from goco_mpi.pieces.meetings import Missing
+from goco_mpi.protocol.membership.roster import Missing
 
 HEADER_TAG, PART_TAG = 32002, 32005
 MAX_OPEN_SENDS = 16

@@ -1,4 +1,4 @@
-"""Carry the reports of `goco_mpi.pieces.meetings` over MPI. A thread answers for a rank that is busy."""
+"""Carry the reports of `goco_mpi.protocol.membership.roster` over MPI. A thread answers for a rank that is busy."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, NoReturn, cast
 
 from goco_mpi.mpi import process_failures
-from goco_mpi.mpi.aborting import alarms
+from goco_mpi.mpi.membership.mpi_abort import alarms
 from goco_mpi.mpi.start import MPI
-from goco_mpi.pieces.meetings import Meetings, Report
+from goco_mpi.protocol.membership.roster import Meetings, Report
 
 if TYPE_CHECKING:
-    from goco_mpi.mpi.mailbox import Mailbox
+    from goco_mpi.mpi.membership.mailbox import Mailbox
 
 TAG = 32003
 LOOK_S = 0.1
@@ -56,7 +56,7 @@ class Presence:
     job_ranks : list of int
         The number of each rank in the job.
     meets_at_exit : bool
-        Whether it stays open for a last meeting, in `goco_mpi.mpi.ending`.
+        Whether it stays open for a last meeting, in `goco_mpi.mpi.membership.last_meeting`.
     after_look : callable () -> None
         Called in the thread that has looked for reports.
     mailbox : Mailbox or None
