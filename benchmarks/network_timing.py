@@ -68,7 +68,7 @@ def _training(session: Session, model: str, method: str) -> Iterator[tuple[nn.Mo
     torch.manual_seed(session.rank)
     module, optimizer, inputs, labels = _task(model)
     if method == "goco":
-        forward, end = module, DataParallel(module, optimizer, comm=session.comm).finish
+        forward, end = module, DataParallel(module, optimizer, comm=session.comm.plain).finish
     else:
         file = session.from_root(lambda: tempfile.mktemp(prefix="goco-ddp-"))
         torch.distributed.init_process_group("gloo", f"file://{file}", rank=session.rank, world_size=session.size)
@@ -91,7 +91,7 @@ def step_times(session: Session, model: str, n_steps: int) -> dict[str, list[flo
             for found, (_, step) in zip(times.values(), (ours, ddp), strict=True):
                 begin = time.perf_counter()
                 step()
-                session.comm.Barrier()
+                session.comm.plain.Barrier()
                 found.append(time.perf_counter() - begin)
     torch.testing.assert_close(list(ours[0].parameters()), list(ddp[0].parameters()))
     return {method: found[N_WARM_UP:] for method, found in times.items()}

@@ -122,7 +122,7 @@ def _end_now(session: Session, file: Path, result: dict[str, Any]) -> None:
     """End the job as soon as rank 0 has a result."""
     if session.rank == 0:
         file.write_text(json.dumps(result))
-        session.comm.Abort(1)
+        session.comm.plain.Abort(1)
     time.sleep(60.0)
 
 
@@ -159,7 +159,7 @@ def _goco(
     n_samples = n_steps * task.batch_size * session.size
     # By samples, as a slow rank makes the steps more and smaller.
     scheduler.lr_lambdas = [lambda _: _rate(sampler.seen.sum() / n_samples)]
-    parallel = DataParallel(task.module, optimizer, scheduler, sampler, comm=session.comm)
+    parallel = DataParallel(task.module, optimizer, scheduler, sampler, comm=session.comm.plain)
     try:
         while sampler.seen.sum() < n_samples and not parallel.finished:
             for batch in DataLoader(data, task.batch_size, sampler=sampler):

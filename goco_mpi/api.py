@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import time
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -112,6 +113,7 @@ def train(
     """
     with _run_session(comm, ranks, ends_process) as (session, signals):
         from goco_mpi.config.notices import graph_notices
+        from goco_mpi.mpi.membership.own_signs import own
         from goco_mpi.mpi.run.checkpoint.job_experiment import experiment_of_job
         from goco_mpi.mpi.run.run_files import RunDirectory
         from goco_mpi.mpi.run.setup import Control
@@ -121,7 +123,7 @@ def train(
 
         ranks_per_node, memory = session.ranks_per_node(), session.size * session.rank_memory()
 
-        def prepare() -> RunConfig:
+        def prepare() -> tuple[RunConfig, bool]:
             given = _resolve(config, overrides, verbose)
             resumed = Path(out) if out is not None and resume else None
             resolved = experiment_of_job(given, session.size, ranks_per_node, memory, resumed, verbose)
@@ -129,11 +131,14 @@ def train(
             table = config.get("topology") if isinstance(config, Mapping) else None
             for notice in graph_notices(resolved, session.size, table) if verbose or not ends_process else ():
                 print(f"goco: {notice}", file=sys.stderr, flush=True)
-            return resolved
+            return resolved, given.stop.has_shutdown_s
 
         # One rank reads the experiment, as other nodes may not have access to the file.
-        resolved = session.from_root(prepare)
-        requests = _obey_limits(session, resolved, signals, None if out is None else stop_file(Path(out)))
+        resolved, has_shutdown_s = session.from_root(prepare)
+        own.use_files(resolved.data.source, out)
+        requests = _obey_limits(
+            session, resolved, has_shutdown_s, signals, None if out is None else stop_file(Path(out))
+        )
         warm = None if warm_start is None else Path(warm_start)
         observers = [*observers, *([] if callback is None else [CallAfterRound(callback)])]
         if out is None:
@@ -231,7 +236,7 @@ def minimize(
         config, start = session.on_all_ranks(
             lambda: _check_arguments(objective, x0, shards, placement, topology, tables)
         )
-        requests = _obey_limits(session, config, signals, None)
+        requests = _obey_limits(session, config, config.stop.has_shutdown_s, signals, None)
         notices = records_without_effect(config.record) + graph_notices(config, session.size, topology)
         for notice in notices if session.root else ():
             print(f"goco: {notice}", file=sys.stderr, flush=True)
@@ -250,31 +255,40 @@ def _run_session(
 ) -> Iterator[tuple[Session, StopSignals]]:
     """Yield the session of a run, in which a thread answers for a busy rank, and the signals that stop it."""
     from goco_mpi.mpi.membership import exit_hooks
+    from goco_mpi.mpi.membership.own_signs import own
     from goco_mpi.mpi.membership.presence import answers  # it sets BLAS threads before numpy loads
     from goco_mpi.mpi.session import Session
     from goco_mpi.mpi.stop.signals import StopSignals
 
     answers.is_command = exit_hooks.is_command()
     with StopSignals(ignore_afterwards=ends_process) as signals, Session(comm, expected_ranks=ranks) as session:
-        if answers.are_possible:
-            session.members.patience = replace(session.members.patience, is_stopped=lambda: signals.received)
+        session.members.presence.stop_request = lambda: signals.received
         answers.set_turn(True)
         try:
-            yield session, signals
+            with own.in_package():
+                yield session, signals
         finally:
             answers.set_turn(session.members.presence.meets_at_exit)
 
 
-def _obey_limits(session: Session, config: RunConfig, signals: StopSignals, stop_file: Path | None) -> StopRequests:
-    """Let the waits before the rounds, and at the exit of the command, follow ``[stop]``; return the requests."""
-    from goco_mpi.mpi.membership import exit_hooks, last_meeting
-    from goco_mpi.mpi.run import limits
+def _obey_limits(
+    session: Session, config: RunConfig, has_shutdown_s: bool, signals: StopSignals, stop_file: Path | None
+) -> StopRequests:
+    """Let all waits of a run follow ``[stop]``; return the requests."""
+    from goco_mpi.mpi.membership import exit_hooks
+    from goco_mpi.mpi.membership.presence import answers
+    from goco_mpi.mpi.membership.waiting import limit_of_environment
     from goco_mpi.mpi.stop.stop_requests import StopRequests
+    from goco_mpi.protocol.membership.limits import Phase, of_run
 
-    requests = StopRequests(session.rank, session.size, signals, stop_file, config.stop.margin_s)
-    session.members.patience = limits.in_loading(config.stop, requests)
-    if exit_hooks.is_command():
-        session.members.presence.meets_at_exit, last_meeting.Job.patience = True, limits.in_evaluation(config.stop)
+    presence, stop = session.members.presence, config.stop
+    requests = StopRequests(session.rank, session.size, signals, stop_file, stop.margin_s)
+    limits = of_run(limit_of_environment(), answers.are_possible, stop.shutdown_s, has_shutdown_s, stop.sum_wait_s)
+    presence.meets_at_exit = exit_hooks.is_command()
+    if not exit_hooks.is_command():  # the program goes on after the run
+        del limits[Phase.EXIT]
+    presence.limits |= limits
+    presence.stop_request = lambda: requests.pending(time.perf_counter())
     return requests
 
 

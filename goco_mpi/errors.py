@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Protocol
+
+DISK_FAULTS = errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ESHUTDOWN, errno.ETIMEDOUT, errno.EHOSTDOWN
+"""The errors with which a disk or a mount fails, whatever the path is."""
 
 
 class GocoError(Exception):
@@ -38,6 +43,10 @@ class SilenceError(RunError):
     def __init__(self, text: str, hosts: Mapping[int, str] | None = None) -> None:
         super().__init__(text)
         self.hosts = dict(hosts or {})
+
+
+class DiskError(RunError):
+    """A fault of the file system on one node; see `as_disk_error`."""
 
 
 class OutOfMemoryError(RunError, MemoryError):
@@ -116,6 +125,29 @@ def out_of_memory(error: MemoryError) -> OutOfMemoryError:
     return OutOfMemoryError(
         f"There is not enough memory{size}. Use fewer rows, features, classes or shards, or give the job more memory."
     )
+
+
+def as_disk_error(error: BaseException) -> DiskError | None:
+    """Return the error for the user if another one comes from a fault of the file system."""
+    if isinstance(error, DiskError):
+        return error
+    if (cause := _os_error(error)) is None or cause.errno not in DISK_FAULTS:
+        return None
+    text = f"The file system has failed on {os.uname().nodename}: {disk_reason(cause)}. Check its mounts."
+    return DiskError(text)
+
+
+def disk_reason(error: BaseException) -> str:
+    """Return the words of the operating system for an error, and its file."""
+    if (cause := _os_error(error)) is None:
+        return str(error).removesuffix(".")
+    return f"{cause.strerror or cause} for {str(cause.filename)!r}" if cause.filename else f"{cause.strerror or cause}"
+
+
+def _os_error(error: BaseException | None) -> OSError | None:
+    while isinstance(error, GocoError):
+        error = error.__context__
+    return error if isinstance(error, OSError) else None
 
 
 def shell_word(path: object) -> str:

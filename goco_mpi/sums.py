@@ -46,8 +46,8 @@ def standby_sum(
         Any objects. A rank only accesses the pieces that it holds, so that the sequence can load them when needed. Use
         several times as many pieces as ranks: the pieces of a slow rank are then spread over the others.
     time_limit_s : float
-        The call fails if pieces are missing, and none has arrived for this time. At the end, ranks that are later than
-        that are left out.
+        The call fails if pieces are missing, and none has arrived for this time. At the end, a rank is left out if it
+        is silent, or in one call of ``function``, for so long.
     comm : MPI.Intracomm, optional
         Default: all ranks of the job.
 
@@ -82,8 +82,7 @@ def standby_sum(
         session.check_identical("the number of pieces", len(pieces))
         sums = PieceSums(session, function, pieces, time_limit_s)
         try:
-            with session.members.in_rounds():
-                yield sums
+            yield sums
         except SystemExit as end:
             _leave(session, end, sums.end)
             raise

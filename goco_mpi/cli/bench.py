@@ -60,10 +60,10 @@ def exchange_seconds(session: Session, graph: str, n_params: int, repeats: int) 
     from goco_mpi.protocol.deadline import Deadline
     from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
 
-    comm, links = session.comm, topology.build(graph, session.size)
+    comm, links = session.comm.plain, topology.build(graph, session.size)
     neighbors = links.neighbors(session.rank)
     n_rounds = int(max(20, min(400, BYTES_PER_REPEAT // (8 * n_params * max(links.degrees)))))
-    transport = GossipTransport(comm, neighbors, n_params, 0, session.poll_s)
+    transport = GossipTransport(session.comm, neighbors, n_params, 0, session.poll_s)
     options = GossipOptions(Deadline(np.inf, 1.0))
     exchange = GossipExchange(session.rank, transport.neighbors, n_params, options, time.perf_counter)
     transport.attach(exchange)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from goco_mpi import __version__
 from goco_mpi.data import tasks
-from goco_mpi.errors import GocoError, out_of_memory
+from goco_mpi.errors import GocoError, InputError, as_disk_error, out_of_memory
 
 COMMANDS = {
     "train a model": {
@@ -57,12 +57,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         module = importlib.import_module(f"goco_mpi.cli.{options.command.replace('-', '_')}")
         code: int = module.run(options)
-    except GocoError as error:
-        if not error.silent:
+    except GocoError as raised:
+        error = (as_disk_error(raised) or raised) if isinstance(raised, InputError) else raised
+        if not raised.silent:
             print(f"goco: {error}", file=sys.stderr, flush=True)
         return error.exit_code
-    except MemoryError as error:
-        print(f"goco: {out_of_memory(error)}", file=sys.stderr, flush=True)
+    except MemoryError as raised:
+        print(f"goco: {out_of_memory(raised)}", file=sys.stderr, flush=True)
         return 1
     except KeyboardInterrupt:
         return 130

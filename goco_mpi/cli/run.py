@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 from pathlib import Path
 
 from goco_mpi.cli import experiment_commands
 from goco_mpi.cli.progress import Progress
-from goco_mpi.errors import RunError
+from goco_mpi.errors import InputError, RunError, as_disk_error
 from goco_mpi.mpi.membership import exit_hooks
+from goco_mpi.mpi.membership.own_signs import own
 
 
 def run(options: argparse.Namespace) -> int:
@@ -34,8 +36,7 @@ def run(options: argparse.Namespace) -> int:
             ends_process=options.ends_process,
         )
     if result.record is not None and not options.quiet:
-        print(_job_size(out))
-        experiment_commands.print_result(out)
+        _print_result(out)
     if result.problem is not None:
         error = RunError(result.problem)
         error.silent = result.record is None  # only the rank that wrote the record prints the error
@@ -43,6 +44,18 @@ def run(options: argparse.Namespace) -> int:
     if options.ends_process:
         exit_hooks.note_command(0)
     return 0
+
+
+def _print_result(out: Path) -> None:
+    """Print the record. It is on disk, so that the run has succeeded even if the mount of this node fails now."""
+    try:
+        with own.in_package():
+            print(_job_size(out))
+            experiment_commands.print_result(out)
+    except (InputError, OSError) as error:
+        if (fault := as_disk_error(error)) is None:
+            raise
+        print(f"goco: {fault} The record is in {str(out)!r}.", file=sys.stderr)
 
 
 def _job_size(out: Path) -> str:

@@ -171,6 +171,11 @@ class StopConfig(Table, frozen=True):
     """Time that an exact sum waits without progress, as when all holders of a shard are frozen, and that loading
     waits for a silent rank. Then the job is aborted. Default: no limit."""
 
+    @property
+    def has_shutdown_s(self) -> bool:
+        """Whether that key was given, even with its default value. The answer does not survive a pickle."""
+        return self.shutdown_s is not StopConfig().shutdown_s
+
 
 class SimulateConfig(Table, frozen=True):
     """The time of gradients and messages for ``goco simulate --time`` and ``goco plan``. Slow ranks are in [inject]."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -33,8 +33,7 @@ BLOCK_ROWS = 1 << 16
 def with_groups(
     prepared: Preparation,
     encoding: Encoding,
-    parts: Parts,
-    ranks: Ranks,
+    over_parts: Callable[[Callable[[Parts, Ranks], Any]], Any],
     *,
     unit_weight: float | None,
     has_errors: bool,
@@ -47,9 +46,8 @@ def with_groups(
     ----------
     prepared : Preparation
     encoding : Encoding
-    parts : Parts
-        Before any scaling.
-    ranks : Ranks
+    over_parts : callable (action) -> result
+        Runs a collective action on the parts before any scaling, and their ranks.
     unit_weight : float or None
         The weight that counts as one row. None if each row counts once.
     has_errors : bool
@@ -62,7 +60,8 @@ def with_groups(
     links = [] if is_positive else list(_of_pairs(encoding))
     if prepared.category_counts is not None and not (is_positive or chooses_penalty):
         lacks = lacking(prepared.category_counts, prepared.labels is None)
-        links += _of_nested_columns(encoding, lacks, parts, ranks)
+        if lacks.any():
+            links += over_parts(lambda parts, ranks: list(_of_nested_columns(encoding, lacks, parts, ranks)))
     fills_bins = encoding.plan.switches.avoids_empty_bins and any(bins.is_feature for bins in encoding.bins)
     if not (links or fills_bins or (has_errors and encoding.categorical)):
         return prepared
@@ -75,8 +74,11 @@ def with_groups(
                 found[start : start + len(own)] += own
         return found
 
-    own = dict(zip(parts, threads.each(sizes_of, list(parts.values()), calls_blas=False), strict=True))
-    sizes = ordered_sum(own, encoding.n_features, ranks)
+    def all_sizes(parts: Parts, ranks: Ranks) -> Array:
+        own = dict(zip(parts, threads.each(sizes_of, list(parts.values()), calls_blas=False), strict=True))
+        return ordered_sum(own, encoding.n_features, ranks)
+
+    sizes = over_parts(all_sizes)
     if fills_bins and not sizes[encoding.starts[len(encoding.of_words)] :].all():
         prepared = replace(prepared, nearest_bins=encoding.stand_ins(sizes))
     groups = _members(links, sizes) if links else None

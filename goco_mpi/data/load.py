@@ -26,6 +26,7 @@ from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import parts_of_test
 from goco_mpi.data.tasks import notify
+from goco_mpi.errors import RunError
 from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.pieces.ranks import Ranks
@@ -42,6 +43,10 @@ Separate pieces that are costly to read come finished from the rank that sums th
 _reading = threading.Lock()  # threads compute several pieces at once
 
 
+class _OnFirstNodeError(RunError):
+    """The loading needs rank 0, as the next rank does not see the files."""
+
+
 def load_without_late(
     ranks: Ranks, placement: Placement, location: Location, load: Callable[[Ranks], HeldRows]
 ) -> HeldRows:
@@ -52,10 +57,11 @@ def load_without_late(
     """
 
     def can_spare(late: Collection[int]) -> bool:
-        have_all_pieces = np.delete(placement.held, list(late), axis=0).any(axis=0).all()
-        return bool(have_all_pieces) and (location.by_all or 0 not in late)
+        return bool(np.delete(placement.held, list(late), axis=0).any(axis=0).all())
 
     def load_on(readers: Ranks) -> HeldRows:
+        if not location.by_all and 0 in readers.late and not readers.from_root(location.is_visible):
+            raise _OnFirstNodeError
         slow_readers.leave_out_slow_processors(readers, location.shared_bytes)
         return load(readers)
 
@@ -63,7 +69,10 @@ def load_without_late(
         assert rows is not None
         return rows.copies_for(late, placement), rows.without_rows() if readers.root else None
 
-    readers, rows = ranks.without_late(load_on, can_spare)
+    try:
+        readers, rows = ranks.without_late(load_on, can_spare, root_reads=not location.by_all)
+    except _OnFirstNodeError:
+        readers, rows = ranks.without_late(load_on, lambda late: 0 not in late and can_spare(late))
     if readers.root and (slow := sorted(rank for rank, factor in readers.late.items() if factor < math.inf)):
         notify(f"slow to read: {ranks_text(slow)}. The others begin with their copies.")
     parts = readers.to_late(part_for)

@@ -94,8 +94,7 @@ class RunSamples(Samples):
             prepared = with_groups(
                 prepared,
                 encoding,
-                {piece: (train, rows) for piece, rows in owned.items()},
-                group,
+                lambda action: action({piece: (train, rows) for piece, rows in owned.items()}, group),
                 unit_weight=None if self.config.path.weights_are_counts is False else self.objective.unit_weight,
                 has_errors=bool(self.config.model.standard_errors),
                 is_positive=self.config.model.positive,

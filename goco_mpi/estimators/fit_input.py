@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field, fields, replace
 from functools import cache
 from itertools import zip_longest
@@ -19,9 +19,12 @@ from sklearn.utils.validation import check_is_fitted, validate_data
 from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.switches import TABLE_RULES
+from goco_mpi.core.placement import of_pieces
 from goco_mpi.data import missing_kernels
+from goco_mpi.data.category_groups import Parts
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.load import HeldRows
+from goco_mpi.data.slow_readers import summed_pieces
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators import checks, table_input
 from goco_mpi.estimators.comm_parameter import ranks_of
@@ -31,7 +34,7 @@ from goco_mpi.estimators.same_rows import check_same
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.mpi import launcher
-from goco_mpi.pieces.ranks import Ranks, equal_part
+from goco_mpi.pieces.ranks import Ranks, equal_part, tried
 from goco_mpi.pieces.sums import Computation, Sum, Sums
 
 T = TypeVar("T")
@@ -83,23 +86,28 @@ class FitInput:
 
     @property
     def on_time(self) -> Ranks:
-        """The ranks for collective calls before the solver, without those that were late in the loading."""
-        return self.ranks if self.loaded is None else self.loaded.readers
+        """The ranks for collective calls before the solver, without frozen ones and those that were late so far."""
+        return self.ranks.answering() if self.loaded is None else self.ranks.answering(self.loaded.readers.late)
 
     @property
     def with_first_rank(self) -> Ranks:
-        """Those `on_time`, or all if rank 0 is late: the directory of a fit may be on a disk that only it has."""
-        return self.ranks if 0 in self.on_time.late else self.on_time
+        """Those `on_time`, and rank 0 if it answers: the directory of a fit may be on a disk that only it has."""
+        return self.ranks.answering({rank: factor for rank, factor in self.on_time.late.items() if rank})
 
-    @property
-    def summed(self) -> Sequence[int]:
-        """The pieces that this rank counts when all ranks meet."""
-        return self.ranks.holders.own(self.ranks.rank) if self.loaded is None else self.loaded.summed
+    def over_parts(self, action: Callable[[Parts, Ranks], T]) -> T:
+        """Return the result of a collective action in which one rank that is `on_time` has each piece. Collective."""
+
+        def on(ranks: Ranks) -> T:
+            pieces = summed_pieces(of_pieces(self.ranks.holders), self.ranks.rank, ranks.late)
+            rows = {piece: self.piece(piece) for piece in pieces}
+            return action({piece: (own, slice(0, own.n_rows)) for piece, own in rows.items()}, ranks)
+
+        return self.on_time.repeated(on)
 
     @property
     def first(self) -> WeightedRows:
         """Some rows of this rank, perhaps none, which show the form of the features and the targets."""
-        return self.piece(self.summed[0]) if self.loaded is None else self.loaded.train
+        return self.piece(self.ranks.holders.own(self.ranks.rank)[0]) if self.loaded is None else self.loaded.train
 
     @property
     def n_features(self) -> int:
@@ -144,6 +152,7 @@ def fit_input(
     checks.check_switches(model.get_params())
     ranks = ranks_of(model)
     launcher.use_cores()
+    table_input.note_files(model, ranks, x)
     rules = table_input.table_rules(model, ranks, x)
     read = _of_source if table_input.is_source(x) else _of_arrays
     return replace(read(model, ranks, x, y, weights, kind, check_range, offsets, rules), table_rules=rules)
@@ -289,30 +298,35 @@ def _of_source(
     if kind == "none" and "standardize" in keys:
         raise ArgumentError("The key standardize is only for linear models and goco run. Leave it out.")
     columns = offsets.roles | ({one.by: one.given} if (one := _fold_column(model)) else {})
-    _check_alike(ranks, _facts(model), "other ones")
+    _check_alike(ranks.answering(), _facts(model), "other ones")
     further = as_keys(columns, keys) | table_input.derived_keys(model, keys)
     held, by = table_input.load_source(
         model, ranks, x, target, kind in ("number", "numbers"), table_rules=rules, **further
     )
-    own, words = [held.piece(piece) for piece in held.summed], held.preparation.labels
+    words = held.preparation.labels
     data = FitInput(ranks, held.piece, held.train.features.dtype, named_roles(model), bool(keys.get("standardize")))
     data = replace(data, held_out_by=by, loaded=held)
-    announce_missing_kernels(ranks, sum(held.readers.gather(sum(rows.features.size for rows in own))))
+    if kind not in ("none", "classes") and words is not None:
+        raise ArgumentError(f"y must be a column of numbers. Got words, such as {str(words[0])!r}.")
+
+    def examine(rows: WeightedRows) -> tuple[int, Any]:
+        if check_range is not None and rows.n_rows:
+            vectors.each(check_range, rows.targets)
+        return rows.features.size, checks.classes_in(rows.targets) if kind == "classes" else None
+
+    def examine_all(parts: Parts, readers: Ranks) -> list[tuple[int, Any]]:
+        found, _, failure = tried(lambda: [examine(rows) for rows, _ in parts.values()], any_error=True)
+        of_ranks = readers.gather((found, failure))
+        readers.raise_first([failure for _, failure in of_ranks], None, any_error=False)
+        return [one for found, _ in of_ranks for one in found or ()]
+
+    sizes, classes = zip(*data.over_parts(examine_all), strict=True)
+    announce_missing_kernels(ranks, sum(sizes))
     if kind == "classes":
-        found = held.readers.gather_or_raise(lambda: [checks.classes_in(rows.targets) for rows in own], any_error=True)
-        values = np.unique(np.concatenate([classes for of_rank in found for classes in of_rank]))
+        values = np.unique(np.concatenate(classes))
         labels = values if words is None else words[values.astype(np.intp)]
         model.classes_ = table_input.classes_of(model, labels)
         return data.changed(lambda rows: _numbered(rows, values))
-    if kind != "none" and words is not None:
-        raise ArgumentError(f"y must be a column of numbers. Got words, such as {str(words[0])!r}.")
-
-    def check() -> None:
-        for rows in own:
-            if check_range is not None and rows.n_rows:
-                vectors.each(check_range, rows.targets)
-
-    held.readers.on_all_ranks(check, any_error=True)
     return data
 
 
@@ -359,12 +373,12 @@ def _shapes(rows: WeightedRows) -> list[str]:
 
 def _check_alike(ranks: Ranks, facts: list[str], absent: str) -> None:
     found = ranks.gather(facts)
-    for rank, other in enumerate(found):
+    for rank, other in [*zip(ranks.on_time, found, strict=True), (min(ranks.late, default=0), facts)]:
         if other != found[0]:
             first, own = next(pair for pair in zip_longest(found[0], other, fillvalue=absent) if pair[0] != pair[1])
             raise ArgumentError(
-                f"fit must get the same parameters and columns on every rank. Rank 0 has {first}, rank {rank} "
-                f"has {own}."
+                f"fit must get the same parameters and columns on every rank. Rank {ranks.on_time[0]} has {first}, "
+                f"rank {rank} has {own}."
             )
 
 

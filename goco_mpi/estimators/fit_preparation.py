@@ -36,8 +36,9 @@ def preparation_of(model: Any, data: FitInput) -> Preparation:
     arrays = [role for role, name in data.offsets.items() if name is None]
     prepared = Preparation(labels=labels, feature_names=names, encoding=encoding)
     if model.out is not None:
-        parts = [(rows, slice(0, rows.n_rows)) for rows in map(data.piece, data.summed)]
-        found = sampled_deviations(parts, data.n_features, data.on_time.gather)
+        found = data.over_parts(
+            lambda parts, ranks: sampled_deviations([*parts.values()], data.n_features, ranks.gather)
+        )
         prepared = replace(prepared, deviations=found)
     return replace(prepared, offset_arrays=np.array(arrays)) if arrays else prepared
 
@@ -53,12 +54,10 @@ def with_lacking_outcomes(prepared: Preparation, model: Any, data: FitInput, los
 
 def with_categories(prepared: Preparation, model: Any, data: FitInput, loss: LinearLoss) -> Preparation:
     """Return the preparation of a table with all that is known of its categories before the solver. Collective."""
-    pieces = {piece: data.piece(piece) for piece in data.summed}
     return with_groups(
         with_lacking_outcomes(prepared, model, data, loss),
         model.encoding_,
-        {piece: (rows, slice(0, rows.n_rows)) for piece, rows in pieces.items()},
-        data.on_time,
+        data.over_parts,
         unit_weight=None if model.weights_are_counts is False else 1.0,
         has_errors=model.standard_errors is not None,
         is_positive=loss.positive,

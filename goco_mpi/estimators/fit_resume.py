@@ -6,7 +6,7 @@ The checksums of a record depend on the pieces. So the ranks join their rows to 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -25,6 +25,7 @@ from goco_mpi.linear.paths.search import PathState
 from goco_mpi.linear.solvers.retired import Retired, start_of_fit
 from goco_mpi.linear.solvers.start import Start
 from goco_mpi.pieces.piece_holders import default_n_pieces
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.fit_directory import FitRecord
 
 
@@ -62,7 +63,9 @@ class RowsOfFit:
         if (change := _compared(earlier, self._marks)) < Change.ROWS:
             return change
         for sizes in _possible_sizes(earlier):
-            if sizes != self._sizes and (change := _compared(earlier, self._marks_of(sizes))) < Change.ROWS:
+            if sizes == self._sizes:
+                continue
+            if (change := _compared(earlier, self._data.over_parts(partial(self._marks_of, sizes)))) < Change.ROWS:
                 return max(change, Change.PIECES)
         if earlier.moments:
             rounding = self._data.total("row moments", lambda rows, _: moments(rows, of_rounding=True))
@@ -70,10 +73,10 @@ class RowsOfFit:
                 return Change.ORDER
         return Change.ROWS
 
-    def _marks_of(self, sizes: list[int]) -> Array:
+    def _marks_of(self, sizes: list[int], summed: Collection[int], ranks: Ranks) -> Array:
         """Return the `_marks` of pieces with other sizes. The rank with the first row of one gets its other rows."""
-        data, ranks = self._data, self._data.on_time
-        rank_of = {piece: rank for rank, pieces in enumerate(ranks.gather(data.summed)) for piece in pieces}
+        data = self._data
+        rank_of = {piece: rank for rank, pieces in enumerate(ranks.gather(list(summed))) for piece in pieces}
         overlaps = list(_overlaps(sizes, self._sizes))
         sent: dict[int, dict[int, WeightedRows]] = {}
         for (first, _), *others in overlaps if data.whole is None else ():

@@ -2,6 +2,7 @@
 
 All ranks go through the same iterations, so that any can write the state. A checkpoint is written by the rank that has
 just computed the first piece: rank 0, or a standby holder in its place. Every sum has such a rank, and it is on time.
+As its disk may have failed, the other holders of that piece write one now and then, too.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from goco_mpi.linear.objectives import LinearLoss
 from goco_mpi.linear.paths.plan import PathPlan
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.solvers.state import InterimResult, Watch
+from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.output import Check, OutputDirectory
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.pieces.terms import Term
@@ -36,7 +38,7 @@ from goco_mpi.record.atomic_files import refresh
 from goco_mpi.record.fit_directory import FitRecord, RankWork
 from goco_mpi.record.flatten import flatten
 
-MIN_PERIOD_S = 1.0
+MIN_PERIOD_S, STANDBY_PERIOD_S = 1.0, 30.0
 PERIOD_PER_WRITE = 20.0
 """Time between two checkpoints, relative to the time that writing one takes."""
 UNCONFIRMED = "One rank has saved its parameters during a wait for another. Run the fit again to confirm them."
@@ -97,13 +99,14 @@ class FitRun(FitProgress):
         self._earlier_wait_s = ranks.wait_s
         self._writer: threading.Thread | None = None
         self._is_always_timely = (n_ranks == 1 or model.solver == "goco") and ranks.rank in ranks.holders.holders(0)
+        self._standby_s = STANDBY_PERIOD_S if ranks.rank in ranks.holders.holders(0) else math.inf
         self._has_first_piece = self._is_displaced = False
         self._failures: set[str] = set()
         self._directory.status.start(**self._numbers())
 
     def _begin(self, rows: RowsOfFit, describe_job: Callable[..., None]) -> None:
         """Take over the state in the directory, if it has one for these rows. Collective."""
-        earlier, now = self._earlier, self._record
+        earlier, now, claim = self._earlier, self._record, self._directory.claim
         change = Change.NONE if earlier is None else rows.change_since(earlier)
         if earlier is not None and change == Change.ROWS:
             names_ranks = earlier.n_ranks != now.n_ranks
@@ -113,7 +116,7 @@ class FitRun(FitProgress):
             raise fit_directory.other_fit(self._out, *texts)
 
         def on_root() -> tuple[FitRecord, Any, int]:
-            record, saved, checksum = fit_directory.begin(self._out, now, earlier)
+            record, saved, checksum = fit_directory.begin(self._out, now, earlier, claim.token, claim.check)
             self.states, self.history = saved[:2] if saved else ({}, [])
             describe_job(first_rounds=[self.n_iterations] * now.n_ranks)
             return record, saved, checksum
@@ -172,7 +175,7 @@ class FitRun(FitProgress):
             if is_joined or self.seconds >= self._join_due_s:
                 joining_s = self.seconds - self._asked_s if is_joined else 0.0
                 self._join_due_s = self.seconds + max(MIN_PERIOD_S, PERIOD_PER_WRITE * joining_s)
-            if is_timely and self.seconds >= self._due_s:
+            if self.seconds >= self._due_s + (0.0 if is_timely else self._standby_s):
                 self._save_checkpoint(0.0 if is_joined else MIN_PERIOD_S)  # any rank's clock may ask for the next join
         return state
 
@@ -188,11 +191,11 @@ class FitRun(FitProgress):
 
     def finish(self, table: Array, warnings: list[str], preparation: Preparation) -> None:
         """See `FitProgress`. The directory is complete when any rank returns."""
-        self._await_writer()
         self._directory.status.finish(**self._numbers())
         ranks, save = self._ranks, partial(self.save_model, table, warnings, preparation)
 
         def save_on_root() -> None:
+            self._await_writer()
             work = ranks.gather(self._work)
             if ranks.root:
                 save(work, ranks.absent)
@@ -228,13 +231,17 @@ class FitRun(FitProgress):
         state = flatten((self.states, self.history, record.wall_s))
 
         def write(path: Path, check: Check) -> None:
-            path.mkdir(exist_ok=True)
+            path.mkdir(parents=True, exist_ok=True)
             fit_directory.write(path, replace(record, stage=stage), state, (table, preparation), check)
 
+        is_saved = False
         with self._surviving_failure("The model"):
             if not self._is_displaced and (message := self._directory.save(write, "The model")):
                 self._is_displaced = True
                 print(message, file=sys.stderr)
+            is_saved = True
+        if work:
+            exit_hooks.note_saving(repr(str(self._out)), has_failed=not is_saved)
 
     def _save_checkpoint(self, least_period_s: float) -> None:
         """Copy the state, and write it in a thread, unless another job has taken the directory."""
@@ -268,7 +275,8 @@ class FitRun(FitProgress):
             yield
         except OSError as error:
             if what not in self._failures:
-                print(f"{what} cannot be written to {str(self._out)!r}: {error.strerror}.", file=sys.stderr)
+                place = f"{str(self._out)!r} on {self._work.host}" if self._ranks.size > 1 else repr(str(self._out))
+                print(f"{what} cannot be written to {place}: {error.strerror}.", file=sys.stderr)
             self._failures.add(what)
 
     def _await_writer(self) -> None:

@@ -17,7 +17,8 @@ from goco_mpi.config.switches import EDITION
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.piece_objective import PieceObjective
 from goco_mpi.core.share_models.held_shares import check_size
-from goco_mpi.errors import ArgumentError, InputError, SilenceError, hosts_text
+from goco_mpi.core.survivors import LOST_SHARD
+from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.fit_progress import FitProgress
 from goco_mpi.linear.problem import Problem, measure_columns
 from goco_mpi.linear.solvers.checks import INFINITE_LOSS
@@ -29,7 +30,6 @@ from goco_mpi.protocol.actions import Compute
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.exchange import VectorExchange
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
-from goco_mpi.protocol.gossip.silence import SilenceWatch
 from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
@@ -39,8 +39,6 @@ if TYPE_CHECKING:
     from goco_mpi.mpi.session import Session
 
 LEAST_TOLERANCE = 1e-12
-SILENCE_S = 60.0
-"""Time without a message from any holder of some rows after which the job ends."""
 
 
 class _Report(Observer):
@@ -83,11 +81,7 @@ def minimize_by_gossip(
         raise ArgumentError(str(error)) from None
     ranks.run(Computation("columns", partial(measure_columns, problem)))  # which refuses values that are not finite
     layout, context = _place(ranks, problem, tolerance)
-    assert layout.grid is not None  # the method has one
-    observers: list[Observer] = [
-        _Report(progress.watch(target).observe, start.n_passes),
-        SilenceWatch(layout.grid, SILENCE_S, "Use solver = 'lbfgs'", partial(_give_up, cast("Session", ranks))),
-    ]
+    observers: list[Observer] = [_Report(progress.watch(target).observe, start.n_passes)]
     rounds = partial(_rounds, layout, context, start, max_rounds - start.n_passes, observers)
     ranks.barrier()
     try:
@@ -102,11 +96,6 @@ def minimize_by_gossip(
     counts = rank.all_counts()
     progress.count_work(counts["compute_s"], counts["wait_s"], counts["gradients"])
     return _best(ranks, rank, start.n_passes, progress, target)
-
-
-def _give_up(session: Session, rank: Rounds, silent: list[int], message: str) -> None:
-    hosts = session.members.presence.hosts_of(silent)
-    raise SilenceError(f"{message} Silent: {hosts_text(hosts)}.", hosts)
 
 
 def _place(ranks: Ranks, problem: Problem, tolerance: float) -> tuple[Layout, WorkerContext]:
@@ -129,11 +118,12 @@ def _rounds(
     n_rounds: int,
     observers: list[Observer],
     exchange: VectorExchange,
+    *further: Observer,
 ) -> RankRounds:
     gradients = GradientWork(context.worker, context.local, layout.stragglers, "drop")
     worker = Worker(layout.method, context, layout.mixing(context.worker), gradients, float, Deadline(np.inf, 1.0))
     state = layout.method.start(start.first_params, context)
-    return RankRounds(worker, state, exchange, n_rounds, observers, time.perf_counter)
+    return RankRounds(worker, state, exchange, n_rounds, [*observers, *further], time.perf_counter)
 
 
 def _alone(layout: Layout, context: WorkerContext, rounds: Callable[[VectorExchange], RankRounds]) -> RankRounds:
@@ -150,16 +140,19 @@ def _on_ranks(
     session: Session,
     layout: Layout,
     context: WorkerContext,
-    rounds: Callable[[VectorExchange], RankRounds],
+    rounds: Callable[..., RankRounds],
     save: Callable[[Array], None],
 ) -> RankRounds:
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
+    from goco_mpi.mpi.gossip.share_wait import ShareWait
     from goco_mpi.mpi.run.driver import drive
 
     exchange, transport = connect_gossip(session, layout, context, with_loss=False)
-    rank = rounds(exchange)
+    rank = rounds(exchange, ShareWait(session.members, session.holders))
     with session.members.in_rounds():
-        drive(rank, transport)
+        drive(rank, transport, members=session.members)
+    if rank.stop_reason == LOST_SHARD:
+        session.members.require_all()
     with session.saving_first(None if rank.diverged else lambda: save(rank.params)):
         transport.close(rank.round, rank.counts.rounds, rank.diverged, session.members)
     return rank

@@ -187,7 +187,7 @@ class PenaltyChoice(LinearModel, ABC):
     def _folds(self, data: FitInput) -> Folds:
         """Return the same folds on all ranks, also if the splitter draws random numbers. Collective."""
         if not self._has_own_folds(data):
-            return data.ranks.from_root(
+            return data.on_time.from_root(
                 lambda: folds_of_scikit_learn(self.cv, self._arguments, is_classifier(self)), any_error=True
             )
         is_alike = type(self.cv) is GroupKFold and self._held_out_by(data) == "groups"

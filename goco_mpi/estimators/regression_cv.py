@@ -170,7 +170,7 @@ class RidgeCV(_RegressionChoice):
                 found |= dict.fromkeys(("cv_results_", "cv_values_"), results.reshape(shape))
             return found, scores
 
-        attributes, scores = data.ranks.from_root(choose, any_error=True)
+        attributes, scores = data.on_time.from_root(choose, any_error=True)
         self.__dict__.update(attributes)
         return scores
 

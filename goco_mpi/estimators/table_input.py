@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import warnings
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,13 +18,14 @@ from goco_mpi.config.switches import TABLE_RULES
 from goco_mpi.core.placement import of_pieces
 from goco_mpi.data.first_look import skipping_unlabelled
 from goco_mpi.data.load import HeldRows, load_rows, load_without_late
-from goco_mpi.data.readers import keys_of_source, locate, open_source
+from goco_mpi.data.readers import Location, keys_of_source, locate, open_source
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import Split
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import ArgumentError, InputError
 from goco_mpi.estimators.row_offsets import with_offset_features
+from goco_mpi.mpi.membership import own_signs
 from goco_mpi.pieces.ranks import Ranks, equal_part
 from goco_mpi.record import fit_directory
 
@@ -30,6 +33,10 @@ if TYPE_CHECKING:
     from goco_mpi.data.tables.reading import Identifiers
 
 KEYS_OF_RUNS = ("partition", "shards", "intercept", "test_fraction")
+CHANGED_FILES = (
+    "The model may be that of other rows: {!r} has changed since the fit began without rank {}, which did not answer. "
+    "If that rank writes the file, call comm.Barrier() before fit."
+)
 
 
 def is_source(features: Any) -> bool:
@@ -37,11 +44,18 @@ def is_source(features: Any) -> bool:
     return isinstance(features, str | Path) or (type(features) is dict and "source" in features)
 
 
+def note_files(model: Any, ranks: Ranks, features: Any) -> None:
+    """Name the files of a fit for the probes of the disk."""
+    source = features.get("source") if type(features) is dict else features
+    if ranks.size > 1:
+        own_signs.own.use_files(str(source) if is_source(features) else None, getattr(model, "out", None))
+
+
 def table_rules(model: Any, ranks: Ranks, features: Any) -> int:
     """Return ``data.table_rules`` for a fit. One that continues in ``out`` keeps its rules. Collective."""
     found: int = TABLE_RULES
     if getattr(model, "out", None) is not None:
-        found = ranks.from_root(lambda: fit_directory.table_rules(Path(model.out)))
+        found = ranks.answering().from_root(lambda: fit_directory.table_rules(Path(model.out)))
     return features.get("table_rules", found) if type(features) is dict else found
 
 
@@ -69,8 +83,17 @@ def load_source(
     InputError
         If the source cannot be read; on all ranks.
     """
-    config = ranks.from_root(lambda: _keys(source, NO_TARGET if target == "" else target, keys))
-    location, placement = ranks.from_root(lambda: locate(config)), of_pieces(ranks.holders)
+
+    def find() -> tuple[DataConfig, Location, dict[str, int]]:
+        config = _keys(source, NO_TARGET if target == "" else target, keys)
+        location = locate(config)
+        return config, location, _times_of_change(location)
+
+    finders = ranks.answering()
+    config, location, times = finders.from_root(find)
+    if finders.is_late and not _times_of_change(location).items() <= times.items():
+        warnings.warn(CHANGED_FILES.format(config.source, ranks.rank), stacklevel=5)
+    placement = of_pieces(ranks.holders)
     is_guess = not isinstance(source, Mapping)
     identifiers: Identifiers = "drop beside words" if is_guess else "keep"
 
@@ -97,6 +120,15 @@ def load_source(
     rows = load_on(ranks) if needs_all else load_without_late(ranks, placement, location, load_on)
     describe_columns(model, rows.train.features.shape[1], rows.preparation.feature_names, rows.preparation.encoding)
     return rows, config.held_out_by
+
+
+def _times_of_change(location: Location) -> dict[str, int]:
+    """Return when each of the files that this node sees was last written."""
+    times = {}
+    for file in location.files:
+        with contextlib.suppress(OSError):
+            times[file.path] = Path(file.path).stat().st_mtime_ns
+    return times
 
 
 def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapping[str, Any]) -> DataConfig:

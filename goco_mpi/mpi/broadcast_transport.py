@@ -20,6 +20,7 @@ from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.array_messages import Message, decode, encode, header, n_bytes
 from goco_mpi.protocol.counters import ExchangeCounts
+from goco_mpi.protocol.membership.limits import Phase
 
 Array = NDArray[np.float64]
 
@@ -120,7 +121,7 @@ class BroadcastTransport:
             pause(n_tests, self.poll_s)
         return arrived
 
-    def close(self, members: Members) -> None:
+    def close(self, members: Members, phase: Phase = Phase.END) -> None:
         """Answer the other ranks until all have ended, or are left out. Collective; see `Members.meet`."""
 
         def is_idle() -> bool:
@@ -132,14 +133,14 @@ class BroadcastTransport:
                 until = time.perf_counter() + CLOSING_POLL_S
             return not self.receivers()
 
-        members.meet(lambda: is_idle() and not self._protocol.n_unanswered)
+        members.meet(lambda: is_idle() and not self._protocol.n_unanswered, phase)
         # Now no rank needs anything more, but some messages may be on their way. A rank leaves when all have arrived.
         self._is_over = True
-        members.meet(is_idle)
-        members.waiting(leaves_out=True).until(lambda: is_idle() and (not self._arriving or members.missing.ranks))
+        members.meet(is_idle, phase)
+        members.waiting(phase).until(lambda: is_idle() and (not self._arriving or members.missing.ranks))
         if members.missing.ranks:
             abandoned.append(self._arriving)
-        elif self._comm != members.comm:
+        elif self._comm != members.comm.plain:
             self._comm.Free()
 
     def drop(self, ranks: Iterable[int]) -> bool:

@@ -196,11 +196,11 @@ def _exchange(session: Session, partner: int, leads: bool, n_numbers: int, time_
         if leads:
             going_on = len(times) < max_messages and start - begin < time_s
             buffer[0] = going_on
-            _finish(session, session.comm.Isend(buffer, partner, TAG), partner)
-        _finish(session, session.comm.Irecv(buffer, partner, TAG), partner)
+            _finish(session, session.comm.plain.Isend(buffer, partner, TAG), partner)
+        _finish(session, session.comm.plain.Irecv(buffer, partner, TAG), partner)
         if not leads:
             going_on = bool(buffer[0])
-            _finish(session, session.comm.Isend(buffer, partner, TAG), partner)
+            _finish(session, session.comm.plain.Isend(buffer, partner, TAG), partner)
         times.append(0.5 * (time.perf_counter() - start))
     return statistics.median(times[1:] or times)  # the first message sets up the connection
 

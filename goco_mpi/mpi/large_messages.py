@@ -6,10 +6,10 @@
 from __future__ import annotations
 
 import pickle
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.membership.polled_comm import PolledComm
 
 PART_BYTES = 1 << 28
 """Size of the largest message."""
@@ -18,7 +18,7 @@ MIN_PART_BYTES = 1 << 15
 TAG = 32001
 
 
-def broadcast(comm: MPI.Intracomm, value: Any, root: int = 0) -> Any:
+def broadcast(comm: PolledComm, value: Any, root: int = 0) -> Any:
     """Return the value of rank ``root`` on every rank. Collective."""
     is_root = comm.Get_rank() == root
     buffers = packed(value) if is_root else []
@@ -29,7 +29,7 @@ def broadcast(comm: MPI.Intracomm, value: Any, root: int = 0) -> Any:
     return value if is_root else unpacked(buffers)
 
 
-def one_by_one(comm: MPI.Intracomm, value: Any) -> Iterator[Any]:
+def one_by_one(comm: PolledComm, value: Any) -> Iterator[Any]:
     """Yield the value of each rank on rank 0, and nothing on the others. Collective: all ranks iterate to the end."""
     if comm.Get_rank():
         send(comm, value, 0)
@@ -38,7 +38,7 @@ def one_by_one(comm: MPI.Intracomm, value: Any) -> Iterator[Any]:
         yield from (receive(comm, source) for source in range(1, comm.Get_size()))
 
 
-def send(comm: MPI.Intracomm, value: Any, dest: int) -> None:
+def send(comm: PolledComm, value: Any, dest: int) -> None:
     """Send a value as soon as rank ``dest`` calls `receive`."""
     buffers = packed(value)
     comm.ssend([len(buffer) for buffer in buffers], dest, TAG)
@@ -46,7 +46,7 @@ def send(comm: MPI.Intracomm, value: Any, dest: int) -> None:
         comm.Send(part, dest, TAG)
 
 
-def receive(comm: MPI.Intracomm, source: int) -> Any:
+def receive(comm: PolledComm, source: int) -> Any:
     """Return the value that rank ``source`` passes to `send`."""
     buffers = empty_buffers(comm.recv(source=source, tag=TAG))
     for part in parts_of(buffers):
@@ -54,24 +54,24 @@ def receive(comm: MPI.Intracomm, source: int) -> Any:
     return unpacked(buffers)
 
 
-def all_values(comm: MPI.Intracomm, value: Any) -> list[Any]:
+def all_values(comm: PolledComm, value: Any) -> list[Any]:
     """Return the values of all ranks on every rank. Collective."""
     is_small = sum(map(len, packed(value))) * comm.Get_size() <= PART_BYTES
     small = comm.allgather([value] if is_small else [])
     return [sent[0] if sent else broadcast(comm, value, rank) for rank, sent in enumerate(small)]
 
 
-def exchange(
-    comm: MPI.Intracomm, values: Mapping[int, Any], wait: Callable[[list[MPI.Request]], object] = MPI.Request.Waitall
-) -> dict[int, Any]:
+def exchange(comm: PolledComm, values: Mapping[int, Any]) -> dict[int, Any]:
     """Send values to some ranks; return those for this rank by their sender. Its own one is not copied. Collective."""
     rank, ranks = comm.Get_rank(), range(comm.Get_size())
     sent = {dest: packed(value) for dest, value in values.items() if dest != rank}
     sizes = comm.alltoall([[len(buffer) for buffer in sent.get(dest, ())] for dest in ranks])
     received = {source: empty_buffers(own) for source, own in enumerate(sizes) if own}
-    requests = [comm.Irecv(part, source, TAG) for source, buffers in received.items() for part in parts_of(buffers)]
-    requests += [comm.Isend(part, dest, TAG) for dest, buffers in sent.items() for part in parts_of(buffers)]
-    wait(requests)
+    requests = [
+        comm.plain.Irecv(part, source, TAG) for source, buffers in received.items() for part in parts_of(buffers)
+    ]
+    requests += [comm.plain.Isend(part, dest, TAG) for dest, buffers in sent.items() for part in parts_of(buffers)]
+    comm.complete(requests)
     found = {source: unpacked(buffers) for source, buffers in received.items()}
     return dict(sorted((found | ({rank: values[rank]} if rank in values else {})).items()))
 

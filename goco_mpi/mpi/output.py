@@ -9,10 +9,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from goco_mpi.errors import InputError
+from goco_mpi.errors import GocoError, InputError
+from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record import atomic_files, status_files
-from goco_mpi.record.claim import Claim, Ticket
+from goco_mpi.record.claim import Claim, Ticket, new_token
 
 FINAL_WRITE_LIMIT_S = 2.0
 """Time that a rank waits at the end of the run until its last status is written."""
@@ -55,26 +56,31 @@ class OutputDirectory:
         """Claim the directory and run ``prepare`` on the root; return its result on every rank. Collective.
 
         ``any_error`` is that of `Ranks.from_root`, and ``replaces_own`` that of `Claim.take`. If the ranks that are
-        ``on_time`` are given, which include the root, no other is waited for.
+        ``on_time`` are given, the first of them does so, and the next one if that freezes.
 
         Raises
         ------
         InputError
             On every rank, if another job is using the directory, or if ``prepare`` refuses it.
         """
-        ranks = self._ranks
+        ranks, openers = self._ranks, on_time or self._ranks
+        own.out = self.path
+        token = openers.from_root(new_token)
 
         def on_root() -> tuple[Ticket | None, T, Path]:
+            ticket = self.claim.take(ranks.fault_tolerant, replaces_own, token, ranks.rank)
+            return ticket, prepare(), status_files.directory_of(self.path)
+
+        with own.in_package(ranks.size > 1):
             try:
-                ticket = self.claim.take(ranks.fault_tolerant, replaces_own)
-                return ticket, prepare(), status_files.directory_of(self.path)
+                # Other nodes must not look for a path before it exists: NFS would remember its absence.
+                ticket, prepared, self._status_directory = openers.from_root(on_root, any_error)
             except BaseException:
                 self.claim.close()
                 raise
-
-        # Other nodes must not look for a path before it exists: NFS would remember its absence.
-        ticket, prepared, self._status_directory = (on_time or ranks).from_root(on_root, any_error)
-        self.claim.join(ticket, ranks.rank, ranks.size)
+            self.claim.join(ticket, ranks.rank, ranks.size)
+        if ticket is not None and ranks.size > 1:
+            own.claim = self.claim
         self.status = StatusFile(self._status_directory, ranks.rank, ranks.size, self._host, self.claim)
         self._is_open = True
         return prepared
@@ -88,8 +94,16 @@ class OutputDirectory:
         """Write the result, on the root.
 
         If the claim is lost or ``write`` raises an InputError, the result goes into a new directory. The return value
-        is then a message that says so, and that calls the result by its ``name``.
+        is then a message that says so, and that calls the result by its ``name``. If the disk of this node
+        alone has failed, the next rank becomes the root.
         """
+        try:
+            return self._save(write, name)
+        except (OSError, GocoError) as error:
+            self._ranks.give_way(error)
+            raise
+
+    def _save(self, write: Callable[[Path, Check], None], name: str) -> str | None:
         if self._ranks.absent:
             self.claim.leave_out(self._ranks.absent)
         with contextlib.suppress(InputError):
@@ -106,13 +120,16 @@ class OutputDirectory:
 
     def close(self) -> None:
         """Delete the status, give up the claim, and let this node see the result. It may be called again."""
-        if self._is_open:
-            self.status.close()
-            if self._ranks.root and not self.claim.is_lost():
-                status_files.end(self._status_directory)
-                self._is_open = False  # any later status is that of another job
-        self.claim.close(self._ranks.root)
-        atomic_files.refresh(self.path)
+        if own.claim is self.claim:
+            own.claim = None
+        with own.in_package(self._ranks.size > 1):
+            if self._is_open:
+                self.status.close()
+                if self._ranks.root and not self.claim.is_lost():
+                    status_files.end(self._status_directory)
+                    self._is_open = False  # any later status is that of another job
+            self.claim.close(self._ranks.root)
+            atomic_files.refresh(self.path)
 
 
 class StatusFile:

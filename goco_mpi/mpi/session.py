@@ -6,24 +6,26 @@ import contextlib
 import sys
 import time
 import traceback
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from goco_mpi.compute import threads
-from goco_mpi.errors import GocoError, RunError, SilenceError, out_of_memory
+from goco_mpi.errors import GocoError, RunError, SilenceError, as_disk_error, out_of_memory
 from goco_mpi.mpi import large_messages, launcher, process_failures, rank_process
 from goco_mpi.mpi.membership import exit_hooks, last_meeting
+from goco_mpi.mpi.membership.answering_ranks import AnsweringRanks
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.membership.presence import absent, answers, hosts_of, job_ranks_of
 from goco_mpi.mpi.membership.timely_ranks import TimelyRanks
-from goco_mpi.mpi.membership.waiting import left_out_error, user_patience
+from goco_mpi.mpi.membership.waiting import left_out_error, limit_of_environment
 from goco_mpi.mpi.rank_places import RankPlaces
 from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
 from goco_mpi.pieces import rank_groups
 from goco_mpi.pieces.ranks import Ranks
+from goco_mpi.protocol.membership import limits
 from goco_mpi.record.memory import node_bytes
 
 POLL_S = 50e-6
@@ -94,7 +96,7 @@ class Session(Ranks):
         self.hosts, self.ranks_on_node = places.result(private)
         self.members = Members(private, self.hosts, self.poll_s)
         try:
-            self.members.patience = self.members.closing = user_patience()
+            self.members.presence.limits = limits.of_program(limit_of_environment(), answers.are_possible)
         except GocoError as error:
             raise self.agreed(error) from None
         self.host = self.hosts[self.rank]
@@ -149,6 +151,8 @@ class Session(Ranks):
         agreed = isinstance(error, GocoError) and (error.agreed or self.size == 1)
         if error is None or isinstance(error, SystemExit) or agreed:
             self.close()
+        elif (fault := as_disk_error(error)) is not None:
+            self.abort(f"{self.prefix} {fault}")
         elif isinstance(error, GocoError):
             self.abort(f"{self.prefix} {error}", error)
         elif isinstance(error, MemoryError) and self.size == 1:
@@ -166,7 +170,7 @@ class Session(Ranks):
 
     def close(self) -> None:
         """Give up the private communicator, unless that is done already. Collective, but it waits for no rank."""
-        if self.comm != MPI.COMM_NULL:
+        if self.comm.plain != MPI.COMM_NULL:
             self.members.close()
 
     def abort(self, message: str, cause: BaseException | None = None) -> None:
@@ -179,6 +183,10 @@ class Session(Ranks):
         """See `Ranks`."""
         message = process_failures.failure_message(self.members.presence.comm, error, process_failures.IN_PROGRAM)
         self.abort(f"{self.prefix} {message or f'{type(error).__name__}: {error}'}", error)
+
+    def give_way(self, error: BaseException) -> None:
+        """See `Ranks`."""
+        self.members.give_way(error)
 
     def stop_if_left_out(self) -> None:
         """See `Ranks`."""
@@ -218,20 +226,19 @@ class Session(Ranks):
         with self.saving_first(save):
             return self.members.together(action)
 
-    @contextlib.contextmanager
-    def saving_first(self, save: Callable[[], None] | None) -> Iterator[None]:
+    def saving_first(self, save: Callable[[], None] | None) -> AbstractContextManager[None]:
         """Let the lowest waiting rank call a function once, if a rank is silent at a meeting in this block."""
-        members, before, unsaved = self.members, self.members.closing, [save] if save else []
+        unsaved = [save] if save else []
 
         def save_on_first(silent: list[int]) -> None:
-            if unsaved and members.is_first_waiting:
+            if unsaved and self.members.is_first_waiting:
                 unsaved.pop()()
 
-        members.closing = replace(before, save=save_on_first) if save else before
-        try:
-            yield
-        finally:
-            members.closing = before
+        return self.members.saving(save_on_first if save else None)
+
+    def in_call(self) -> AbstractContextManager[None]:
+        """Mark a collective call that a rank may miss by its end. Only the session of fits outlasts their calls."""
+        return contextlib.nullcontext()
 
     def gather(self, part: T) -> list[T]:
         """See `Ranks`."""
@@ -251,7 +258,7 @@ class Session(Ranks):
         """See `Ranks`."""
         self.barrier()
         with answers.turn(False):
-            return large_messages.exchange(self.comm, parts, self.comm.complete)
+            return large_messages.exchange(self.comm, parts)
 
     def scatter(self, part: Callable[[int], T]) -> T:
         """See `Ranks`."""
@@ -262,13 +269,13 @@ class Session(Ranks):
         return part(0)
 
     def without_late(
-        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool]
+        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool], root_reads: bool = False
     ) -> tuple[Ranks, T | None]:
         """See `Ranks`."""
-        timely = TimelyRanks(self, can_spare)
-        with self.members.in_rounds():  # a late rank may hang in the file system, while its thread answers
+        timely = TimelyRanks(self, can_spare, is_loading=True, root_reads=root_reads)
+        with self.members.in_rounds():  # a late rank may hang in a file, while its thread answers
             result = timely.attempt(action)
-        return timely if timely.late else self, result
+        return AnsweringRanks(self, can_spare, timely.late), result
 
     def share_tasks(self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:
         """See `Ranks`. Fast ranks do the tasks of slow ones."""

@@ -7,7 +7,7 @@ from types import MappingProxyType
 from typing import TypeVar, cast
 
 from goco_mpi.compute import threads
-from goco_mpi.errors import ArgumentError, GocoError
+from goco_mpi.errors import ArgumentError, DiskError, GocoError, as_disk_error
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Computation, computed_alone
 from goco_mpi.pieces.terms import Term
@@ -35,6 +35,8 @@ def tried(action: Callable[[], T], any_error: bool = False) -> tuple[T | None, E
     try:
         return action(), None, None
     except Exception as error:
+        if (fault := as_disk_error(error)) is not None:
+            return None, fault, (DiskError, str(fault))
         if not (any_error or isinstance(error, GocoError)):
             raise
         return None, error, (ArgumentError if any_error else type(error), str(error))
@@ -44,7 +46,7 @@ class Ranks:
     """A group of ranks. This class is for a single process, and `goco_mpi.mpi.session.Session` for MPI.
 
     Every rank must make the same collective calls in the same order. Only `run`, `agree` and `without_late` skip slow
-    ranks.
+    ranks. The calls of `answering` ranks, and `together`, skip frozen ones.
 
     Attributes
     ----------
@@ -124,18 +126,31 @@ class Ranks:
     # --- work without late ranks ---
 
     def without_late(
-        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool]
+        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool], root_reads: bool = False
     ) -> tuple[Ranks, T | None]:
         """Run a collective action, and again without ranks that hold it up, if it ``can_spare`` them. Collective.
+
+        If only the ``root_reads``, it does not count as slow.
 
         Returns
         -------
         ranks : Ranks
-            Those that are on time, which the action gets, too. Their calls wait for no `late` rank.
+            The `answering` ones among those that are on time.
         result : object
             None on a late rank.
         """
         return self, action(self)
+
+    def answering(self, late: Mapping[int, float] = late) -> Ranks:
+        """Return ranks whose calls go on without ``late`` ones, and without silent ones whose pieces have a copy."""
+        return self
+
+    def repeated(self, action: Callable[[Ranks], T]) -> T:
+        """Return the result of an action of several calls, the same on all ranks. Collective.
+
+        `answering` ranks begin it again if one of them falls silent.
+        """
+        return action(self)
 
     @property
     def is_late(self) -> bool:
@@ -181,7 +196,7 @@ class Ranks:
         for rank, failure in enumerate(failures):
             if failure is not None:
                 kind, text = failure
-                if any_error:
+                if any_error and kind is not DiskError:
                     raise own or kind(f"fit failed on rank {self.on_time[rank]}: {text}")
                 raise self.agreed(cast("GocoError", kind(text)))
         if own is not None:  # of a late rank
@@ -208,6 +223,9 @@ class Ranks:
     def absent(self) -> dict[int, str]:
         """The hosts of the ranks that `together` has left out for their silence."""
         return {}
+
+    def give_way(self, error: BaseException) -> None:
+        """Never return if an error comes from the disk of this node alone, and the other ranks can go on."""
 
     def stop_if_left_out(self) -> None:
         """Never return if the other ranks have gone on without this one."""

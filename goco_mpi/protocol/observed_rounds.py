@@ -131,6 +131,12 @@ class Rounds(ABC):
         self._hooks = {name: _overridden(observers, name) for name in HOOKS}
         self._started_s = 0.0
 
+    def wrap_hooks(self, observers: Sequence[Observer], decorate: Callable[[Any], Any]) -> None:
+        """Apply a decorator to the hooks of some observers."""
+        for name, hooks in self._hooks.items():
+            chosen = _overridden(observers, name)
+            hooks[:] = [decorate(hook) if hook in chosen else hook for hook in hooks]
+
     @abstractmethod
     def run(self) -> Iterator[Action]:
         """Go through all rounds, and yield an action to the driver whenever time has to pass."""

@@ -1,8 +1,8 @@
 """Give an output directory to one job at a time, without file locks and without comparing clocks.
 
 A job creates the file ``DIR.status/claim``, which only one job can do, also on NFS. Its first line names the job. A few
-ranks change the second line every second. Another job watches that file: if it changes, the job is refused, and if not,
-it replaces the claim. On the same node it looks for the process instead.
+ranks change their parts of the second line every second. Another job watches that file: if it changes, the job is
+refused, and if not, it replaces the claim. On the same node it looks for the process instead.
 
 A job that was only suspended may thus lose its claim. So it asks `Claim.is_lost` before it writes.
 A single rank loses it when its job goes on without it, or has ended.
@@ -20,20 +20,20 @@ import shutil
 import threading
 import time
 import uuid
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Self
 
 import msgspec
 
-from goco_mpi.errors import ArgumentError
+from goco_mpi.errors import DISK_FAULTS, ArgumentError
 from goco_mpi.record import atomic_files, status_files
 
 FILE = "claim"
 PERIOD_S = 1.0
 """Time between two changes of the file by one rank."""
 N_RENEWING_RANKS = 4
-"""Ranks that change the file. A job goes on if one of them is frozen or has failed."""
+"""Ranks at equal distances that change the file. So does the last rank, as they may all be on one frozen host."""
 SILENCE_S = 10.0
 """Time without a change after which a job counts as ended."""
 ENDING_S = 2.0
@@ -42,6 +42,7 @@ REPAIR_S = 2.0
 """A deleted claim is made again only so soon after it was last seen. A rank that has replaced the owner keeps the file
 for as long, so that the former owner cannot mistake the end of the job for a deletion."""
 POLL_S = 0.1
+TOKEN_BYTES = 12
 
 
 class Owner(msgspec.Struct, frozen=True):
@@ -101,6 +102,7 @@ class Claim:
         self._has_taken = self._replaces_own = self.was_lost = False
         self._seen_s: float | None = None
         self._rank = 0
+        self._renewing: list[int] = [0]
         self._kept_until_s: float | None = None
         self._closed = threading.Event()
         self._thread: threading.Thread | None = None
@@ -116,24 +118,31 @@ class Claim:
         """A text that all ranks of this job have, and no other job."""
         return None if self._ticket is None else self._ticket[1].token
 
-    def take(self, is_fault_tolerant: bool = False, replaces_own: bool = False) -> Ticket | None:
+    def take(
+        self, is_fault_tolerant: bool = False, replaces_own: bool = False, token: str = "", rank: int = 0
+    ) -> Ticket | None:
         """Take the claim, on one rank. Return None if its file cannot be written, which later checks will report.
 
-        With ``replaces_own`` an earlier claim of this process counts as ended.
+        With ``replaces_own`` an earlier claim of this process counts as ended. So does one with the same ``token``,
+        which another ``rank`` of this job took before it froze.
 
         Raises
         ------
         ArgumentError
             If another job is using the directory.
         """
-        owner = _this_process(is_fault_tolerant)
-        with contextlib.suppress(OSError):
+        owner = _this_process(is_fault_tolerant, token or new_token())
+        try:
             file = status_files.directory_of(atomic_files.resolve(self._out)) / FILE
             self._created = [parent for parent in file.parent.parents if not parent.exists()]
             self._replaces_own = replaces_own
             self._take(file, owner)
             self._has_taken, self._seen_s = True, time.monotonic()
-            self.join((file, owner), 0, 1)
+            self._ticket, self._rank = (file, owner), rank
+            self._start_renewing()
+        except OSError as error:
+            if error.errno in DISK_FAULTS:
+                raise
         return self._ticket
 
     def _take(self, file: Path, owner: Owner) -> None:
@@ -161,7 +170,7 @@ class Claim:
         if (other := _owner_of(last)) is None:
             return None
         is_requeued = other.job == own.job and other.n_restarts < own.n_restarts
-        if is_requeued or (self._replaces_own and _is_same_process(other, own)):
+        if is_requeued or other.token == own.token or (self._replaces_own and _is_same_process(other, own)):
             return other
         while n_silent * POLL_S < SILENCE_S:  # not by the clock: the file system may have hung for both jobs
             is_near = bool(own.machine) and other.machine == own.machine
@@ -184,8 +193,21 @@ class Claim:
         """Share the claim that a rank of this job has taken."""
         self._ticket, self._rank = ticket, rank
         self.is_lost()  # only a rank that has seen the file can miss it: its node may have another file system
-        if rank % -(-size // N_RENEWING_RANKS) == 0:
+        self._renewing = sorted({*range(0, size, -(-size // N_RENEWING_RANKS)), size - 1})
+        if rank in self._renewing:
             self._start_renewing()
+
+    def renewals(self, ranks: Collection[int]) -> list[bytes]:
+        """Return the texts that some ranks change while they run; none if this rank cannot read them."""
+        with contextlib.suppress(OSError):
+            if (ticket := self._ticket) is not None and not self.is_lost() and (content := _read(ticket[0])):
+                line = content.partition(b"\n")[2]
+                return [line[self._place(rank) :][:TOKEN_BYTES] for rank in self._renewing if rank in ranks]
+        return []
+
+    def _place(self, rank: int) -> int:
+        """Return where a rank writes in the second line. One that has replaced the owner comes last."""
+        return TOKEN_BYTES * [*self._renewing, rank].index(rank)
 
     def leave_out(self, ranks: Iterable[int]) -> None:
         """Take the claim from some ranks of this job, and become its owner. The root calls this before it writes.
@@ -198,7 +220,7 @@ class Claim:
         left_out = owner.left_out.union(map(int, ranks))
         if left_out == owner.left_out:
             return
-        owner = msgspec.structs.replace(_this_process(owner.is_fault_tolerant), token=owner.token, left_out=left_out)
+        owner = msgspec.structs.replace(_this_process(owner.is_fault_tolerant, owner.token), left_out=left_out)
         atomic_files.cancel_files(file.parent)
         with contextlib.suppress(OSError, ArgumentError):
             with atomic_files.atomic_file(file, durable=False) as opened:
@@ -220,8 +242,8 @@ class Claim:
             if not self.is_lost():
                 with contextlib.suppress(OSError), file.open("r+b") as opened:  # the close sends it to an NFS server
                     if self._is_shared(_owner_of(opened.readline()), owner):
-                        opened.seek(opened.tell())
-                        opened.write(uuid.uuid4().hex.encode())
+                        opened.seek(opened.tell() + self._place(self._rank))
+                        opened.write(new_token().encode())
 
     def _is_shared(self, found: Owner | None, owner: Owner) -> bool:
         return found is not None and found.token == owner.token and self._rank not in found.left_out
@@ -286,6 +308,11 @@ class Claim:
                 parent.rmdir()
 
 
+def new_token() -> str:
+    """Return a text that no other job has."""
+    return uuid.uuid4().hex[:TOKEN_BYTES]
+
+
 def _create(file: Path, owner: Owner) -> bool:
     """Create the file of a claim; return False if it exists."""
     for attempts_left in (2, 1, 0):
@@ -331,7 +358,7 @@ def _owner_of(content: bytes | None) -> Owner | None:
     return owner if owner.token.isalnum() else Owner()
 
 
-def _this_process(is_fault_tolerant: bool) -> Owner:
+def _this_process(is_fault_tolerant: bool, token: str) -> Owner:
     host, pid, machine = os.uname().nodename, os.getpid(), ""
     with contextlib.suppress(OSError):  # a container has its own numbers, and /proc may hide those of other users
         boot, namespace = Path("/proc/sys/kernel/random/boot_id").read_text(), Path("/proc/self/ns/pid").readlink()
@@ -340,7 +367,7 @@ def _this_process(is_fault_tolerant: bool) -> Owner:
     job = next(filter(None, map(os.environ.get, ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID"))), "")
     restarts = os.environ.get("SLURM_RESTART_COUNT", "")
     n_restarts = int(restarts) if job and restarts.isdecimal() else 0
-    return Owner(uuid.uuid4().hex[:12], host, pid, machine, _start_of(pid) or "", is_fault_tolerant, job, n_restarts)
+    return Owner(token, host, pid, machine, _start_of(pid) or "", is_fault_tolerant, job, n_restarts)
 
 
 def _is_same_process(other: Owner, own: Owner) -> bool:

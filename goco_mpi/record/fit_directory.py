@@ -169,21 +169,33 @@ def earlier_fit(out: Path, record: FitRecord) -> FitRecord | None:
     return None
 
 
-def begin(out: Path, record: FitRecord, earlier: FitRecord | None) -> tuple[FitRecord, Any, int]:
+def begin(
+    out: Path,
+    record: FitRecord,
+    earlier: FitRecord | None,
+    token: str | None = None,
+    check: Callable[[], None] = lambda: None,
+) -> tuple[FitRecord, Any, int]:
     """Return the record with the token and the stage of this start, the stored state, and the checksum of its rows.
 
-    Without a checkpoint, it creates the directory, and the state is None.
+    Without a checkpoint, it creates the directory, and the state is None. Ranks that may do so in turn pass the same
+    ``token``, and the ``check`` of `write`.
 
     Raises
     ------
     InputError
         If ``out`` cannot be written, or is damaged.
     """
+
+    def is_first() -> bool:
+        check()
+        return not (is_fit(out) and read(out).token == record.token)
+
     try:
         if earlier is None or not (out / CHECKPOINT).exists():
-            record = replace(record, token=secrets.token_hex(6), stage=(1,))
+            record = replace(record, token=token or secrets.token_hex(6), stage=(1,))
             out.mkdir(parents=True, exist_ok=True)
-            _replace(out / FILE, partial(_write_record, record), lambda: True)
+            _replace(out / FILE, partial(_write_record, record), is_first)
             return record, None, record.checksum
     except OSError as error:
         raise _unusable(out, error) from None

@@ -16,6 +16,7 @@ from sklearn.datasets import load_iris
 from goco_mpi import InputError, Lasso, LinearRegression, LogisticRegression, TweedieRegressor, load_model
 from goco_mpi.cli.main import main
 from goco_mpi.estimators.fit_run import FitRun
+from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.record import fit_directory
 
 X, Y = load_iris(return_X_y=True)
@@ -128,6 +129,10 @@ def test_a_full_disk_does_not_end_the_fit(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(fit_directory, "write", full)
     assert LogisticRegression(out=tmp_path).fit(X, Y).score(X, Y) > 0.95
     assert "The model cannot be written" in capsys.readouterr().err
+    assert exit_hooks._unsaved
+    monkeypatch.undo()
+    LogisticRegression(out=tmp_path).fit(X, Y)
+    assert not exit_hooks._unsaved
 
 
 def test_directories_of_version_1_load_and_continue(tmp_path, capsys):

@@ -67,7 +67,7 @@ def test_unwritable_directory_is_reported(session: Session) -> None:
 @pytest.mark.mpi(min_size=1)
 def test_silent_neighbour_is_named(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collect_facts, "ANSWER_TIMEOUT_S", 0.05)
-    silent = session.comm.Irecv(bytearray(8), session.rank, collect_facts.TAG)
+    silent = session.comm.plain.Irecv(bytearray(8), session.rank, collect_facts.TAG)
     with pytest.raises(RunError, match=r"Rank 7 did not answer within 0\.05 s"):
         collect_facts._finish(session, silent, 7)
     session.comm.Send(bytes(8), session.rank, collect_facts.TAG)

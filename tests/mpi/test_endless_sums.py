@@ -11,11 +11,13 @@ PROGRAM = """
 import sys, threading
 import goco_mpi
 from goco_mpi.cli.main import main
-from goco_mpi.mpi.standby import fit_ranks, piece_sums
+from goco_mpi.mpi.membership import waiting
+from goco_mpi.mpi.standby import piece_sums
+from goco_mpi.protocol.membership import limits
 from goco_mpi.mpi.start import MPI
 
 if MPI.COMM_WORLD.rank == 0:
-    piece_sums.LONGEST_WAIT_S, piece_sums.LONG_WAIT_S, fit_ranks.TIME_LIMIT_S = 0.05, 1.0, 1.5
+    piece_sums.LONGEST_WAIT_S, waiting.NO_PROGRESS_S, limits.FIT_PROGRESS_S = 0.05, 1.0, 1.5
 else:
     piece_sums.SumDriver.compute = lambda *arguments, **named: threading.Event().wait()
 """

@@ -52,7 +52,7 @@ def test_the_others_converge_while_a_rank_is_frozen(session, tmp_path, monkeypat
         monkeypatch.setattr(grid, "MAX_IN_ONE_GROUP", 1)
         monkeypatch.setattr(grid, "SIDE", side)
     folder = session.comm.bcast(tmp_path)
-    train(EXACT, comm=session.comm, out=folder / "run", observers=[Frozen(folder / "sign")])
+    train(EXACT, comm=session.comm.plain, out=folder / "run", observers=[Frozen(folder / "sign")])
     if session.root:
         ranks = assert_optimal_and_replayed(folder / "run").ranks
         assert ranks[-1]["gradients"] < ranks[0]["gradients"]
@@ -62,8 +62,8 @@ def test_the_others_converge_while_a_rank_is_frozen(session, tmp_path, monkeypat
 @pytest.mark.mpi(min_size=1)
 def test_a_resumed_run_converges_replays_and_has_a_report(session, tmp_path, capsys):
     out, tables = session.comm.bcast(tmp_path) / "run", {**EXACT, "inject": {"kind": "bernoulli", "probability": 0.3}}
-    assert not train({**tables, "rounds": 4}, comm=session.comm, out=out).success
-    assert train(tables, comm=session.comm, out=out, resume=True).success
+    assert not train({**tables, "rounds": 4}, comm=session.comm.plain, out=out).success
+    assert train(tables, comm=session.comm.plain, out=out, resume=True).success
     if session.root:
         assert assert_optimal_and_replayed(out).run["result"]["resumed_from"] is not None
         assert main(["report", str(out)]) == 0
@@ -96,8 +96,8 @@ def test_a_tolerance_ends_averaged_gossip_with_a_slow_rank(session, tmp_path):
     inject = {"kind": "slow", "ranks": [1], "factor": 3.0, "work_s": 1e-3}
     tables = {**LOGISTIC, "method": method, "inject": inject, "record": {"optimum": True}, "checkpoint": {"every": 5}}
     out = session.comm.bcast(tmp_path) / "run"
-    train({**tables, "rounds": 8, "method": method}, comm=session.comm, out=out)
-    train({**tables, "rounds": MANY_ROUNDS}, comm=session.comm, out=out, resume=True)
+    train({**tables, "rounds": 8, "method": method}, comm=session.comm.plain, out=out)
+    train({**tables, "rounds": MANY_ROUNDS}, comm=session.comm.plain, out=out, resume=True)
     if session.root:
         run = read_run(out)
         result = run.run["result"]

@@ -56,7 +56,7 @@ def test_without_a_deadline_ranks_mix_exactly_the_rounds_vectors(
     session: Session, neighbors: Callable[[MPI.Intracomm], list[int]], n_params: int
 ) -> None:
     n_rounds = 25
-    near = neighbors(session.comm)
+    near = neighbors(session.comm.plain)
     gossip = Gossip(session, near, INF, n_params)
     exchange = gossip.exchange
     for t in range(n_rounds):
@@ -82,7 +82,7 @@ def test_without_a_deadline_ranks_mix_exactly_the_rounds_vectors(
 
 @pytest.mark.mpi(min_size=2)
 def test_after_a_lost_message_the_older_vector_is_mixed(session: Session) -> None:
-    near = ring(session.comm)
+    near = ring(session.comm.plain)
     # Only the messages of rounds 1 and 3 arrive.
     gossip = Gossip(session, near, INF, arrives=lambda source, round_: round_ in (1, 3))
     for t, newest in enumerate([None, 1, 1, 3, 3, 3]):
@@ -105,7 +105,7 @@ def test_after_a_lost_message_the_older_vector_is_mixed(session: Session) -> Non
 @pytest.mark.mpi(min_size=2)
 def test_with_a_deadline_of_zero_the_last_message_still_arrives(session: Session) -> None:
     n_rounds = 40
-    near = ring(session.comm)
+    near = ring(session.comm.plain)
     gossip = Gossip(session, near, 0.0)
     exchange = gossip.exchange
     for t in range(n_rounds):
@@ -134,7 +134,7 @@ def test_with_a_deadline_of_zero_the_last_message_still_arrives(session: Session
 def test_ranks_do_not_wait_for_finished_neighbours(session: Session, deadline_s: float) -> None:
     # Rank 0, the neighbour of all ranks, ends at once. The others continue for very different times.
     n_rounds = 0 if session.rank == 0 else 10 * session.rank
-    gossip = Gossip(session, star(session.comm), deadline_s)
+    gossip = Gossip(session, star(session.comm.plain), deadline_s)
     for t in range(n_rounds):
         gossip.send(t, np.ones(3))
         gossip.wait(t)
@@ -150,7 +150,7 @@ def test_ranks_do_not_wait_for_finished_neighbours(session: Session, deadline_s:
 
 @pytest.mark.mpi(min_size=2)
 def test_divergence_spreads_to_neighbours_of_neighbours(session: Session) -> None:
-    gossip = Gossip(session, line(session.comm), 0.01)
+    gossip = Gossip(session, line(session.comm.plain), 0.01)
     end = time.monotonic() + 2.0
     t = 0
     while session.rank > 0 and not gossip.exchange.diverged and time.monotonic() < end:
@@ -166,7 +166,7 @@ def test_divergence_spreads_to_neighbours_of_neighbours(session: Session) -> Non
 @pytest.mark.mpi(min_size=2)
 def test_thirty_exchanges_in_a_row_leave_no_message_behind(session: Session) -> None:
     for cycle in range(30):
-        gossip = Gossip(session, ring(session.comm), INF if cycle % 2 else 0.0)
+        gossip = Gossip(session, ring(session.comm.plain), INF if cycle % 2 else 0.0)
         for t in range(3):
             gossip.send(t, np.full(3, float(cycle)))
             gossip.wait(t)
@@ -174,14 +174,14 @@ def test_thirty_exchanges_in_a_row_leave_no_message_behind(session: Session) -> 
             for values in gossip.vectors(t):
                 np.testing.assert_array_equal(values, cycle)
         gossip.finish(3, np.full(3, float(cycle)))
-    session.comm.Barrier()
-    assert not session.comm.Iprobe(tag=TAG)
+    session.comm.plain.Barrier()
+    assert not session.comm.plain.Iprobe(tag=TAG)
 
 
 @pytest.mark.mpi(min_size=1)
 @pytest.mark.parametrize("deadline_s", [0.0, INF])
 def test_an_exchange_reuses_its_send_buffers(session: Session, deadline_s: float) -> None:
-    near = ring(session.comm)
+    near = ring(session.comm.plain)
     gossip = Gossip(session, near, deadline_s)
     addresses = set()
     for round_ in range(200):
@@ -199,7 +199,7 @@ def test_an_exchange_reuses_its_send_buffers(session: Session, deadline_s: float
 @pytest.mark.mpi(min_size=2)
 def test_a_silent_neighbour_costs_one_wait_until_it_keeps_up(session: Session) -> None:
     # On a star the counts of every other rank are those for rank 0.
-    gossip = Gossip(session, star(session.comm), 0.03)
+    gossip = Gossip(session, star(session.comm.plain), 0.03)
     exchange, transport = gossip.exchange, gossip.transport
     silent = session.rank == 0
     waited_in_vain = []
@@ -210,7 +210,7 @@ def test_a_silent_neighbour_costs_one_wait_until_it_keeps_up(session: Session) -
         while any(neighbor.receive.newest_round < round_ for neighbor in exchange.neighbors):
             assert time.monotonic() < end
             transport.take_in_all()
-        request = session.comm.Ibarrier()
+        request = session.comm.plain.Ibarrier()
         while not request.Test():  # a blocking barrier would hold back a message that waits for the previous one
             transport.take_in_all()
 
@@ -250,7 +250,7 @@ def test_a_rank_without_neighbours_does_not_wait(session: Session) -> None:
 
 @pytest.mark.mpi(min_size=1)
 def test_allreduce_returns_the_mean_of_fast_and_slow_ranks(session: Session) -> None:
-    transport = AllreduceTransport(session.comm, 4, POLL_S)
+    transport = AllreduceTransport(session.comm.plain, 4, POLL_S)
     exchange = transport.exchange
     for t in range(20):
         work(session.rank, t)
@@ -323,7 +323,7 @@ def test_neighbours_do_not_wait_for_a_slow_rank(session: Session) -> None:
     graph = run.transport._graph
     assert graph.Get_topology() == MPI.DIST_GRAPH
     sources, destinations, _ = graph.Get_dist_neighbors()
-    assert sorted(sources) == sorted(destinations) == star(session.comm)
+    assert sorted(sources) == sorted(destinations) == star(session.comm.plain)
     session.barrier()
     drive(run.rank, run.transport)
     run.transport.close(run.rank.round, run.rank.counts.rounds, run.rank.diverged, session.members)

@@ -21,7 +21,7 @@ from test_estimators import ESTIMATORS, ORIGINALS
 import goco_mpi
 from goco_mpi import Ridge
 from goco_mpi.errors import RunError
-from goco_mpi.mpi import wait_notice
+from goco_mpi.mpi.membership import waiting
 from goco_mpi.mpi.standby import piece_sums
 from goco_mpi.record import fit_directory
 
@@ -166,7 +166,7 @@ def test_a_fit_that_waits_says_so_and_goes_on(monkeypatch, distributed):
                 signals.send(None, rank)
 
         if WORLD.rank == 0:
-            monkeypatch.setattr(wait_notice, "print", lambda text, **_: printed.append(text), raising=False)
+            monkeypatch.setattr(waiting, "_print", printed.append)
             (thread := threading.Thread(target=release)).start()
             check(model, seed, comm)
             thread.join()
@@ -181,7 +181,8 @@ def test_a_fit_that_waits_says_so_and_goes_on(monkeypatch, distributed):
     for comm in (WORLD, reordered):
         check(Ridge(comm=comm), 0, comm)
         with monkeypatch.context() as patch:
-            patch.setattr(wait_notice, "SILENT_WAIT_S", 0.05)
+            patch.setattr(waiting, "NOTICE_S", 0.05)
+            patch.setattr(waiting.notices, "n_of_joining", 0)
             patch.setattr(piece_sums, "LONGEST_WAIT_S", 0.05)
             late_fit(Ridge(comm=comm, distributed=distributed), 1, comm)
     signals.Free()

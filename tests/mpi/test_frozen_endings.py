@@ -151,7 +151,7 @@ if MPI.COMM_WORLD.rank == 0:
 def test_loading_names_the_host_and_obeys_limits_and_requests(start, cause, monkeypatch):
     if cause == "scheduler":
         monkeypatch.setenv("SLURM_JOB_END_TIME", str(int(time.time()) + 8))
-    keys = "stop = {sum_wait_s = 3}" * (cause == "limit")
+    keys = "placement = {replication = 1}\n" + "stop = {sum_wait_s = 3}" * (cause == "limit")
     with start("lbfgs", 0, "loading", n_ranks=3, limit_s=None, keys=keys) as job:
         job.wait_until(lambda: job.frozen)
         job.signal(signal.SIGTERM, job.ranks if cause == "signal" else ())

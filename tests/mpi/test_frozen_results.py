@@ -100,7 +100,7 @@ def test_the_check_of_the_tolerance_leaves_it_out(session, monkeypatch):
     check.start(rank)
     while len(points) < 2:
         check.after_round(rank)
-    all_have_it = session.comm.Ibarrier()
+    all_have_it = session.comm.plain.Ibarrier()
     while not all_have_it.Test():
         check.after_round(rank)
     for _ in range(2):

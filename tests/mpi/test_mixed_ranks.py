@@ -22,7 +22,7 @@ def rounded(values, rank):
 @pytest.fixture
 def sums(session, monkeypatch):
     """Sums of this test alone, as mixed ranks stay mixed for the rest of their job."""
-    sums, direction = FitRanks(session.comm), StepHistory.direction
+    sums, direction = FitRanks(session.comm.plain), StepHistory.direction
     monkeypatch.setattr("goco_mpi.mpi.standby.group_ranks.job_ranks", lambda for_gossip: sums)
 
     def own_direction(*arguments):

@@ -19,7 +19,7 @@ TIMEOUT_S = 60.0
 def counted(session: Session, n_steps: int, seconds: float, dtype: str = "float64") -> tuple[np.ndarray, int]:
     """Count the gradients of each rank that were used; return them, and the gradients of this rank."""
     state, n_computed = np.zeros(session.size, dtype), 0
-    with partial_mean(state, comm=session.comm) as means:
+    with partial_mean(state, comm=session.comm.plain) as means:
         while means.step < n_steps:
             time.sleep(seconds)
             n_computed += 1
@@ -55,7 +55,7 @@ def test_a_slow_rank_takes_part_when_it_is_ready(session: Session) -> None:
 def test_the_others_end_their_steps_without_a_stopped_rank(session, tmp_path, capsys):
     directory = Path(session.comm.bcast(str(tmp_path)))
     state, n_counted = np.zeros(3), 0
-    with partial_mean(state, comm=session.comm) as means:
+    with partial_mean(state, comm=session.comm.plain) as means:
         while means.step < 40:
             if session.rank == 0 and means.step >= 10:  # the first coordinator
                 end = time.monotonic() + TIMEOUT_S
@@ -76,21 +76,21 @@ def test_the_others_end_their_steps_without_a_stopped_rank(session, tmp_path, ca
 
 @pytest.mark.mpi(min_size=1)
 def test_a_state_that_is_no_vector_is_refused(session: Session) -> None:
-    with pytest.raises(InputError, match="one-dimensional"), partial_mean(np.zeros((2, 2)), comm=session.comm):
+    with pytest.raises(InputError, match="one-dimensional"), partial_mean(np.zeros((2, 2)), comm=session.comm.plain):
         pass
 
 
 @pytest.mark.mpi(min_size=1)
 def test_a_gradient_in_half_precision_is_refused(session: Session) -> None:
     refused = pytest.raises(InputError, match="float32 or float64")
-    with partial_mean(np.zeros(2, np.float32), comm=session.comm) as means, refused:
+    with partial_mean(np.zeros(2, np.float32), comm=session.comm.plain) as means, refused:
         means.average(np.zeros(2, np.float16))
 
 
 @pytest.mark.mpi(min_size=3)
 def test_a_rank_that_exits_ends_the_steps_of_all(session: Session) -> None:
     state = np.zeros(2)
-    with contextlib.suppress(SystemExit), partial_mean(state, comm=session.comm) as means:
+    with contextlib.suppress(SystemExit), partial_mean(state, comm=session.comm.plain) as means:
         while means.step < 10**9:
             if session.rank == 0 and means.step >= 10:
                 raise SystemExit

@@ -75,7 +75,7 @@ def test_no_sum_follows_an_error(session: Session) -> None:
         return piece // power
 
     pieces = range(1, 2 * session.size + 1)  # some for each rank
-    with standby_sum(function, pieces, comm=session.comm) as total:
+    with standby_sum(function, pieces, comm=session.comm.plain) as total:
         assert total(1) == sum(pieces)
         with pytest.raises(ZeroDivisionError):
             total(0)
@@ -86,7 +86,7 @@ def test_no_sum_follows_an_error(session: Session) -> None:
 @pytest.mark.mpi(min_size=2)
 def test_pieces_must_be_there_on_all_ranks(session: Session) -> None:
     pieces = [1, 2] if session.rank else []
-    with pytest.raises(InputError, match="at least one"), standby_sum(abs, pieces, comm=session.comm):
+    with pytest.raises(InputError, match="at least one"), standby_sum(abs, pieces, comm=session.comm.plain):
         pass
 
 
@@ -157,11 +157,14 @@ def test_a_piece_without_a_working_holder_is_an_error(session: Session) -> None:
 
 @pytest.mark.mpi(min_size=1)
 def test_unequal_or_missing_pieces_are_refused(session: Session) -> None:
-    with pytest.raises(InputError, match="pieces must be"), standby_sum(powers, [], comm=session.comm):
+    with pytest.raises(InputError, match="pieces must be"), standby_sum(powers, [], comm=session.comm.plain):
         pass
     if session.size > 1:
         unequal = pieces(3 + (session.rank == 1))
-        with pytest.raises(RunError, match="the number of pieces"), standby_sum(powers, unequal, comm=session.comm):
+        with (
+            pytest.raises(RunError, match="the number of pieces"),
+            standby_sum(powers, unequal, comm=session.comm.plain),
+        ):
             pass
 
 
@@ -224,7 +227,7 @@ def test_messages_arrive_while_a_piece_is_computed(session):
 
 @pytest.mark.mpi(min_size=2)
 def test_copies_of_pieces_reach_their_holders(session):
-    sums = FitRanks(session.comm)
+    sums = FitRanks(session.comm.plain)
     held = sums.send_copies({piece: np.full(50_000, piece) for piece in sums.holders.own(session.rank)})
     sums.end()
     assert list(held) == sums.holders.held(session.rank)
@@ -238,3 +241,18 @@ def test_a_sum_fails_when_all_holders_have_ended(session):
         with pytest.raises(RunError, match="needs ranks that have ended"):
             sums(1)
     sums.end()
+
+
+@pytest.mark.mpi(min_size=2)
+def test_a_rank_that_closes_answers_the_requests_that_it_owes(session, monkeypatch):
+    driver = PieceSums(session, powers, pieces(session.size), LIMIT_S)
+    driver.stop_answering()
+    sums = driver.rules.sums
+    monkeypatch.setattr(sums, "_owes", lambda *request: True)
+    session.barrier()
+    if session.rank == 1:
+        sums._request(0, 0)
+    while (session.rank == 0 and not sums.owed) or driver.transport.receivers():
+        driver.transport.progress()
+    driver.end()
+    assert not sums.owed and not driver.rules.n_unanswered

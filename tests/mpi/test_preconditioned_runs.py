@@ -40,8 +40,8 @@ def test_a_run_ends_as_its_simulation(session):
 def test_a_resumed_run_continues_and_replays(session, tmp_path, momentum):
     out, tables = session.comm.bcast(tmp_path) / "run", {**SCRIPTED, "checkpoint": {"every": 4}}
     tables["method"] = {**SCRIPTED["method"], "momentum": momentum}
-    train({**tables, "rounds": 6}, comm=session.comm, out=out)
-    train(tables, comm=session.comm, out=out, resume=True)
+    train({**tables, "rounds": 6}, comm=session.comm.plain, out=out)
+    train(tables, comm=session.comm.plain, out=out, resume=True)
     if session.root:
         expected = simulate_experiment(parse_config(tables), session.size).stacked_params
         assert read_run(out).run["result"]["resumed_from"] is not None
@@ -62,8 +62,8 @@ def test_observed_rates_converge_across_a_checkpoint(session, tmp_path):
         "checkpoint": {"every": 25},
     }
     out = session.comm.bcast(tmp_path) / "run"
-    train({**tables, "rounds": 30}, comm=session.comm, out=out)
-    train(tables, comm=session.comm, out=out, resume=True)
+    train({**tables, "rounds": 30}, comm=session.comm.plain, out=out)
+    train(tables, comm=session.comm.plain, out=out, resume=True)
     if session.root:
         expected = simulate_experiment(parse_config(tables), session.size)
         first, last = (expected.history[row]["loss"] - expected.loss_optimum for row in (0, -1))
@@ -109,8 +109,8 @@ def test_all_ranks_refuse_features_that_overflow(session, tmp_path):
 @pytest.mark.mpi(min_size=2)
 def test_bytes_include_the_set_up_once_after_resuming(session, tmp_path):
     out, tables = session.comm.bcast(tmp_path) / "run", {**SCRIPTED, "checkpoint": {"every": 4}}
-    first = train({**tables, "rounds": 6}, comm=session.comm, out=out)
-    resumed = train(tables, comm=session.comm, out=out, resume=True)
+    first = train({**tables, "rounds": 6}, comm=session.comm.plain, out=out)
+    resumed = train(tables, comm=session.comm.plain, out=out, resume=True)
     rows = simulate_experiment(parse_config({**SCRIPTED, "record": {"every": 1}}), session.size).history
     n_neighbors = len(topology.exponential(session.size).neighbors(0))
     message = round((rows[2]["bytes_sent"] - rows[1]["bytes_sent"]) / n_neighbors)

@@ -155,7 +155,7 @@ def test_the_thread_ends_without_any_call() -> None:
 def test_a_large_message_arrives_during_one_long_call(session: Session) -> None:
     # The even ranks are in one long call, which does not take in messages, and ends when their neighbours' vectors
     # have arrived. Without the thread they would not arrive, and the time limit would end the call.
-    near = ring(session.comm)
+    near = ring(session.comm.plain)
     gossip = Gossip(session, near, GUARD_S, LARGE)
     exchange = gossip.exchange
     own = np.full(LARGE, 1.0 + session.rank)

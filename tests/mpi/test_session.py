@@ -32,8 +32,10 @@ SMALL = {
 
 @pytest.mark.mpi(min_size=1)
 def test_the_communicator_is_a_private_named_duplicate(session: Session) -> None:
-    assert session.comm.Get_name() == "goco_mpi"
-    assert MPI.Comm.Compare(session.comm, MPI.COMM_WORLD) == MPI.CONGRUENT  # the same ranks, with a context of its own
+    assert session.comm.plain.Get_name() == "goco_mpi"
+    assert (
+        MPI.Comm.Compare(session.comm.plain, MPI.COMM_WORLD) == MPI.CONGRUENT
+    )  # the same ranks, with a context of its own
     assert (session.rank, session.size) == (MPI.COMM_WORLD.rank, MPI.COMM_WORLD.size)
     assert 1 <= session.ranks_on_node <= session.size
     assert session.prefix == f"[rank {session.rank}/{session.size} on {session.host}]"
@@ -44,7 +46,7 @@ def test_closing_twice_is_safe() -> None:
     session = Session()
     session.close()
     session.close()
-    assert session.comm == MPI.COMM_NULL
+    assert session.comm.plain == MPI.COMM_NULL
     with Session() as other:
         other.close()  # and the context manager closes the session again
 
@@ -74,7 +76,7 @@ def test_an_error_on_one_rank_is_raised_on_all(session: Session, kind: type[Goco
 def test_an_agreed_error_closes_the_session() -> None:
     with pytest.raises(InputError, match="bad"), Session() as session:
         session.from_root(lambda: (_ for _ in ()).throw(InputError("bad")))
-    assert session.comm == MPI.COMM_NULL
+    assert session.comm.plain == MPI.COMM_NULL
 
 
 @pytest.mark.mpi(min_size=1)
@@ -116,10 +118,10 @@ def test_environment_has_one_entry_per_rank(session: Session) -> None:
 
 @pytest.mark.mpi(min_size=1)
 def test_the_barrier_waits_for_all_ranks(session: Session) -> None:
-    window = MPI.Win.Allocate(8, comm=session.comm)  # Debian's Open MPI 4.1 may not make one of our own memory
+    window = MPI.Win.Allocate(8, comm=session.comm.plain)  # Debian's Open MPI 4.1 may not make one of our own memory
     try:
         np.frombuffer(window.tomemory())[:] = 0.0
-        session.comm.Barrier()
+        session.comm.plain.Barrier()
         window.Lock(0)
         window.Accumulate(np.ones(1), 0, op=MPI.SUM)
         window.Unlock(0)
@@ -223,7 +225,7 @@ def test_an_unexpected_error_on_one_rank_ends_the_job(mpiexec: list[str], statem
         "from goco_mpi.errors import RunError\n"
         "with Session() as session:\n"
         f"    if session.rank == 1: {statement}\n"
-        "    session.comm.Barrier()\n"  # rank 0 would wait here forever
+        "    session.comm.plain.Barrier()\n"  # rank 0 would wait here forever
     )
     start = time.monotonic()
     ended = launch(mpiexec, 2, program)

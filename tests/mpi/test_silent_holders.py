@@ -1,5 +1,6 @@
-"""Exact GOCO ends the job with a message if all holders of a shard are silent."""
+"""Exact GOCO ends the job with a message if all holders of a shard are stuck."""
 
+import re
 import subprocess
 import sys
 
@@ -8,25 +9,25 @@ import pytest
 PROGRAM = """
 import time
 import goco_mpi
-from goco_mpi.protocol.observer import Observer
+from goco_mpi.mpi.gossip.share_wait import ShareWait
 
-class Silence(Observer):
-    def before_round(self, rank):
-        if rank.worker.context.worker > 0 and rank.counts.rounds == 1:
-            time.sleep(600)
+def hang(self, rank):
+    if rank.worker.context.worker > 0 and rank.counts.rounds == 1:
+        time.sleep(600)
 
+ShareWait.before_round = hang
 tables = {"data": {"source": "breast_cancer"}, "model": {"kind": "logistic"}, "method": {"kind": "goco_exact"}}
-goco_mpi.train({**tables, "stop": {"shutdown_s": 0.5}}, observers=[Silence()])
+goco_mpi.train({**tables, "stop": {"shutdown_s": 0.5}})
 print("converged")
 """
 
 
 @pytest.mark.medium
-def test_the_message_names_the_silent_holders(mpiexec):
+def test_the_message_names_the_stuck_holders(mpiexec):
     ended = subprocess.run(
         [*mpiexec, "-n", "3", sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=60
     )
     assert ended.returncode != 0
-    assert "no message from ranks 1 and 2 for 0.5 s, and no other rank holds shard 1" in ended.stderr
+    assert re.search(r"rank 1 on \S+ and rank 2 on \S+ made no progress for 3 s", ended.stderr), ended.stderr
     assert "Traceback" not in ended.stderr
     assert "converged" not in ended.stdout

@@ -462,7 +462,7 @@ def wait_for_reduction(transport: AllreduceTransport) -> None:
 
 @pytest.mark.mpi(min_size=1)
 def test_an_allreduce_needs_the_loss_of_all_ranks(session: Session) -> None:
-    transport = AllreduceTransport(session.comm, 3, poll_s=5e-5)
+    transport = AllreduceTransport(session.comm.plain, 3, poll_s=5e-5)
     exchange, last = transport.exchange, session.size - 1
     for round_, senders in enumerate(([], range(last + 1), [], [], range(last + 1), range(last))):
         assert not exchange.stopped
@@ -483,7 +483,7 @@ def test_an_allreduce_needs_the_loss_of_all_ranks(session: Session) -> None:
 
 @pytest.mark.mpi(min_size=2)
 def test_all_ranks_leave_an_allreduce_together(session: Session) -> None:
-    transport = AllreduceTransport(session.comm, 3, poll_s=5e-5)
+    transport = AllreduceTransport(session.comm.plain, 3, poll_s=5e-5)
     exchange = transport.exchange
     if session.rank == 0:
         assert exchange.start_leaving()

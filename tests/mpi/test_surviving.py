@@ -79,7 +79,7 @@ def train_with_failures(raw: dict, failures: FailureScript, monkeypatch: pytest.
             super().close(*arguments)
 
     def shrink_by_script(missing: object) -> None:
-        session.members._use(session.comm.Create_group(session.comm.Get_group().Incl(living)))
+        session.members._use(session.comm.plain.Create_group(session.comm.plain.Get_group().Incl(living)))
 
     monkeypatch.setattr(gossip_connection, "FaultTolerantTransport", ScriptedTransport)
     session = Session()

@@ -2,15 +2,12 @@
 
 import math
 import random
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.membership import timely_ranks
 from goco_mpi.mpi.membership.timely_ranks import TimelyRanks
-from goco_mpi.mpi.membership.waiting import Patience
 
 pytestmark = pytest.mark.mpi(min_size=2)
 
@@ -75,26 +72,3 @@ def test_an_error_reaches_the_late_rank_and_one_that_is_on_time_prints_it(sessio
         session.without_late(action, lambda late: True)
     assert caught.value.agreed
     assert session.gather(caught.value.silent) == [rank != 1 for rank in range(session.size)]
-
-
-@pytest.mark.parametrize(
-    ("worked_s", "waited_s", "silent_s", "is_alone", "limit_s", "is_overdue"),
-    [
-        (1, 4, 4, False, math.inf, False),
-        (1, 6, 0, False, math.inf, True),
-        (1, 600, 0, True, math.inf, False),
-        (1, 6, 6, True, math.inf, True),
-        (300, 290, 50, False, math.inf, False),
-        (300, 310, 0, False, math.inf, True),
-        (300, 61, 61, False, math.inf, True),
-        (300, 11, 11, False, 20, True),
-    ],
-)
-@pytest.mark.variants("all")
-def test_the_wait_for_a_rank_is_as_long_as_the_work_that_would_be_lost(
-    session, monkeypatch, worked_s, waited_s, silent_s, is_alone, limit_s, is_overdue
-):
-    monkeypatch.setattr(timely_ranks, "time", SimpleNamespace(perf_counter=iter([0, worked_s + waited_s]).__next__))
-    monkeypatch.setattr(TimelyRanks, "_silent", lambda _, seconds: {1} if silent_s >= seconds else set())
-    monkeypatch.setattr(session.members, "patience", Patience(limit_s))
-    assert TimelyRanks(session)._overdue({1}, waited_s, is_alone) == ({1} if is_overdue else set())

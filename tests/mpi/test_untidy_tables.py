@@ -71,7 +71,7 @@ def outcome(capsys, *arguments):
 @pytest.mark.medium
 @pytest.mark.mpi(min_size=3)
 def test_order_form_cut_and_ranks_change_no_prediction(session, capsys, monkeypatch):
-    world, faults, n_right = session.comm, [], 0
+    world, faults, n_right = session.comm.plain, [], 0
     comms = [world.Split(world.rank < size, world.rank) for size in (1, 2, 3)]
     for seed in range(FIRST, FIRST + N_SEEDS):
         table, rng = Table(seed), np.random.default_rng([seed, 1])

@@ -5,14 +5,14 @@ from collections import defaultdict, deque
 
 import pytest
 
-from goco_mpi.protocol.membership.roster import Meetings
+from goco_mpi.protocol.membership.roster import Roster
 
 N_MEETINGS = 3
 
 
 class Group:
     def __init__(self, size):
-        self.ranks, self.links = [Meetings(rank, size) for rank in range(size)], defaultdict(deque)
+        self.ranks, self.links = [Roster(rank, size) for rank in range(size)], defaultdict(deque)
 
     def send_one(self, rank):
         if rank.outbox:
@@ -78,12 +78,11 @@ def test_a_frozen_rank_gets_one_question_and_the_decision():
     assert [rank.missing.absent for rank in group.ranks] == [{2}] * 3
 
 
-@pytest.mark.parametrize("awaits_rounds", [False, True])
-def test_a_rank_that_hangs_in_its_rounds_is_silent(awaits_rounds):
+def test_a_rank_that_waits_in_its_rounds_makes_no_long_step():
     group = Group(4)
-    group.ranks[0].awaits_rounds, group.ranks[1].work, group.ranks[2].work = awaits_rounds, 1, 1
+    group.ranks[1].n_steps = group.ranks[2].n_steps = 1
     group.wait(10, waiting=[0, 2], answering=[1, 3])
-    assert group.ranks[0].silent(5.0) == [1] * awaits_rounds
+    assert group.ranks[0].in_long_step(5.0) == [1]
 
 
 def test_the_lowest_waiting_rank_speaks():
@@ -93,7 +92,7 @@ def test_the_lowest_waiting_rank_speaks():
 
 
 def test_fewer_than_half_leave_nobody_out():
-    rank = Meetings(0, 6)
+    rank = Roster(0, 6)
     assert rank.can_spare([1, 2, 3])
     rank.lose([1, 2, 3])
     assert not rank.can_spare([4])

@@ -141,7 +141,7 @@ def test_a_claim_outlives_rank_zero_and_ends_with_the_job(size, root, tmp_path, 
     monkeypatch.setattr(claim, "REPAIR_S", 0.1)
     claims = job(tmp_path / "run", size)
     with monkeypatch.context() as patch, pytest.raises(InputError, match="in use"):
-        patch.setattr(claim, "_this_process", lambda _: claim.Owner("far", "node7", 1))
+        patch.setattr(claim, "_this_process", lambda *_: claim.Owner("far", "node7", 1))
         Claim(tmp_path / "run", "--out").take()
     assert not any(one.is_lost() for one in claims)
     claims.pop(root).close(is_root=True)

@@ -80,7 +80,7 @@ from goco_mpi.mpi.session import Session
 def test_inner():
     with Session() as session:
         assert session.rank == 0, "the reason"
-        session.comm.Barrier()
+        session.comm.plain.Barrier()
 """,
 }
 

@@ -35,7 +35,7 @@ def train(session: Session, slow: int | None, n_epochs: int = 3) -> tuple[torch.
     dataset = samples()
     sampler = Sampler(dataset, replicas=2)
     loader = torch.utils.data.DataLoader(dataset, 8, sampler=sampler)
-    parallel = DataParallel(module, optimizer, scheduler, sampler, comm=session.comm)
+    parallel = DataParallel(module, optimizer, scheduler, sampler, comm=session.comm.plain)
     n_batches = 0
     for _ in sampler.epochs(n_epochs):
         for images, labels in loader:
@@ -78,9 +78,9 @@ def test_all_ranks_end_with_the_same_good_module(session: Session, is_slow: bool
 @pytest.mark.parametrize(("replicas", "advice"), [(0, "Any data"), (1, "Raise replicas"), (8, "lacks no data")])
 def test_the_warning_says_whether_samples_were_left_out(session, tmp_path, capsys, replicas, advice):
     module, ended = torch.nn.Linear(6, 1), session.comm.bcast(tmp_path) / "ended"
-    samplers = [Sampler(range(100 * SIZE), replicas, comm=session.comm)] if replicas else []
+    samplers = [Sampler(range(100 * SIZE), replicas, comm=session.comm.plain)] if replicas else []
     optimizer = torch.optim.SGD(module.parameters(), 0.1)
-    parallel = DataParallel(module, optimizer, *samplers, comm=session.comm)
+    parallel = DataParallel(module, optimizer, *samplers, comm=session.comm.plain)
     for _ in samplers[0] if samplers else range(SIZE):
         module(torch.ones(6)).backward()
         optimizer.step()
@@ -146,7 +146,7 @@ def test_ranks_do_what_one_process_does_with_all_batches(session: Session, case:
 
     module, twin = network(session.rank).to(dtype), network(0).to(dtype)
     optimizers = {one: torch.optim.SGD(one.parameters(), 0.5, momentum=0.9) for one in (module, twin)}
-    parallel = DataParallel(module, optimizers[module], comm=session.comm, **settings.get("options", {}))
+    parallel = DataParallel(module, optimizers[module], comm=session.comm.plain, **settings.get("options", {}))
     found = train(module, range(session.rank, session.rank + 1), parallel)
     parallel.finish()
     expected = train(twin, range(session.size), None)
@@ -160,7 +160,7 @@ def test_all_ranks_skip_a_step_with_an_infinite_gradient(session: Session) -> No
     module = network(0)
     optimizer = torch.optim.SGD(module.parameters(), 0.5)
     scaler = torch.amp.GradScaler("cpu", init_scale=4.0)
-    parallel = DataParallel(module, optimizer, scaler, comm=session.comm)
+    parallel = DataParallel(module, optimizer, scaler, comm=session.comm.plain)
     before = parameters(module)
     for step in range(2):
         loss = module(torch.ones(1, 6)).sum() * (np.inf if step == 0 and session.rank == 1 else 1.0)
@@ -193,7 +193,7 @@ def test_the_first_gradients_leave_before_the_last_ones_are_computed(session: Se
 
     first, last = torch.nn.Linear(6, 1000), torch.nn.Linear(1000, 2000)  # 8 MB in the last layer, which is ready first
     module = torch.nn.Sequential(first, last)
-    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.01), comm=session.comm)
+    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.01), comm=session.comm.plain)
     totals = []
     for _ in range(4):
         last(Watched.apply(first(torch.ones(1, 6)))).sum().backward()
@@ -225,7 +225,7 @@ def test_steps_go_on_after_an_error_in_a_backward_pass(session: Session) -> None
     first, last = torch.nn.Linear(6, 3), torch.nn.Linear(3, 1)  # the gradient of the last one is finished before
     module = torch.nn.Sequential(first, last)
     optimizer = torch.optim.SGD(module.parameters(), 0.01)
-    parallel = DataParallel(module, optimizer, comm=session.comm)
+    parallel = DataParallel(module, optimizer, comm=session.comm.plain)
     scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)
     with pytest.raises(RuntimeError, match="out of memory"):
         last(Failing.apply(first(torch.ones(1, 6)))).sum().backward()
@@ -249,7 +249,7 @@ def test_a_loop_without_a_sampler_ends_on_all_ranks(session: Session) -> None:
                 yield torch.ones(6)
 
     module = network(0)
-    parallel = DataParallel(module, optimizer := torch.optim.AdamW(module.parameters()), comm=session.comm)
+    parallel = DataParallel(module, optimizer := torch.optim.AdamW(module.parameters()), comm=session.comm.plain)
     for inputs in torch.utils.data.DataLoader(Endless(), 4, num_workers=1):
         module(inputs).sum().backward()
         optimizer.step()
@@ -271,7 +271,7 @@ def test_a_gpu_ends_in_the_same_parameters(session: Session) -> None:
     for device in ("cpu", "cuda"):
         module = network(0, 2000).to(device)
         optimizer = torch.optim.AdamW(module.parameters(), 1e-3)
-        parallel = DataParallel(module, optimizer, comm=session.comm)
+        parallel = DataParallel(module, optimizer, comm=session.comm.plain)
         for step in range(5):
             images, labels = (part[10 * (step + session.rank) :][:10].to(device) for part in samples().tensors)
             torch.nn.functional.cross_entropy(module(images), labels).backward()
@@ -291,7 +291,7 @@ def test_schedules_by_epoch_keep_all_ranks_equal(session: Session) -> None:
     scheduler = torch.optim.lr_scheduler.StepLR(optimizer, 1, 0.5)
     sampler = Sampler(dataset)
     loader = torch.utils.data.DataLoader(dataset, 8, sampler=sampler, num_workers=session.rank % 2)
-    parallel = DataParallel(module, optimizer, scheduler, sampler, comm=session.comm)
+    parallel = DataParallel(module, optimizer, scheduler, sampler, comm=session.comm.plain)
     states = {}
     for _ in range(6):
         for images, labels in loader:
@@ -319,7 +319,7 @@ def test_others_complete_a_step_that_one_rank_has_ended(
     monkeypatch.setattr(step_times, "FLOOR_S", 0.5)
     module, last, states, lost = network(0), session.size - 1, {}, []
     optimizer = torch.optim.SGD(module.parameters(), 0.5, momentum=0.9)
-    parallel = DataParallel(module, optimizer, comm=session.comm)
+    parallel = DataParallel(module, optimizer, comm=session.comm.plain)
     receive = parallel._means.protocol.receive
 
     def lose_confirmations(sender: int, message: Any) -> None:
@@ -348,11 +348,11 @@ def test_others_complete_a_step_that_one_rank_has_ended(
 def test_final_statistics_leave_out_a_rank_that_was_away(session: Session) -> None:
     module = torch.nn.BatchNorm1d(1, momentum=1.0)
     module.register_buffer("mask", torch.tensor(-np.inf))
-    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), comm=session.comm)
+    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), comm=session.comm.plain)
     while parallel.step < (3 if session.rank == 2 else 40) and not parallel.finished:
         module(torch.full((2, 1), 1.0 if parallel.step < 3 else 5.0)).sum().backward()
     if session.rank == 2:
-        session.comm.probe()  # the first rank that ends: the others may need `finish` to end their last step
+        session.comm.plain.probe()  # the first rank that ends: the others may need `finish` to end their last step
     else:
         session.comm.send(None, 2)
     parallel.finish()
@@ -365,7 +365,7 @@ def test_final_statistics_leave_out_a_rank_that_was_away(session: Session) -> No
 @pytest.mark.mpi(min_size=1)
 def test_numbers_are_averaged_with_the_next_gradient(session: Session) -> None:
     module = network(0)
-    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), bfloat16=True, comm=session.comm)
+    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), bfloat16=True, comm=session.comm.plain)
     for step in range(2):
         of_all = parallel.mean(torch.tensor(session.rank + step + 0.001, requires_grad=True))
         of_one = parallel.mean(7.0) if session.rank == 0 else 7.0
@@ -384,7 +384,7 @@ def test_each_epoch_has_one_leader_while_rank_0_is_away(session: Session, monkey
     monkeypatch.setattr(step_times, "FLOOR_S", 1.0)  # no other rank is late on a busy machine
     dataset, module, led = samples(), network(0), []
     sampler = Sampler(dataset)
-    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), sampler, comm=session.comm)
+    parallel = DataParallel(module, torch.optim.SGD(module.parameters(), 0.1), sampler, comm=session.comm.plain)
     for epoch in sampler.epochs(3):
         for number, (images, _) in enumerate(torch.utils.data.DataLoader(dataset, 8, sampler=sampler)):
             module(images).sum().backward()

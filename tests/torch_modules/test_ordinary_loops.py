@@ -43,7 +43,7 @@ def printed(session, capsys):
 
 @pytest.mark.parametrize("seed", range(8))
 def test_combined_patterns_equal_one_process(session, seed, capsys):
-    seeded_loops.check_against_one_process(seed, session.comm)
+    seeded_loops.check_against_one_process(seed, session.comm.plain)
     messages = printed(session, capsys)
     assert "differed" not in messages
     assert messages.count("wait for slow ranks") == ("plain" not in seeded_loops.patterns_of(seed))
@@ -52,14 +52,14 @@ def test_combined_patterns_equal_one_process(session, seed, capsys):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8, 16))
 def test_combined_patterns_end_equal_with_late_ranks(session, seed):
-    seeded_loops.check_with_late_ranks(seed, session.comm)
+    seeded_loops.check_with_late_ranks(seed, session.comm.plain)
 
 
 @on_time
 @pytest.mark.parametrize("skipped", [2, 4])
 def test_a_skipped_update_is_repaired_and_named(session, skipped, capsys):
     (model, optimizer), (twin, of_twin) = linear(), linear()
-    parallel = DataParallel(model, optimizer, None, comm=session.comm)
+    parallel = DataParallel(model, optimizer, None, comm=session.comm.plain)
     for number in range(5):
         for one, its in (model, optimizer), (twin, of_twin):
             its.zero_grad()
@@ -77,7 +77,7 @@ def test_a_skipped_update_is_repaired_and_named(session, skipped, capsys):
 def test_finish_finds_one_other_entry_of_a_large_tensor(session, monkeypatch, capsys):
     monkeypatch.setattr(large_messages, "PART_BYTES", 50_000)  # as a tensor above 2 GiB
     model, optimizer = linear(10_000)
-    before, parallel = model.weight.clone(), DataParallel(model, optimizer, comm=session.comm)
+    before, parallel = model.weight.clone(), DataParallel(model, optimizer, comm=session.comm.plain)
     model.weight.data[1, 777] += 1e-15 * (session.rank == 1)
     parallel.finish()
     assert torch.equal(model.weight, before)
@@ -89,7 +89,7 @@ def test_a_late_rank_receives_groups_and_unfrozen_layers(session, monkeypatch, c
     model, _ = linear()
     model.weight.requires_grad_(False)
     optimizer, average = torch.optim.Adam([model.bias]), torch.optim.swa_utils.AveragedModel(model)
-    parallel, n_own, n_after = DataParallel(model, optimizer, average, comm=session.comm), 0, 0
+    parallel, n_own, n_after = DataParallel(model, optimizer, average, comm=session.comm.plain), 0, 0
     while not parallel.finished and n_after < 4:
         if (session.rank, n_own) == (2, 1):
             session.comm.recv(source=0)
@@ -110,7 +110,7 @@ def test_a_late_rank_receives_groups_and_unfrozen_layers(session, monkeypatch, c
 def test_lbfgs_with_a_line_search_equals_one_process(session):
     def train(model, ranks):
         optimizer = torch.optim.LBFGS(model.parameters(), max_iter=4, line_search_fn="strong_wolfe")
-        parallel = DataParallel(model, optimizer, comm=session.comm) if len(ranks) == 1 else None
+        parallel = DataParallel(model, optimizer, comm=session.comm.plain) if len(ranks) == 1 else None
 
         def closure():
             optimizer.zero_grad()
@@ -128,7 +128,7 @@ def test_lbfgs_with_a_line_search_equals_one_process(session):
 @on_time
 def test_steps_after_an_early_stop_end_and_change_nothing(session, capsys):
     model, optimizer = linear()
-    parallel, weights = DataParallel(model, optimizer, wait=True, comm=session.comm), []
+    parallel, weights = DataParallel(model, optimizer, wait=True, comm=session.comm.plain), []
     while parallel.step < (3 if session.rank == 1 else 9):
         step(model, optimizer, session.rank)
         weights.append(model.weight.clone())
@@ -146,7 +146,7 @@ def test_buffers_of_the_leader_travel_with_each_step(session):
     model.register_buffer("empty", torch.zeros(0))
     model.register_buffer("graph", torch.eye(3).to_sparse())
     model.register_buffer("cache", torch.zeros(1 + session.rank), persistent=False)
-    parallel = DataParallel(model, optimizer, comm=session.comm)
+    parallel = DataParallel(model, optimizer, comm=session.comm.plain)
     for number in range(2):
         model.codes.data += 1 + session.rank
         model.later = torch.ones(number + session.rank + 1)
@@ -160,7 +160,7 @@ def test_buffers_of_the_leader_travel_with_each_step(session):
 def test_a_prefetching_loader_has_each_epoch_once(session):
     (model, optimizer), sampler, epochs = linear(), Sampler(range(8 * session.size)), []
     loader = torch.utils.data.DataLoader(range(99), 2, sampler=sampler, num_workers=1, prefetch_factor=16)
-    parallel = DataParallel(model, optimizer, sampler, comm=session.comm)
+    parallel = DataParallel(model, optimizer, sampler, comm=session.comm.plain)
     for _ in sampler.epochs(2):
         epochs.append([])
         for rows in loader:
@@ -176,7 +176,7 @@ def test_a_prefetching_loader_has_each_epoch_once(session):
 def test_an_epoch_resumed_on_other_ranks_has_all_samples(session, n_workers):
     saved, used = None, []
     for n_ranks, n_steps in [(3, 1), (3, 4), (2, 5), (3, 99)]:
-        comm = session.comm.Split(session.rank < n_ranks)
+        comm = session.comm.plain.Split(session.rank < n_ranks)
         if session.rank < n_ranks:
             (model, optimizer), sampler = linear(), Sampler(range(200), comm=comm)
             if saved:
@@ -197,7 +197,7 @@ def test_an_epoch_resumed_on_other_ranks_has_all_samples(session, n_workers):
 
 
 def test_the_length_follows_the_communicator_or_gets_a_notice(session, capsys):
-    comm = session.comm.Split(session.rank)
+    comm = session.comm.plain.Split(session.rank)
     for sampler, length in (Sampler(range(60), comm=comm), 60), (Sampler(range(60)), -(-60 // session.size)):
         assert len(sampler) == length
         DataParallel(*linear(), sampler, comm=comm).finish()
@@ -208,7 +208,7 @@ def test_the_length_follows_the_communicator_or_gets_a_notice(session, capsys):
 def test_ranks_with_rows_of_their_own_can_resume(session):
     rows = torch.randn(50, 4, generator=torch.Generator().manual_seed(session.rank))
     sampler = Sampler(rows)
-    DataParallel(*linear(), sampler, comm=session.comm).finish()
+    DataParallel(*linear(), sampler, comm=session.comm.plain).finish()
     saved = session.comm.bcast(sampler.state_dict())
     Sampler(rows).load_state_dict(saved)
     with pytest.raises(InputError, match="had 50 samples, and now has 49"):
@@ -220,7 +220,7 @@ def test_ranks_with_rows_of_their_own_can_resume(session):
 @pytest.mark.parametrize("form", ["compiled", "compiled closure", "own gradients"])
 def test_other_forms_of_a_step_equal_one_process(session, form):
     (model, optimizer), (twin, of_twin) = linear(), linear()
-    parallel, x = DataParallel(model, optimizer, comm=session.comm), torch.arange(4.0).double()
+    parallel, x = DataParallel(model, optimizer, comm=session.comm.plain), torch.arange(4.0).double()
 
     def backward():
         optimizer.zero_grad()
@@ -255,7 +255,7 @@ def test_other_forms_of_a_step_equal_one_process(session, form):
 @pytest.mark.parametrize(("n_usual", "wait"), [(0, False), (2, False), (2, True)])
 def test_assigned_gradients_are_refused_in_their_first_step(session, n_usual, wait):
     model, optimizer = linear()
-    parallel = DataParallel(model, optimizer, wait=wait, comm=session.comm)
+    parallel = DataParallel(model, optimizer, wait=wait, comm=session.comm.plain)
     for _ in range(n_usual):
         step(model, optimizer, session.rank)
     optimizer.step()  # without gradients, or with the same ones again
@@ -272,7 +272,7 @@ def test_assigned_gradients_are_refused_in_their_first_step(session, n_usual, wa
 
 def test_ranks_that_update_after_different_batches_get_an_error(session):
     model, optimizer = linear()
-    parallel = DataParallel(model, optimizer, wait=True, comm=session.comm)
+    parallel = DataParallel(model, optimizer, wait=True, comm=session.comm.plain)
     with pytest.raises(RunError, match="different places of the loop"):
         for number in range(40):
             loss(model, session.rank).backward()
@@ -283,17 +283,17 @@ def test_ranks_that_update_after_different_batches_get_an_error(session):
 
 def test_wrong_arguments_are_refused_on_all_ranks(session):
     with pytest.raises(InputError, match=r"weight is \(2, 4\) .* on rank 0, and \(2, 5\) .* on rank 2"):
-        DataParallel(*linear(4 + (session.rank == 2)), comm=session.comm)
+        DataParallel(*linear(4 + (session.rank == 2)), comm=session.comm.plain)
     with pytest.raises(InputError, match="Got range: leave it out"):
-        DataParallel(*linear(), range(3), comm=session.comm)
+        DataParallel(*linear(), range(3), comm=session.comm.plain)
     model = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.SyncBatchNorm(2))
     with pytest.raises(InputError, match=r"no SyncBatchNorm.* in '1'"):
-        DataParallel(model, torch.optim.SGD(model.parameters(), 0.1), comm=session.comm)
+        DataParallel(model, torch.optim.SGD(model.parameters(), 0.1), comm=session.comm.plain)
 
 
 def test_synchronized_batch_norm_is_allowed_while_frozen(session):
     model = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.SyncBatchNorm(2).eval())
-    parallel = DataParallel(model, torch.optim.SGD(model.parameters(), 0.1), comm=session.comm)
+    parallel = DataParallel(model, torch.optim.SGD(model.parameters(), 0.1), comm=session.comm.plain)
     assert model(torch.ones(3, 2)).shape == (3, 2)
     with pytest.raises(InputError, match="no SyncBatchNorm"):
         model.train()(torch.ones(3, 2))

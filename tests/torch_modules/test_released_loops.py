@@ -43,7 +43,7 @@ def test_a_released_checkpoint_is_continued(session, files, within_epoch, epochs
     for name, part in {"model": model, "optimizer": optimizer, "scheduler": scheduler, "sampler": sampler}.items():
         part.load_state_dict(saved[name])
     assert sampler.seen.sum() == 720 - n_left
-    parallel, drawn = DataParallel(model, optimizer, scheduler, sampler, comm=session.comm), {}
+    parallel, drawn = DataParallel(model, optimizer, scheduler, sampler, comm=session.comm.plain), {}
     assert torch.equal(model.weight, saved["model"]["weight"])
     for epoch in sampler.epochs(3):
         for rows in torch.utils.data.DataLoader(range(240), 24 // session.size, sampler=sampler):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Callable
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 from goco_mpi.config.data_source import BUNDLED, GENERATED, NO_TARGET
@@ -59,6 +60,10 @@ class Location(NamedTuple):
     def shared_bytes(self) -> int:
         """About the size of the files that all ranks read, without their compression."""
         return unpacked_bytes(self.files) if self.by_all else 0
+
+    def is_visible(self) -> bool:
+        """Return whether this node sees files of the same names and sizes."""
+        return all(Path(file.path).is_file() and Path(file.path).stat().st_size == file.size for file in self.files)
 
 
 class RootSource(Source):

@@ -10,6 +10,7 @@ from typing import cast
 import numpy as np
 
 from goco_mpi.mpi.membership.members import Members
+from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.membership.presence import abandoned
 from goco_mpi.mpi.polling import waitsome_until
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
@@ -36,7 +37,7 @@ class GossipTransport:
 
     Parameters
     ----------
-    comm : MPI.Intracomm
+    comm : PolledComm
         Private communicator of all ranks.
     neighbors : sequence of int
         Sorted, without this rank.
@@ -59,7 +60,7 @@ class GossipTransport:
 
     def __init__(
         self,
-        comm: MPI.Intracomm,
+        comm: PolledComm,
         neighbors: Sequence[int],
         n_numbers: int,
         n_values: int,
@@ -85,7 +86,7 @@ class GossipTransport:
         """Deliver what arrives to this exchange."""
         self._exchange = exchange
 
-    def _connect(self, comm: MPI.Intracomm, neighbors: list[int]) -> MPI.Intracomm:
+    def _connect(self, comm: PolledComm, neighbors: list[int]) -> MPI.Intracomm:
         return comm.Create_dist_graph_adjacent(neighbors, neighbors, reorder=False)
 
     def _open(
@@ -193,11 +194,11 @@ class GossipTransport:
 class FaultTolerantTransport(GossipTransport):
     """Gossip that continues when ranks fail (ULFM): it closes the channels to failed neighbours. Collective."""
 
-    def __init__(self, comm: MPI.Intracomm, *arguments: object, **options: object) -> None:
-        self._failed_ranks = FailedRanks(comm)
+    def __init__(self, comm: PolledComm, *arguments: object, **options: object) -> None:
+        self._failed_ranks = FailedRanks(comm.plain)
         super().__init__(comm, *arguments, **options)  # type: ignore[arg-type]
 
-    def _connect(self, comm: MPI.Intracomm, neighbors: list[int]) -> MPI.Intracomm:
+    def _connect(self, comm: PolledComm, neighbors: list[int]) -> MPI.Intracomm:
         return comm.Dup()  # Open MPI warns that its graph communicators are not tested after a failure
 
     def _start(self, request: MPI.Prequest, index: int) -> MPI.Request:

@@ -21,6 +21,7 @@ from goco_mpi.protocol.mean.partial_mean import PartialMean, Review
 from goco_mpi.protocol.mean.state_transfer import State
 from goco_mpi.protocol.mean.step_orders import Waiting
 from goco_mpi.protocol.mean.step_sum import Gradient
+from goco_mpi.protocol.membership.limits import Phase
 from goco_mpi.record.loop_directory import OWN_DATA_ADVICE, low_count_text
 
 SEND_LIMIT_S = 0.05
@@ -73,7 +74,7 @@ class PartialMeans:
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
         self._transport = connect(session.comm.Dup(), self.protocol, session.poll_s)
         self.siblings: list[PartialMeans] = []
-        self._waiting = session.members.waiting(leaves_out=True)
+        self._waiting = session.members.waiting(Phase.END)
         self._next_transfer_s = 0.0
         self._n_counted = 0
         self._is_over = self._is_closed = self._has_said_alone = False

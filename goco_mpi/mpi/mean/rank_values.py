@@ -9,6 +9,7 @@ from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.presence import abandoned, absent
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI, pkl5
+from goco_mpi.protocol.membership.limits import Phase
 
 TAG = 0
 
@@ -29,7 +30,7 @@ class RankValues:
         hosts = session.hosts
         self.local_rank = hosts[: self.rank].count(session.host)
         self.node_rank = list(dict.fromkeys(hosts)).index(session.host)
-        self._comm = pkl5.Intracomm(session.comm)
+        self._comm = pkl5.Intracomm(session.comm.plain)
         self._members = session.members
         self._others = set(range(self.size)) - {self.rank}
         self._running = set(self._others)
@@ -66,7 +67,7 @@ class RankValues:
     def _wait_for(self, rank: int, condition: Callable[[], bool]) -> bool:
         """Wait for a condition that needs a rank; return False if that rank is missing."""
         members = self._members
-        members.waiting(leaves_out=True).until(lambda: rank in members.missing.ranks or condition())
+        members.waiting(Phase.END).until(lambda: rank in members.missing.ranks or condition())
         return rank not in members.missing.ranks
 
     def _receive(self, rank: int) -> list[Any]:

@@ -40,6 +40,7 @@ class _Process:
 
 
 _last_actions: list[Callable[[], None]] = []
+_unsaved: set[object] = set()
 
 
 class _NotedExit(SystemExit):
@@ -91,6 +92,15 @@ def register() -> None:
 def note_command(code: int) -> None:
     """Note that this process only serves ``goco run``, and its exit code as things stand."""
     _Process.is_command, _Process.exit_code = True, code
+
+
+def note_saving(place: object, has_failed: bool) -> None:
+    """Note an attempt to save a model. If the last one for a place has failed, the process does not exit with 0."""
+    if has_failed:
+        _unsaved.add(place)
+        _register_exit()
+    else:
+        _unsaved.discard(place)
 
 
 def is_command() -> bool:
@@ -169,12 +179,26 @@ def _exit(is_finalizing: bool = False) -> None:
     if _Process.registered_id != os.getpid():
         return
     _Process.registered_id = 0
+    if _unsaved and not _Process.exit_code:
+        _Process.exit_code = 1
+        _exit_with_error()
     if "goco_mpi.mpi.membership.last_meeting" in sys.modules and rank_process.running_mpi():
         from goco_mpi.mpi.membership.last_meeting import finalize_or_abort
 
         code, roll_call = _Process.exit_code, _Process.roll_call
         number = code % 256 if isinstance(code, int) else int(bool(code))
-        finalize_or_abort(number, is_command(), is_finalizing, roll_call.await_other_groups if roll_call else bool)
+        finalize_or_abort(
+            number, is_command(), is_finalizing, roll_call.await_other_groups if roll_call else lambda: None
+        )
+
+
+def _exit_with_error() -> None:
+    """Let the C library change the exit code, after Python has closed its files and finalized MPI."""
+    import ctypes
+
+    print(f"goco: the exit code is 1, as no model was saved in {', '.join(map(str, _unsaved))}.", file=sys.stderr)
+    library = ctypes.CDLL(None)
+    library["__cxa_atexit"](library["_exit"], ctypes.c_void_p(1), None)
 
 
 def _end() -> None:

@@ -12,7 +12,6 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
@@ -20,9 +19,10 @@ from goco_mpi.errors import SilenceError, hosts_text
 from goco_mpi.mpi import launcher, process_failures
 from goco_mpi.mpi.membership.mpi_abort import abort_job, exit_delay_s, flush_output
 from goco_mpi.mpi.membership.presence import Presence, absent, answers, hosts_of, look_all, presences
-from goco_mpi.mpi.membership.waiting import Patience, Waiting
+from goco_mpi.mpi.membership.waiting import RankWait
 from goco_mpi.mpi.polling import MAX_PAUSE_S
 from goco_mpi.mpi.start import MPI, REQUESTED_LEVEL
+from goco_mpi.protocol.membership.limits import VARIABLE, Phase
 
 LEFT_OUT_CODE = 75
 """Exit code of a program that has left ranks out, whose own work may be missing: EX_TEMPFAIL of sysexits.h."""
@@ -40,13 +40,10 @@ class Job:
 
     Attributes
     ----------
-    patience : Patience
-        That of the last meeting.
     end_file : Path or None
         Gets the exit code and the absent ranks before an abort, for job scripts: srun loses that code.
     """
 
-    patience = Patience()
     end_file: Path | None = None
 
 
@@ -86,9 +83,11 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_ot
     if is_command:  # Python's last collections would take longer than the evaluation, and the job waits for each rank
         _flush_files()
         gc.freeze()
-    if has_whole_job and Job.patience.limit_s < math.inf:  # no thread of Python runs during the finalize
+    limit_s = min((one.limit_s(Phase.EXIT) for one in groups), default=math.inf)
+    if has_whole_job and limit_s < math.inf:  # no thread of Python runs during the finalize
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
-        signal.alarm(math.ceil(min(Job.patience.seconds() + EXIT_S, 1e9)))
+        signal.alarm(math.ceil(min(limit_s + EXIT_S, 1e9)))
+        _announce_alarm(limit_s + EXIT_S)
     # With ULFM, mpi4py does not finalize. Open MPI 5.0 may wait there for failed ranks forever (its issue 11404). If a
     # process ends without it, mpiexec counts it as failed, too, and returns the exit code of the others.
     is_ours = REQUESTED_LEVEL is not None and launcher.requests_fault_tolerance()
@@ -116,7 +115,7 @@ def fail(error: SilenceError) -> NoReturn:
 
 
 @contextlib.contextmanager
-def watchdog(patience: Patience) -> Iterator[None]:
+def watchdog(presence: Presence, phase: Phase) -> Iterator[None]:
     """End this rank, and with it the job, if a rank freezes in a short call of MPI that blocks."""
     has_returned = threading.Event()
 
@@ -124,7 +123,7 @@ def watchdog(patience: Patience) -> Iterator[None]:
         waited_s = 0.0
         while not has_returned.wait(WATCH_S):
             waited_s += WATCH_S
-            if waited_s >= patience.seconds() + SPARE_S:
+            if waited_s >= presence.limit_s(phase) + SPARE_S:
                 _print(f"goco: a rank froze while MPI made a communicator. The job ends after {waited_s:g} s.")
                 os._exit(LEFT_OUT_CODE)
 
@@ -136,12 +135,21 @@ def watchdog(patience: Patience) -> Iterator[None]:
         has_returned.set()
 
 
+def _announce_alarm(seconds: float) -> None:
+    """Explain the signal shortly before it comes, if Python still runs then."""
+    text = f"goco: SIGALRM ends this rank, as its exit takes {seconds:g} s. Raise {VARIABLE} if that is expected."
+    timer = threading.Timer(min(seconds - 1.0, threading.TIMEOUT_MAX), _print, [text])
+    timer.daemon = True
+    with contextlib.suppress(RuntimeError):  # Python 3.12 starts no thread at its exit
+        timer.start()
+
+
 def _meet(groups: list[Presence], code: int) -> int:
     """Meet in each group, and return the highest exit code."""
     flush_output()
     for group in groups:
         group.rules.notes = group.rules.notes | {"code": code}
-        Waiting(group, replace(Job.patience, leaves_out=True), fail).meet(awaits_closed=False)
+        RankWait(group, Phase.EXIT, fail).meet()
         code = max([code, *(one.notes.get("code", 0) for one in group.rules.reports.values())])
     return code
 
@@ -154,7 +162,7 @@ def _end_without_absent(code: int, is_first: bool) -> NoReturn:
         _print(f"goco: the job ends without {hosts_text(hosts_of(absent))}, by MPI_Abort with the exit code {code}.")
         _write_end_file(code, {})
     else:
-        time.sleep(SPARE_S / (1 + has_ulfm) + exit_delay_s(MPI.COMM_WORLD.Get_rank()))
+        time.sleep((SPARE_S / 2 if has_ulfm else SPARE_S) + exit_delay_s(MPI.COMM_WORLD.Get_rank()))
     abort_job(MPI.COMM_WORLD, code, only_exits=has_ulfm and not is_first)
 
 

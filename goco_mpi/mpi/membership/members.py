@@ -3,30 +3,39 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
 from typing import Any, TypeVar, cast
 
-from goco_mpi.errors import GocoError
+from goco_mpi.errors import GocoError, RunError, disk_reason, hosts_text
 from goco_mpi.mpi import process_failures
 from goco_mpi.mpi.membership import last_meeting
+from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.membership.presence import Presence, answers
-from goco_mpi.mpi.membership.waiting import SUSPECT_S, Patience, Waiting, left_out_error
+from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, exclude, left_out_error
 from goco_mpi.mpi.polling import MAX_PAUSE_S, pause
 from goco_mpi.mpi.start import MPI
+from goco_mpi.protocol.membership.limits import Phase
 from goco_mpi.protocol.membership.roster import Missing
+from goco_mpi.protocol.membership.verdicts import SUSPECT_S
 
 GROUP_TAG = 32004
 """Open MPI creates a communicator of some ranks with ordinary messages."""
+PROBING_S = 3.0
+"""Time in which the other ranks report whether their disks work."""
 
 T = TypeVar("T")
 
 
 class _RanksMissing(BaseException):
     """Ends a collective action that has lost ranks. No handler of errors must take it for one."""
+
+
+class EndedEarlyError(RunError):
+    """A call that needs a rank which has ended."""
 
 
 class Members:
@@ -44,10 +53,8 @@ class Members:
     ----------
     comm : PolledComm
         Of the ranks that have passed the last meeting.
-    patience : Patience
-        That of calls which need every rank.
-    closing : Patience
-        That of `meet` and `together`.
+    named_late : set of int
+        The late ranks that a notice has named.
     is_together : bool
         Whether this rank is in the action of `together`.
     """
@@ -55,8 +62,10 @@ class Members:
     def __init__(self, comm: MPI.Intracomm, hosts: Sequence[str], poll_s: float) -> None:
         # With ULFM the reports need a communicator that no failed call has touched.
         self.presence = Presence(comm.Dup() if process_failures.is_fault_tolerant() else comm, hosts)
-        self._rules, self._poll_s, self._n_stretches = self.presence.rules, poll_s, 0
-        self.patience = self.closing = Patience()
+        self._rules, self._poll_s = self.presence.rules, poll_s
+        self._steps = itertools.count()
+        self._save: Callable[[list[int]], None] | None = None
+        self.named_late: set[int] = set()
         self.is_together = False
         self._use(comm)
 
@@ -82,25 +91,40 @@ class Members:
 
     @contextlib.contextmanager
     def in_rounds(self) -> Iterator[None]:
-        """Mark a stretch of rounds. A rank that stays in it counts as silent for those that `meet`."""
-        self._n_stretches += 1
-        self._rules.work = self._n_stretches
+        """Mark a stretch of rounds. A rank that makes no `step` in it is stuck for those that `meet`."""
+        is_outermost = self._rules.n_steps is None
+        self.step()
+        try:
+            with own.in_package():
+                yield
+        finally:
+            if is_outermost:
+                self._rules.n_steps = None
+
+    def step(self) -> None:
+        """Note progress in the rounds."""
+        self._rules.n_steps = next(self._steps)
+
+    @contextlib.contextmanager
+    def saving(self, save: Callable[[list[int]], None] | None) -> Iterator[None]:
+        """Give the waits that begin in a block their function to ``save``; see `RankWait`."""
+        before = self._save
+        self._save = save or before
         try:
             yield
         finally:
-            self._rules.work = 0
+            self._save = before
 
-    def meet(self, is_ready: Callable[[], object] = lambda: True) -> bool:
+    def meet(self, is_ready: Callable[[], object] = lambda: True, phase: Phase = Phase.END) -> bool:
         """Wait until all ranks are ready, and remove the missing ones from `comm`; return whether there are new ones.
 
         Collective. ``is_ready`` is called until the end, so that it can transfer messages for late ranks.
-        The job ends if more than half of the ranks are silent.
         """
         if self.is_together:  # only the end of the action can remove ranks
             self.wait(is_ready)
             self.barrier(is_ready)
             return False
-        before, waiting = self._rules.agreed, self.waiting(leaves_out=True)
+        before, waiting = self._rules.agreed, self.waiting(phase)
         waiting.until(is_ready)
         waiting.meet(is_ready)
         if self._rules.agreed == before:
@@ -120,7 +144,8 @@ class Members:
             result, agreed, self.is_together = None, None, True
             try:
                 self.check_losses()
-                result = action()
+                with own.in_package():
+                    result = action()
             except GocoError as error:
                 if not error.agreed:
                     raise
@@ -131,43 +156,53 @@ class Members:
                 self.waiting().until(lambda: self.missing != self._rules.agreed)
             finally:
                 self.is_together = False
-            if not self.meet():
+            if not self.meet(phase=Phase.EVALUATION):
                 if agreed is not None:
                     raise agreed
                 return cast("T", result)
+
+    def give_way(self, error: BaseException) -> None:
+        """Exclude this rank after an error, if its disk has failed, and that of another rank works."""
+        rules, waiting = self._rules, self.waiting()
+        if not rules.can_spare([rules.rank]) or own.disk_works():
+            return
+        waiting.until(lambda: waiting.waited_s >= PROBING_S, needs=lambda ranks: False)
+        gone = {rules.rank, *rules.suspects(SUSPECT_S)}
+        if rules.can_spare(gone) and any(one.signs.disk_works for k, one in rules.reports.items() if k not in gone):
+            this = hosts_text(self.presence.hosts_of([rules.rank]))
+            exclude(self.presence, [rules.rank], f"the file system has failed for {this}: {disk_reason(error)}")
 
     def close(self) -> None:
         """End the reports, unless the ranks have to meet again at their exit. It waits for no rank."""
         self.presence.meets_at_exit |= bool(self.missing.ranks)
         with answers.turn(False):
-            if self.comm != self.presence.comm and not self.missing.ranks:
+            if self.comm.plain != self.presence.comm and not self.missing.ranks:
                 self.comm.plain.Free()
             if not self.presence.meets_at_exit:
                 self.presence.close()
         self._use(cast("MPI.Intracomm", MPI.COMM_NULL))
-        self.patience = self.closing = Patience()  # their functions would keep the data of a run in memory
+        self.presence.stop_request = None
 
     # --- waits inside collective calls ---
 
-    def waiting(self, leaves_out: bool = False) -> Waiting:
-        """Return a new wait."""
-        is_closing = leaves_out or self.is_together
-        patience = replace(self.closing, leaves_out=True) if is_closing else self.patience
-        return Waiting(self.presence, patience, last_meeting.fail)
+    def waiting(self, phase: Phase = Phase.SET_UP) -> RankWait:
+        """Return a new wait. All waits in `together` have one phase."""
+        return RankWait(self.presence, Phase.EVALUATION if self.is_together else phase, last_meeting.fail, self._save)
 
     def wait(self, condition: Callable[[], object]) -> None:
         """Wait without using the core for a condition that needs all ranks of `comm`."""
 
         def is_over() -> object:
             self.check_losses()
+            self.check_calls()
             return condition()
 
         self.waiting().until(is_over)
 
-    def barrier(self, meanwhile: Callable[[], object] = bool) -> None:
+    def barrier(self, meanwhile: Callable[[], object] = lambda: None) -> None:
         """Wait for all ranks of `comm` without using the core. Collective."""
         with answers.turn(False):
-            request = self.comm.Ibarrier()
+            request = self.comm.plain.Ibarrier()
 
         def is_over() -> bool:
             meanwhile()
@@ -181,6 +216,11 @@ class Members:
             if self.is_together:
                 raise _RanksMissing
             self.require_all()
+
+    def check_calls(self) -> None:
+        """Raise an error if a rank has ended without the call in progress."""
+        if self._rules.n_calls and (ended := self._rules.ended_early()):
+            raise EndedEarlyError(f"fit needs rank {ended[0]} of comm, which has ended or has freed comm. {ADVICE}")
 
     def require_all(self) -> None:
         """End the job, or raise the error of MPI, if any rank is missing."""
@@ -205,17 +245,17 @@ class Members:
     @contextlib.contextmanager
     def _blocking(self) -> Iterator[None]:
         """Guard a collective call that blocks. If there is a limit, all ranks first come to it."""
-        has_limit = self.patience.limit_s < math.inf or self.patience.is_stopped is not None
+        has_limit = self.presence.stop_request is not None or self.presence.limit_s(Phase.SET_UP) < math.inf
         with answers.turn(False), contextlib.ExitStack() as stack:
             if has_limit and self._rules.size > 1:
                 self.barrier()
-                stack.enter_context(last_meeting.watchdog(self.patience))
+                stack.enter_context(last_meeting.watchdog(self.presence, Phase.SET_UP))
             yield
 
     def _shrink(self, missing: Missing) -> None:
         """Make a communicator of the remaining ranks. Only they take part in that, also without ULFM."""
         whole = self.presence.comm
-        with answers.turn(False), last_meeting.watchdog(self.closing):
+        with answers.turn(False), last_meeting.watchdog(self.presence, Phase.END):
             if missing.absent:
                 self._use(whole.Create_group(whole.Get_group().Excl(sorted(missing.ranks)), GROUP_TAG))
                 return
@@ -225,5 +265,4 @@ class Members:
                     return
 
     def _use(self, comm: MPI.Intracomm) -> None:
-        self.comm = PolledComm(comm)
-        self.comm.plain, self.comm.poll, self.comm.blocking = comm, self._poll, self._blocking
+        self.comm = PolledComm(comm, self._poll, self._blocking)

@@ -7,6 +7,7 @@ import pickle
 from array import array
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -14,10 +15,11 @@ from goco_mpi.mpi.membership.presence import abandoned, answers
 from goco_mpi.mpi.start import MPI
 
 
-class PolledComm(MPI.Intracomm):
-    """Has mpi4py's blocking calls that the package uses, built from nonblocking ones.
+@dataclass(eq=False)
+class PolledComm:
+    """Has mpi4py's blocking calls that the package uses, built from nonblocking ones, and no others.
 
-    A receive takes the tag 0 by default, as the reports of `goco_mpi.mpi.membership.presence` use the same communicator.
+    A receive takes the tag 0 by default, as the reports of a `Presence` use the same communicator.
 
     Attributes
     ----------
@@ -32,6 +34,12 @@ class PolledComm(MPI.Intracomm):
     plain: MPI.Intracomm
     poll: Callable[[Callable[[], object]], None]
     blocking: Callable[[], AbstractContextManager[None]]
+
+    def Get_rank(self) -> int:
+        return self.plain.Get_rank()
+
+    def Get_size(self) -> int:
+        return self.plain.Get_size()
 
     def complete(self, requests: list[MPI.Request]) -> None:
         """Wait for some requests."""
@@ -50,13 +58,16 @@ class PolledComm(MPI.Intracomm):
     def Bcast(self, buf: Any, root: int = 0) -> None:
         self._call(self.plain.Ibcast, buf, root)
 
+    def Reduce(self, sendbuf: Any, recvbuf: Any) -> None:
+        self._call(self.plain.Ireduce, sendbuf, recvbuf)
+
     def Allreduce(self, sendbuf: Any, recvbuf: Any, op: MPI.Op = MPI.SUM) -> None:
         self._call(self.plain.Iallreduce, sendbuf, recvbuf, op)
 
     def Send(self, buf: Any, dest: int, tag: int = 0) -> None:
         self._call(self.plain.Isend, buf, dest, tag)
 
-    def Recv(self, buf: Any, source: int = MPI.ANY_SOURCE, tag: int = 0, status: None = None) -> None:  # type: ignore[override]
+    def Recv(self, buf: Any, source: int = MPI.ANY_SOURCE, tag: int = 0) -> None:
         self._call(self.plain.Irecv, buf, source, tag)
 
     # --- objects ---
@@ -108,9 +119,9 @@ class PolledComm(MPI.Intracomm):
 
     # --- new communicators, which are plain ones ---
 
-    def Dup(self, *arguments: Any) -> Any:
+    def Dup(self) -> MPI.Intracomm:
         with self.blocking():
-            return self.plain.Dup(*arguments)
+            return self.plain.Dup()
 
     def Create_dist_graph_adjacent(self, *arguments: Any, **options: Any) -> MPI.Distgraphcomm:
         with self.blocking():

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, NoReturn, cast
 
 from goco_mpi.mpi import process_failures
 from goco_mpi.mpi.membership.mpi_abort import alarms
+from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.start import MPI
-from goco_mpi.protocol.membership.roster import Meetings, Report
+from goco_mpi.protocol.membership import limits
+from goco_mpi.protocol.membership.roster import RankReport, Roster
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.membership.mailbox import Mailbox
@@ -52,7 +54,10 @@ class Presence:
 
     Attributes
     ----------
-    rules : Meetings
+    rules : Roster
+    limits : Limits
+    stop_request : callable () -> object, or None
+        Returns whether a run was asked to stop.
     job_ranks : list of int
         The number of each rank in the job.
     meets_at_exit : bool
@@ -64,9 +69,11 @@ class Presence:
     """
 
     def __init__(self, comm: MPI.Intracomm, names: Sequence[str] = ()) -> None:
-        self.comm, self.rules = comm, Meetings(comm.Get_rank(), comm.Get_size())
+        self.comm, self.rules = comm, Roster(comm.Get_rank(), comm.Get_size())
         self.job_ranks = job_ranks_of(comm)
         hosts.update(zip(self.job_ranks, names, strict=False))
+        self.limits = limits.of_program(None)
+        self.stop_request: Callable[[], object] | None = None
         self.meets_at_exit = False
         self.after_look: Callable[[], None] = lambda: None
         self.mailbox: Mailbox | None = None
@@ -79,6 +86,15 @@ class Presence:
             presences.append(self)
         if self.rules.size > 1:
             answers.start()
+            own.start(MPI.COMM_WORLD.Get_size())
+
+    def is_stopped(self) -> bool:
+        """Return whether the job was asked to stop."""
+        return self.stop_request is not None and bool(self.stop_request())
+
+    def limit_s(self, phase: limits.Phase) -> float:
+        """Return the limit that holds now."""
+        return self.limits[phase].now_s(self.is_stopped())
 
     def hosts_of(self, ranks: Iterable[int]) -> dict[int, str]:
         """Return the hosts of some of these ranks, by their rank in the job."""
@@ -90,12 +106,17 @@ class Presence:
             if self not in presences:
                 return
             rules = self.rules
+            rules.signs = own.signs
             if self._failed is not None:
                 rules.lose(failed=self._failed.update())
             with process_failures.ignored():
                 self._receive()
             if rules.rank in rules.missing.absent:
+                self._send()
                 _stay_out()
+            if rules.owes_probe:
+                rules.owes_probe = False
+                own.probe_soon()
             absent.update(self.job_ranks[rank] for rank in rules.missing.absent)
             if absent:
                 rules.lose(rank for rank in rules.reports if self.job_ranks[rank] in absent)
@@ -129,7 +150,7 @@ class Presence:
             if not has_arrived:
                 self._receives.appendleft((sender, request))
                 return
-            self.rules.receive(sender, cast("Report", report))
+            self.rules.receive(sender, cast("RankReport", report))
 
     def _send(self) -> None:
         outbox, self.rules.outbox = self.rules.outbox, []

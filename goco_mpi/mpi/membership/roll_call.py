@@ -13,10 +13,12 @@ from goco_mpi.errors import InputError
 from goco_mpi.mpi import launcher, process_failures
 from goco_mpi.mpi.membership import last_meeting
 from goco_mpi.mpi.membership.presence import Presence, absent, lock, presences
-from goco_mpi.mpi.membership.waiting import ERROR_DELAY_S, Patience, Waiting, user_patience
+from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, limit_of_environment, notices, wait_for_start
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.start import LAUNCH, MPI
-from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
+from goco_mpi.protocol.membership import limits
+from goco_mpi.protocol.membership.limits import Phase
+from goco_mpi.protocol.membership.verdicts import ERROR_DELAY_S
 
 ANSWER_LIMIT_S = 30.0
 """Longest wait of a rank that cannot publish its end. A rank that has not imported goco_mpi never answers."""
@@ -44,9 +46,6 @@ class RollCall:
         self._rank, self._size = MPI.COMM_WORLD.Get_rank(), MPI.COMM_WORLD.Get_size()
         self._presence: Presence | None = None
         self._ended_rank = array("i", [-1])
-        self._n_calls = 0
-        with contextlib.suppress(InputError):  # the first session raises it
-            last_meeting.Job.patience = user_patience()
         MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=lambda *_: before_finalize()), True)
 
     def abort(self, message: str, code: int = 1) -> NoReturn:
@@ -60,20 +59,21 @@ class RollCall:
 
     def begin_call(self, waits: bool) -> None:
         """Count a call. The first one always ``waits`` for all ranks."""
-        self._n_calls += 1
         if self._presence is None:
             self._meet()
-        elif waits:
-            waiting = Waiting(self._presence, last_meeting.Job.patience, last_meeting.fail)
-            WaitNotice().wait_for_all(self._presence.comm.Ibarrier(), waiting.until)
+            return
+        self._presence.rules.n_calls += 1
+        if waits:
+            notices.is_joining = True
+            RankWait(self._presence, Phase.SET_UP, last_meeting.fail).until(self._presence.comm.Ibarrier().Test)
+            notices.is_joining = False
 
     def end(self, code: object, grace_s: float, last_actions: Callable[[], None]) -> None:
         """End this rank with the argument of ``sys.exit``; abort the job if other ranks would wait for it."""
         answer = None
         if self._presence is not None:
             with lock:
-                self._presence.rules.notes |= {"n_calls": self._n_calls}
-                self._presence.rules.announce()
+                self._presence.rules.end_calls()
                 self._presence.look()
         elif code or not _publish_end(self._rank):
             answer = self._answer(self._rank)
@@ -99,18 +99,15 @@ class RollCall:
                 return wait(answer, time.perf_counter() + limit_s)
             return False
         assert self._presence is not None
-        rules, waiting = self._presence.rules, Waiting(self._presence, Patience(leaves_out=True), last_meeting.fail)
-        waiting.until(lambda: self._ended().keys() >= rules.reports.keys() or waiting.waited_s >= limit_s)
+        rules, waiting = self._presence.rules, RankWait(self._presence, Phase.EXIT, last_meeting.fail)
+        waiting.until(
+            lambda: len(rules.ended()) == len(rules.reports) or waiting.waited_s >= limit_s, needs=lambda ranks: False
+        )
         return waiting.waited_s < limit_s
 
-    def _ended(self) -> dict[int, int]:
-        """Return the number of calls of each other rank that has ended."""
-        assert self._presence is not None
-        reports = self._presence.rules.reports
-        return {rank: one.notes["n_calls"] for rank, one in reports.items() if "n_calls" in one.notes}
-
     def _check_ended(self) -> None:
-        if ended := [rank for rank, n_calls in self._ended().items() if n_calls < self._n_calls]:
+        assert self._presence is not None
+        if ended := self._presence.rules.ended_early():
             self._abort_for(ended[0], is_first=self._rank == min(set(range(self._size)).difference(ended)))
 
     def _abort_for(self, ended: int, is_first: bool) -> None:
@@ -122,15 +119,17 @@ class RollCall:
         return MPI.COMM_WORLD.Iallreduce(MPI.IN_PLACE, self._ended_rank, MPI.MAX)
 
     def _meet(self) -> None:
-        answer, notice, began_s = self._answer(-1), WaitNotice(), time.perf_counter()
-        while not wait(answer, time.perf_counter() + max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S)):
+        def check_previous(waited_s: float) -> None:
             if _has_published_end(previous := (self._rank - 1) % self._size):
                 self._abort_for(previous, is_first=True)
-            notice.waited(time.perf_counter() - began_s)
+
+        wait_for_start(self._answer(-1), check_previous, max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S))
         if (ended := self._ended_rank[0]) >= 0:
             self._abort_for(ended, is_first=self._rank == (ended + 1) % self._size)
         self._presence = Presence(MPI.COMM_WORLD.Dup())
         self._presence.meets_at_exit, self._presence.after_look = True, self._check_ended
+        with contextlib.suppress(InputError):  # the first session raises it
+            self._presence.limits = limits.of_program(limit_of_environment())
 
 
 def _name_of_end(rank: int) -> str | None:

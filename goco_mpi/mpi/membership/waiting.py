@@ -1,4 +1,4 @@
-"""Wait for other ranks. Name those that are silent, and at a limit leave them out or end with an error."""
+"""Wait for other ranks, and carry out the verdicts of `goco_mpi.protocol.membership.verdicts`."""
 
 from __future__ import annotations
 
@@ -7,64 +7,33 @@ import math
 import os
 import sys
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
 from typing import NoReturn
 
 from goco_mpi.errors import InputError, SilenceError, hosts_text
+from goco_mpi.mpi import polling
+from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import Presence, answers, attend, lock
 from goco_mpi.mpi.polling import MAX_PAUSE_S, MIN_PAUSE_S
+from goco_mpi.mpi.start import MPI
+from goco_mpi.protocol.membership.limits import ENDS, VARIABLE, Limit, Phase
+from goco_mpi.protocol.membership.roster import Standing
+from goco_mpi.protocol.membership.verdicts import Decision, Needs, WaitRules
 
-VARIABLE = "GOCO_SHUTDOWN_S"
-STOPPED = "The job ends, as it was asked to stop."
-ASK_S, MAX_QUESTIONS_PER_S = 0.25, 200
-"""Time between two questions of a waiting rank, and the most questions that all ranks together ask a busy one."""
-LONGEST_STEP_S = 0.5
-"""Longest time between two checks that counts as waiting. After a longer one, this rank was itself stopped."""
-SUSPECT_S = 1.5
-"""Silence after which the waiting ranks save what they have."""
-MIN_LIMIT_S = 3.0
-"""Shortest silence that ends a wait, as a healthy rank on a busy node may be silent for a second."""
 NOTICE_S = 10.0
-"""Silence after which a notice names the rank. Each further notice takes twice as long."""
-ERROR_DELAY_S = 2.0
-"""Time that the first waiting rank has to end the job, before the others print the same error."""
+"""Time after which a wait prints a notice. Each further notice of its kind takes twice as long."""
+NO_PROGRESS_S = 60.0
+"""The same for a sum whose ranks answer."""
 LONG_WAIT_S, LONG_PAUSE_S = 10.0, 1e-2
 """Time after which a waiting rank sleeps longer between two tests, and that sleep."""
+ADVICE = (
+    "Every rank must make the same calls of goco_mpi, such as fit or DataParallel. For a call on fewer ranks, pass "
+    "their communicator, such as comm=MPI.COMM_SELF."
+)
 
 
-@dataclass(frozen=True)
-class Patience:
-    """The time limit of a wait for a silent rank, and the actions before and at that limit.
-
-    Attributes
-    ----------
-    limit_s : float
-    option : str
-        The user's option for that limit.
-    leaves_out : bool
-        Whether the others then go on without that rank. Otherwise it is an error.
-    is_stopped : callable () -> bool, optional
-        Whether the job was asked to stop. The limit is then at most ``stop_limit_s``.
-    save : callable (silent ranks) -> None, optional
-        Called again and again while ranks are silent. It must not call MPI.
-    """
-
-    limit_s: float = math.inf
-    option: str = VARIABLE
-    leaves_out: bool = False
-    is_stopped: Callable[[], bool] | None = None
-    stop_limit_s: float = 5.0
-    save: Callable[[list[int]], None] | None = None
-
-    def seconds(self) -> float:
-        """Return the limit that holds now."""
-        is_stopped = self.is_stopped is not None and self.is_stopped()
-        return max(min(self.limit_s, self.stop_limit_s if is_stopped else math.inf), MIN_LIMIT_S)
-
-
-def user_patience(default_s: float = math.inf, option: str = VARIABLE) -> Patience:
-    """Return the limit of the environment, or else the default of an option.
+def limit_of_environment() -> Limit | None:
+    """Return the limit in the environment variable, if it is set.
 
     Raises
     ------
@@ -72,127 +41,201 @@ def user_patience(default_s: float = math.inf, option: str = VARIABLE) -> Patien
         If the variable is no positive number.
     """
     if not (text := os.environ.get(VARIABLE)):
-        return Patience(default_s, option)
+        return None
     with contextlib.suppress(ValueError):
         if float(text) > 0.0:
-            return Patience(float(text))
+            return Limit(float(text))
     raise InputError(f"{VARIABLE} must be a number of seconds above 0, such as 600. Got {text!r}.")
 
 
-class Waiting:
-    """One wait of this rank. A short one sends no message.
+class _Notices:
+    """The notices of this process. It ``is_joining`` from the start of a call until all ranks are known to make it."""
+
+    def __init__(self) -> None:
+        self.is_joining = self.has_named_holders = False
+        self.n_of_joining = self.n_of_suspects = 0
+
+    def note_wait(self, seconds: float) -> None:
+        """Say once in a call that it waits for ranks which may not make it."""
+        if self.is_joining and seconds >= NOTICE_S * 2**self.n_of_joining:
+            self.is_joining = False
+            self.n_of_joining += 1
+            _print(f"this call waits for the other ranks. It goes on if they are only late. {ADVICE}")
+
+
+notices = _Notices()
+
+
+def wait_for_start(request: MPI.Request, check: Callable[[float], None] | None = None, period_s: float = 1.0) -> None:
+    """Complete a collective call of ranks that have no reports yet. ``check`` gets the time so far in each period."""
+    began_s = time.perf_counter()
+    notices.is_joining = True
+    while not polling.wait(request, time.perf_counter() + period_s):
+        notices.note_wait(time.perf_counter() - began_s)
+        if check is not None:
+            check(time.perf_counter() - began_s)
+    notices.is_joining = False
+
+
+class RankWait:
+    """One wait of this rank.
 
     Parameters
     ----------
     presence : Presence
-    patience : Patience
+    phase : Phase
     fail : callable (error)
         Ends the job. A program that caught an exception instead would go on with half of a collective call.
-
-    Attributes
-    ----------
-    waited_s : float
-        Its time so far, without that in which this rank was stopped.
+    save : callable (ranks) -> None, optional
+        Called again and again while these ranks hold up the wait. It must not call MPI.
     """
 
-    _n_notices = 0
-
-    def __init__(self, presence: Presence, patience: Patience, fail: Callable[[SilenceError], NoReturn]) -> None:
-        self._presence, self._rules, self._patience, self._fail = presence, presence.rules, patience, fail
-        self._period_s = max(ASK_S, presence.rules.size / MAX_QUESTIONS_PER_S)
-        self._awaits_closed = True
+    def __init__(
+        self,
+        presence: Presence,
+        phase: Phase,
+        fail: Callable[[SilenceError], NoReturn],
+        save: Callable[[list[int]], None] | None = None,
+    ) -> None:
+        self._presence, self._phase, self._fail, self._save = presence, phase, fail, save
+        self._roster = presence.rules
         self.restart()
 
     def restart(self) -> None:
         """Set the time of this wait to 0."""
-        self._checked_s, self._has_named = time.perf_counter(), False
-        self.waited_s = self._counted_s = 0.0
+        self._rules = WaitRules(self._roster, self._phase)
+        self._checked_s = time.perf_counter()
+        self._has_printed = False
 
-    def until(self, condition: Callable[[], object]) -> None:
+    @property
+    def waited_s(self) -> float:
+        """See `WaitRules`."""
+        return self._rules.waited_s
+
+    def until(self, condition: Callable[[], object], needs: Needs = len) -> None:
         """Wait without using the core until a condition holds; see `check`."""
         pause_s = MIN_PAUSE_S
         with answers.turn(False):
             while not condition():
-                self.check()
+                self.check(needs)
                 time.sleep(pause_s)
                 pause_s = min(1.5 * pause_s, MAX_PAUSE_S if self.waited_s < LONG_WAIT_S else LONG_PAUSE_S)
 
-    def meet(self, transfer: Callable[[], object] = bool, awaits_closed: bool = True) -> None:
+    def meet(self, transfer: Callable[[], object] = lambda: None) -> None:
         """Arrive at the next meeting, and call ``transfer`` until this rank has passed it."""
 
         def has_passed() -> bool:
             transfer()
             with lock:
-                self._presence.look()
-                if is_past := self._rules.may_pass(awaits_closed):
-                    self._presence.look()
+                self._look()
+                if is_past := self._roster.may_pass():
+                    self._look()
             return is_past
 
-        self._awaits_closed = awaits_closed
         with lock:
-            self._rules.arrive()
+            self._roster.arrive()
         self.until(has_passed)
 
-    def check(self, is_held_up_by: Callable[[set[int]], object] = bool) -> None:
-        """Count the time since the last call, and act if this wait ``is_held_up_by`` the silent and absent ranks."""
+    def check(self, needs: Needs = len) -> None:
+        """Count the time since the last call, and act if this wait ``needs`` suspect ranks. By default it needs all."""
         attend()
-        now, rules, patience = time.perf_counter(), self._rules, self._patience
-        self.waited_s += min(now - self._checked_s, LONGEST_STEP_S)
-        self._checked_s = now
-        if self.waited_s < self._counted_s + self._period_s:
+        before_s, self._checked_s = self._checked_s, time.perf_counter()
+        if not self._rules.count(self._checked_s - before_s):
+            return
+        presence, excluded = self._presence, self._roster.missing.absent
+        if self._phase not in (*ENDS, Phase.SHARE):
+            notices.note_wait(self.waited_s)
+            if excluded and needs(set(excluded)):
+                self._fail(left_out_error(presence.hosts_of(excluded)))
+        with lock:
+            self._look()
+            self._rules.ask()
+            self._look()
+            limit = presence.limits[self._phase]
+            decision, ranks = self._rules.verdict(limit, presence.is_stopped(), needs, self._quiet_s())
+            if decision is not Decision.WAIT:
+                self._print_notice(decision, limit)
+        if ranks and self._save is not None:
+            with answers.turn(True), own.in_package():
+                self._save(sorted(ranks))
+        if decision in (Decision.EXCLUDE, Decision.END_JOB):
+            self._end_wait(decision, ranks, limit)
+
+    def check_progress(self, describe: Callable[[float], SilenceError]) -> None:
+        """Raise the error that ``describe`` makes of a time, if this wait has lasted as long as a sum may."""
+        limit = self._presence.limits[Phase.PROGRESS]
+        if self.waited_s < min(limit.seconds, math.inf if notices.has_named_holders else NO_PROGRESS_S):
             return
         with lock:
-            self._presence.look()
-            if not self._counted_s:
-                rules.begin_wait()
-            rules.awaits_rounds = patience.leaves_out and not rules.work and self._awaits_closed
-            rules.waited(self.waited_s - self._counted_s)
-            self._counted_s, silent = self.waited_s, rules.silent(SUSPECT_S)
-            self._presence.look()
-        if not patience.leaves_out and is_held_up_by(set(rules.missing.absent)):
-            self._fail(left_out_error(self._presence.hosts_of(rules.missing.absent)))
-        if silent and is_held_up_by({*silent, *rules.missing.ranks}):
-            if patience.save is not None:
-                with answers.turn(True):
-                    patience.save(silent)
-            with lock:
-                self._act(is_held_up_by)
+            if not self._rules.may_decide(self._quiet_s(), limit.seconds):
+                return
+        if self.waited_s >= limit.seconds:
+            error = describe(limit.seconds)
+            raise SilenceError(f"{error} {_remedy(limit)}", error.hosts)
+        notices.has_named_holders = True
+        _print(f"{describe(NO_PROGRESS_S)} Rank {self._roster.rank} waits {_duration(limit, limit.seconds)}")
 
-    def _act(self, is_held_up_by: Callable[[set[int]], object]) -> None:
-        """Name the silent ranks, and at the limit leave them out or fail."""
-        rules, patience, limit_s = self._rules, self._patience, self._patience.seconds()
-        silent = rules.silent(SUSPECT_S)
-        is_first = rules.is_first_waiting(SUSPECT_S + self._period_s)
-        overdue = rules.silent(limit_s + ERROR_DELAY_S * (not is_first))
-        if overdue and patience.leaves_out and rules.can_spare(silent):
-            named = hosts_text(self._presence.hosts_of(overdue))
-            leave_out(self._presence, overdue, f"{named} did not answer for {limit_s:g} s ({patience.option})")
+    def _look(self) -> None:
+        self._roster.awaits_closed = self._phase in (Phase.END, Phase.EVALUATION)
+        self._presence.look()
+
+    def _quiet_s(self) -> float | None:
+        unreached = self._rules.unreached
+        return own.quiet_s(() if self._roster.has_majority_without(unreached) else unreached)
+
+    def _end_wait(self, decision: Decision, ranks: Mapping[int, Standing], limit: Limit) -> None:
+        limit_s = self._presence.limit_s(self._phase)
+        fact = self._fact(ranks, limit_s)
+        if decision is Decision.EXCLUDE:
+            exclude(self._presence, list(ranks), f"{fact} ({limit.option})" if limit.option else fact)
             return
-        if overdue and (
-            not rules.can_spare(overdue) if patience.leaves_out else is_held_up_by({*overdue, *rules.missing.ranks})
-        ):
-            hosts = self._presence.hosts_of(rules.silent(limit_s - SUSPECT_S))  # the ranks of a node freeze together
-            why = "Fewer than half of the ranks remain." if patience.leaves_out else "The others cannot go on alone."
-            remedy = f"Raise {patience.option} if that is expected." if limit_s >= patience.limit_s else STOPPED
-            self._fail(SilenceError(f"{hosts_text(hosts)} did not answer for {limit_s:g} s. {why} {remedy}", hosts))
-        notice_s = NOTICE_S * 2**Waiting._n_notices
-        if is_first and not self._has_named and (late := rules.silent(notice_s)):
-            self._has_named, Waiting._n_notices = True, Waiting._n_notices + 1
-            limit = "without a limit" if limit_s == math.inf else f"for at most {limit_s:g} s"
-            sys.stderr.write(
-                f"goco: {hosts_text(self._presence.hosts_of(late))} did not answer for {notice_s:g} s, and may be "
-                f"frozen or busy. The others wait {limit}. Set {patience.option} to change that.\n"
-            )
+        why = "Fewer than half of the ranks remain." if self._phase in ENDS else "The others cannot go on alone."
+        remedy = _remedy(limit) if limit_s >= limit.seconds else "The job ends, as it was asked to stop."
+        self._fail(SilenceError(f"{fact}. {why} {remedy}", self._presence.hosts_of(ranks)))
+
+    def _print_notice(self, decision: Decision, limit: Limit) -> None:
+        notice_s = NOTICE_S * 2**notices.n_of_suspects
+        if self._has_printed or not (self._rules.is_first and (ranks := self._rules.suspects(notice_s))):
+            return
+        self._has_printed = True
+        notices.n_of_suspects += 1
+        if decision is Decision.WAIT_IN_MINORITY:
+            this = hosts_text(self._presence.hosts_of([self._roster.rank]))
+            _print(f"{this} reaches no majority of the ranks, and may be cut off. It waits until they end the job.")
+        else:
+            duration = _duration(limit, self._presence.limit_s(self._phase))
+            _print(f"{self._fact(ranks, notice_s)}, and may be frozen or busy. The others wait {duration}")
+
+    def _fact(self, ranks: Mapping[int, Standing], seconds: float) -> str:
+        """Return the hosts of some ranks with their states."""
+        facts = []
+        for standing in dict.fromkeys(ranks.values()):
+            hosts = self._presence.hosts_of(rank for rank in ranks if ranks[rank] is standing)
+            facts.append(f"{hosts_text(hosts)} {standing.value}")
+        return f"{', and '.join(facts)} for {seconds:g} s"
 
 
-def leave_out(presence: Presence, ranks: list[int], fact: str) -> None:
+def exclude(presence: Presence, ranks: list[int], fact: str) -> None:
     """Go on without some ranks for the rest of the job, and print the reason."""
+    _print(f"{fact}. The other ranks go on alone, and then end the job.")
     with lock:
         presence.rules.lose(ranks)
         presence.look()
-    sys.stderr.write(f"goco: {fact}. The other ranks go on alone, and then end the job.\n")
 
 
 def left_out_error(hosts: dict[int, str]) -> SilenceError:
-    """Return the error of a call that needs ranks which were left out before."""
+    """Return the error of a call that needs ranks which were excluded before."""
     return SilenceError(f"This call needs {hosts_text(hosts)}, which the job has left out. Start it again.", hosts)
+
+
+def _duration(limit: Limit, seconds: float) -> str:
+    text = "without a limit." if seconds == math.inf else f"for at most {seconds:g} s."
+    return f"{text} Set {limit.option} to change that." if limit.option else text
+
+
+def _remedy(limit: Limit) -> str:
+    return f"Raise {limit.option} if that is expected." if limit.option else "Check their nodes."
+
+
+def _print(text: str) -> None:
+    sys.stderr.write(f"goco: {text}\n")

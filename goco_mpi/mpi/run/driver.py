@@ -14,9 +14,9 @@ from goco_mpi.core.methods import Encoding
 from goco_mpi.core.methods.base import Task
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.presence import LOOK_S, attend
-from goco_mpi.mpi.membership.waiting import Waiting
 from goco_mpi.protocol.actions import Compute, Wait
 from goco_mpi.protocol.gradient_work import GradientWork
+from goco_mpi.protocol.membership.limits import Phase
 from goco_mpi.protocol.rounds import RankRounds
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ def drive(
     rank: RankRounds,
     transport: Transport,
     progress_thread: ProgressThread | None = None,
-    waiting: Waiting | None = None,
+    members: Members | None = None,
 ) -> None:
     """Go through all rounds of a rank.
 
@@ -79,12 +79,15 @@ def drive(
         The transport of the rank's exchange.
     progress_thread : ProgressThread, optional
         Receives messages while a block of the gradient is computed.
-    waiting : Waiting, optional
-        Watches the waits without a deadline.
+    members : Members, optional
+        Reports the progress, and watches the waits without a deadline.
     """
     compute_block = rank.worker.gradients.compute_block
+    waiting = None if members is None else members.waiting(Phase.ROUND)
     for action in rank.run():
         attend()
+        if members is not None:
+            members.step()
         if isinstance(action, Wait):
             if waiting is None or action.until < math.inf:
                 transport.progress(action.until)

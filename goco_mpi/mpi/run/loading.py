@@ -6,7 +6,7 @@ import math
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from goco_mpi.config.layout import Layout
@@ -44,10 +44,13 @@ class Loading:
         None for an objective of the user.
     load_s : float
         Duration in seconds.
+    n_test_rows : dict of int to int
+        Those of each rank that has any.
     """
 
     rows: HeldRows | None = None
     load_s: float = 0.0
+    n_test_rows: dict[int, int] = field(default_factory=dict)
 
     @property
     def sizes(self) -> list[int] | None:
@@ -89,7 +92,10 @@ def load(
     """
     start, config, has_standby = time.perf_counter(), layout.config, layout.method.exchange == "standby"
 
+    n_test_rows: dict[int, int] = {}
+
     def load_on(readers: Ranks) -> HeldRows:
+        nonlocal n_test_rows
         with ExitStack() as own:
             source = own.enter_context(open_data(config, readers, location=location))
             source.keeps_first_scaling = keeps_first_scaling
@@ -98,6 +104,8 @@ def load(
             )
             if source.on_root and (model := rows.objective) is not None:  # rank 0 has only checked for itself
                 check_model(model.n_features - config.data.intercept, model.n_outputs, VECTORS_OF_RUN, readers.gather)
+            counts = readers.gather(0 if rows.test is None else rows.test.n_rows)
+            n_test_rows = dict(zip(readers.on_time, counts, strict=True))
             examine(rows)
             stack.push(own.pop_all())
         return rows
@@ -107,4 +115,6 @@ def load(
         rows = load_without_late(session, layout.placement, location, load_on)
     else:
         rows = session.on_all_ranks(lambda: load_on(session))
-    return local_objective(rows, layout, session.rank), Loading(rows, time.perf_counter() - start)
+    if rows.readers.late:
+        n_test_rows = rows.readers.from_root(lambda: n_test_rows)
+    return local_objective(rows, layout, session.rank), Loading(rows, time.perf_counter() - start, n_test_rows)

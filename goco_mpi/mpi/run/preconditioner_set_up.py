@@ -47,7 +47,7 @@ class PreconditionerSetUp(Observer):
         self.method = Preconditioned(layout.method)
         self._session, self._layout, self._gossip, self._is_new = session, layout, gossip, is_new
         self._holders = shard_holders(layout.placement)
-        self._driver = SumDriver(session, self._holders, layout.config.stop.sum_wait_s)
+        self._driver = SumDriver(session, self._holders)
         self._all_have_result: Callable[[], bool] | None = None
         self._schedule = StepSchedule(1.0)
         self._error: InputError | None = None

@@ -17,9 +17,6 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Encoding
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, Survivors, ranks_text, shards_text
-from goco_mpi.errors import SilenceError, hosts_text
-from goco_mpi.mpi.membership.waiting import leave_out
-from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds
@@ -91,19 +88,3 @@ class RankFailureHandler(Observer):
 def with_new_owners(layout: Layout, local: LocalObjective, rank: int, survivors: Survivors) -> LocalObjective:
     """Return a rank's objective, whose loss includes the shards that the rank owns among the survivors."""
     return local.owning(survivors.owned(rank, layout.placement.shards_of(rank)), layout.placement.n_shards)
-
-
-def stop_without(session: Session, rank: Rounds, silent: list[int], message: str) -> None:
-    """Stop a run in which all holders of a shard have been silent for its limit, and leave these ranks out.
-
-    Raises
-    ------
-    SilenceError
-        If fewer than half of the ranks would remain.
-    """
-    presence = session.members.presence
-    text = f"{message} Silent: {hosts_text(presence.hosts_of(silent))}"
-    if not presence.rules.can_spare(silent):
-        raise SilenceError(f"{text}.", presence.hosts_of(silent))
-    leave_out(presence, silent, text)
-    rank.stop(LOST_SHARD)

@@ -40,7 +40,7 @@ def assessed(
         return driver.run(computation, partial(driver.compute, term=computation.term))
 
     with answers.turn(False):
-        driver = SumDriver(remaining, holders, layout.config.stop.sum_wait_s)
+        driver = SumDriver(remaining, holders)
         try:
             found = assess(problem, run, ended, tolerance, layout.config.record.optimum)
             driver.close()

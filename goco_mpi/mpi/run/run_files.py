@@ -98,12 +98,18 @@ class RunDirectory(OutputDirectory):
         """
         try:
             yield StatusWriter(self.status)
-        finally:
-            if self._session.root and not self.claim.is_lost():
-                with contextlib.suppress(OSError):
-                    stop_file(self.path).unlink(missing_ok=True)
-                with contextlib.suppress(OSError):
-                    checkpoint_files.directory_of(self.path).rmdir()
+        except BaseException:
+            self._tidy()
+            raise
+        self._session.together(self._tidy)
+
+    def _tidy(self) -> None:
+        if self._session.root and not self.claim.is_lost():
+            with contextlib.suppress(OSError):
+                stop_file(self.path).unlink(missing_ok=True)
+            with contextlib.suppress(OSError):
+                checkpoint_files.directory_of(self.path).rmdir()
+        self.close()
 
     def save_first(self, config: RunConfig, verbose: bool, outcome: Outcome) -> None:
         """Write a provisional record on this rank alone, unless another rank of the job has written one."""
@@ -113,7 +119,7 @@ class RunDirectory(OutputDirectory):
             if self._result_of_job() is not None:
                 raise InputError("another rank was quicker")
 
-        with contextlib.suppress(GocoError):  # the final record may still succeed, or else says why not
+        with contextlib.suppress(GocoError, OSError):  # the final record may still succeed, or else says why not
             check()
             self._write_run(self.path, config, self._session.environment(is_alone=True), outcome, check)
             if verbose:

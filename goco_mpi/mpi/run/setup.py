@@ -33,7 +33,6 @@ from goco_mpi.linear import objectives
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.membership.presence import answers
-from goco_mpi.mpi.run import limits
 from goco_mpi.mpi.run.checkpoint.beginning import begin
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
@@ -220,7 +219,7 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Run:
     if freezer := Freezer(session, config.inject) if config.inject.freezes else None:
         observers.insert(0, freezer)
     if isinstance(state, SolverRun):
-        driver = SumDriver(session, layout.piece_holders, config.stop.sum_wait_s, has_late_ranks=bool(ranks.late))
+        driver = SumDriver(session, layout.piece_holders, has_late_ranks=True)
         driver.rules.sums.expect_late(ranks.late)
         intervals = [1] if needs.params else _join_intervals(config)
         rank = SumRounds(
@@ -269,13 +268,9 @@ def _vector_rounds(
 
         observers.append(check := ToleranceCheck(session, layout, tolerance, problem.start))
     if layout.grid is not None:
-        from goco_mpi.mpi.run.rank_failures import stop_without
-        from goco_mpi.protocol.gossip.silence import SilenceWatch
+        from goco_mpi.mpi.gossip.share_wait import ShareWait
 
-        limit = limits.at_end(config.stop)
-        observers.append(
-            SilenceWatch(layout.grid, limit.limit_s, f"Raise {limit.option}", partial(stop_without, session))
-        )
+        observers.append(ShareWait(session.members, layout.grid.holders))
     if config.method.preconditioned:
         from goco_mpi.mpi.run.preconditioner_set_up import PreconditionerSetUp
 
@@ -389,7 +384,7 @@ def _connect(
     if layout.method.exchange == "allreduce":
         from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
 
-        reductions = AllreduceTransport(session.comm, layout.method.message_size_in(context), session.poll_s)
+        reductions = AllreduceTransport(session.comm.plain, layout.method.message_size_in(context), session.poll_s)
         return reductions.exchange, reductions
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip  # the default method needs none of its modules
 

@@ -16,9 +16,11 @@ from goco_mpi.core.local_objective import ModelObjective, RowObjective
 from goco_mpi.data.load import HeldRows
 from goco_mpi.errors import InputError, SilenceError
 from goco_mpi.linear.preparation import Preparation
+from goco_mpi.mpi.membership import exit_hooks
+from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.progress_thread import ProgressThread
-from goco_mpi.mpi.run import earlier_defaults, evaluate, limits, same_data
+from goco_mpi.mpi.run import earlier_defaults, evaluate, same_data
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.driver import drive
@@ -30,6 +32,7 @@ from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
+from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.actions import ComputePiece
 from goco_mpi.protocol.rounds import RankRounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
@@ -117,7 +120,7 @@ def _load(
 
     local, loading = load(session, layout, stack, point is not None and point.keeps_first_scaling, identify)
     if point is not None:
-        point = dataclasses.replace(point, data=(loading.readers or session).broadcast(identity))
+        point = dataclasses.replace(point, data=(loading.readers or session).from_root(lambda: identity))
     return layout, local, loading, point
 
 
@@ -126,16 +129,14 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
 
     Results and errors are those of `train_experiment`. ``facts`` are further attributes of the outcome.
     """
-    members, stop = session.members, problem.layout.config.stop
-    before = members.patience, members.closing
     with answers.turn(True):
         run = set_up(session, problem, control)
-        n_test_rows = _begin_together(session, run, control.requests)
+        if not exit_hooks.is_command():
+            run.rank.wrap_hooks(control.observers, own.in_package(False))
+        _begin_together(session, run, control.requests)
         save = FirstSave(session, run, lambda outcome: control.save_first(dataclasses.replace(outcome, **facts)))
-        members.patience = limits.in_rounds(stop, control.requests)
-        members.closing = dataclasses.replace(limits.at_end(stop), save=save)
         _go_through_rounds(session, run, save)
-    members.closing = dataclasses.replace(limits.in_evaluation(stop), save=save)
+    n_test_rows = [problem.loading.n_test_rows.get(rank, 0) for rank in range(session.size)]
     scratch = None if control.resume_point is None else control.resume_point.directory.parent
     outcome: Outcome | None = None
 
@@ -149,9 +150,8 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
         if run.recorders.checkpoints is not None and session.root:
             run.recorders.checkpoints.clean_up()  # all ranks have written their parts, and the result is safe
 
-    with answers.turn(True):
+    with answers.turn(True), session.members.saving(save):
         session.together(conclude)
-    members.patience, members.closing = before  # `save` would keep the rows in memory
     return outcome
 
 
@@ -159,25 +159,28 @@ def _go_through_rounds(session: Session, run: Run, save: FirstSave) -> None:
     """Go through the rounds, and close their transport in a meeting of the ranks that remain."""
     members, rank, transport = session.members, run.rank, run.transport
     try:
-        with members.in_rounds():
-            if isinstance(transport, SumDriver):
-                members.patience = dataclasses.replace(members.patience, save=save)
+        if isinstance(transport, SumDriver):
+            with members.saving(save):
                 _take_sums(cast("SumRounds", rank), transport)
-            else:
-                has_thread = run.problem.layout.config.method.progress_thread
-                with ProgressThread(transport.take_in_all) if has_thread else contextlib.nullcontext() as thread:
-                    drive(cast("RankRounds", rank), transport, thread, members.waiting())
+        else:
+            has_thread = run.problem.layout.config.method.progress_thread
+            thread = ProgressThread(transport.take_in_all) if has_thread else None
+            with members.in_rounds(), thread or contextlib.nullcontext():
+                drive(cast("RankRounds", rank), transport, thread, members)
     except SilenceError:
         if rank.has_one_result:  # other methods have no state to resume from in the middle of a round
             save([])
         raise
+    except InputError as error:  # of a copy that this rank has read only now
+        session.give_way(error)
+        raise
     save.note_end()
-    if isinstance(transport, SumDriver):
-        transport.close()
-        if run.problem.loading.late:
+    with members.saving(save):
+        if isinstance(transport, SumDriver):
+            transport.close()
             members.meet()  # no rank may take a message of the evaluation for one of the sums
-    else:
-        transport.close(rank.round, rank.counts.rounds, rank.diverged, members)
+        else:
+            transport.close(rank.round, rank.counts.rounds, rank.diverged, members)
 
 
 def _take_sums(rank: SumRounds, driver: SumDriver) -> None:
@@ -198,13 +201,15 @@ def _take_sums(rank: SumRounds, driver: SumDriver) -> None:
         driver.stop_answering()
 
 
-def _begin_together(session: Session, run: Run, requests: StopRequests | None) -> list[int]:
-    """Cancel the rounds if a rank was asked to stop in the set-up; return the test rows of each rank. Collective."""
-    ranks = run.problem.loading.readers or session
-    ranks.barrier()
-    reason, local = None if requests is None else requests.pending(time.perf_counter()), run.problem.local
-    n_own = local.test.n_rows if isinstance(local, RowObjective) and local.test is not None else 0
-    of_ranks = dict(zip(ranks.on_time, ranks.gather((n_own, reason is not None)), strict=True))
-    if any(is_stopped for _, is_stopped in of_ranks.values()):
-        run.rank.cancel(reason)
-    return [of_ranks[rank][0] if rank in of_ranks else 0 for rank in range(session.size)]
+def _begin_together(session: Session, run: Run, requests: StopRequests | None) -> None:
+    """Cancel the rounds if a rank was asked to stop in the set-up. Collective."""
+
+    def reason() -> str | None:
+        return None if requests is None else requests.pending(time.perf_counter())
+
+    def is_any_stopped(ranks: Ranks) -> bool:
+        ranks.barrier()
+        return any(ranks.gather(reason()))
+
+    if (run.problem.loading.readers or session).repeated(is_any_stopped):
+        run.rank.cancel(reason())

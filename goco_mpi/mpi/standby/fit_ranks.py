@@ -6,30 +6,30 @@ next one.
 
 from __future__ import annotations
 
+import contextlib
 import functools
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import TypeVar
 
 from goco_mpi.compute import threads
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.membership import exit_hooks
-from goco_mpi.mpi.membership.waiting import user_patience
+from goco_mpi.mpi.membership.answering_ranks import AnsweringRanks
+from goco_mpi.mpi.membership.members import EndedEarlyError
+from goco_mpi.mpi.membership.waiting import limit_of_environment, notices, wait_for_start
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI
-from goco_mpi.mpi.wait_notice import WaitNotice
 from goco_mpi.pieces.piece_holders import PieceHolders, default_copies, default_n_pieces
 from goco_mpi.pieces.rank_groups import default_n_groups
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.pieces.terms import Term
+from goco_mpi.protocol.membership import limits
+from goco_mpi.protocol.membership.limits import Phase
 
 T = TypeVar("T")
 
-TIME_LIMIT_S = 3600.0
-"""Time without a new piece after which a sum fails. Two ranks may do something else for long between two fits."""
-CLOSING_S = 600.0
-"""Default limit of a meeting at the end of a fit. All ranks have begun that fit, so that none does other work."""
 PIECES_OF_TWO_RANKS = 4
 """Two ranks cannot spread the work of a slow one, and each further piece costs a pass over the vector."""
 MIN_RANKS_IN_TWO_GROUPS = 16
@@ -56,8 +56,6 @@ class FitRanks(Session):
     Attributes
     ----------
     driver : SumDriver
-    notice : WaitNotice
-        Says so if a fit waits long for ranks that may not have joined it.
     """
 
     def __init__(self, comm: MPI.Intracomm | None = None, for_gossip: bool = False) -> None:
@@ -65,9 +63,8 @@ class FitRanks(Session):
         if comm is not None and not (launch := launcher.inspect()).is_guess:  # other groups use cores, too
             self.ranks_on_node = max(self.ranks_on_node, launch.n_local)
         self.holders = holders_of_fit(self.size, self.ranks_per_node(), for_gossip)
-        self.driver = SumDriver(self, self.holders, TIME_LIMIT_S, option="", in_program=True)
-        self.driver.notice = self.notice = WaitNotice()
-        self.members.closing = user_patience(CLOSING_S)
+        self.members.presence.limits = limits.of_fit(limit_of_environment())
+        self.driver = SumDriver(self, self.holders, in_program=True)
         self._ended = False
         launcher.limit_loaded_blas()
 
@@ -79,7 +76,7 @@ class FitRanks(Session):
     def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
         """See `Ranks`."""
         try:
-            with threads.single_blas(), self.members.in_rounds():  # one BLAS limit for all pieces
+            with threads.single_blas():  # one BLAS limit for all pieces
                 return self.driver.run(
                     computation, functools.partial(self.driver.compute, term=term or computation.term)
                 )
@@ -89,12 +86,16 @@ class FitRanks(Session):
             raise
 
     def without_late(
-        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool]
+        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool], root_reads: bool = False
     ) -> tuple[Ranks, T | None]:
         """See `Ranks`. The next sum does not wait for the late ranks either."""
-        ranks, result = super().without_late(action, can_spare)
+        ranks, result = super().without_late(action, can_spare, root_reads)
         self.driver.rules.sums.expect_late(ranks.late)
         return ranks, result
+
+    def answering(self, late: Mapping[int, float] = Ranks.late) -> Ranks:
+        """See `Ranks`."""
+        return AnsweringRanks(self, lambda ranks: not self.holders.lost(set(ranks)), late)
 
     def agree(self, name: str, value: T) -> T:
         """See `Ranks`."""
@@ -108,13 +109,24 @@ class FitRanks(Session):
         """See `Ranks`."""
         if self.members.is_together:
             super().barrier()
-        else:
-            self.members.require_all()
-            self._meet_in_call()
+            return
+        self.members.require_all()
+        with self.in_call():
+            super().barrier()
 
-    def _meet_in_call(self) -> None:
+    @contextlib.contextmanager
+    def in_call(self) -> Iterator[None]:
+        """See `Session`."""
+        self._count_call()
+        try:
+            yield
+        except EndedEarlyError as error:
+            self.end_job(error)
+            raise
+        notices.is_joining = False
+
+    def _count_call(self) -> None:
         exit_hooks.needs_all_ranks()
-        self.notice.wait_for_all(self.comm.Ibarrier(), self.members.wait)
 
     def end_with_process(self, on_all_ranks: bool = True) -> None:
         """End when the process does. It first leaves all its sums, as a rank may wait in another one than the first."""
@@ -131,8 +143,7 @@ class FitRanks(Session):
             return
         self._ended = True
         try:
-            self.members.closing = self.members.patience  # the other ranks may be busy with their program
-            self.driver.close()
+            self.driver.close(Phase.EXIT)
         except Exception as error:
             self.end_job(error)
 
@@ -141,7 +152,7 @@ class FitRanks(Session):
 def job_ranks(for_gossip: bool) -> Ranks:
     """Return all ranks of the job. Collective; only the first call waits for the other ranks."""
     if not exit_hooks.needs_all_ranks(waits=True):
-        WaitNotice().wait_for_start(MPI.COMM_WORLD.Ibarrier())
+        wait_for_start(MPI.COMM_WORLD.Ibarrier())
     if MPI.COMM_WORLD.Get_size() == 1:
         Session().close()  # which checks that the launcher has started no more
         return Ranks()

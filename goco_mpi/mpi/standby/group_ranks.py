@@ -11,12 +11,13 @@ import threading
 from array import array
 from typing import cast
 
-from goco_mpi.errors import RunError
 from goco_mpi.mpi.membership import exit_hooks
-from goco_mpi.mpi.standby.fit_ranks import TIME_LIMIT_S, FitRanks, job_ranks
+from goco_mpi.mpi.membership.presence import lock
+from goco_mpi.mpi.membership.waiting import ADVICE, notices, wait_for_start
+from goco_mpi.mpi.standby.fit_ranks import FitRanks, job_ranks
 from goco_mpi.mpi.start import MPI
-from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
 from goco_mpi.pieces.ranks import Ranks
+from goco_mpi.protocol.membership import limits
 
 _all_sums: list[GroupRanks] = []
 
@@ -35,28 +36,19 @@ class GroupRanks(FitRanks):
     def __init__(self, comm: MPI.Intracomm, for_gossip: bool) -> None:
         super().__init__(comm, for_gossip)
         self._for_gossip, self.n_users, self.is_open = for_gossip, 0, True
-        self._left_rank, self._last_meeting = array("i", [-1]), MPI.Request()
         self._closer: threading.Thread | None = None
 
     def serves(self, comm: MPI.Intracomm, for_gossip: bool) -> bool:
         """Return whether a fit on a communicator can use these sums."""
-        return self.is_open and for_gossip == self._for_gossip and comm.Compare(self.comm) == MPI.CONGRUENT
+        return self.is_open and for_gossip == self._for_gossip and comm.Compare(self.comm.plain) == MPI.CONGRUENT
 
     @property
     def has_ended(self) -> bool:
         """Whether all ranks have left, and the threads and communicators are freed."""
         return self._closer is not None and not self._closer.is_alive()
 
-    def _meet_in_call(self) -> None:
-        """Wait for all ranks. A rank that has left answers one more meeting with its number."""
-        if self.fault_tolerant:
-            self.notice.wait_for_all(self.comm.Ibarrier(), self.members.wait)
-            return
-        self.notice.wait_for_all(self.comm.Iallreduce(MPI.IN_PLACE, self._left_rank, MPI.MAX), self.members.wait)
-        if (rank := self._left_rank[0]) >= 0:
-            error = RunError(f"fit needs rank {rank} of comm, which has ended or has freed comm. {ADVICE}")
-            self.end_job(error)
-            raise error
+    def _count_call(self) -> None:
+        self.members.presence.rules.n_calls += 1
 
     def leave(self) -> None:
         """See `FitRanks`."""
@@ -65,9 +57,8 @@ class GroupRanks(FitRanks):
             self._leave()
 
     def _leave(self) -> None:
-        if self._left_rank[0] < 0 and not self.fault_tolerant:
-            self._left_rank[0] = self.rank
-            self._last_meeting = self.comm.Iallreduce(MPI.IN_PLACE, self._left_rank, MPI.MAX)
+        with lock:
+            self.members.presence.rules.end_calls()
         super().leave()
 
     def end_later(self) -> None:
@@ -90,7 +81,6 @@ class GroupRanks(FitRanks):
         self.is_open = False
         self._leave()
         super().end()
-        self.members.waiting(leaves_out=True).until(lambda: self._last_meeting.Test() or self.members.missing.ranks)
         self.close()
 
 
@@ -100,8 +90,7 @@ def ranks_of_fit(comm: MPI.Intracomm | None, for_gossip: bool) -> Ranks:
         ranks = job_ranks(for_gossip)
     else:
         ranks = _group_ranks(MPI.Intracomm(comm), for_gossip)  # not a subclass with other methods
-    if isinstance(ranks, FitRanks):
-        ranks.notice.begin_call()
+    notices.is_joining = True
     return ranks
 
 
@@ -123,9 +112,7 @@ def _shared_or_new(comm: MPI.Intracomm, for_gossip: bool) -> GroupRanks:
         exit_hooks.cancel(sums.leave, sums.end)
     earlier = next((sums for sums in _all_sums if sums.serves(comm, for_gossip)), None)
     all_have_it = array("i", [earlier is not None])
-    # A rank that ends before its first fit cannot report that, as it does not know the communicator.
-    if not WaitNotice().wait_for_start(comm.Iallreduce(MPI.IN_PLACE, all_have_it, MPI.MIN), TIME_LIMIT_S):
-        exit_hooks.abort(f"has waited {TIME_LIMIT_S:g} s for the other ranks of comm to join a fit. {ADVICE}")
+    wait_for_start(comm.Iallreduce(MPI.IN_PLACE, all_have_it, MPI.MIN), _check_first_wait)
     if earlier is not None:
         if all_have_it[0]:
             return earlier
@@ -133,6 +120,12 @@ def _shared_or_new(comm: MPI.Intracomm, for_gossip: bool) -> GroupRanks:
     _all_sums.append(sums := GroupRanks(comm, for_gossip))
     sums.end_with_process(on_all_ranks=False)
     return sums
+
+
+def _check_first_wait(waited_s: float) -> None:
+    """End the job at a limit. A rank that ends before its first fit cannot report that, as it has no session."""
+    if waited_s >= limits.FIT_PROGRESS_S:
+        exit_hooks.abort(f"has waited {limits.FIT_PROGRESS_S:g} s for the other ranks of comm to join a fit. {ADVICE}")
 
 
 @functools.cache

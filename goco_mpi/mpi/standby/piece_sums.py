@@ -6,8 +6,6 @@ imports the rules only after the ranks have met, so that the others do not wait 
 
 from __future__ import annotations
 
-import math
-import sys
 import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -19,14 +17,16 @@ from goco_mpi.compute.abandoning import while_needed
 from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError, RunError, SilenceError, hosts_text
 from goco_mpi.mpi.membership.presence import attend
-from goco_mpi.mpi.membership.waiting import SUSPECT_S, Patience, Waiting
+from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, limit_of_environment
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI, thread_advice
-from goco_mpi.mpi.wait_notice import ADVICE, WaitNotice
 from goco_mpi.pieces.piece_holders import PieceHolders, default_copies
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.pieces.terms import Term, as_term, read_only
+from goco_mpi.protocol.membership import limits
+from goco_mpi.protocol.membership.limits import Phase
+from goco_mpi.protocol.membership.verdicts import SUSPECT_S
 
 if TYPE_CHECKING:
     from goco_mpi.protocol.actions import ComputePiece
@@ -41,10 +41,6 @@ POLLS_PER_ANSWER = 30
 """The same as a multiple of the sleep of a waiting rank, where ranks share cores."""
 LONGEST_WAIT_S = 0.1
 """Time after which a waiting rank checks for silent ranks, and whether a notice is due."""
-ROUNDING = 1e-6
-"""Relative error of a sum of durations."""
-LONG_WAIT_S = 60.0
-"""Time without progress after which a rank names those for which it waits, once."""
 FROZEN = "They are frozen, or much slower than the others."
 
 
@@ -57,15 +53,11 @@ class SumDriver:
     ----------
     session : Session
     holders : PieceHolders
-    time_limit_s : float, optional
-        Time without a new piece after which the missing ones are an error.
-    option : str
-        Name of the user's option for this limit, for messages; empty if there is none.
     in_program : bool
         Whether the thread also answers between the calls, as a program may be in a call of MPI that waits for a late
         rank. It is an `InputError` if MPI does not allow that.
     has_late_ranks : bool
-        Whether some ranks come later. The sums then have the communicator of the session, until a meeting after them.
+        Whether ranks may come later. The sums then have the communicator of the session, until a meeting after them.
 
     Attributes
     ----------
@@ -73,18 +65,12 @@ class SumDriver:
     transport : BroadcastTransport
     wait_s : float
         Seconds that `drive` has waited for other ranks.
-    notice : WaitNotice or None
-        Receives the time without progress.
     """
-
-    notice: WaitNotice | None = None
 
     def __init__(
         self,
         session: Session,
         holders: PieceHolders,
-        time_limit_s: float | None = None,
-        option: str = "stop.sum_wait_s",
         in_program: bool = False,
         has_late_ranks: bool = False,
     ) -> None:
@@ -102,9 +88,8 @@ class SumDriver:
         self.rules = Computations(session.rank, holders, time.perf_counter, latency_s(session.share_cores))
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
         self.transport = connect(comm, self.rules, session.poll_s, self.rules.looked)
-        self._session, self._holders, self._option, self._has_named_ranks = session, holders, option, False
-        self._time_limit_s = math.inf if time_limit_s is None else time_limit_s
-        self.wait_s = self._waited_s = self._overslept_s = 0.0
+        self._session, self._holders = session, holders
+        self.wait_s = self._overslept_s = 0.0
         self._thread: ProgressThread | None = None
         if session.size > 1 and MPI.Query_thread() >= MPI.THREAD_SERIALIZED:
             period_s = max(ANSWER_EVERY_S, POLLS_PER_ANSWER * session.poll_s)
@@ -131,31 +116,41 @@ class SumDriver:
             If pieces are missing, and none has arrived for the time limit, or all ranks that hold them have failed.
             With ``survives_loss`` the actions end by themselves in the second case.
         """
-        from goco_mpi.protocol.actions import Call, ComputePiece
-
         if self._has_failed:
             raise RunError("An earlier sum has ended with an error. Its pieces would be mixed with those of this one.")
         between_calls = self._thread if self._in_program else None
         if between_calls is not None:
             between_calls.pause()
-        self._has_failed, self._waited_s, sums = True, 0.0, self.rules.sums
-        waiting = self._session.members.waiting()
+        self._has_failed = True
+        with self._session.members.in_rounds():
+            result = self._perform(actions, compute, survives_loss)
+        self._has_failed = False
+        if between_calls is not None:
+            between_calls.resume()
+        return result
+
+    def _perform(self, actions: Actions[T], compute: Callable[[ComputePiece], None], survives_loss: bool) -> T:
+        from goco_mpi.protocol.actions import Call, ComputePiece
+
+        members, sums = self._session.members, self.rules.sums
+        waiting, is_waiting = members.waiting(Phase.SUM), False
         while True:
             attend()
+            members.step()
             try:
                 action = next(actions)
             except StopIteration as end:
                 self.transport.progress()
-                self._has_failed = False
-                if between_calls is not None:
-                    between_calls.resume()
                 return cast("T", end.value)
             if isinstance(action, ComputePiece):
                 compute(action)
+                is_waiting = False
             elif isinstance(action, Call):
                 self.call(action.function)
             else:
-                self._wait(action.until, waiting)
+                if not is_waiting:
+                    waiting.restart()
+                is_waiting = self._wait(action.until, waiting)
             if sums.ended and not survives_loss and (lost := sums.lost()):
                 raise self._loss(lost[0])
 
@@ -164,7 +159,7 @@ class SumDriver:
         self.transport.progress()
         if not action.is_needed:
             return
-        self._waited_s, end_s = 0.0, time.perf_counter() + max(duration_s - self._overslept_s, 0.0)
+        end_s = time.perf_counter() + max(duration_s - self._overslept_s, 0.0)
 
         def compute(piece: int) -> Term | None:
             return while_needed(lambda: action.needs(piece), lambda: term(piece))
@@ -193,34 +188,19 @@ class SumDriver:
     def _answering(self, function: Callable[..., T], *arguments: object) -> T:
         return function(*arguments) if self._thread is None else self._thread.run(function, *arguments)
 
-    def _wait(self, until: float, waiting: Waiting) -> None:
-        """Wait until a message arrives or a time."""
+    def _wait(self, until: float, waiting: RankWait) -> bool:
+        """Wait until a message arrives or a time; return whether the sums have made no progress."""
         sums, agreement, began_s = self.rules.sums, self.rules.agreement, time.perf_counter()
-        until = min(until, began_s + LONGEST_WAIT_S)
-        awaited, end_s = (sums.progress, agreement.number), min(until, began_s + self._time_limit_s - self._waited_s)
-        self.transport.progress(end_s)
+        awaited = sums.progress, agreement.number
+        self.transport.progress(min(until, began_s + LONGEST_WAIT_S))
         self.wait_s += time.perf_counter() - began_s
-        if not self._waited_s:
-            waiting.restart()
-        # If this rank was stopped meanwhile, only the time until the planned end counts.
-        self._waited_s += max(min(time.perf_counter(), end_s) - began_s, 0.0)
-        if (sums.progress, agreement.number) != awaited:
-            self._waited_s = 0.0
-        elif self._waited_s >= self._time_limit_s * (1.0 - ROUNDING):
-            advice = f"Raise {self._option} if that is expected." if self._option else "Check their nodes."
-            text, hosts = self._delay(self._time_limit_s)
-            raise SilenceError(f"{text} {advice}", hosts)
-        elif self._waited_s >= LONG_WAIT_S and not self._has_named_ranks:
-            self._has_named_ranks = True
-            limit = "without a limit" if self._time_limit_s == math.inf else f"for at most {self._time_limit_s:g} s"
-            advice = f" Set {self._option} to change that." if self._option else ""
-            sys.stderr.write(f"goco: {self._delay(LONG_WAIT_S)[0]} Rank {self._session.rank} waits {limit}.{advice}\n")
-        if self.notice is not None:
-            self.notice.waited(self._waited_s)
         if self._session.members.is_together:
             self._session.members.check_losses()
-        if self._waited_s:
-            waiting.check(self._needs)
+        if (sums.progress, agreement.number) != awaited:
+            return False
+        waiting.check(self._needs)
+        waiting.check_progress(self._delay)
+        return True
 
     def _needs(self, ranks: set[int]) -> bool:
         """Return whether the sums cannot go on without some ranks."""
@@ -229,8 +209,8 @@ class SumDriver:
         voters = self.rules.agreement.silent_voters
         return bool(ranks) and bool(self._holders.lost(ranks) or (len(voters) > 1 and ranks.issuperset(voters)))
 
-    def _delay(self, seconds: float) -> tuple[str, dict[int, str]]:
-        """Return the sentences that name the ranks for which this one has waited so long, and the suspect hosts."""
+    def _delay(self, seconds: float) -> SilenceError:
+        """Return the error that names the ranks for which this one has waited so long."""
         if ranks := self.rules.agreement.silent_voters or self.rules.shares.silent:
             fact = f"Ranks {ranks} did not answer within {seconds:g} s."
         else:
@@ -239,7 +219,7 @@ class SumDriver:
             fact = f"Ranks {ranks} did not compute piece {piece} within {seconds:g} s."
         presence = self._session.members.presence
         hosts = presence.hosts_of(presence.rules.silent(SUSPECT_S) or ranks)
-        return f"{fact} Look at {hosts_text(hosts)}. {FROZEN}", hosts
+        return SilenceError(f"{fact} Look at {hosts_text(hosts)}. {FROZEN}", hosts)
 
     def _loss(self, piece: int) -> RunError:
         """Return the error for a piece that no remaining rank can add."""
@@ -256,11 +236,11 @@ class SumDriver:
         if thread is not None:
             thread.__exit__(None, None, None)
 
-    def close(self) -> None:
+    def close(self, phase: Phase = Phase.END) -> None:
         """Begin no further sum, and answer the remaining ranks until all have their last total. Collective."""
         self.stop_answering()
-        self.rules.sums.left.add(self._session.rank)
-        self.transport.close(self._session.members)
+        self.rules.sums.leave()
+        self.transport.close(self._session.members, phase)
 
     def agree(self, value: T, name: str = "agree") -> T:
         """Return the value that one of the ranks has passed, the same one on every rank."""
@@ -293,13 +273,13 @@ class PieceSums(SumDriver):
             copies = default_copies(session.size)
             holders = PieceHolders(len(pieces), session.size, copies, ranks_per_node=session.ranks_per_node())
         self._function, self._pieces = function, {piece: pieces[piece] for piece in holders.held(session.rank)}
-        super().__init__(session, holders, time_limit_s, "time_limit_s", in_program=True)
+        session.members.presence.limits = limits.of_sums(limit_of_environment(), time_limit_s)
+        super().__init__(session, holders, in_program=True)
 
     def end(self, time_limit_s: float | None = None) -> None:
         """Close the sums, and leave out ranks that are later than a limit, by default that of the sums. Collective."""
-        members, limit_s = self._session.members, self._time_limit_s if time_limit_s is None else time_limit_s
-        if limit_s < members.closing.limit_s:
-            members.closing = Patience(limit_s, "time_limit_s")
+        if time_limit_s is not None:
+            self._session.members.presence.limits = limits.of_sums(limit_of_environment(), time_limit_s)
         self.close()
 
     @property

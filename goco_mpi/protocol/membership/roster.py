@@ -1,21 +1,37 @@
-"""Meetings that can leave ranks out: the rules of one rank, without MPI or a clock.
+"""The state of each rank of a group, as one of them sees it, and their meetings.
 
-A rank that arrives at a meeting reports that to all others. A rank that waits asks the others for a report from time to
-time, and counts how long each is silent. It may then *leave out* the silent ones. That is never undone, every report
-passes it on, and reports of such ranks no longer count.
+A rank that waits asks the others for a report from time to time. It counts how long each is silent, or makes no
+progress. An exclusion is never undone, every report passes it on, and reports of excluded ranks no longer count.
 
-A rank passes a meeting when all remaining ranks have arrived and name the same missing ranks as it does, or when one of
-them has passed. The missing ranks of a rank only grow, so that all remaining ranks pass with the same ones.
+A rank that arrives at a meeting reports that to all others. It passes when all remaining ranks have arrived and name
+the same missing ranks as it does, or when one of them has passed. The missing ranks of a rank only grow, so that all
+remaining ranks pass with the same ones.
 """
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Collection, Iterable
 from typing import Any, NamedTuple
 
+PROBE_S = 0.5
+"""Time between two probes of a rank's disk."""
+
+
+class Standing(enum.Enum):
+    """The state of a rank. A stuck one answers, but makes no progress in the code of the package."""
+
+    WORKING = "works"
+    STUCK_IN_ROUNDS = "made no progress"
+    STUCK_ON_DISK = "got no answer from its file system"
+    SILENT = "did not answer"
+    ENDED = "has ended"
+    FAILED = "has failed"
+    EXCLUDED = "was left out"
+
 
 class Missing(NamedTuple):
-    """The ranks that were left out for their silence, and those that have failed."""
+    """The ranks that were excluded, and those that have failed."""
 
     absent: frozenset[int] = frozenset()
     failed: frozenset[int] = frozenset()
@@ -26,21 +42,32 @@ class Missing(NamedTuple):
         return self.absent | self.failed
 
 
-class Report(NamedTuple):
-    """The state of a rank, with the attributes of `Meetings`, and whether it asks for the receiver's."""
+class Signs(NamedTuple):
+    """Whether a process is in the code of the package, the number of probes of its disk, and the result of the last."""
+
+    is_in_package: bool = False
+    n_probes: int = 0
+    disk_works: bool = False
+
+
+class RankReport(NamedTuple):
+    """Attributes of a `Roster`, and whether the sender asks for the receiver's report, and for a probe of its disk."""
 
     notes: dict[str, Any]
     n_arrived: int = 0
     n_passed: int = 0
     missing: Missing = Missing()
     agreed: Missing = Missing()
-    work: int = 0
+    n_steps: int | None = None
+    signs: Signs = Signs()
+    last_call: int | None = None
     is_closed: bool = False
     asks: bool = False
+    asks_for_probe: bool = False
 
 
-class Meetings:
-    """The meetings of one rank. Reports between two ranks must arrive in their order.
+class Roster:
+    """The knowledge of one rank about its group. Reports between two ranks must arrive in their order.
 
     Attributes
     ----------
@@ -52,72 +79,136 @@ class Meetings:
         Those of the last meeting that it has passed.
     notes : dict
         A few short facts for the other ranks.
-    work : int
-        Number of the stretch of rounds in which this rank computes; otherwise 0.
-    awaits_rounds : bool
-        Whether a rank counts as silent while it stays in the same stretch. Its thread may answer although it hangs.
+    n_steps : int or None
+        Grows with the progress of this rank in the rounds of this group; None outside of them.
+    signs : Signs
+    n_calls : int
+        Number of the calls that this rank has begun, and that every rank must make.
     is_closed : bool
         Whether this rank has sent its last report.
-    reports : dict of int to Report
+    awaits_closed : bool
+        Whether it still needs a rank that has done so, which then counts as silent.
+    owes_probe : bool
+        Whether a probe of this rank's disk is due.
+    reports : dict of int to RankReport
         The newest one of each remaining other rank.
-    outbox : list of (int, Report)
+    outbox : list of (int, RankReport)
     """
 
     def __init__(self, rank: int, size: int) -> None:
         self.rank, self.size = rank, size
-        self.n_arrived = self.n_passed = self.work = 0
+        self.n_arrived = self.n_passed = self.n_calls = 0
         self.missing = self.agreed = Missing()
         self.notes: dict[str, Any] = {}
-        self.awaits_rounds = self.is_closed = False
-        self.reports = {other: Report({}) for other in range(size) if other != rank}
-        self.outbox: list[tuple[int, Report]] = []
-        self._asked: set[int] = set()
-        self._silent_s: dict[int, float] = {}
+        self.n_steps: int | None = None
+        self.signs = Signs()
+        self.is_closed = self.awaits_closed = self.owes_probe = False
+        self.reports = {other: RankReport({}) for other in range(size) if other != rank}
+        self.outbox: list[tuple[int, RankReport]] = []
+        self._last_call: int | None = None
+        self._silent_s: dict[int, float] = {}  # of the ranks with an open question
+        self._step_s = dict.fromkeys(self.reports, 0.0)
+        self._disk_s = dict.fromkeys(self.reports, 0.0)
+        self._n_counted_probes = 0
         self._since_lower_asked_s = 0.0
 
-    def arrive(self) -> None:
-        """Arrive at the next meeting."""
-        self.n_arrived += 1
-        self.announce()
+    # --- states ---
 
-    def may_pass(self, awaits_closed: bool = True) -> bool:
-        """Pass the meeting if that is possible; return whether this rank is past it."""
-        if self.n_passed == self.n_arrived:
-            return True
-        awaited = (one for one in self.reports.values() if awaits_closed or not one.is_closed)
-        if ahead := next((one for one in self.reports.values() if one.n_passed == self.n_arrived), None):
-            self.agreed = ahead.agreed
-        elif all(one.n_arrived == self.n_arrived and one.missing == self.missing for one in awaited):
-            self.agreed = self.missing
-        else:
-            return False
-        self.n_passed += 1
-        if self.missing.ranks:  # otherwise the others need no news, or ask for it
-            self.announce()
-        return True
+    def standing(self, rank: int, seconds: float, step_s: float) -> Standing:
+        """Return the state of another rank. It has lasted some ``seconds`` above 0, or ``step_s`` in the rounds."""
+        if rank in self.missing.ranks:
+            return Standing.FAILED if rank in self.missing.failed else Standing.EXCLUDED
+        report = self.reports[rank]
+        if report.is_closed and not self.awaits_closed:
+            return Standing.ENDED
+        if self._silent_s.get(rank, 0.0) >= seconds:
+            return Standing.SILENT
+        if report.signs.is_in_package and self._disk_s[rank] >= seconds:
+            return Standing.STUCK_ON_DISK
+        if report.signs.is_in_package and self._step_s[rank] >= step_s:
+            return Standing.STUCK_IN_ROUNDS
+        return Standing.WORKING
 
-    def close(self) -> None:
-        """Send the last report."""
-        if not self.is_closed:
-            self.is_closed = True
-            self.outbox += [(rank, self._report()) for rank in self.reports]
+    def suspects(self, seconds: float, step_s: float = float("inf")) -> dict[int, Standing]:
+        """Return the ranks that are silent or stuck; see `standing`."""
+        found = {rank: self.standing(rank, seconds, step_s) for rank in self.reports}
+        return {rank: one for rank, one in found.items() if one not in (Standing.WORKING, Standing.ENDED)}
 
-    def announce(self) -> None:
-        """Send a report to all remaining ranks."""
-        self._send(self.reports)
+    def silent(self, seconds: float) -> list[int]:
+        """Return the ranks that have been silent for so long, also in earlier waits."""
+        return [rank for rank, standing in self.suspects(seconds).items() if standing is Standing.SILENT]
 
-    def receive(self, sender: int, report: Report) -> None:
-        """Take in a report."""
-        if sender not in self.reports:
+    def in_long_step(self, seconds: float) -> list[int]:
+        """Return the ranks that have been in one step of their rounds for so long, also in a callback."""
+        return [rank for rank in self.reports if self._step_s[rank] >= seconds]
+
+    def ended(self) -> dict[int, int]:
+        """Return the number of calls of each other rank that will begin no further one."""
+        return {rank: one.last_call for rank, one in self.reports.items() if one.last_call is not None}
+
+    def ended_early(self) -> list[int]:
+        """Return the ranks that have ended without a call that this one has begun."""
+        return [rank for rank, n_calls in self.ended().items() if n_calls < self.n_calls]
+
+    def is_first_waiting(self, seconds: float) -> bool:
+        """Return whether no lower rank has asked for so long. This one then speaks for the waiting ranks."""
+        return self._since_lower_asked_s >= seconds
+
+    def can_spare(self, ranks: Collection[int]) -> bool:
+        """Return whether half of the living ranks remain without these."""
+        return self._lead_without(ranks) >= 0
+
+    def has_majority_without(self, ranks: Collection[int]) -> bool:
+        """Return whether the other ranks are the majority. Of two halves, it is that with the lowest remaining rank."""
+        lead = self._lead_without(ranks)
+        return lead > 0 or (lead == 0 and min([self.rank, *self.reports]) not in ranks)
+
+    def _lead_without(self, ranks: Collection[int]) -> int:
+        n_remaining = self.size - len(self.missing.ranks.union(ranks))
+        return 2 * n_remaining - (self.size - len(self.missing.failed))
+
+    # --- events ---
+
+    def begin_wait(self) -> None:
+        """Note that this rank begins to wait."""
+        self._since_lower_asked_s = 0.0
+
+    def waited(self, seconds: float, asks_for_probe: bool = False) -> None:
+        """Count time in which this rank has run and waited, and ask for reports. A frozen rank gets one question.
+
+        The own probes are the clock for the disks of the others. So a disk that is slow for all makes no rank stuck.
+        """
+        has_probed = self.signs.disk_works and self.signs.n_probes > self._n_counted_probes
+        self._n_counted_probes = self.signs.n_probes
+        self._since_lower_asked_s += seconds
+        self.owes_probe |= asks_for_probe
+        answering = self.reports.keys() - self._silent_s
+        for rank in self._silent_s:
+            self._silent_s[rank] += seconds
+        for rank in answering:
+            self._silent_s[rank] = 0.0
+            if self.reports[rank].n_steps is not None:
+                self._step_s[rank] += seconds
+            if has_probed and asks_for_probe:
+                self._disk_s[rank] += PROBE_S
+        self._send(answering, asks=True, asks_for_probe=asks_for_probe)
+
+    def receive(self, sender: int, report: RankReport) -> None:
+        """Take in a report. A rank that asks is not stuck: it waits."""
+        if (before := self.reports.get(sender)) is None:
             return
-        if not (self.awaits_rounds and report.work and report.work == self.reports[sender].work):
-            self._silent_s.pop(sender, None)
         self.reports[sender] = report
-        self._asked.discard(sender)
+        self._silent_s.pop(sender, None)
+        if report.asks or (report.n_steps, report.signs.is_in_package) != (before.n_steps, before.signs.is_in_package):
+            self._step_s[sender] = self._disk_s[sender] = 0.0
+        if report.signs.n_probes != before.signs.n_probes:
+            self._disk_s[sender] = 0.0
         self.lose(*report.missing)
         if report.asks:
             self._send([sender])
-            self._since_lower_asked_s *= sender > self.rank
+            self.owes_probe |= report.asks_for_probe
+            if sender < self.rank:
+                self._since_lower_asked_s = 0.0
 
     def lose(self, absent: Iterable[int] = (), failed: Iterable[int] = ()) -> None:
         """Go on without some ranks. They get a report, too, which they read if they wake up."""
@@ -127,40 +218,50 @@ class Meetings:
             self._send(self.reports.keys() - missing.failed)
             self.reports = {rank: one for rank, one in self.reports.items() if rank not in missing.ranks}
 
-    def can_spare(self, ranks: Collection[int]) -> bool:
-        """Return whether half of the living ranks remain without these. A rank that is cut off must not decide."""
-        return 2 * (1 + len(self.reports.keys() - ranks)) >= self.size - len(self.missing.failed)
+    def end_calls(self) -> None:
+        """Report that this rank begins no further call."""
+        self._last_call = self.n_calls
+        self._send(self.reports)
 
-    # --- silence ---
+    def close(self) -> None:
+        """Send the last report."""
+        self._send(self.reports, is_closed=True)
+        self.is_closed = True
 
-    def begin_wait(self) -> None:
-        """Count the silence of all ranks from now."""
-        self._silent_s.clear()
-        self._since_lower_asked_s = 0.0
+    # --- meetings ---
 
-    def waited(self, seconds: float) -> None:
-        """Count time in which this rank has run and waited, and ask for reports. A frozen rank gets one question."""
-        self._silent_s = {rank: self._silent_s.get(rank, -seconds) + seconds for rank in self.reports}
-        self._send(self.reports.keys() - self._asked, asks=True)
-        self._asked.update(self.reports)
-        self._since_lower_asked_s += seconds
+    def arrive(self) -> None:
+        """Arrive at the next meeting."""
+        self.n_arrived += 1
+        self._send(self.reports)
 
-    def is_first_waiting(self, seconds: float) -> bool:
-        """Return whether no lower rank has asked for so long. This one then speaks for the waiting ranks."""
-        return self._since_lower_asked_s >= seconds
+    def may_pass(self) -> bool:
+        """Pass the meeting if that is possible; return whether this rank is past it."""
+        if self.n_passed == self.n_arrived:
+            return True
+        awaited = (one for one in self.reports.values() if self.awaits_closed or not one.is_closed)
+        if ahead := next((one for one in self.reports.values() if one.n_passed == self.n_arrived), None):
+            self.agreed = ahead.agreed
+        elif all(one.n_arrived == self.n_arrived and one.missing == self.missing for one in awaited):
+            self.agreed = self.missing
+        else:
+            return False
+        self.n_passed += 1
+        if self.missing.ranks:  # otherwise the others need no news, or ask for it
+            self._send(self.reports)
+        return True
 
-    def silent(self, seconds: float) -> list[int]:
-        """Return the remaining ranks that have been silent for at least so long, which must be above 0."""
-        awaited = (rank for rank, one in self.reports.items() if self.awaits_rounds or not one.is_closed)
-        return [rank for rank in awaited if self._silent_s.get(rank, 0.0) >= seconds]
-
-    def _send(self, ranks: Iterable[int], asks: bool = False) -> None:
+    def _send(self, ranks: Iterable[int], **flags: bool) -> None:
         if not self.is_closed:
-            report = self._report(asks)
+            report = RankReport(
+                dict(self.notes),
+                self.n_arrived,
+                self.n_passed,
+                self.missing,
+                self.agreed,
+                self.n_steps,
+                self.signs,
+                self._last_call,
+                **flags,
+            )
             self.outbox += [(rank, report) for rank in ranks]
-
-    def _report(self, asks: bool = False) -> Report:
-        work = 0 if asks else self.work  # a rank that asks does not hang: it waits
-        return Report(
-            dict(self.notes), self.n_arrived, self.n_passed, self.missing, self.agreed, work, self.is_closed, asks
-        )

@@ -245,11 +245,20 @@ class StandbySum:
         self._rounds = {round_: parts for round_, parts in self._rounds.items() if round_ >= self.round}
         self._conflicts = {round_ for round_ in self._conflicts if round_ >= self.round}
         self._totals.clear()
-        while self.owed:
-            round_, _, rank = self.owed.pop()
-            self.put(rank, Message(Kind.CONFLICT, round_, answers=True))
+        self._refuse_owed(Kind.CONFLICT)
         for outbox in filter(None, map(self.outboxes.get, self.late)):  # a late rank skips the rest of a series
             _keep(outbox, lambda old: old.kind != Kind.SHARE)
+
+    def leave(self) -> None:
+        """Begin no further round, and compute no further piece."""
+        self.left.add(self._rank)
+        self._refuse_owed(Kind.NOT_YET)
+
+    def _refuse_owed(self, kind: Kind) -> None:
+        """Answer the open requests without their pieces. A rank cannot close before it has all answers."""
+        while self.owed:
+            round_, _, rank = self.owed.pop()
+            self.put(rank, Message(kind, round_, answers=True))
 
     def drop_before(self, round_: int) -> None:
         """Keep nothing of earlier rounds, and report that to the ranks that may still be in them."""

@@ -73,11 +73,11 @@ def _checkpoint_files(
     """Return the run's checkpoint files, after a check that they can be written. Collective."""
     files = resume_point.files(config, session.size, {"size": float(schedule.size)})
 
-    def check() -> None:
-        if on_time.root:  # the state has the same class on all ranks
+    def check(ranks: Ranks) -> None:
+        if ranks.root:  # the state has the same class on all ranks
             check_storable(state)
         files.check_writable(session.rank)
 
     if config.checkpoint.every is not None or config.checkpoint.every_s is not None:
-        on_time.on_all_ranks(check)
+        on_time.repeated(lambda ranks: ranks.on_all_ranks(lambda: check(ranks)))
     return files

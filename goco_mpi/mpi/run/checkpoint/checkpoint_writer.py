@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import math
 import sys
 import threading
@@ -26,6 +27,8 @@ UNFINISHED = (*STOPPED_EARLY, LOST_SHARD, DISCONNECTED)
 """Values of ``stopped_by`` after which ``--resume`` always continues."""
 REST = 8.0
 """A rank skips fewer checkpoints when its last one began so many times longer ago than writing it took."""
+FREE_SPACE = "Free some space there, or choose another --out next time"
+CHECK_MOUNT = "Check that directory and its mount on this node"
 
 Part = tuple[str, dict[str, NDArray[Any]]]
 
@@ -176,7 +179,8 @@ class CheckpointWriter(Observer, ABC):
             except OSError as error:
                 self.n_failed += 1
                 if self.n_failed == 1:
-                    self._print_problem(f"cannot be written: {error.strerror or error}. The run continues without")
+                    advice = FREE_SPACE if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG) else CHECK_MOUNT
+                    self._print(f"cannot be written: {error.strerror or error}. The run continues without. {advice}")
             self._rested_s = began_s + REST * (time.perf_counter() - began_s)
 
         self._thread = threading.Thread(target=work, name="goco_mpi.checkpoint", daemon=True)
@@ -187,10 +191,7 @@ class CheckpointWriter(Observer, ABC):
             time_limit_s = self._layout.config.stop.shutdown_s
             self._thread.join(min(time_limit_s, threading.TIMEOUT_MAX))
             if self._thread.is_alive():
-                self._print_problem(f"is not complete: writing it took longer than {time_limit_s:g} s")
-
-    def _print_problem(self, problem: str) -> None:
-        self._print(f"{problem}. Free some space there, or choose another --out next time")
+                self._print(f"is not complete: writing it took longer than {time_limit_s:g} s. {CHECK_MOUNT}")
 
     def _print(self, problem: str) -> None:
         text = f"goco: {self._prefix} a checkpoint in {str(self._files.directory)!r} {problem}."

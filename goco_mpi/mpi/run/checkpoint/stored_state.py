@@ -69,6 +69,7 @@ def _newest_readable(
 ) -> tuple[CompleteCheckpoint, dict[int, Stored], dict[int, _Summary]]:
     """Return a checkpoint, the files that this rank has read, and a summary of each rank that has read a state."""
     read_for = {session.rank, *(on_time.late if on_time.root else ())}
+    n_late = len(on_time.late)
     for checkpoint in point.checkpoints:
         stored, problem, summary = dict[int, Stored](), None, None
         try:
@@ -80,6 +81,8 @@ def _newest_readable(
             round_ = solver_round(best) if isinstance(like, SolverRun) else best["round"]
             summary = _Summary(round_, best["params"].size, LOOSE in best)
         problems, summaries = zip(*on_time.gather((problem, summary)), strict=True)
+        if len(on_time.late) > n_late:  # another rank must read their files
+            return _newest_readable(session, on_time, point, like)
         if any(summaries) and not any(problems):
             return checkpoint, stored, {rank: one for rank, one in enumerate(summaries) if one}
         if on_time.root:

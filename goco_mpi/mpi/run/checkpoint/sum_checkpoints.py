@@ -20,6 +20,8 @@ MAX_ROUNDS_BEHIND = 10
 TURN_S, BYTES_PER_S = 0.1, 5e7
 """A rank leaves those before it this time to write the solver, and the time for its bytes at this speed."""
 N_LOOKS = 10
+OVERDUE_S = 2.0
+"""Time without a new solver on disk after which the other holders offer theirs, at the next checkpoint."""
 
 
 def join_intervals(config: CheckpointConfig) -> tuple[int | None, ...]:
@@ -30,8 +32,8 @@ def join_intervals(config: CheckpointConfig) -> tuple[int | None, ...]:
 class SumCheckpoints(CheckpointWriter):
     """Writes one rank's parts. Usually those of all ranks but one only have counts and the states of observers.
 
-    The owner of the first shard writes the solver. If it is late, the other holders of that shard do so: no round ends
-    without one of them. A rank writes no solver if the files already have one that is new enough.
+    The owner of the first shard writes the solver. If it is late, or its files do not appear, the other holders of that
+    shard do so: no round ends without one of them. A rank writes no solver if the files have one that is new enough.
 
     No message carries the number of a checkpoint. It follows from the round, and from the time since the set-up, which
     all ranks leave together. The parts need not be of the same round. The parameters are those of `CheckpointWriter`.
@@ -43,7 +45,8 @@ class SumCheckpoints(CheckpointWriter):
         self._keepers = layout.piece_holders.holders(0)
         self._due_round: int | None = None  # of the newest checkpoint, until this rank has looked after its solver
         self._with_solver: deque[int] = deque(maxlen=2)
-        self._stands_in = False
+        self._stands_in = self._misses_solver = False
+        self._awaited_round, self._looked_round, self._awaited_since_s = -math.inf, 0, 0.0
         self._last: dict[str, Any] | None = None
 
     def start(self, rank: Rounds) -> None:
@@ -64,8 +67,9 @@ class SumCheckpoints(CheckpointWriter):
                 self._write(rank, number, self._due_round)
         elif self._is_writing:
             self.n_skipped += bool(ids)
-        elif self._due_round is not None and worker in self._keepers and self._keepers[0] in exchange.suspects():
-            self._write(rank, number, self._due_round, turn=0 if self._stands_in else self._keepers.index(worker))
+        elif self._due_round is not None and worker in self._keepers and self._replaces_first(rank):
+            is_sure = self._stands_in and not self._misses_solver
+            self._write(rank, number, self._due_round, turn=0 if is_sure else self._keepers.index(worker))
             self._due_round = None
         elif ids:
             self._write(rank, number)
@@ -104,8 +108,21 @@ class SumCheckpoints(CheckpointWriter):
             elif number not in self._with_solver:
                 self._files.write(number, worker, None, *counts)
             self.n_written += 1
+            if worker in self._keepers[1:] and not self._stands_in:
+                self._look_for_solver(round_)
 
         self._start_thread(write)
+
+    def _replaces_first(self, rank: Rounds) -> bool:
+        return self._misses_solver or self._keepers[0] in rank.exchange.suspects()
+
+    def _look_for_solver(self, round_: int) -> None:
+        """Note whether the solver of an earlier checkpoint is overdue."""
+        if self._files.newest_round() >= self._awaited_round:
+            self._awaited_round = (self._looked_round + round_) / 2  # its writer may be in an earlier round
+            self._awaited_since_s = time.perf_counter()
+        self._looked_round = round_
+        self._misses_solver = time.perf_counter() - self._awaited_since_s > OVERDUE_S
 
     def _stays_missing(self, round_: float, turn: int, part: Part) -> bool:
         """Return whether no other rank writes the solver of this round, or of a later one, before this rank's turn."""

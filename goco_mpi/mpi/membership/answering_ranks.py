@@ -1,0 +1,82 @@
+"""Collective calls before the rounds that wait for every working rank, and go on without silent and stuck ones."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Mapping
+from typing import TYPE_CHECKING, TypeVar, cast
+
+from goco_mpi.mpi.membership.timely_ranks import SomeRanks, TimelyRanks
+from goco_mpi.pieces.ranks import Failure, Ranks, tried
+
+if TYPE_CHECKING:
+    from goco_mpi.mpi.session import Session
+
+T = TypeVar("T")
+
+
+class AnsweringRanks(SomeRanks):
+    """Makes each call an action of `TimelyRanks`. So `late` may grow in any call, and the ranks get new numbers.
+
+    Parameters
+    ----------
+    session : Session
+    can_spare : callable (ranks) -> bool
+        Whether the work can be done without these ranks of the session.
+    late : mapping of int to float
+        The ranks that are late already, the same on all ranks.
+    """
+
+    def __init__(self, session: Session, can_spare: Callable[[Collection[int]], bool], late: Mapping[int, float]):
+        super().__init__(session, late)
+        self._can_spare = can_spare
+
+    def repeated(self, action: Callable[[Ranks], T]) -> T:
+        """See `Ranks`."""
+        return self._attempt(action)
+
+    def gather(self, part: T) -> list[T]:
+        """See `Ranks`."""
+        return self._attempt(lambda ranks: ranks.gather(part), ends_in_gather=True)
+
+    def gather_on_root(self, part: T) -> list[T]:
+        """See `Ranks`."""
+        parts = self.gather(part)
+        return parts if self.root else []
+
+    def broadcast(self, value: T, root: int = 0) -> T:
+        """See `Ranks`."""
+        sender = self.on_time[root]
+        return self._attempt(lambda ranks: ranks.broadcast(value, ranks.on_time.index(sender)), needed=[sender])
+
+    def from_root(self, action: Callable[[], T], any_error: bool = False) -> T:
+        """See `Ranks`. If the action fails, it waits for the silent ranks: one may have the file, or still write it."""
+        error: Exception | None = None
+
+        def on_root(ranks: Ranks) -> tuple[T | None, Failure | None]:
+            nonlocal error
+            result, error, failure = tried(action, any_error) if ranks.root else (None, None, None)
+            result, failure = ranks.gather((result, failure))[0]
+            cast("TimelyRanks", ranks).leave_faulty([failure])
+            return result, failure
+
+        result, failure = self._attempt(on_root, ends_in_gather=True)
+        if failure is not None and (silent := [rank for rank, factor in self.late.items() if factor == math.inf]):
+            self._set_late({})
+            result, failure = self._attempt(on_root, set(silent) - self._session.absent.keys(), ends_in_gather=True)
+        self.raise_first([failure], error if self.root else None, any_error)
+        return cast("T", result)
+
+    def to_late(self, part: Callable[[int], T]) -> list[T]:
+        """See `Ranks`."""
+        return TimelyRanks(self._session, late=self.late).to_late(part)
+
+    def _attempt(self, action: Callable[[Ranks], T], needed: Collection[int] = (), ends_in_gather: bool = False) -> T:
+        def can_spare(ranks: Collection[int]) -> bool:
+            return set(needed).isdisjoint(ranks) and self._can_spare(ranks)
+
+        timely = TimelyRanks(self._session, can_spare, self.late)
+        try:
+            return cast("T", timely.attempt(action, ends_in_gather))
+        finally:
+            self._set_late(timely.late)

@@ -1,0 +1,194 @@
+"""Attempts, waits and meetings on the simulated network, beside ranks that freeze, lose their disk or are cut off."""
+
+import math
+import random
+
+import pytest
+from network import Network, Schedule, Stop, Transport
+
+from goco_mpi.protocol.membership.attempts import Attempts
+from goco_mpi.protocol.membership.limits import Limit, Phase
+from goco_mpi.protocol.membership.roster import PROBE_S, RankReport, Roster, Signs, Standing
+from goco_mpi.protocol.membership.verdicts import Decision, WaitRules
+
+LIMIT, LOOK_S, LONG_S = Limit(4.0), 0.25, 30.0
+pytestmark = pytest.mark.variants("all")
+
+
+class EndError(Exception):
+    """The rank was excluded, has ended the job, or is still waiting at the end of the run."""
+
+
+class Member(Transport):
+    """A rank that works for some time, gathers a value in attempts, and meets the others."""
+
+    describe = staticmethod(repr)
+
+    def __init__(self, network, work_s=0.0, is_in_package=True, probe_s=PROBE_S, steps_per_s=None, quiet_s=None):
+        super().__init__(network)
+        self.roster = Roster(self.rank, network.schedule.n_ranks)
+        self.attempts = Attempts(self.roster, lambda ranks: True, {})
+        self.work_s, self.is_in_package, self.probe_s = work_s, is_in_package, probe_s
+        self.steps_per_s, self.quiet_s = steps_per_s, quiet_s
+        self.parts, self.verdicts, self.decisions = set(), [], set()
+
+    def is_idle(self):
+        return True
+
+    def transfer(self):
+        roster, now = self.roster, self.network.now
+        roster.signs = Signs(self.is_in_package, int(now / self.probe_s), disk_works=True)
+        roster.n_steps = None if self.steps_per_s is None or now >= self.work_s else int(now * self.steps_per_s)
+        for parcel in (parcels := self.look()[2]):
+            if isinstance(parcel.message, RankReport):
+                roster.receive(parcel.sender, parcel.message)
+            elif isinstance(parcel.message, list):
+                self.parts.add((parcel.sender, *parcel.message))
+            else:
+                self.attempts.receive(parcel.sender, parcel.message)
+        news = [(rank, one) for ranks, one in self.attempts.outbox for rank in sorted(ranks)] + roster.outbox
+        self.attempts.outbox, roster.outbox = [], []
+        for rank, message in news if self.rank not in roster.missing.absent else ():
+            yield from self.send(rank, message, 1, is_synchronous=False)
+        return bool(parcels)
+
+    def wait(self, phase, is_over, needs=len):
+        rules = WaitRules(self.roster, phase)
+        while not is_over():
+            began_s = self.network.now
+            yield from self.progress(began_s + LOOK_S)
+            if self.rank in self.roster.missing.absent or began_s > 2 * LONG_S:
+                raise EndError
+            if rules.count(self.network.now - began_s):
+                rules.ask()
+                decision, ranks = rules.verdict(LIMIT, False, needs, self.quiet_s)
+                self.decisions.add(decision)
+                if decision in (Decision.EXCLUDE, Decision.END_JOB):
+                    self.verdicts.append((decision, ranks))
+                    if decision is Decision.END_JOB:
+                        raise EndError
+                    self.roster.lose(ranks)
+
+    def gather(self):
+        attempts = self.attempts
+        own, on_time = attempts.current, set(range(self.roster.size)).difference(attempts.late)
+
+        def is_left():
+            return attempts.is_interrupted() or attempts.current != own
+
+        def has_parts():
+            awaited = {rank for rank in on_time if (rank, own) not in self.parts} - {self.rank}
+            if (overdue := attempts.overdue(awaited, 0.0, None, LIMIT.seconds)) and attempts.can_give_up(overdue):
+                attempts.give_up(overdue)
+            return not awaited or is_left()
+
+        if self.rank in on_time:
+            attempts.outbox.append((on_time - {self.rank}, [own]))
+        yield from self.wait(Phase.SET_UP, lambda: is_left() or (self.rank in on_time and has_parts()), lambda _: False)
+        yield from self.wait(Phase.EVALUATION, lambda: is_left() or not attempts.confirm())
+        if not is_left():
+            attempts.end(sorted(on_time))
+
+    def program(self, gathers):
+        try:
+            while self.network.now < self.work_s:
+                yield from self.progress(self.work_s)
+            while gathers and self.attempts.last is None:
+                yield from self.gather()
+            self.roster.arrive()
+            yield from self.wait(Phase.END, self.roster.may_pass)
+        except EndError:
+            pass
+
+
+def run(schedule, gathers=False, of_first=None, **of_all):
+    network = Network(schedule)
+    members = [Member(network, **of_all | (of_first or {}))]
+    members += [Member(network, **of_all) for _ in range(schedule.n_ranks - 1)]
+    network.run([member.program(gathers) for member in members])
+    return members
+
+
+def verdicts(members):
+    return [verdict for member in members for verdict in member.verdicts]
+
+
+def test_all_remaining_ranks_end_in_the_same_attempt():
+    kinds = set()
+    for seed in range(150):
+        rng = random.Random(seed)
+        size = rng.randint(3, 5)
+        stop = Stop(rng.randrange(size), rng.choice([LONG_S, rng.uniform(2.0, 5.0)]), rng.randint(1, 3 * size))
+        members = run(Schedule(size, (stop,), seed=seed, late_messages=0.1, late_s=(0.05, 0.3)), gathers=True)
+        first = members[stop.rank - 1]
+        assert first.roster.agreed.absent | first.attempts.late.keys() <= {stop.rank}, seed
+        for member in (one for one in members if one.rank not in first.roster.missing.absent):
+            assert (member.attempts.last, member.roster.n_passed) == (first.attempts.last, 1), seed
+        kinds.add((len(first.attempts.late), len(first.roster.agreed.absent)))
+    assert kinds == {(0, 0), (0, 1), (1, 0), (1, 1)}
+
+
+@pytest.mark.parametrize(
+    ("of_first", "standing"),
+    [
+        ({}, None),
+        ({"steps_per_s": 0.5}, None),
+        ({"steps_per_s": 0}, Standing.STUCK_IN_ROUNDS),
+        ({"probe_s": math.inf}, Standing.STUCK_ON_DISK),
+        ({"probe_s": math.inf, "steps_per_s": 0, "is_in_package": False}, None),
+    ],
+)
+def test_only_a_rank_that_is_stuck_in_the_package_is_excluded(of_first, standing):
+    members = run(Schedule(3), of_first={"work_s": LONG_S, **of_first})
+    assert verdicts(members) == ([(Decision.EXCLUDE, {0: standing})] if standing else [])
+    assert (Decision.SAVE in members[1].decisions) == bool(of_first)
+
+
+@pytest.mark.parametrize("probe_s", [2 * LIMIT.seconds, math.inf])
+def test_a_disk_that_is_slow_for_all_is_awaited(probe_s):
+    members = run(Schedule(3), of_first={"work_s": LONG_S}, probe_s=probe_s)
+    assert [member.roster.n_passed for member in members] == [1, 1, 1]
+    assert not verdicts(members)
+
+
+@pytest.mark.parametrize(
+    ("size", "cut", "quiet_s"), [(3, {0}, None), (3, {2}, 0.0), (5, {0, 3}, 0.0), (4, {1, 3}, 0.0)]
+)
+def test_ranks_that_are_cut_off_decide_nothing(size, cut, quiet_s):
+    def delay(sender, receiver, message):
+        return math.inf if (sender in cut) != (receiver in cut) else 0.0
+
+    for member in run(Schedule(size, delay=delay), quiet_s=quiet_s):
+        if member.rank in cut:
+            assert member.decisions == {Decision.WAIT, Decision.WAIT_IN_MINORITY}
+        else:
+            assert member.roster.agreed.absent == cut
+
+
+def test_a_minority_ends_the_job_if_the_disk_shows_no_life():
+    stops = Stop(0, 3 * LONG_S, at_s=0.0), Stop(2, 3 * LONG_S, at_s=0.0)
+    members = run(Schedule(3, stops), quiet_s=LONG_S)
+    assert verdicts(members) == [(Decision.END_JOB, {0: Standing.SILENT, 2: Standing.SILENT})]
+
+
+@pytest.mark.parametrize(
+    ("worked_s", "waited_s", "silent_s", "limit_s", "is_overdue"),
+    [
+        (1, 4, 4, math.inf, False),
+        (1, 6, 0, math.inf, True),
+        (1, 0, 6, math.inf, True),
+        (300, 290, 50, math.inf, False),
+        (300, 310, 0, math.inf, True),
+        (300, 61, 61, math.inf, True),
+        (300, 11, 11, 20, True),
+        (None, 600, 14, math.inf, False),
+        (None, 0, 16, math.inf, True),
+    ],
+)
+def test_the_wait_is_as_long_as_the_work_that_would_be_lost(worked_s, waited_s, silent_s, limit_s, is_overdue):
+    roster = Roster(0, 3)
+    roster.waited(0.0)
+    roster.waited(silent_s)
+    roster.begin_wait()
+    overdue = Attempts(roster, lambda ranks: True, {}).overdue({1}, waited_s, worked_s, limit_s)
+    assert overdue == ({1} if is_overdue else set())
