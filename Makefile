@@ -159,6 +159,7 @@ soak.sums = tests/soaks/soak_sums.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MP
 soak.loading = tests/soaks/soak_loading.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
 soak.means = tests/soaks/soak_means.py $(RUNS:%=--runs %) $(KILLS) --mpiexec '$(MPIEXEC)'
 soak.endings = tests/soaks/soak_endings.py $(RUNS:%=--runs %) --mpiexec '$(MPIEXEC)'
+soak.hosts = tests/soaks/soak_hosts.py $(RUNS:%=--runs %) --mpiexec '$(MPIEXEC)'
 soak.groups = tests/soaks/soak_groups.py $(RUNS:%=--runs %)
 soak.sweep = tests/soaks/soak_network.py --sweep
 soak.network = tests/soaks/soak_network.py $(RUNS:%=--runs %)

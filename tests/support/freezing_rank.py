@@ -2,6 +2,7 @@
 
 Each of the ranks, such as 0,2, stops itself at one of MOMENTS, or so many calls of the package's functions after it.
 It wakes up after the pause, or never. The model goes into the directory ``out``, or else into ``model.npy``.
+With the variables of ``host_faults.py``, the host of the rank gets that fault instead.
 """
 
 import os
@@ -16,6 +17,10 @@ STEPS = "StandbySum._end_round", "RankRounds._current_encoding", "PartialMeans.a
 MOMENTS = {
     "loading": (("load_rows",), 1),
     "parsing": (("open_source",), 1),
+    "loaded": (("AnsweringRanks.to_late",), 1),
+    "opening": (("OutputDirectory.open",), 1),
+    "first fit": (("note_files",), 1),
+    "second fit": (("fit_input",), 2),
     "early": (STEPS, 3),
     "late": (STEPS, 8),
     "errors": (("covariance_of",), 1),
@@ -30,7 +35,11 @@ N_STEPS = 40
 PACKAGE = str(Path(goco_mpi.__file__).parent)
 
 
-def freeze_at(moment, n_calls, pause_s):
+def freeze():
+    os.kill(os.getpid(), signal.SIGSTOP)
+
+
+def freeze_at(moment, n_calls, pause_s, fault=freeze):
     names, n_left = MOMENTS[moment]
 
     def count(frame, event, argument):
@@ -47,7 +56,7 @@ def freeze_at(moment, n_calls, pause_s):
             if pause_s:
                 quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
                 subprocess.Popen(["sh", "-c", f"sleep {pause_s}; kill -CONT {os.getpid()}"], **quiet)
-            os.kill(os.getpid(), signal.SIGSTOP)
+            fault()
 
     sys.setprofile(count)
 
@@ -122,6 +131,11 @@ def by_torch():
         save(module.weight.detach().numpy()[0])
 
 
+def by_two_fits():
+    for out in ("first", "out"):
+        goco_mpi.LogisticRegression(fit_intercept=False, out=out).fit("rows.csv", "y")
+
+
 def by_command():
     global main
     from goco_mpi.cli.main import main
@@ -140,6 +154,7 @@ ENTRIES = {
     "fit_path": lambda: goco_mpi.LogisticRegressionCV(
         Cs=[1e-6, 1], fit_intercept=False, out="out", scoring="neg_log_loss"
     ).fit(*rows()),
+    "two_fits": by_two_fits,
     "sums": by_sums,
     "means": by_means,
     "torch": by_torch,
@@ -147,7 +162,7 @@ ENTRIES = {
 
 if __name__ == "__main__":
     entry, ranks, moment, n_calls, pause_s = [*sys.argv[1:], "0", "0"][:5]
-    if entry.startswith("fit"):
+    if "fit" in entry:
         assert goco_mpi.LogisticRegressionCV  # its imports would be slow while calls are counted
     if entry == "torch":
         import torch._dynamo  # noqa: F401  (the same for the imports of an optimizer)
@@ -155,6 +170,13 @@ if __name__ == "__main__":
         from goco_mpi.data import readers
 
         readers.SMALL_BYTES = 0
-    if (os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"]) in ranks.split(","):
-        freeze_at(moment, int(n_calls), float(pause_s))
+    rank, fault = os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"], freeze
+    if "FAULT" in os.environ:
+        import host_faults
+
+        if entry == "command":
+            os.environ["MPI4PY_RC_THREAD_LEVEL"] = "serialized"  # as it would ask for itself
+        fault = host_faults.prepare(int(rank), int(ranks))
+    if rank in ranks.split(","):
+        freeze_at(moment, int(n_calls), float(pause_s), fault)
     ENTRIES[entry]()

@@ -4,6 +4,7 @@ import contextlib
 import functools
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -131,6 +132,35 @@ class Job:
         assert self.wait() == (0 if self.entry in COMMANDS else 75), self.log
         assert f"the job ends without rank {rank} on {HOST}," in self.log, self.log
         self.check_model()
+
+
+class HostJob(Job):
+    """A job in which the host of a rank gets a fault of ``host_faults.py``."""
+
+    def __init__(self, mpiexec, directory, entry, hosts, fault, rank, *moment, keys="checkpoint.every = 2", **options):
+        self.host, self.fault = f"node-{hosts[rank]}", fault
+        launcher = ["env", f"HOSTS={hosts}", f"FAULT={fault}", *mpiexec]
+        super().__init__(launcher, directory, entry, rank, *moment, n_ranks=len(hosts), keys=keys, **options)
+
+    def check(self):
+        """Check the end and the results. A rank that no longer needs its mount may end as usual."""
+        code = self.wait()
+        assert self.frozen, self.log
+        is_excluded = "the job ends without" in self.log
+        assert is_excluded or self.fault in ("hung", "failing"), self.log
+        assert code == (75 if is_excluded and self.entry not in COMMANDS else 0), self.log
+        blame = [line for line in self.log.splitlines() if line.startswith("goco:")]
+        blame += [file.read_text() for file in self.directory.glob("*.ended")]
+        assert set(re.findall(r"node-\w", " ".join(blame))) <= {self.host}, self.log
+        self.check_model()
+        assert not list(self.directory.glob("*.saved-*")), self.log
+        if self.entry == "two_fits":
+            first, second = (np.load(self.directory / out / "model.npz")["table"] for out in ("first", "out"))
+            np.testing.assert_array_equal(first, second)
+        elif self.entry == "means":
+            assert (self.directory / "loop" / "loop.json").exists(), self.log
+        elif "fit" not in self.entry:
+            assert "provisional" not in self.result, self.log
 
 
 def family_of(pid):

@@ -1,0 +1,149 @@
+"""A job ends with its model although a host loses its mount or its network, or freezes between two fits."""
+
+import errno
+import os
+
+import numpy as np
+import pytest
+from frozen_jobs import LIMIT_S, HostJob, Job
+
+import goco_mpi
+from goco_mpi.data.input_file import InputFile
+from goco_mpi.mpi.membership.members import Members
+from goco_mpi.protocol.membership.limits import Phase
+
+RANK = "import os, signal, time, goco_mpi\nfrom mpi4py import MPI\nrank = MPI.COMM_WORLD.rank\n"
+
+
+@pytest.mark.medium
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    ("entry", "fault", "moment"),
+    [("lbfgs", "failing", "early"), ("two_fits", "hung", "opening"), ("lbfgs", "frozen", "loaded")],
+)
+def test_the_others_end_without_the_first_host(mpiexec, tmp_path, entry, fault, moment):
+    job = HostJob(mpiexec, tmp_path, entry, "abc", fault, 0, moment)
+    job.check()
+    assert "the job ends without rank 0 on node-a," in job.log
+
+
+@pytest.mark.medium
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("fault", ["cut", "hung"])
+def test_rounds_and_checkpoints_outlast_the_limit(mpiexec, tmp_path, fault):
+    keys = 'checkpoint.every = 1\nrounds = 1000\ninject = {kind = "delays", work_s = 0.7}'
+    with HostJob(mpiexec, tmp_path, "lbfgs", "abc", fault, 0, "early", keys=keys) as job:
+        job.wait_until(lambda: list(tmp_path.glob("out.checkpoints/checkpoint-*0[5-9]/complete.json")))
+        job.check()
+
+
+@pytest.mark.medium
+def test_later_fits_go_on_without_a_frozen_rank(mpiexec, tmp_path):
+    program = """
+import pandas as pd
+frame = pd.read_csv("rows.csv").eval("a = a > 0").astype({"a": str})
+fit = lambda: goco_mpi.LinearRegression(standard_errors="robust").fit(frame[["a", "b"]], frame.c).coef_
+calm = fit()
+if rank == 0:
+    os.kill(os.getpid(), signal.SIGSTOP)
+assert (fit() == calm).all()
+goco_mpi.RidgeCV(cv=2).fit(frame[["b"]], frame.c)
+goco_mpi.LogisticRegression(fit_intercept=False, out="out").fit("rows.csv", "y")
+"""
+    job = Job(mpiexec, tmp_path, RANK + program, n_ranks=3)
+    job.check_end_without(0)
+    assert job.log.count("which may join later") == 1
+
+
+@pytest.mark.medium
+def test_a_fit_waits_for_a_silent_rank_that_writes_its_file(mpiexec, tmp_path):
+    program = """
+import ctypes, shutil
+from goco_mpi.protocol.membership import attempts
+attempts.BUSY_S = 1.0
+goco_mpi.Ridge().fit("rows.csv", "y")
+for out in (None, "out"):
+    MPI.COMM_WORLD.Barrier()
+    if rank == 0:
+        ctypes.PyDLL(None).sleep(4)
+        os.rename(shutil.copy("rows.csv", "part"), "new.csv")
+    goco_mpi.LogisticRegression(fit_intercept=False, out=out).fit("new.csv", "y")
+"""
+    job = Job(mpiexec, tmp_path, RANK + program, n_ranks=3, limit_s=None)
+    assert job.wait() == 0, job.log
+    job.check_model()
+    assert job.log.count("'new.csv' has changed since the fit began without rank 0") == 1
+
+
+@pytest.mark.medium
+def test_a_rank_in_the_program_is_never_stopped(mpiexec, tmp_path):
+    program = f"""
+def work(*arguments):
+    if rank == 0 and not os.path.exists(name := f"done-{{len(arguments)}}"):
+        time.sleep({LIMIT_S + 2})
+        open(name, "w").close()
+with goco_mpi.standby_sum(float, range(4)) as total:
+    work(total())
+goco_mpi.train("experiment.toml", out="out", callback=work)
+"""
+    job = Job(mpiexec, tmp_path, RANK + program, n_ranks=3)
+    assert job.wait() == 0, job.log
+    assert len(list(tmp_path.glob("done-*"))) == 2
+
+
+@pytest.mark.medium
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("n_ranks", [1, 2])
+def test_a_program_gets_its_unsaved_model_and_fails(mpiexec, tmp_path, n_ranks):
+    program = """
+import errno, goco_mpi, numpy as np, os
+def over_quota(*arguments, **named):
+    raise OSError(errno.EDQUOT, "Disk quota exceeded")
+savez, np.savez = np.savez, over_quota
+model = goco_mpi.Ridge(out="out").fit("rows.csv", "y")
+np.savez = savez
+del over_quota
+unclosed = open(f"got-{os.getpid()}", "w")
+print(len(model.coef_), file=unclosed)
+"""
+    job = Job(mpiexec, tmp_path, program, n_ranks=n_ranks)
+    assert job.wait() == 1, job.log
+    assert job.log.count("no model was saved in 'out'") == 1
+    assert [path.read_text() for path in tmp_path.glob("got-*")] == ["5\n"] * n_ranks
+
+
+@pytest.mark.mpi
+def test_a_fault_of_all_disks_is_no_invalid_input(session, tmp_path, monkeypatch):
+    def fail(*arguments, **named):
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    path = session.broadcast(tmp_path) / "rows.csv"
+    session.from_root(lambda: np.savetxt(path, np.eye(9, 2), delimiter=",", header="a,y", comments=""))
+    monkeypatch.setattr(InputFile, "__init__", fail)
+    with pytest.raises(goco_mpi.RunError, match=f"file system has failed on {os.uname().nodename}: Input/output"):
+        goco_mpi.train({"data": {"source": str(path), "target": "y"}, "model": {"kind": "least_squares"}})
+
+
+@pytest.mark.mpi
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        ("", (600, 600)),
+        ("shutdown_s = 60.0", (600, 60)),
+        ("sum_wait_s = 3600", (600, 600)),
+        ("sum_wait_s = 3600\nshutdown_s = 60", (3600, 60)),
+    ],
+)
+def test_the_variable_does_not_overrule_shutdown_s(tmp_path, monkeypatch, keys, expected):
+    found, close = [], Members.close
+
+    def note_limits(members):
+        found.append((members.presence.limit_s(Phase.SET_UP), members.presence.limit_s(Phase.END)))
+        close(members)
+
+    monkeypatch.setattr(Members, "close", note_limits)
+    monkeypatch.setenv("GOCO_SHUTDOWN_S", "600")
+    (path := tmp_path / "experiment.toml").write_text(f"rounds = 1\n[stop]\n{keys}")
+    goco_mpi.train(path)
+    assert found == [expected]
