@@ -25,7 +25,8 @@ from goco_mpi.linear.covariance import Covariance
 from goco_mpi.linear.objectives.passes import MAX_OUTPUTS
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record import fit_directory
-from goco_mpi.record.outcome import strength_of
+from goco_mpi.record.checkpoint_files import has_one_solver
+from goco_mpi.record.outcome import SOLVER_ENDS, strength_of
 from goco_mpi.record.run_directory import PREPARATION, read_result_params, read_run
 
 Model = LogisticRegression | LinearRegressor
@@ -158,9 +159,9 @@ def read_model(directory: Path) -> TrainedModel:
         if path is not None and path["chosen"] is None:
             text = "has the best model so far of a search that was stopped. Continue it with --resume."
             doubts.append(f"The run {str(directory)!r} {text}")
-        if run["result"].get("provisional"):
-            doubts.append(f"{str(directory)!r}: {run['result']['warning']}")
         config, params = parse_config(run["config"]), read_result_params(directory)
+        if run["result"].get("provisional"):
+            doubts.append(f"{str(directory)!r}: {_provisional_warning(run['result'], has_one_solver(config))}")
         kind, options, intercept = config.model.kind, config.model.options, config.data.intercept
         lacks_latest = bool(config.data.time and config.data.test_fraction) and not (config.refits or config.sets_zeros)
         has_asked = config.model.standard_errors is not None
@@ -205,3 +206,14 @@ def fitted(kind: str, params: NDArray[np.float64], preparation: Preparation, int
     if labels is not None:
         model.classes_ = classes_of(model, labels)
     return model
+
+
+def _provisional_warning(result: dict[str, Any], has_solver: bool) -> str:
+    """Return the warning of a provisional result, and add if its training was cut short."""
+    warning: str = result["warning"]
+    if result["stopped_by"] in (*SOLVER_ENDS, "target_loss", "gradient_norm"):
+        return warning
+    if not has_solver:  # only the evaluation would show it
+        return f"{warning} The run may not have converged."
+    advice = "--resume and more rounds" if result["stopped_by"] == "rounds" else "--resume"
+    return f"{warning} The run has not converged. Continue it with {advice}."

@@ -36,6 +36,16 @@ def test_a_provisional_result_opens_with_its_warning(jobs, kind):
     assert "node0" in goco("report", str(out))
 
 
+def test_a_provisional_model_says_if_it_has_not_converged(jobs):
+    file = jobs / "provisional-lbfgs" / "out" / "run.json"
+    run = json.loads(file.read_text())
+    for reason, is_unfinished in (("tolerance", False), ("signal", True), ("rounds", True)):
+        file.write_text(json.dumps(run | {"result": run["result"] | {"stopped_by": reason}}))
+        with pytest.warns(UserWarning, match="was not evaluated") as caught:
+            load_model(file.parent)
+        assert ("has not converged" in str(caught[0].message)) == is_unfinished
+
+
 def test_a_result_without_a_rank_names_its_host(jobs):
     out = jobs / "finished" / "out"
     np.testing.assert_allclose(load_model(out).coef_[0], optimum(), atol=1e-3)
