@@ -43,14 +43,16 @@ spec:
               out='' stopped='' run='' absent=''
               supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
                   rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
-                  earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0
+                  earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
                   [ -z "$stopped" ] || return 0
                   [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
                   "$@" &
                   run=$!
-                  while kill -0 "$run" 2>/dev/null && [ "$pauses" -lt 100 ]; do
+                  while kill -0 "$run" 2>/dev/null && [ "$over_s" -le 20 ]; do
                       sleep 0.2
-                      if [ -e "$out.ended" ] || has_result; then pauses=$((pauses + 1)); else pauses=0; fi
+                      pauses=$((pauses + 1))
+                      [ $((pauses % 10)) -eq 0 ] || continue
+                      if [ -e "$out.ended" ] || has_result; then over_s=$((over_s + 2)); else over_s=0; fi
                   done
                   if kill "$run" 2>/dev/null; then
                       echo "goco: the run has been over for 20 s. Ending its launcher." >&2

@@ -4,6 +4,7 @@
 #SBATCH --nodes=4
 #SBATCH --ntasks-per-node=1
 #SBATCH --exclusive
+#SBATCH --no-kill
 #SBATCH --mem=0
 #SBATCH --time=00:30:00
 #SBATCH --signal=B:USR1@120
@@ -19,7 +20,31 @@ export MV2_ENABLE_AFFINITY=0 MVP_ENABLE_AFFINITY=0 # MVAPICH would bind each ran
 [ -r ./site.sh ] || { echo ./site.sh "is missing in $PWD (modules and environment)." >&2; exit 2; }
 # shellcheck source=/dev/null
 . ./site.sh
+# The other ranks go on if a node is marked as down.
+export SLURM_NO_KILL=set
 set -u
+
+member=$(goco sweep experiments/scaling_study.toml --out runs/scaling_study --member "$SLURM_ARRAY_TASK_ID") || exit
+
+# shellcheck disable=SC2317,SC2329 # it is called on other nodes
+has_lost_node() { [ "$(squeue -h -j "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID" -o %D)" -lt "$n_nodes" ]; } 2>/dev/null
+
+# With --no-kill, a job stays until its time limit if it loses the node of this script, or a node while MPI starts.
+# shellcheck disable=SC2317,SC2329 # it is called on other nodes
+guard() { # guard OUT...: end a job that has lost a node, once no run renews its claim
+    trap '' USR1
+    local last='' now looks=1
+    until [ $((looks % 7)) -eq 0 ] && has_lost_node; do
+        sleep 10
+        now=$(for dir; do [ -e "$dir.ended" ] || cat -- "$dir"{,/}.status/claim; done 2>/dev/null)
+        if [ "$now" = "$last" ]; then looks=$((looks + 1)); else last=$now looks=1; fi
+    done
+    scancel --state=RUNNING "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"
+}
+n_nodes=${SLURM_JOB_NUM_NODES:-4}
+export SLURM_OVERLAP=1 # the guards share their cores with the ranks
+srun --job-name=guard --mpi=none --nodes=2 --ntasks=2 --ntasks-per-node=1 --mem=0 --gres=none --kill-on-bad-exit=0 \
+    bash -c "n_nodes=$n_nodes; $(declare -f has_lost_node guard)"'; guard "$@"' - runs/scaling_study/runs/"$member"/1 runs/scaling_study/runs/"$member"/2 runs/scaling_study/runs/"$member"/4 &>/dev/null &
 
 launch() { # launch RANKS COMMAND...: start the ranks; replaces this shell
     local ranks=$1
@@ -42,14 +67,16 @@ has_result() { # whether this launch has written its final record
 out='' stopped='' run='' absent=''
 supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
     rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
-    earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0
+    earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
     [ -z "$stopped" ] || return 0
     [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
     "$@" &
     run=$!
-    while kill -0 "$run" 2>/dev/null && [ "$pauses" -lt 100 ]; do
+    while kill -0 "$run" 2>/dev/null && [ "$over_s" -le 20 ]; do
         sleep 0.2
-        if [ -e "$out.ended" ] || has_result; then pauses=$((pauses + 1)); else pauses=0; fi
+        pauses=$((pauses + 1))
+        [ $((pauses % 10)) -eq 0 ] || continue
+        if [ -e "$out.ended" ] || has_result; then over_s=$((over_s + 2)); else over_s=0; fi
     done
     if kill "$run" 2>/dev/null; then
         echo "goco: the run has been over for 20 s. Ending its launcher." >&2
@@ -92,7 +119,6 @@ for protocol in '' pmi2 pmix; do
     protocol='' # if none works, the run prints the reason
 done
 
-member=$(goco sweep experiments/scaling_study.toml --out runs/scaling_study --member "$SLURM_ARRAY_TASK_ID") || exit
 train 1 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/1 --set inject.work_s=0.8 &&
     train 2 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/2 --set inject.work_s=0.4 &&
     train 4 runs/scaling_study/experiments/"$member".toml runs/scaling_study/runs/"$member"/4 --set inject.work_s=0.2

@@ -54,7 +54,7 @@ SchedulerType=sched/backfill
 SchedulerParameters=sched_interval=1,bf_interval=1,batch_sched_delay=0,sched_min_interval=0
 MpiDefault=none
 ReturnToService=2
-SlurmdTimeout=60
+{timeouts}
 KillWait=2
 MinJobAge=600
 JobRequeue=1
@@ -99,7 +99,7 @@ class Slurm:
         For commands that use this Slurm, without variables of a launcher of the tests.
     """
 
-    def __init__(self, n_nodes: int = 4, cpus: int | Sequence[int] = 2) -> None:
+    def __init__(self, n_nodes: int = 4, cpus: int | Sequence[int] = 2, timeouts: str = "SlurmdTimeout=60") -> None:
         self.n_nodes = n_nodes
         self._root = Path(tempfile.mkdtemp(prefix="goco_mpi-slurm-"))
         self._root.chmod(0o755)
@@ -107,7 +107,7 @@ class Slurm:
         kept = {key: value for key, value in os.environ.items() if not key.startswith(("SLURM", "PMI", "OMPI_COMM"))}
         self.environment = {**kept, "SLURM_CONF": str(self._root / "slurm.conf")}
         host, ports = socket.gethostname().split(".")[0], _free_ports(n_nodes + 1)
-        text = CONF.format(host=host, ports=ports, root=self._root)
+        text = CONF.format(host=host, ports=ports, root=self._root, timeouts=timeouts)
         sizes = [cpus] * n_nodes if isinstance(cpus, int) else cpus
         lines = [NODE.format(name=f"node{i}", host=host, port=ports[i], cpus=size) for i, size in enumerate(sizes, 1)]
         (self._root / "slurm.conf").write_text("".join([*lines, text]))
@@ -148,16 +148,23 @@ class Slurm:
             (self._root / f"{directory}.node{node}").mkdir(exist_ok=True)
         self._daemon(f"slurmd.node{node}", "-D", "-N", f"node{node}")
 
-    def fail_node(self, node: int) -> None:
-        """Kill all processes of a node at once, and mark the node as down."""
-        daemon = self._daemons.pop(f"slurmd.node{node}")
+    def signal_node(self, node: int, number: int) -> None:
+        """Send a signal to the daemons of a node, and to all processes of its jobs."""
+        daemon = self._daemons[f"slurmd.node{node}"]
         victims = [pid for pid in self._processes() if f"SLURMD_NODENAME=node{node}" in _environment(pid)]
-        steps = {_parent(pid) for pid in victims} - {1, os.getpid(), daemon.pid}
+        steps = {pid for pid in map(_parent, victims) if "slurmstepd" in "".join(_command(pid)[:1])}
         for pid in (daemon.pid, *steps, *victims):
             with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
-        daemon.wait()
-        # As the health check of a site does. Slurm itself would only notice it after SlurmdTimeout.
+                os.kill(pid, number)
+
+    def fail_node(self, node: int) -> None:
+        """Kill all processes of a node at once, and mark the node as down."""
+        self.signal_node(node, signal.SIGKILL)
+        self._daemons.pop(f"slurmd.node{node}").wait()
+        self.mark_down(node)
+
+    def mark_down(self, node: int) -> None:
+        """Mark a node as down, as the health check of a site does. Slurm itself waits for SlurmdTimeout."""
         self._ask(["scontrol", "update", f"NodeName=node{node}", "State=DOWN", "Reason=failed"])
 
     def ranks(self, word: str) -> list[int]:

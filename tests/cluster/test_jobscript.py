@@ -49,7 +49,8 @@ def jobscript(capsys: pytest.CaptureFixture[str], *words: str) -> str:
     printed, said = capsys.readouterr()
     assert code == 0
     lacks_size = words[0] == "pbs" and not {"--cores", "--memory"} <= set(words)
-    assert ["with the size of a node" in line for line in said.splitlines()] == [True] * lacks_size
+    notices = [line for line in said.splitlines() if "tolerate_node_failures" not in line]
+    assert ["with the size of a node" in line for line in notices] == [True] * lacks_size
     return printed
 
 
@@ -121,6 +122,14 @@ def test_script_has_no_other_scheduler_options(here: Path, capsys: pytest.Captur
         assert word not in text
 
 
+def test_pbs_gets_tolerance_of_failures_only_on_request(here, capsys):
+    option = "-W tolerate_node_failures=all"
+    for more in ([], [f"--directive={option}"]):
+        assert main(["jobscript", "pbs", "small.toml", "--nodes", "4", *more]) == 0
+        script, said = capsys.readouterr()
+        assert (option in directives(script), option in said) == (bool(more), not more)
+
+
 # Arguments, and texts that the script must have, or must not have.
 CONTENT: dict[str, tuple[str, list[str], list[str]]] = {
     "srun": (
@@ -135,15 +144,15 @@ CONTENT: dict[str, tuple[str, list[str], list[str]]] = {
     ),
     "srun with Open MPI": ("slurm small.toml --mpi pmix", ["srun --mpi=pmix "], ["pmi2"]),
     "srun of Cray": ("slurm small.toml --mpi cray_shasta", ["srun --mpi=cray_shasta "], ["pmi2"]),
-    "memory of the site": ("slurm small.toml --memory site", [], ["--mem="]),
-    "memory in a directive": ("slurm small.toml --directive=--mem-per-cpu=2G", [], ["--mem="]),
+    "memory of the site": ("slurm small.toml --memory site", [], ["#SBATCH --mem="]),
+    "memory in a directive": ("slurm small.toml --directive=--mem-per-cpu=2G", [], ["#SBATCH --mem="]),
     "sizes of pods": (f"kubernetes {SIZES} --container a", ["memory: 64Gi", "Worker: 2", "-n 8", "THREADS=8"], []),
     "failure in an array": (
         "slurm sweep.toml --array --requeue",
         ['scontrol requeue "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"'],
         [],
     ),
-    "mpiexec under Slurm": ("slurm small.toml --launcher mpiexec", ['mpiexec -n "$ranks"', "$out.stop"], ["srun"]),
+    "mpiexec under Slurm": ("slurm small.toml --launcher mpiexec", ['mpiexec -n "$ranks"', "$out.stop"], ["exec srun"]),
     "nodes of PBS": ("pbs small.toml", ['mpiexec --hostfile "$PBS_NODEFILE"', "+ 3600"], ["srun"]),
     "nodes of LSF": (
         "lsf small.toml",

@@ -280,7 +280,7 @@ def test_mpiexec_binds_ranks_that_fill_one_domain_each(shell, scheduler, domains
 
 
 def test_srun_gives_each_rank_of_a_node_successive_cores(shell):
-    (shell.directory / "bin" / "srun").write_text('#!/bin/sh\necho "$@" >options\n')
+    shell.replace(srun='[[ $* != *" goco run "* ]] || echo "$@" >options')
     assert shell.run("slurm", "small.toml", "--ranks-per-node", "2")[0] == 0
     wanted = {"--nodes=4", "--ntasks=8", "--ntasks-per-node=2", "--cpus-per-task=2", "--distribution=block:block"}
     assert wanted <= set((shell.directory / "options").read_text().split())
@@ -288,7 +288,7 @@ def test_srun_gives_each_rank_of_a_node_successive_cores(shell):
 
 @pytest.mark.parametrize(("chosen", "binding"), [("", "cores"), ("ldoms", "ldoms")])
 def test_srun_does_not_leave_binding_to_the_site(shell, chosen, binding):
-    shell.replace(srun='echo "$@" >options')
+    shell.replace(srun='[[ $* != *" goco run "* ]] || echo "$@" >options')
     shell.run("slurm", "small.toml", "--ranks-per-node", "2", SLURM_CPU_BIND=chosen)
     assert f"--cpu-bind={binding}" in (shell.directory / "options").read_text().split()
 
@@ -366,6 +366,61 @@ def test_a_launcher_stays_until_its_run_is_over(shell, written):
     shell.replace(sleep="echo >>pauses")
     outlast = 'touch pauses; until [ "$(wc -l <pauses)" -gt 130 ]; do :; done; exit 7'
     assert shell.run("pbs", "small.toml", behaviour=written + outlast)[::2] == (7, "")
+
+
+@pytest.mark.medium
+def test_files_are_read_after_every_tenth_pause(shell):
+    shell.replace(sleep="echo pause >>events", cksum="echo look >>events")
+    outlast = 'until [ "$(grep -c look events)" -ge 3 ]; do :; done'
+    shell.run("pbs", "small.toml", behaviour=record() + "touch events; " + outlast)
+    assert Path("events").read_text().split("look")[1].split() == ["pause"] * 10
+
+
+@pytest.mark.parametrize(
+    ("words", "setting"),
+    [("slurm --launcher mpiexec", "SLURM_NO_KILL=set"), ("lsf", "LSB_DJOB_COMMFAIL_ACTION=IGNORE_COMMFAIL")],
+)
+def test_the_launcher_is_set_to_outlive_a_node(shell, words, setting):
+    assert setting in shell.run(*words.split(), "small.toml", behaviour="exec env")[1].splitlines()
+
+
+@pytest.mark.medium
+def test_a_failed_job_that_lost_a_node_is_requeued(shell):
+    for n_nodes, code, requeued in ((4, "1", []), (3, "0", []), (3, "1", ["requeue 17"])):
+        shell.replace(squeue=f"echo {n_nodes}")
+        shell.run("slurm", "small.toml", "--requeue", behaviour=code)
+        assert shell.requeued() == requeued
+
+
+# Runs the guard, and holds the other steps until it has ended.
+GUARD_ALONE = """\
+[ "$1" = --job-name=guard ] || { until [ -e over ]; do :; done; exit; }
+while [ "$1" != bash ]; do shift; done
+PATH=$PWD/of_guard:$PATH "$@"
+touch over"""
+RENEWING = '[ "$n" -gt 9 ] || echo "$n" >"$out.status/claim"; '
+# What happens in the pause n of the guard, the pause in which a node is lost, its last pause, and whether it requeues.
+GUARDED = {
+    "no run begins": ("", 0, 6, True),
+    "all nodes are there": ("", 10, 13, True),
+    "the run goes on": (RENEWING, 0, 15, True),
+    "the run has finished": (RENEWING + ended("0", "0 a"), 0, 6, False),
+    "the run has failed": (ended("1", "0 a"), 0, 6, True),
+}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("name", GUARDED)
+def test_a_guard_needs_a_lost_node_and_no_run(shell, name):
+    event, lost_at, n_pauses, requeues = GUARDED[name]
+    for folder in ("of_guard", "a b.status"):
+        Path(folder).mkdir()
+    shell.replace(srun=GUARD_ALONE, pause=f'echo >>pauses; out="a b" n=$(wc -l <pauses); {event}')
+    shell.replace(squeue=f"echo $(($(wc -l <pauses) < {lost_at} ? 4 : 3))", scancel='echo "$@" >>requeued')
+    Path("bin/pause").rename("of_guard/sleep")
+    shell.run("slurm", "small.toml", "--requeue", "--out", "a b")
+    assert len(Path("pauses").read_text()) == n_pauses
+    assert shell.requeued() == [*(["requeue 17"] if requeues else []), "--state=RUNNING 17"]
 
 
 @pytest.mark.parametrize(("scheduler", "code"), [("slurm", 1), ("pbs", 1), ("lsf", 99)])

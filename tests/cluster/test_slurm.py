@@ -207,7 +207,9 @@ def test_a_chain_of_jobs_continues_after_failures(cluster: Slurm, place: Path) -
     # At least a hundred rounds are left for the next jobs. The rounds may differ when a run is resumed.
     n_rounds = newest() + 100
     jobs.change(place / "experiments" / "resume_chain.toml", ("rounds = 100000", f"rounds = {n_rounds}"))
+    first = cluster.ranks("run")[0]
     cluster.fail_node(3)
+    os.kill(first, signal.SIGKILL)  # MPI aborts after a broken connection, but these ranks use shared memory
     cluster.wait_for(lambda: not is_running(3), "the failed node was not noticed")
     cluster.start_node(3)
     assert set(cluster.wait(job, hurries=True).values()) == {"COMPLETED"}
@@ -223,7 +225,11 @@ def goco(cluster: Slurm, place: Path, words: str) -> str:
     return ended.stdout
 
 
-def test_a_job_completes_although_a_task_never_returns(cluster, place):
+QUICK_GUARD = ("sleep 10", "sleep 1")
+
+
+def begin_rounds(cluster: Slurm, place: Path, *changes: tuple[str, str]) -> str:
+    """Submit a job on three nodes, and return its number after its first checkpoint."""
     table = load_breast_cancer()
     labels = table.target_names[table.target]
     with (place / "cancer.csv").open("w", newline="") as file:
@@ -233,16 +239,49 @@ def test_a_job_completes_although_a_task_never_returns(cluster, place):
         'data = {source = "cancer.csv", standardize = true}\nmodel = {kind = "logistic", l2 = 0.002}\n'
         'checkpoint.every = 1\nstop.shutdown_s = 3\ninject = {kind = "delays", work_s = 0.1}\n'
     )
-    goco(cluster, place, "jobscript slurm cancer.toml --nodes 4 --mpi pmi2 --requeue --prologue site.sh >job.sh")
+    goco(cluster, place, "jobscript slurm cancer.toml --nodes 3 --mpi pmi2 --requeue --prologue site.sh >job.sh")
+    jobs.change(place / "job.sh", ("(launch 3 goco info)", ""), *changes)
     job = cluster.submit("job.sh", cwd=place)
     cluster.wait_for(lambda: list(place.glob("runs/*.checkpoints/*/complete.json")), "the rounds did not begin", 60)
-    os.kill(cluster.ranks("run")[2], signal.SIGSTOP)
-    assert cluster.wait(job, 60) == {job: "COMPLETED"}, output(place, "cancer", job)
-    assert cluster.ranks("run") == []
+    return job
+
+
+def check_model(cluster: Slurm, place: Path, absent: int) -> None:
+    table = load_breast_cancer()
+    labels = table.target_names[table.target]
     result = json.loads((place / "runs" / "cancer" / "run.json").read_text())["result"]
-    assert (result["stopped_by"], [one["rank"] for one in result["absent_ranks"]]) == ("tolerance", [2])
+    assert (result["stopped_by"], [one["rank"] for one in result["absent_ranks"]]) == ("tolerance", [absent])
+    assert "provisional" not in result
     lines = goco(cluster, place, "predict runs/cancer cancer.csv").splitlines()
     assert (labels == [line.split(",")[0] for line in lines[-len(labels) :]]).mean() > 0.97
+
+
+def test_a_job_completes_although_a_node_never_returns(cluster, place):
+    with Slurm(3, timeouts="SlurmdTimeout=8\nMessageTimeout=4") as own:
+        job = begin_rounds(own, place)
+        *healthy, frozen = own.ranks("run")
+        own.signal_node(3, signal.SIGSTOP)
+        for pid in healthy:  # so the job outlasts the timeout on any machine
+            os.kill(pid, signal.SIGSTOP)
+        own.wait_for(lambda: "node3 not responding, setting DOWN" in own.log("slurmctld"), "the node stayed up")
+        assert own.states(job) == {job: "RUNNING"}
+        for pid in healthy:
+            os.kill(pid, signal.SIGCONT)
+        assert own.wait(job, 90) == {job: "COMPLETED"}, output(place, "cancer", job)
+        assert own.ranks("run") == [frozen]
+        own.fail_node(3)
+    check_model(cluster, place, absent=2)
+
+
+def test_a_job_finishes_and_ends_without_its_script(cluster, place):
+    with Slurm(3) as own:
+        job = begin_rounds(own, place, QUICK_GUARD)
+        own.signal_node(1, signal.SIGSTOP)
+        own.mark_down(1)
+        own.wait_for(lambda: own.states(job)[job] != "RUNNING", "the job kept its nodes", 90)
+        own.fail_node(1)  # saves the time in which Slurm tries to reach the frozen srun
+        assert own.wait(job, 90) == {job: "CANCELLED"}
+    check_model(cluster, place, absent=0)
 
 
 # Notes the nodes of each run. The first two runs name the node of rank 1 as frozen, and end as an abort does.

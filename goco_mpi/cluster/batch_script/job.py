@@ -182,6 +182,11 @@ class Scheduler:
         Shell code that puts a failed job back into the queue, at most `MAX_RESTARTS` times; None if there is none.
     exclude : callable (Job) -> list of str
         Shell code that keeps the requeued job, and the rest of its array, off the hosts in ``$absent``.
+    tolerance : str
+        Shell code that keeps the ranks running when the scheduler marks another node as down.
+    guard : callable (Job, str) -> str
+        Shell code that ends such a job if the script cannot, given the run directories; None if the scheduler does.
+        It defines ``has_lost_node``.
     notices : callable (Job) -> list of str
         Requests that the job lacks, and that only the user can make.
     """
@@ -199,6 +204,8 @@ class Scheduler:
     reports_end: bool = False
     requeue: Callable[[Job], list[str]] | None = None
     exclude: Callable[[Job], list[str]] = lambda job: []
+    tolerance: str = ""
+    guard: Callable[[Job, str], str] | None = None
     notices: Callable[[Job], list[str]] = lambda job: []
 
 

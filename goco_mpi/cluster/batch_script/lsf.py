@@ -49,6 +49,7 @@ LSF = Scheduler(
     index="$((LSB_JOBINDEX - 1))",
     job="$LSB_JOBID",
     requeue=_requeue,
+    tolerance='export LSB_DJOB_COMMFAIL_ACTION="${LSB_DJOB_COMMFAIL_ACTION:-IGNORE_COMMFAIL}"',
     hostfile='--hostfile "$LSB_DJOB_HOSTFILE"',
     remote_shell="blaunch",
 )

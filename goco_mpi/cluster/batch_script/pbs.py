@@ -33,7 +33,14 @@ def _notices(job: Job) -> list[str]:
         f"add {' and '.join(missing)} with the size of a node (see pbsnodes -a). PBS has no request for all of it, and "
         "some sites then limit a job to one core and 256 MB."
     )
-    return [notice] if missing else []
+    notices = [notice] if missing else []
+    # qsub refuses an attribute that it does not know, and a running job cannot set this one.
+    if job.nodes > 1 and not any("tolerate_node_failures" in line for line in job.directives):
+        notices.append(
+            "PBS ends a job that loses a node. To go on without a frozen node, add "
+            "--directive='-W tolerate_node_failures=all' if man qsub lists this attribute."
+        )
+    return notices
 
 
 PBS = Scheduler(

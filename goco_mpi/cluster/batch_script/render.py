@@ -43,6 +43,8 @@ def render(job: Job, scheduler: Scheduler) -> str:
     parts = [
         "\n".join(["#!/bin/bash", f"# {job.command}", *_directives(job, scheduler)]) + "\n",
         _environment(job, scheduler),
+        *_member(job, scheduler),
+        *_guard(job, scheduler),
         _launch(job, scheduler),
         *_other_nodes(job, scheduler),
         _job_info(scheduler),
@@ -98,7 +100,21 @@ def _environment(job: Job, scheduler: Scheduler) -> str:
             "# shellcheck source=/dev/null",
             f". {path}",
         ]
+    if scheduler.tolerance:
+        lines += ["# The other ranks go on if a node is marked as down.", scheduler.tolerance]
     return "\n".join([*lines, "set -u"]) + "\n"
+
+
+def _member(job: Job, scheduler: Scheduler) -> Iterator[str]:
+    if job.members:
+        sweep, out = shlex.quote(job.experiment), shlex.quote(job.runs[0].out)
+        yield f"member=$({_goco(job)} sweep {sweep} --out {out} --member {scheduler.index}) || exit\n"
+
+
+def _guard(job: Job, scheduler: Scheduler) -> list[str]:
+    if scheduler.guard is None or job.nodes == 1:
+        return []
+    return [scheduler.guard(job, " ".join(_out(job, run) for run in job.runs))]
 
 
 def _binding_to_domains(job: Job) -> list[str]:
@@ -226,20 +242,7 @@ train() {{ # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
 
 def _runs(job: Job, scheduler: Scheduler) -> str:
     """Render the runs, one after the other until one fails. The exit code of the script is that of the last run."""
-    experiment = shlex.quote(job.experiment)
-    if job.members:
-        out = shlex.quote(job.runs[0].out)
-        calls = [
-            f'train {run.n_ranks} {out}/experiments/"$member".toml {out}/runs/"$member"'
-            f"{f'/{run.n_ranks}' if len(job.runs) > 1 else ''}{_settings(run)}"
-            for run in job.runs
-        ]
-        lines = [
-            f"member=$({_goco(job)} sweep {experiment} --out {out} --member {scheduler.index}) || exit",
-            " &&\n    ".join(calls),
-        ]
-    else:
-        lines = [" &&\n    ".join(_call(experiment, run) for run in job.runs)]
+    lines = [" &&\n    ".join(_call(job, run) for run in job.runs)]
     if next_jobs := _next_jobs(job, scheduler):
         lines += ["code=$?", *next_jobs, 'exit "$code"']
     return "\n".join(lines) + "\n"
@@ -249,18 +252,29 @@ def _next_jobs(job: Job, scheduler: Scheduler) -> list[str]:
     """Render the restart of a failed job, and the exclusion of frozen nodes from the jobs that follow."""
     lines = []
     if job.requeue and scheduler.requeue:
+        lost = "$absent$(has_lost_node && echo yes)" if _guard(job, scheduler) else "$absent"
         lines += [
-            "# Requeue an unfinished run if a rank was frozen, or if one failed (code above 2) after a checkpoint.",
+            "# Requeue an unfinished run if a node was lost, or if a rank failed (code above 2) after a checkpoint.",
             'saved=$(ls -- "$out"{,/}.checkpoints/*/complete.json 2>/dev/null)',
-            "if [[ -z $stopped && (($code -ne 0 && -n $absent) || ($code -gt 2 && -n $saved)) ]]; then",
+            f"if [[ -z $stopped && (($code -ne 0 && -n {lost}) || ($code -gt 2 && -n $saved)) ]]; then",
             *(f"    {line}" for line in scheduler.requeue(job)),
             "fi",
         ]
     return lines + (scheduler.exclude(job) if job.requeue or job.is_array else [])
 
 
-def _call(experiment: str, run: Run) -> str:
-    return f"train {run.n_ranks} {experiment} {shlex.quote(run.out)}{_settings(run)}"
+def _call(job: Job, run: Run) -> str:
+    of_member = f'{shlex.quote(job.runs[0].out)}/experiments/"$member".toml'
+    experiment = of_member if job.members else shlex.quote(job.experiment)
+    return f"train {run.n_ranks} {experiment} {_out(job, run)}{_settings(run)}"
+
+
+def _out(job: Job, run: Run) -> str:
+    """Render the directory of a run."""
+    if not job.members:
+        return shlex.quote(run.out)
+    of_member = f'{shlex.quote(job.runs[0].out)}/runs/"$member"'
+    return f"{of_member}/{run.n_ranks}" if len(job.runs) > 1 else of_member
 
 
 def _settings(run: Run) -> str:

@@ -11,6 +11,9 @@ import re
 
 from goco_mpi.cluster.batch_script.job import MARGIN_S, MAX_RESTARTS, MPIEXEC, SRUN, Job, Scheduler, clock
 
+GUARD_PAUSE_S, GUARD_LOOKS = 10, 6
+"""A run has ended if its claim stays the same for so many looks. A script that still runs ends the job sooner."""
+
 
 def directives(job: Job) -> list[str]:
     """Return the options of sbatch for ``job``."""
@@ -21,6 +24,7 @@ def directives(job: Job) -> list[str]:
         f"--ntasks-per-node={job.ranks_per_node}",
         *([] if job.cores is None else [f"--cpus-per-task={job.rank_cores}"]),
         "--exclusive",
+        "--no-kill",
         *_memory(job),
         f"--time={clock(job.time_s)}",
         f"--signal=B:USR1@{MARGIN_S}",
@@ -39,13 +43,42 @@ def _memory(job: Job) -> list[str]:
     return [] if job.memory or has_own else ["--mem=0"]
 
 
-def _requeue(job: Job) -> list[str]:
+def _own_id(job: Job) -> str:
     # One element of an array has the id of the whole array as its SLURM_JOB_ID.
-    own = "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID" if job.is_array else "$SLURM_JOB_ID"
+    return '"${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"' if job.is_array else '"$SLURM_JOB_ID"'
+
+
+def _requeue(job: Job) -> list[str]:
     return [
         "trap '' TERM # Slurm sends it to a requeued job",
-        f'[ "${{SLURM_RESTART_COUNT:-0}}" -lt {MAX_RESTARTS} ] && scontrol requeue "{own}"',
+        f'[ "${{SLURM_RESTART_COUNT:-0}}" -lt {MAX_RESTARTS} ] && scontrol requeue {_own_id(job)}',
     ]
+
+
+def _guard(job: Job, outs: str) -> str:
+    """Return the code that starts the guards. They are a step of their own, as an abort kills that of the ranks."""
+    restart = f'grep -qsx 0 -- "${{!#}}.ended" || {{ {_requeue(job)[-1]}; }}\n    ' if job.requeue else ""
+    return f"""\
+# shellcheck disable=SC2317,SC2329 # it is called on other nodes
+has_lost_node() {{ [ "$(squeue -h -j {_own_id(job)} -o %D)" -lt "$n_nodes" ]; }} 2>/dev/null
+
+# With --no-kill, a job stays until its time limit if it loses the node of this script, or a node while MPI starts.
+# shellcheck disable=SC2317,SC2329 # it is called on other nodes
+guard() {{ # guard OUT...: end a job that has lost a node, once no run renews its claim
+    trap '' USR1
+    local last='' now looks=1
+    until [ $((looks % {GUARD_LOOKS + 1})) -eq 0 ] && has_lost_node; do
+        sleep {GUARD_PAUSE_S}
+        now=$(for dir; do [ -e "$dir.ended" ] || cat -- "$dir"{{,/}}.status/claim; done 2>/dev/null)
+        if [ "$now" = "$last" ]; then looks=$((looks + 1)); else last=$now looks=1; fi
+    done
+    {restart}scancel --state=RUNNING {_own_id(job)}
+}}
+n_nodes=${{SLURM_JOB_NUM_NODES:-{job.nodes}}}
+export SLURM_OVERLAP=1 # the guards share their cores with the ranks
+srun --job-name=guard --mpi=none --nodes=2 --ntasks=2 --ntasks-per-node=1 --mem=0 --gres=none --kill-on-bad-exit=0 \\
+    bash -c "n_nodes=$n_nodes; $(declare -f has_lost_node guard)"'; guard "$@"' - {outs} &>/dev/null &
+"""
 
 
 def _exclude(job: Job) -> list[str]:
@@ -79,4 +112,6 @@ SLURM = Scheduler(
     reports_end=True,
     requeue=_requeue,
     exclude=_exclude,
+    tolerance="export SLURM_NO_KILL=set",  # also for the srun that mpiexec calls; srun refuses the value 1
+    guard=_guard,
 )

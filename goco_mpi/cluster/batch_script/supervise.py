@@ -7,6 +7,8 @@ GRACE_S = 20
 """Seconds that a launcher may outlive its run. With ULFM, healthy ranks may need 15 s."""
 KILL_S = 3
 """Seconds from SIGTERM, after which a launcher ends the ranks that it can reach, to SIGKILL."""
+LOOK_S = 2
+"""Seconds between two looks at the files of a run, as other users share the file system."""
 
 # Pauses are counted, and not read from a clock, as the job may be suspended as a whole.
 SUPERVISE = f"""\
@@ -18,14 +20,16 @@ has_result() {{ # whether this launch has written its final record
 out='' stopped='' run='' absent=''
 supervise() {{ # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
     rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
-    earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0
+    earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
     [ -z "$stopped" ] || return 0
     [ -z "$absent" ] || {{ echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }}
     "$@" &
     run=$!
-    while kill -0 "$run" 2>/dev/null && [ "$pauses" -lt {5 * GRACE_S} ]; do
+    while kill -0 "$run" 2>/dev/null && [ "$over_s" -le {GRACE_S} ]; do
         sleep 0.2
-        if [ -e "$out.ended" ] || has_result; then pauses=$((pauses + 1)); else pauses=0; fi
+        pauses=$((pauses + 1))
+        [ $((pauses % {5 * LOOK_S})) -eq 0 ] || continue
+        if [ -e "$out.ended" ] || has_result; then over_s=$((over_s + {LOOK_S})); else over_s=0; fi
     done
     if kill "$run" 2>/dev/null; then
         echo "goco: the run has been over for {GRACE_S} s. Ending its launcher." >&2
