@@ -62,7 +62,7 @@ def percents(session: Session, data: dict[str, str], repeats: int, from_disk: bo
     from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 
     config = parse_config({"data": data, "model": {"kind": "least_squares"}})
-    layout, found = lay_out(with_ranks(config, session.size, 1), session.size), []
+    layout, found = lay_out(with_ranks(config, session.size), session.size), []
     clock = time.perf_counter if from_disk else time.process_time
     for _ in range(repeats + 1):
         if from_disk:

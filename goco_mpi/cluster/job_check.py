@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from goco_mpi.mpi.job_facts import JobFacts
-from goco_mpi.pieces.rank_groups import ranks_per_node
+from goco_mpi.pieces.piece_holders import PieceHolders
 
 Level = Literal["ok", "advice", "problem"]
 
@@ -70,15 +70,9 @@ def _ranks_per_node(facts: JobFacts) -> Iterator[CheckResult]:
     n_nodes = round(sum(1 / rank.ranks_on_node for rank in facts.ranks))
     most = max(rank.ranks_on_node for rank in facts.ranks)
     found = f"{_range([rank.ranks_on_node for rank in facts.ranks])} ({n_nodes} node{'s' * (n_nodes > 1)})"
-    if n_nodes > 1 and most > 1 and ranks_per_node([rank.host for rank in facts.ranks]) == 1:
-        yield CheckResult(
-            "ranks per node",
-            found,
-            "advice",
-            "All copies of a shard may be on one node, whose ranks are slow together and fail together. Give each node "
-            f"equally many successive ranks (srun --ntasks-per-node={most} --distribution=block, mpiexec -ppn {most} "
-            f"or --map-by ppr:{most}:node).",
-        )
+    hosts = [rank.host for rank in facts.ranks]
+    if most > 1 and (notice := PieceHolders(len(hosts), len(hosts)).on_hosts(hosts).hosts_notice(hosts)):
+        yield CheckResult("ranks per node", found, "advice", notice)
     else:
         yield CheckResult("ranks per node", found)
 

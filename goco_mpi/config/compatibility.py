@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -11,6 +12,7 @@ from goco_mpi.config import error_conditions
 from goco_mpi.config.data_keys import AUTO_CATEGORIES
 from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.schema import (
+    NODE_KEYS,
     CheckpointConfig,
     PathConfig,
     PlacementConfig,
@@ -23,6 +25,7 @@ from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.goco import Goco, momentum_of
 from goco_mpi.errors import InputError, check_range
 from goco_mpi.pieces.piece_holders import default_n_pieces
+from goco_mpi.pieces.rank_hosts import node_layout
 
 ONE_COPY = PlacementConfig(kind="uncoded", replication=1)
 ROUNDS_IN_PLACE_OF_SECONDS = 10
@@ -47,9 +50,7 @@ def resolve(config: RunConfig) -> RunConfig:
     if config.placement.kind == "uncoded" or not (method.coded or standby):
         config = replace(config, placement=ONE_COPY)
     elif standby:
-        section = config.placement
-        placement = PlacementConfig(replication=section.replication, ranks_per_node=section.ranks_per_node)
-        config = replace(config, placement=placement)
+        config = replace(config, placement=replace(config.placement, kind=PlacementConfig().kind))
     if method.in_step and config.checkpoint.every_s is not None and config.switches.saves_by_rounds_instead:
         config = replace(config, checkpoint=CheckpointConfig(config.checkpoint.every or ROUNDS_IN_PLACE_OF_SECONDS))
     _check_data(config)
@@ -74,23 +75,38 @@ def resolve(config: RunConfig) -> RunConfig:
     return replace(config, method=replace(options, **{name: value for name, value in changes.items() if name in known}))
 
 
-def with_ranks(config: RunConfig, n_ranks: int, ranks_per_node: int = 1) -> RunConfig:
+def with_hosts(config: RunConfig, hosts: Sequence[str]) -> RunConfig:
+    """Fill in the nodes from the host of each rank, if the method uses them and the experiment does not give them."""
+    section = config.placement
+    if section.ranks_per_node or section.nodes or not method_class(config.method.kind).has_standby_holders:
+        return config
+    ranks_per_node, nodes = node_layout(hosts)
+    return replace(config, placement=replace(section, ranks_per_node=ranks_per_node, nodes=nodes))
+
+
+def with_ranks(config: RunConfig, n_ranks: int) -> RunConfig:
     """Fill in the defaults that depend on the ranks: the number of shards, and of their copies.
 
     Raises
     ------
     InputError
-        If there are to be more copies of a shard than ranks, for methods with standby holders.
+        If there are to be more copies of a shard than ranks, for methods with standby holders, or the nodes are those
+        of another number of ranks.
     """
+    if len(config.placement.nodes) not in (0, n_ranks):
+        raise InputError(
+            f"placement.nodes must have one number for each of the {n_ranks} ranks. Got "
+            f"{len(config.placement.nodes)}. Leave it out, so that the ranks find their nodes."
+        )
     copies = config.placement.replication
     method = method_class(config.method.kind)
     standby = method.has_standby_holders
     if copies is None:
-        copies, _ = default_copies(config, n_ranks, ranks_per_node=ranks_per_node)
+        copies, _ = default_copies(config, n_ranks)
     elif standby:
         check_range("placement.replication", copies, 1, n_ranks)
     if standby:
-        per_node = config.placement.ranks_per_node or ranks_per_node
+        per_node = config.placement.ranks_per_node or 1
         config = replace(config, placement=replace(config.placement, replication=copies, ranks_per_node=per_node))
     if config.data.shards is not None:
         return config
@@ -117,8 +133,8 @@ def has_effect(name: str, value: Any, kind: str) -> bool:
         return method.exchange == "gossip" and not method.has_standby_holders
     if name.startswith("placement."):
         if method.has_standby_holders:
-            return name in ("placement.replication", "placement.ranks_per_node")
-        return method.coded and name != "placement.ranks_per_node"
+            return name in ("placement.replication", *NODE_KEYS)
+        return method.coded and name not in NODE_KEYS
     return True
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from goco_mpi.config.schema import RunConfig
+from goco_mpi.config.schema import PlacementConfig, RunConfig
 from goco_mpi.core.methods import method_class
 from goco_mpi.pieces import piece_holders
 
@@ -15,9 +15,7 @@ def chooses_copies(config: RunConfig, n_ranks: int) -> bool:
     return standby and config.placement.replication is None and n_ranks > 1
 
 
-def default_copies(
-    config: RunConfig, n_ranks: int, max_copies: float = math.inf, ranks_per_node: int = 1
-) -> tuple[int, str]:
+def default_copies(config: RunConfig, n_ranks: int, max_copies: float = math.inf) -> tuple[int, str]:
     """Return the number of ranks that have each shard, and the reason. With one rank it is 1.
 
     Parameters
@@ -27,25 +25,25 @@ def default_copies(
     n_ranks : int
     max_copies : float
         Number of copies of the whole data that fit into the memory of all ranks.
-    ranks_per_node : int
-        That of the job, unless the experiment gives it.
 
     Examples
     --------
     >>> default_copies(RunConfig(), 8)
     (2, 'one rank may be slow or stopped')
-    >>> default_copies(RunConfig(edition=2), 1024, ranks_per_node=8)
+    >>> default_copies(RunConfig(edition=2, placement=PlacementConfig(ranks_per_node=8)), 1024)
     (3, 'several of 128 nodes may be slow or stopped at the same time')
     >>> default_copies(RunConfig(), 8, max_copies=1.9)
     (1, 'more copies do not fit into the memory of the nodes; all ranks wait for the slowest')
     """
-    per_node = (config.placement.ranks_per_node or ranks_per_node) if config.switches.knows_nodes else 1
-    wanted = piece_holders.default_copies(n_ranks, per_node)
+    section = config.placement if config.switches.knows_nodes else PlacementConfig()
+    per_node = section.ranks_per_node or 1
+    wanted = piece_holders.default_copies(n_ranks, per_node, section.nodes)
     copies = max(1, int(min(wanted, max_copies)))
     if copies < wanted:
         waits = "; all ranks wait for the slowest" if copies == 1 else ""
         return copies, f"more copies do not fit into the memory of the nodes{waits}"
     if copies <= 2:
         return copies, "one rank may be slow or stopped"
-    counted = f"{n_ranks} ranks" if per_node == 1 else f"{math.ceil(n_ranks / per_node)} nodes"
+    n_nodes = len(set(section.nodes)) or math.ceil(n_ranks / per_node)
+    counted = f"{n_ranks} ranks" if n_nodes == n_ranks else f"{n_nodes} nodes"
     return copies, f"several of {counted} may be slow or stopped at the same time"

@@ -35,6 +35,7 @@ from goco_mpi.linear import objectives
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.problem import Problem
 from goco_mpi.pieces.piece_holders import PieceHolders, default_copies
+from goco_mpi.pieces.rank_hosts import hosts_notice
 from goco_mpi.pieces.sums import Computation
 
 if TYPE_CHECKING:
@@ -137,6 +138,17 @@ class Layout:
         """Return the layout that is left when these workers have failed."""
         graph = topology.complete(self.n_workers) if self.method.exchange == "standby" else self.topology
         return survivors(self._weights, self.placement, self.completion_rates, self.encoding_weights, graph, failed)
+
+    def hosts_notice(self, hosts: Sequence[str]) -> str | None:
+        """Return a notice if a run with copies cannot spare one of several hosts, given the host of each rank."""
+        if self.placement.replication.max() == 1:
+            return None
+        remedy = "Start one rank per host, or use method.kind = 'lbfgs'."
+        if self.method.has_standby_holders:
+            remedy = "A new run without placement.ranks_per_node and placement.nodes follows the hosts."
+        if self.method.exchange == "standby":
+            return self.piece_holders.hosts_notice(hosts, remedy)
+        return hosts_notice(hosts, map(self.placement.holders, range(self.placement.n_shards)), remedy=remedy)
 
     @property
     def takes_over(self) -> bool:
@@ -351,6 +363,7 @@ def _piece_holders(config: RunConfig, n_workers: int) -> PieceHolders:
         section.replication or default_copies(n_workers),
         ranks_per_node=section.ranks_per_node or 1,
         spreads_nodes=config.switches.knows_nodes,
+        nodes=section.nodes,
     )
 
 
@@ -358,7 +371,7 @@ def _grid(config: RunConfig, n_workers: int) -> Grid:
     from goco_mpi.core.share_models.grid import Grid, share_holders
 
     holders = _piece_holders(config, n_workers)
-    shares = share_holders(n_workers, holders.copies, holders.ranks_per_node, holders.spreads_nodes)
+    shares = replace(holders, n_pieces=n_workers, n_groups=share_holders(n_workers, holders.copies).n_groups)
     return Grid(shares, config.data.n_shards)
 
 

@@ -149,6 +149,13 @@ class PlacementConfig(Table, frozen=True):
     ranks_per_node: Ranks | None = None
     """Number of successive ranks on one node. With ``lbfgs`` no two of them hold the same shard, if possible. Default:
     as the ranks find it at the start."""
+    nodes: tuple[int, ...] = ()
+    """The node of each rank, such as [0, 1, 2, 0, 1, 2]. It replaces ``ranks_per_node``. Default: as the ranks find it
+    at the start, if ``ranks_per_node`` is not given and cannot describe them."""
+
+
+NODE_KEYS = ("placement.ranks_per_node", "placement.nodes")
+"""The keys that a job fills in from its hosts."""
 
 
 class StopConfig(Table, frozen=True):
@@ -316,6 +323,7 @@ def to_dict(config: RunConfig) -> dict[str, Any]:
 
 
 __all__ = [
+    "NODE_KEYS",
     "CheckpointConfig",
     "DataConfig",
     "Injection",

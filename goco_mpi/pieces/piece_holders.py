@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections import Counter
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.pieces.rank_groups import RankGroups, default_n_groups
+from goco_mpi.pieces.rank_hosts import hosts_notice, node_layout, ranks_by_node
 from goco_mpi.pieces.terms import Term, added, as_term
 
 PIECES_PER_RANK = 4, 7
@@ -36,7 +38,7 @@ def default_n_pieces(n_ranks: int, copies: int = 2) -> int:
     return n_ranks * int(np.clip(n_ranks - 1, *PIECES_PER_RANK))
 
 
-def default_copies(n_ranks: int, ranks_per_node: int = 1) -> int:
+def default_copies(n_ranks: int, ranks_per_node: int = 1, nodes: Sequence[int] = ()) -> int:
     """Return the number of holders of each piece: three if two nodes may be stopped at the same time, else two.
 
     Of 1,024 nodes, ten that are stopped hold both copies of some piece in half of all cases, and all of three copies in
@@ -49,7 +51,8 @@ def default_copies(n_ranks: int, ranks_per_node: int = 1) -> int:
     >>> default_copies(800, ranks_per_node=8), default_copies(801, ranks_per_node=8)
     (2, 3)
     """
-    return min(n_ranks, 2 if math.ceil(n_ranks / ranks_per_node) * STOPPED_TOGETHER <= 1.0 else 3)
+    n_nodes = len(set(nodes)) or math.ceil(n_ranks / ranks_per_node)
+    return min(n_ranks, 2 if n_nodes * STOPPED_TOGETHER <= 1.0 else 3)
 
 
 @dataclass(frozen=True)
@@ -73,6 +76,8 @@ class PieceHolders:
     spreads_nodes : bool
         Whether the copies of a node's pieces are dealt out over all other nodes. Otherwise its ranks all begin with the
         first rank of the next node, as in experiments of edition 1.
+    nodes : tuple of int
+        The node of each rank, in any order. If given, it replaces the two attributes before it.
 
     Examples
     --------
@@ -89,11 +94,43 @@ class PieceHolders:
     n_groups: int = 0
     ranks_per_node: int = 1
     spreads_nodes: bool = True
+    nodes: tuple[int, ...] = ()
+
+    def on_hosts(self, hosts: Sequence[str]) -> Self:
+        """Return the holders of the same pieces for the host of each rank."""
+        ranks_per_node, nodes = node_layout(hosts)
+        return replace(self, ranks_per_node=ranks_per_node, nodes=nodes)
+
+    def hosts_notice(self, hosts: Sequence[str], remedy: str = "") -> str | None:
+        """Return a notice if sums with copies cannot spare one of several hosts."""
+        teams = (team for group in self.owners for team in self._teams(group, self.n_teams))
+        voters = self.voters if self.n_ranks > 2 else []  # one of two ranks can choose alone
+        return hosts_notice(hosts, [*self._holders, *teams], voters, remedy) if self.copies > 1 else None
 
     @cached_property
     def groups(self) -> RankGroups:
         """The groups of ranks. Each adds up the pieces that its ranks own, and has their copies."""
-        return RankGroups(self.n_ranks, self.n_groups or default_n_groups(self.n_ranks))
+        return RankGroups(self.n_ranks, self.n_groups or default_n_groups(self.n_ranks), self.nodes)
+
+    @cached_property
+    def voters(self) -> list[int]:
+        """The ranks that vote in agreements. They are far apart, and more of them may stop than holders of a piece.
+
+        If one of three or more nodes would have half of them, the nodes provide an odd number in turn.
+
+        Examples
+        --------
+        >>> PieceHolders(3, 3).voters, PieceHolders(40, 40).voters, PieceHolders(9, 9, ranks_per_node=4).voters
+        ([0, 1, 2], [0, 8, 16, 24, 32], [0, 1, 4, 5, 8])
+        """
+        n_voters = min(self.n_ranks, 2 * max(self.copies, 2) + 1)
+        of_nodes = ranks_by_node(range(self.n_ranks), self._node_of)
+        ranks = list(itertools.chain(*of_nodes))
+        voters = [ranks[self.n_ranks * place // n_voters] for place in range(n_voters)]
+        if len(of_nodes) > 2 and 2 * len(ranks_by_node(voters, self._node_of)[0]) >= n_voters:
+            in_turn = [rank for turn in itertools.zip_longest(*of_nodes) for rank in turn if rank is not None]
+            voters = in_turn[: n_voters if n_voters % 2 else n_voters - 1]
+        return sorted(voters)
 
     def own(self, rank: int) -> range:
         """Return the pieces that a rank owns."""
@@ -140,13 +177,12 @@ class PieceHolders:
         """
         groups = self.groups
 
-        def is_enough(team: range) -> bool:
+        def is_enough(team: list[int]) -> bool:
             pieces = (piece for rank in team for piece in self.own(rank))
             return len(team) > self.copies or any(set(self.holders(piece)) <= set(team) for piece in pieces)
 
         for n_teams in range(self.n_ranks // groups.n_groups // self.copies, 1, -1):
-            teams = (groups.team(group, part, n_teams) for group in range(groups.n_groups) for part in range(n_teams))
-            if all(map(is_enough, teams)):
+            if all(is_enough(team) for group in range(groups.n_groups) for team in self._teams(group, n_teams)):
                 return n_teams
         return 1
 
@@ -160,12 +196,7 @@ class PieceHolders:
         """
         if lost := [piece for piece in range(self.n_pieces) if failed.issuperset(self.holders(piece))]:
             return lost
-        n_teams = self.n_teams
-        teams = {
-            group: [self.groups.team(group, part, n_teams) for part in range(n_teams)]
-            for group in range(self.groups.n_groups)
-        }
-        ended = {group for group, members in teams.items() if any(failed.issuperset(team) for team in members)}
+        ended = {group for group in self.owners if any(map(failed.issuperset, self._teams(group, self.n_teams)))}
         return [piece for piece in range(self.n_pieces) if self.groups.group_of(self.owner(piece)) in ended]
 
     def total(self, value: Callable[[int], Term]) -> NDArray[Any]:
@@ -181,9 +212,16 @@ class PieceHolders:
     def _first(self, rank: int) -> int:
         return rank * self.n_pieces // self.n_ranks
 
+    def _teams(self, group: int, n_teams: int) -> list[list[int]]:
+        return [self.groups.team(group, part, n_teams) for part in range(n_teams)]
+
+    @cached_property
+    def _node_of(self) -> Sequence[int]:
+        return self.nodes or [rank // self.ranks_per_node for rank in range(self.n_ranks)]
+
     @cached_property
     def _holders(self) -> list[list[int]]:
-        if self.spreads_nodes and 1 < self.ranks_per_node < self.n_ranks:
+        if self.nodes or (self.spreads_nodes and 1 < self.ranks_per_node < self.n_ranks):
             return self._dealt_over_nodes()
         found = []
         for owner in range(self.n_ranks):
@@ -201,14 +239,17 @@ class PieceHolders:
         A piece is on different nodes if it can be. The copies of one owner are spread first, then those of all owners,
         and then those of one node: over ranks, and over nodes.
         """
-        node = [rank // self.ranks_per_node for rank in range(self.n_ranks)]
+        node, of_nodes = self._node_of, ranks_by_node(range(self.n_ranks), self._node_of)
+        place_on_node = {rank: place for ranks in of_nodes for place, rank in enumerate(ranks)}
+        # The job needs a node with most ranks in any case, and its copies might not fit into the other nodes.
+        needed = {one for one, size in Counter(self.nodes).items() if 2 * size > self.n_ranks}
         candidates = [self._standby_ranks(owner) for owner in range(self.n_ranks)]
         found = [[self.owner(piece)] for piece in range(self.n_pieces)]
         of_all = [0] * self.n_ranks
         of_owner, of_node, between_nodes = (Counter[tuple[int, int]]() for _ in range(3))
 
         def add_holder(holders: list[int]) -> None:
-            owner, home, nodes = holders[0], node[holders[0]], {node[rank] for rank in holders}
+            owner, home, nodes = holders[0], node[holders[0]], {node[rank] for rank in holders} - needed
 
             def burden(rank: int) -> tuple[int, ...]:
                 spread = of_node.get((home, rank), 0), between_nodes.get((home, node[rank]), 0)
@@ -223,7 +264,7 @@ class PieceHolders:
 
         def turn(piece: int) -> tuple[int, int]:
             owner = found[piece][0]
-            return piece - self._first(owner), owner % self.ranks_per_node
+            return piece - self._first(owner), place_on_node[owner]
 
         for piece in sorted(range(self.n_pieces), key=turn):
             for _ in range(min(self.copies - 1, len(candidates[found[piece][0]]))):
@@ -235,8 +276,8 @@ class PieceHolders:
         group = self.groups.members(self.groups.group_of(owner))
         place = group.index(owner)
         others = [*group[place + 1 :], *group[:place]]
-        elsewhere = [rank for rank in others if rank // self.ranks_per_node != owner // self.ranks_per_node]
-        if self.spreads_nodes and len(elsewhere) < self.copies - 1:
+        elsewhere = [rank for rank in others if self._node_of[rank] != self._node_of[owner]]
+        if (self.spreads_nodes or self.nodes) and len(elsewhere) < self.copies - 1:
             return others
         return elsewhere if 2 * len(elsewhere) >= len(others) else others  # a few ranks would have too many copies
 

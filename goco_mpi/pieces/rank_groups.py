@@ -5,9 +5,11 @@ With N ranks in one group each sends N - 1 messages for a sum. In about sqrt(N) 
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from functools import cached_property
+
+from goco_mpi.pieces.rank_hosts import ranks_by_node
 
 MAX_IN_ONE_GROUP = 32
 """Up to so many ranks all exchange their messages directly."""
@@ -28,42 +30,56 @@ def default_n_groups(n_ranks: int) -> int:
     return round(n_ranks / max(MIN_GROUP, n_ranks**0.5))
 
 
-def ranks_per_node(hosts: Sequence[str]) -> int:
-    """Return how many successive ranks share each node; 1 if they are distributed in another way.
-
-    Examples
-    --------
-    >>> ranks_per_node(["a", "a", "b", "b", "c"]), ranks_per_node(["a", "b", "a", "b"]), ranks_per_node(["a", "b", "b"])
-    (2, 1, 1)
-    """
-    size = max(len(list(ranks)) for _, ranks in itertools.groupby(hosts))
-    blocks = [set(hosts[first : first + size]) for first in range(0, len(hosts), size)]
-    return size if all(len(block) == 1 for block in blocks) and len(set(hosts)) == len(blocks) else 1
-
-
 @dataclass(frozen=True)
 class RankGroups:
     """The ranks of each group. Successive ranks, which may share a machine or a switch, are in different groups.
 
+    With ``nodes``, the node of each rank, the ranks of a node are dealt out over the teams. They are only dealt out
+    over the groups if a node would have most of a group, as other groups give a sum other rounding errors.
+
     Examples
     --------
     >>> groups = RankGroups(n_ranks=7, n_groups=3)
-    >>> [list(groups.members(group)) for group in range(3)]
+    >>> [groups.members(group) for group in range(3)]
     [[0, 3, 6], [1, 4], [2, 5]]
     >>> groups.group_of(4)
     1
+    >>> RankGroups(n_ranks=8, n_groups=2, nodes=(0, 1) * 4).members(0)
+    [0, 1, 4, 5]
     """
 
     n_ranks: int
     n_groups: int = 1
+    nodes: tuple[int, ...] = ()
+
+    @cached_property
+    def _seats(self) -> list[Sequence[int]]:
+        """The ranks of each group, node after node."""
+
+        def dealt(ranks: Sequence[int]) -> list[Sequence[int]]:
+            return [ranks[group :: self.n_groups] for group in range(self.n_groups)]
+
+        def by_node(ranks: Sequence[int]) -> list[int]:
+            return [rank for of_node in ranks_by_node(ranks, self.nodes) for rank in of_node]
+
+        groups = dealt(range(self.n_ranks))
+        if not self.nodes:
+            return groups
+        if any(2 * len(of_node) > len(ranks) for ranks in groups for of_node in ranks_by_node(ranks, self.nodes)):
+            return dealt(by_node(range(self.n_ranks)))
+        return [by_node(ranks) for ranks in groups]
+
+    @cached_property
+    def _group_and_seat(self) -> dict[int, tuple[int, int]]:
+        return {rank: (group, seat) for group, ranks in enumerate(self._seats) for seat, rank in enumerate(ranks)}
 
     def group_of(self, rank: int) -> int:
         """Return the group of a rank."""
-        return rank % self.n_groups
+        return self._group_and_seat[rank][0]
 
-    def members(self, group: int) -> range:
+    def members(self, group: int) -> list[int]:
         """Return the ranks of a group."""
-        return range(group, self.n_ranks, self.n_groups)
+        return sorted(self._seats[group])
 
     def partners(self, rank: int) -> list[int]:
         """Return the ranks to which a rank sends messages in each round: its group, and one or two of each other group.
@@ -83,20 +99,20 @@ class RankGroups:
             found.update(members[place :: len(own)], members[place % len(members) :][:1])
         return sorted(found - {rank}, key=lambda other: (other - rank) % self.n_ranks)
 
-    def team(self, group: int, part: int, n_parts: int) -> range:
+    def team(self, group: int, part: int, n_parts: int) -> list[int]:
         """Return the ranks of a group that add up one of ``n_parts`` parts of a vector.
 
         Examples
         --------
         >>> groups = RankGroups(n_ranks=16, n_groups=2)
-        >>> [list(groups.team(1, part, 2)) for part in range(2)]
+        >>> [groups.team(1, part, 2) for part in range(2)]
         [[1, 5, 9, 13], [3, 7, 11, 15]]
         """
-        return self.members(group)[part::n_parts]
+        return sorted(self._seats[group][part::n_parts])
 
     def part_of(self, rank: int, n_parts: int) -> int:
         """Return the part of a vector that a rank adds up."""
-        return rank // self.n_groups % n_parts
+        return self._group_and_seat[rank][1] % n_parts
 
 
 def served_places(rank: int, team: Sequence[int], late: Collection[int]) -> list[int]:

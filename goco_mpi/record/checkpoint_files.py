@@ -34,7 +34,7 @@ from msgspec import json
 from numpy.typing import NDArray
 
 from goco_mpi.config.data_source import NO_PATHS
-from goco_mpi.config.schema import RunConfig, to_dict
+from goco_mpi.config.schema import NODE_KEYS, RunConfig, to_dict
 from goco_mpi.core import attendance
 from goco_mpi.core.methods import method_class
 from goco_mpi.errors import InputError
@@ -54,8 +54,6 @@ STOPPED_EARLY = ("signal", "stop_file", "scheduler", "time_limit_s", "failed_ran
 """Values of ``stopped_by`` after which a run is expected to be resumed."""
 MAY_CHANGE = ("rounds", "stop", "checkpoint", "record")
 """Keys and tables of the experiment file that may change when a run is resumed."""
-OF_THE_JOB = "placement.ranks_per_node"
-"""A key that each job finds itself."""
 _DELETED = (errno.ENOENT, errno.ESTALE, errno.EEXIST)
 _PREFIX = "checkpoint-"
 _COMPLETE = "complete.json"
@@ -422,7 +420,7 @@ def check_same_experiment(
     from goco_mpi.config.reading import flat, recorded_config  # only the rank that resumes a run needs them
 
     before, now = (flat(to_dict(one)) for one in (recorded_config(recorded["config"]), config))
-    free = {OF_THE_JOB, *["placement.replication"] * has_one_solver(config)}
+    free = {*NODE_KEYS, *["placement.replication"] * has_one_solver(config)}
     if data_identity.identity_in(recorded) and config.data.source not in NO_PATHS:  # the rows will be compared instead
         free |= {"data.source", *["data.target"] * os.path.isfile(config.data.target or "")}  # noqa: PTH113
     free |= {"model.kind"} if config.model.guessed and before["model.guessed"] else set()  # a record has the one in use

@@ -32,6 +32,7 @@ NO_EFFECT = (
     "inject.",
     "method.kind",
     "placement.ranks_per_node",
+    "placement.nodes",
 )
 """Beginnings of the keys that do not separate lines. ``inject`` and ``method.kind`` are in the label of a line."""
 

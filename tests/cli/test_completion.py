@@ -44,7 +44,7 @@ def test_options_and_choices_are_completed(offered) -> None:
 
 def test_keys_of_set_are_completed(offered) -> None:
     assert offered("run", "mine.toml", "--set", "placement.") == {
-        f"placement.{name}=" for name in ("kind", "replication", "ranks_per_node")
+        f"placement.{name}=" for name in ("kind", "replication", "ranks_per_node", "nodes")
     }
     assert {"seed=", "data.source="} <= offered("simulate", "--set", "")
 

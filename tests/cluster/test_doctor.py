@@ -47,15 +47,19 @@ def test_healthy_job_needs_no_advice(facts: JobFacts) -> None:
     assert len({result.subject for result in results}) == len(results) >= 8
 
 
+def test_ranks_on_three_nodes_in_turn_need_no_advice() -> None:
+    assert {result.level for result in examine(job(*nodes(3, ranks_on_node=2, threads=4) * 2))} == {"ok"}
+
+
 SLOW_LINK = [LinkFacts((0, 1), 2e-6, 1e10), LinkFacts((1, 2), 2e-6, 1e10), LinkFacts((2, 3), 3e-6, 1e8)]
 PROBLEMS: dict[str, tuple[JobFacts, str, str, list[str]]] = {
     "ranks alone": (job(rank(), launched=4), "number of ranks", "problem", ["4 ranks", "srun --mpi=pmi2"]),
     "ranks missing": (job(expected=6), "number of ranks", "problem", ["4 ranks", "--ranks asks for 6"]),
-    "ranks dealt out to the nodes in turn": (
+    "a node with half of the ranks": (
         job(*[replace(r, ranks_on_node=2, threads=4) for r in [*nodes(2), *nodes(2)]]),
         "ranks per node",
         "advice",
-        ["2 (2 nodes)", "successive ranks", "-ppn 2"],
+        ["2 (2 nodes)", "node0 or node1", "less than half"],
     ),
     "a large node with one rank": (
         job(*nodes(2, threads=128, cores=128, node_cores=128, domains=8, node_domains=8)),

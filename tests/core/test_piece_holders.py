@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from goco_mpi.config.compatibility import with_ranks
+from goco_mpi.config.compatibility import with_hosts
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.pieces.piece_holders import PieceHolders
@@ -44,7 +44,7 @@ def test_pairs_of_eight_ranks_share_one_piece_each() -> None:
 
 def on_nodes(n_ranks: int, per_node: int, edition: int = 2, kind: str = "lbfgs", **placement: int):
     config = parse_config({"edition": edition, "method": {"kind": kind}, "placement": placement})
-    return lay_out(with_ranks(config, n_ranks, per_node), n_ranks)
+    return lay_out(with_hosts(config, [str(rank // per_node) for rank in range(n_ranks)]), n_ranks)
 
 
 @pytest.mark.parametrize("kind", ["lbfgs", "goco_exact"])

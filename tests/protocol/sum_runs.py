@@ -20,7 +20,7 @@ from goco_mpi.pieces.sums import Computation, Reached, Share, Sum, Team, agreed
 from goco_mpi.pieces.terms import SparseTerm
 from goco_mpi.protocol.actions import Call, ComputePiece
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.standby.agreement import LOST_QUORUM, voters
+from goco_mpi.protocol.standby.agreement import LOST_QUORUM
 from goco_mpi.protocol.standby.computations import Computations
 from goco_mpi.protocol.standby.sum_messages import MAX_WHOLE_SIZE, Kind
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
@@ -193,7 +193,7 @@ class SumRun:
     def _may_end(self):
         """Return whether the job may end with an error: data are lost, or most voters, or the link of two ranks."""
         schedule, failed = self.network.schedule, self.network.failed
-        voting = set(voters(schedule.n_ranks, self.holders.copies))
+        voting = set(self.holders.voters)
         is_cut = schedule.n_ranks == 2 and schedule.late_messages
         return bool(self.holders.lost(failed)) or 2 * len(failed & voting) > len(voting) or is_cut
 
@@ -253,9 +253,11 @@ class Choices(SumRun):
 
     N_ITERATIONS = 2
 
-    def __init__(self, schedule, ranks, length, copies=2, n_computations=1, thread=True, n_groups=0, n_steps=None):
+    def __init__(
+        self, schedule, ranks, length, copies=2, n_computations=1, thread=True, n_groups=0, n_steps=None, hosts=()
+    ):
         n_ranks, self.n_steps = schedule.n_ranks, n_steps or self.N_ITERATIONS
-        super().__init__(schedule, PieceHolders(2 * n_ranks, n_ranks, copies, n_groups), thread)
+        super().__init__(schedule, PieceHolders(2 * n_ranks, n_ranks, copies, n_groups).on_hosts(hosts), thread)
         self.kind, self.length, self.n_computations = ranks, length, n_computations
 
     def program(self, rank):

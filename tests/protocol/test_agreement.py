@@ -25,7 +25,7 @@ def value_of(rank):
 
 def proposer(rank, n_ranks):
     """Return a rank that has asked the voters, the actions of its choice, and its ballot."""
-    rules = Agreement(rank, n_ranks, 2, itertools.count().__next__, 1e-4)
+    rules = Agreement(rank, n_ranks, list(range(n_ranks)), itertools.count().__next__, 1e-4)
     actions = rules.choose("own")
     next(actions)
     return rules, actions, rules.outboxes[1][-1].number
@@ -41,7 +41,7 @@ def test_the_newest_accepted_value_is_offered():
 
 
 def test_a_voter_keeps_its_promise_and_reports_what_it_accepted():
-    rules = Agreement(2, 3, 2, lambda: 0.0, 1e-4)
+    rules = Agreement(2, 3, [0, 1, 2], lambda: 0.0, 1e-4)
     rules.receive(1, Message(Kind.OFFER, 0, 4, value_of(1)))
     rules.receive(0, Message(Kind.OFFER, 0, 3, value_of(0)))
     rules.receive(0, Message(Kind.PREPARE, 0, 6))

@@ -14,6 +14,7 @@ from goco_mpi.linear.solvers.lbfgs import LbfgsState
 from goco_mpi.linear.solvers.solver import minimize
 from goco_mpi.linear.solvers.start import Start
 from goco_mpi.linear.solvers.state import Watch
+from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.slices import Slices
 from goco_mpi.pieces.sums import Computation
 from goco_mpi.protocol.standby import agreement
@@ -120,7 +121,7 @@ def test_ranks_with_the_result_only_get_its_outline():
     with_value = {
         call.args[0]._rank for call in receive.call_args_list if call.args[2].kind in (Kind.OFFER, Kind.CHOSEN)
     }
-    assert with_value == {*agreement.voters(8, copies=2), 7}
+    assert with_value == {*PieceHolders(8, 8).voters, 7}
 
 
 @pytest.mark.medium

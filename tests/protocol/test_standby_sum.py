@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from network import LONG_S, Stop
-from sum_runs import random_totals, totals
+from network import LONG_S, Schedule, Stop
+from sum_runs import Choices, random_totals, totals
 
 from goco_mpi.pieces.piece_holders import PieceHolders, default_n_pieces
 from goco_mpi.protocol.actions import Wait
@@ -189,3 +189,11 @@ def test_two_failed_ranks_lose_only_their_common_pieces(n_ranks):
     holders = PieceHolders(default_n_pieces(n_ranks), n_ranks)
     for one, other in itertools.combinations(range(n_ranks), 2):
         assert holders.lost({one, other}) == sorted(set(holders.held(one)) & set(holders.held(other)))
+
+
+@pytest.mark.parametrize("length", ["short", "divided", "sliced"])
+@pytest.mark.parametrize(("hosts", "n_groups"), [("abcabc", 1), ("baac", 1), ("aaaabbbbc", 1), ("abc" * 4, 3)])
+def test_sums_and_choices_end_beside_a_frozen_host(hosts: str, n_groups: int, length: str) -> None:
+    stops = tuple(Stop(rank, LONG_S, after_sends=1) for rank, host in enumerate(hosts) if host == "a")
+    run = Choices(Schedule(len(hosts), stops), "own", length, n_groups=n_groups, hosts=hosts).run().check()
+    assert [rank.ended_s[-1] >= LONG_S for rank in run.ranks] == [host == "a" for host in hosts]

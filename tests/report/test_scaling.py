@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from goco_mpi.cli.main import main
-from goco_mpi.config.compatibility import with_ranks
+from goco_mpi.config.compatibility import with_hosts, with_ranks
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import to_dict
 from goco_mpi.errors import InputError
@@ -31,7 +31,7 @@ def write(
     result = {"wall_s": time_s, "stopped_by": changes.pop("stopped_by", "rounds")}
     environment |= changes.pop("environment", {})
     given = parse_config({**tables, "model": {"kind": "least_squares"}, **changes})
-    config = to_dict(with_ranks(given, n_ranks, ranks_per_node=n_ranks))  # as a run on one machine records it
+    config = to_dict(with_ranks(with_hosts(given, "a" * n_ranks), n_ranks))  # as a run on one machine records it
     path.mkdir(parents=True)
     run = {"schema_version": SCHEMA_VERSION, "config": config, "environment": environment, "result": result}
     (path / "run.json").write_text(json.dumps(run))

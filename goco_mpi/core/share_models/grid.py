@@ -23,7 +23,7 @@ MAX_IN_ONE_GROUP = 16
 """Up to so many ranks, a second hop would cost more than the messages that it saves."""
 
 
-def share_holders(n_ranks: int, copies: int, ranks_per_node: int = 1, spreads_nodes: bool = True) -> PieceHolders:
+def share_holders(n_ranks: int, copies: int) -> PieceHolders:
     """Return the holders of one share for each rank. All holders of a share are in one group.
 
     Examples
@@ -32,7 +32,7 @@ def share_holders(n_ranks: int, copies: int, ranks_per_node: int = 1, spreads_no
     ([7, 0], [7, 15])
     """
     n_groups = 1 if n_ranks <= MAX_IN_ONE_GROUP else max(min(math.ceil(n_ranks / SIDE), n_ranks // copies), 1)
-    return PieceHolders(n_ranks, n_ranks, copies, n_groups, ranks_per_node, spreads_nodes)
+    return PieceHolders(n_ranks, n_ranks, copies, n_groups)
 
 
 @dataclass(frozen=True, eq=False)
@@ -72,13 +72,16 @@ class Grid:
         return len(self._n_cells) - 1
 
     def cell(self, rank: int, level: int) -> int:
-        """Return the cell of a rank. It has the number of its first rank."""
+        """Return the number of a rank's cell."""
+        cell = self.holders.groups.group_of(rank) if level else rank
         for n_cells in self._n_cells[: level + 1]:
-            rank %= n_cells
-        return rank
+            cell %= n_cells
+        return cell
 
     def cells(self, rank: int, hop: int) -> list[int]:
         """Return the cells whose models a rank adds up after a hop."""
+        if hop == 0:
+            return self.holders.groups.members(self.cell(rank, 1))
         return list(range(self.cell(rank, hop + 1), self._n_cells[hop], self._n_cells[hop + 1]))
 
     def hop_between(self, rank: int, other: int) -> int:
@@ -94,7 +97,7 @@ class Grid:
             for rank in ranks:
                 members.setdefault(self.cell(rank, hop), []).append(rank)
             for cell, own in members.items():
-                for other in self.cells(cell, hop):
+                for other in self.cells(own[0], hop):
                     if other > cell:
                         edges += self._partners(own, members[other]) if hop else [(cell, other)]
         return from_edges(len(ranks), edges)

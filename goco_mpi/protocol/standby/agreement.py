@@ -67,18 +67,6 @@ LOST_QUORUM = (
 )
 
 
-def voters(n_ranks: int, copies: int) -> list[int]:
-    """Return the ranks that vote. They are far apart, and more of them may stop than holders of a piece.
-
-    Examples
-    --------
-    >>> voters(3, copies=2), voters(40, copies=2)
-    ([0, 1, 2], [0, 8, 16, 24, 32])
-    """
-    n_voters = min(n_ranks, 2 * max(copies, 2) + 1)
-    return [n_ranks * place // n_voters for place in range(n_voters)]
-
-
 class Turn(NamedTuple):
     """The number of a choice, the `Agreement.history` before it, and its leader."""
 
@@ -153,7 +141,8 @@ class Agreement:
 
     Parameters
     ----------
-    rank, n_ranks, copies : int
+    rank, n_ranks : int
+    voters : list of int
     clock : callable () -> float
     latency_s : float
         Time that a message usually takes at most.
@@ -171,9 +160,11 @@ class Agreement:
         With two ranks.
     """
 
-    def __init__(self, rank: int, n_ranks: int, copies: int, clock: Callable[[], float], latency_s: float) -> None:
+    def __init__(
+        self, rank: int, n_ranks: int, voters: list[int], clock: Callable[[], float], latency_s: float
+    ) -> None:
         self._rank, self._n_ranks, self._clock, self._latency_s = rank, n_ranks, clock, latency_s
-        self._voters, self._failed, self._leader = voters(n_ranks, copies), set[int](), 0
+        self._voters, self._failed, self._leader = voters, set[int](), 0
         self._quorum = Quorum(self._voters)
         self._choices: dict[int, _Choice] = defaultdict(_Choice)
         self._number_of = dict.fromkeys(range(n_ranks) if rank in self._voters else [rank], 0)

@@ -72,7 +72,7 @@ class Computations:
         bytes_per_s: float | None = None,
     ) -> None:
         self.sums = StandbySum(rank, holders, clock, latency_s, bytes_per_s)
-        self.agreement = Agreement(rank, holders.n_ranks, holders.copies, clock, latency_s)
+        self.agreement = Agreement(rank, holders.n_ranks, holders.voters, clock, latency_s)
         self.shares = Shares(rank, holders, self.sums, clock)
         self.catching_up = CatchingUp(rank, self.sums, self.shares, self.agreement, clock)
         self.is_mixed = False

@@ -586,7 +586,7 @@ class StandbySum:
             self._send_to_teams(message, others)
         return now.is_complete
 
-    def _send_to_teams(self, message: Message, teams: list[range]) -> None:
+    def _send_to_teams(self, message: Message, teams: list[list[int]]) -> None:
         """Send a message to those ranks of other teams that expect it from this one, or from a late one before it."""
         if not teams:
             return

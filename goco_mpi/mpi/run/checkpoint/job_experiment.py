@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from goco_mpi.config.compatibility import with_ranks
+from goco_mpi.config.compatibility import with_hosts, with_ranks
 from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.default_copies import chooses_copies, default_copies
 from goco_mpi.config.penalty_search import as_recorded
@@ -19,27 +20,45 @@ from goco_mpi.record import checkpoint_files
 
 
 def experiment_of_job(
-    config: RunConfig, n_ranks: int, ranks_per_node: int, memory: int, resumed: Path | None, verbose: bool
+    config: RunConfig, hosts: Sequence[str], memory: int, resumed: Path | None, verbose: bool
 ) -> RunConfig:
     """Return the experiment of a job with so many bytes of memory, which may resume a run directory. On one rank."""
-    config = config if resumed is None else _with_recorded_shards(with_recorded_rules(config, resumed), resumed)
-    return with_ranks(_with_copies(config, n_ranks, ranks_per_node, memory, resumed, verbose), n_ranks, ranks_per_node)
+    n_ranks, recorded = len(hosts), {}
+    if resumed is not None:
+        config = _with_recorded_shards(with_recorded_rules(config, resumed), resumed)
+        with contextlib.suppress(InputError, OSError):  # `find_resume_point` reports that
+            recorded = _recorded_placement(resumed, n_ranks)
+    config = _with_nodes(config, hosts, recorded)
+    return with_ranks(_with_copies(config, n_ranks, memory, recorded.get("replication"), verbose), n_ranks)
 
 
-def _with_copies(
-    config: RunConfig, n_ranks: int, ranks_per_node: int, memory: int, resumed: Path | None, verbose: bool
-) -> RunConfig:
+def _with_nodes(config: RunConfig, hosts: Sequence[str], recorded: dict[str, Any]) -> RunConfig:
+    """Return an experiment with the nodes of this job, or with those of the ``recorded`` placement that it resumes.
+
+    The states of exact GOCO belong to one graph. One solver serves any nodes, but a list of nodes might change the
+    order of the sums in a run whose release had no such list.
+    """
+    found = with_hosts(config, hosts)
+    if found is config or not recorded:
+        return found
+    if checkpoint_files.has_one_solver(config) and ("nodes" in recorded or not found.placement.nodes):
+        return found
+    ranks_per_node, nodes = recorded.get("ranks_per_node"), tuple(recorded.get("nodes", ()))
+    return replace(config, placement=replace(config.placement, ranks_per_node=ranks_per_node, nodes=nodes))
+
+
+def _with_copies(config: RunConfig, n_ranks: int, memory: int, recorded: int | None, verbose: bool) -> RunConfig:
     """Return an experiment with its default number of copies. Print why each shard is not on two ranks, if so.
 
     A resumed run on as many ranks keeps its copies, even if this job has other nodes or another amount of memory.
     """
     if not chooses_copies(config, n_ranks):
         return config
-    if resumed is not None and (recorded := _recorded_copies(resumed, n_ranks)):
+    if recorded:
         copies = min(recorded, n_ranks)
     else:
-        wanted, _ = default_copies(config, n_ranks, ranks_per_node=ranks_per_node)
-        copies, reason = default_copies(config, n_ranks, copies_in_memory(config, memory, wanted), ranks_per_node)
+        wanted, _ = default_copies(config, n_ranks)
+        copies, reason = default_copies(config, n_ranks, copies_in_memory(config, memory, wanted))
         if copies != 2 and verbose:
             ranks = "one rank" if copies == 1 else f"{copies} ranks"
             print(f"goco: each shard is on {ranks}, as {reason}.", file=sys.stderr, flush=True)
@@ -58,10 +77,10 @@ def _recorded_tables(out: Path, name: str) -> list[dict[str, Any]]:
     return [table for document in _documents(out) if (table := document.get("config", {}).get(name))]
 
 
-def _recorded_copies(out: Path, n_ranks: int) -> int | None:
-    """Return on how many ranks each shard was in an earlier job of this size; None if there was no such job."""
+def _recorded_placement(out: Path, n_ranks: int) -> dict[str, Any]:
+    """Return the placement of the last job of this size; empty if there was no such job."""
     jobs = (one for one in _documents(out) if one.get("environment", one).get("n_ranks") == n_ranks)
-    return next(filter(None, (one["config"].get("placement", {}).get("replication") for one in jobs)), None)
+    return next(filter(None, (one["config"].get("placement") for one in jobs)), {})
 
 
 def _with_recorded_shards(config: RunConfig, out: Path) -> RunConfig:
