@@ -121,12 +121,12 @@ def train(
         from goco_mpi.mpi.stop.stop_requests import stop_file
         from goco_mpi.protocol.observer import CallAfterRound
 
-        ranks_per_node, memory = session.ranks_per_node(), session.size * session.rank_memory()
+        memory = session.size * session.rank_memory()
 
         def prepare() -> tuple[RunConfig, bool]:
             given = _resolve(config, overrides, verbose)
             resumed = Path(out) if out is not None and resume else None
-            resolved = experiment_of_job(given, session.size, ranks_per_node, memory, resumed, verbose)
+            resolved = experiment_of_job(given, session.hosts, memory, resumed, verbose)
             _check_out_given(resolved, out, resume)
             table = config.get("topology") if isinstance(config, Mapping) else None
             for notice in graph_notices(resolved, session.size, table) if verbose or not ends_process else ():
@@ -226,7 +226,7 @@ def minimize(
     [1.0, 2.0]
     """
     with _run_session(comm) as (session, signals):
-        from goco_mpi.config.compatibility import with_ranks
+        from goco_mpi.config.compatibility import with_hosts
         from goco_mpi.config.layout import lay_out
         from goco_mpi.config.notices import graph_notices, records_without_effect
         from goco_mpi.mpi.run.setup import Control, RankInput
@@ -240,9 +240,9 @@ def minimize(
         notices = records_without_effect(config.record) + graph_notices(config, session.size, topology)
         for notice in notices if session.root else ():
             print(f"goco: {notice}", file=sys.stderr, flush=True)
-        ranks_per_node = session.ranks_per_node()
-        layout = session.on_all_ranks(lambda: lay_out(with_ranks(config, session.size, ranks_per_node), session.size))
+        layout = session.on_all_ranks(lambda: lay_out(with_hosts(config, session.hosts), session.size))
         session.check_identical("minimize's arguments, or x0,", layout.fingerprint() ^ zlib.crc32(start.tobytes()))
+        session.warn_of_hosts(layout.hosts_notice)
         local = session.on_all_ranks(lambda: _custom_objective(objective, start, shards, layout, session.rank))
         observers, shared = [] if callback is None else [CallAfterRound(callback)], _SharedResult(session, config)
         minimize_problem(session, RankInput(layout, local, start), Control(observers, requests, publish=shared.publish))

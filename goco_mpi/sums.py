@@ -150,10 +150,12 @@ def partial_mean(
         import numpy as np
 
         from goco_mpi.mpi.mean.partial_means import PartialMeans
+        from goco_mpi.pieces.rank_hosts import hosts_notice
 
         if not (isinstance(state, np.ndarray) and state.ndim == 1 and state.dtype in (np.float32, np.float64)):
             raise session.agreed(InputError("state must be a one-dimensional array of float32 or float64 numbers."))
         session.check_identical("state", zlib.crc32(np.ascontiguousarray(state).data))
+        session.warn_of_hosts(lambda hosts: hosts_notice(hosts, (), voters=range(session.size)))
         means = PartialMeans(session, state, bfloat16, out, force)
         try:
             yield means

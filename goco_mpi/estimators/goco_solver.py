@@ -102,7 +102,7 @@ def _place(ranks: Ranks, problem: Problem, tolerance: float) -> tuple[Layout, Wo
     """Return the layout whose shards are the pieces of a fit, and this rank's place in it."""
     holders, held = ranks.holders, ranks.holders.held(ranks.rank)
     method = {"kind": "goco_exact", "tolerance": min(max(float(tolerance), LEAST_TOLERANCE), 1.0)}
-    placement = {"replication": holders.copies, "ranks_per_node": holders.ranks_per_node}
+    placement = {"replication": holders.copies, "ranks_per_node": holders.ranks_per_node, "nodes": holders.nodes}
     layout = lay_out(parse_config({"edition": EDITION, "method": method, "placement": placement}), holders.n_ranks)
     sizes = [problem.rows(piece).n_rows for piece in held]
     local = PieceObjective(

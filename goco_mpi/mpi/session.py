@@ -23,7 +23,6 @@ from goco_mpi.mpi.membership.timely_ranks import TimelyRanks
 from goco_mpi.mpi.membership.waiting import left_out_error, limit_of_environment
 from goco_mpi.mpi.rank_places import RankPlaces
 from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
-from goco_mpi.pieces import rank_groups
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.membership import limits
 from goco_mpi.record.memory import node_bytes
@@ -71,6 +70,8 @@ class Session(Ranks):
     InputError
         If the job has another number of ranks than was asked for.
     """
+
+    _has_warned_of_hosts = False
 
     def __init__(
         self,
@@ -314,9 +315,13 @@ class Session(Ranks):
                         offset = (start + end) / 2.0 - time_on_root
         return offset
 
-    def ranks_per_node(self) -> int:
-        """Return how many successive ranks share each node; 1 if they are distributed in another way."""
-        return rank_groups.ranks_per_node(self.hosts)
+    def warn_of_hosts(self, notice_for: Callable[[Sequence[str]], str | None]) -> None:
+        """Print the notice about hosts that the job cannot spare, if there is one: on the root, and only once."""
+        if self.root and not Session._has_warned_of_hosts and (notice := notice_for(self.hosts)):
+            from goco_mpi.data.tasks import notify
+
+            Session._has_warned_of_hosts = True
+            notify(notice)
 
     def rank_memory(self) -> int:
         """Return the bytes that each rank may use: its equal part of the node with the least memory. Collective."""

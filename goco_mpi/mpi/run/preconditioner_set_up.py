@@ -46,7 +46,7 @@ class PreconditionerSetUp(Observer):
     def __init__(self, session: Session, layout: Layout, gossip: Transport, is_new: bool) -> None:
         self.method = Preconditioned(layout.method)
         self._session, self._layout, self._gossip, self._is_new = session, layout, gossip, is_new
-        self._holders = shard_holders(layout.placement)
+        self._holders = shard_holders(layout.placement).on_hosts(session.hosts)
         self._driver = SumDriver(session, self._holders)
         self._all_have_result: Callable[[], bool] | None = None
         self._schedule = StepSchedule(1.0)

@@ -111,6 +111,7 @@ def _load(
 ) -> tuple[Layout, RowObjective, Loading, ResumePoint | None]:
     layout = session.on_all_ranks(lambda: lay_out(config, session.size))
     session.check_identical("the layout", layout.fingerprint())
+    session.warn_of_hosts(layout.hosts_notice)
     identity = None if point is None else point.data
 
     def identify(rows: HeldRows) -> None:

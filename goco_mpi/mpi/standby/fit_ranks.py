@@ -36,15 +36,15 @@ MIN_RANKS_IN_TWO_GROUPS = 16
 """A group of half so many still spreads the pieces of a slow rank singly, and a rank sends half the messages."""
 
 
-def holders_of_fit(n_ranks: int, ranks_per_node: int = 1, for_gossip: bool = False) -> PieceHolders:
+def holders_of_fit(n_ranks: int, for_gossip: bool = False) -> PieceHolders:
     """Return the holders of the pieces of a fit. With ``for_gossip`` the pieces are the shares of exact GOCO."""
     if for_gossip:
         from goco_mpi.core.share_models.grid import share_holders
 
-        return share_holders(n_ranks, default_copies(n_ranks), ranks_per_node)
+        return share_holders(n_ranks, default_copies(n_ranks))
     n_pieces = PIECES_OF_TWO_RANKS if n_ranks == 2 else default_n_pieces(n_ranks)
     n_groups = max(default_n_groups(n_ranks), 1 + (n_ranks >= MIN_RANKS_IN_TWO_GROUPS))
-    return PieceHolders(n_pieces, n_ranks, default_copies(n_ranks), n_groups, ranks_per_node)
+    return PieceHolders(n_pieces, n_ranks, default_copies(n_ranks), n_groups)
 
 
 class FitRanks(Session):
@@ -62,9 +62,10 @@ class FitRanks(Session):
         super().__init__(comm, is_hurried=True)
         if comm is not None and not (launch := launcher.inspect()).is_guess:  # other groups use cores, too
             self.ranks_on_node = max(self.ranks_on_node, launch.n_local)
-        self.holders = holders_of_fit(self.size, self.ranks_per_node(), for_gossip)
+        self.holders = holders_of_fit(self.size, for_gossip).on_hosts(self.hosts)
         self.members.presence.limits = limits.of_fit(limit_of_environment())
         self.driver = SumDriver(self, self.holders, in_program=True)
+        self.warn_of_hosts(self.holders.hosts_notice)
         self._ended = False
         launcher.limit_loaded_blas()
 

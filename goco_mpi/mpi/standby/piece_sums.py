@@ -271,7 +271,8 @@ class PieceSums(SumDriver):
     ) -> None:
         if holders is None:
             copies = default_copies(session.size)
-            holders = PieceHolders(len(pieces), session.size, copies, ranks_per_node=session.ranks_per_node())
+            holders = PieceHolders(len(pieces), session.size, copies).on_hosts(session.hosts)
+        session.warn_of_hosts(holders.hosts_notice)
         self._function, self._pieces = function, {piece: pieces[piece] for piece in holders.held(session.rank)}
         session.members.presence.limits = limits.of_sums(limit_of_environment(), time_limit_s)
         super().__init__(session, holders, in_program=True)
