@@ -18,7 +18,7 @@ from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.torch.equal_state import copy_from_root, say
 from goco_mpi.torch.loop_hooks import untraced
 from goco_mpi.torch.parallel_steps import ParallelSteps
-from goco_mpi.torch.sampler import Sampler, SamplerProgress, compare_samplers
+from goco_mpi.torch.sampler import Sampler, SamplerProgress, compare_samplers, notice_of_hosts
 from goco_mpi.torch.training_state import TrainingState
 
 if TYPE_CHECKING:
@@ -99,6 +99,8 @@ class DataParallel:
         for notice in compare_samplers(self._session, samplers):
             if self._is_root:
                 say(notice)
+        if not wait:
+            self._session.warn_of_hosts(lambda hosts: notice_of_hosts(samplers, hosts))
         followers = tuple(SamplerProgress(one) if isinstance(one, Sampler) else one for one in followers)
         state = TrainingState(module, optimizer, followers)
         copy_from_root(self._session, state)

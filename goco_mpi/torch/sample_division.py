@@ -53,6 +53,10 @@ class SampleDivision:
         """The number of samples of each shard."""
         return np.array([len(self.samples_of(shard)) for shard in range(self._n_ranks)])
 
+    def holders_of(self, shard: int) -> list[int]:
+        """Return the ranks that draw from a shard."""
+        return [(shard - holder) % self._n_ranks for holder in range(self._n_holders)]
+
     def orders(self, rank: int, seen: NDArray[np.float64]) -> dict[int, ShardOrder]:
         """Return the orders in which a rank continues its shards, after ``seen`` samples of each have been used.
 

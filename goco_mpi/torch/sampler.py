@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError, check_range
 from goco_mpi.mpi import launcher
+from goco_mpi.pieces.rank_hosts import hosts_notice
 from goco_mpi.torch.dataset_check import DatasetCheck
 from goco_mpi.torch.loader_queue import LoaderQueue
 from goco_mpi.torch.sample_division import Place, SampleDivision
@@ -388,6 +389,14 @@ def compare_samplers(session: Session, samplers: Sequence[Sampler]) -> list[str]
                 "schedule that was made from len(loader) has the wrong length. Pass the same comm= to the Sampler."
             )
     return notices
+
+
+def notice_of_hosts(samplers: Sequence[Sampler], hosts: Sequence[str]) -> str | None:
+    """Return a notice if a loop with these attached samplers cannot spare one of several hosts."""
+    ranks = range(len(hosts))
+    holders = (one._division.holders_of(shard) for one in samplers if one._replicas > 1 for shard in ranks)
+    remedy = "Start the ranks on the hosts in turn, or give the Sampler more replicas than a host has ranks."
+    return hosts_notice(hosts, holders, ranks, remedy)
 
 
 def _place_in_job() -> tuple[int, int]:

@@ -13,6 +13,7 @@ torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from goco_mpi.errors import InputError  # noqa: E402
 from goco_mpi.torch import Sampler  # noqa: E402
+from goco_mpi.torch.sampler import notice_of_hosts  # noqa: E402
 
 
 def draw(samplers: list[Sampler], speeds: list[int], batch: int, n_epochs: int) -> np.ndarray:
@@ -262,3 +263,14 @@ def test_a_prefetched_epoch_ends_without_the_slow_rank():
     resumed = Sampler(range(30))
     resumed.load_state_dict(sampler.state_dict())
     assert next(resumed.epochs(9)) == 4
+
+
+def test_a_host_with_all_replicas_of_a_shard_is_named() -> None:
+    def notice(hosts: str, replicas: int) -> str:
+        sampler = Sampler(range(60), replicas)
+        sampler.attach(0, len(hosts))
+        return notice_of_hosts([sampler], hosts) or ""
+
+    assert "the host a or b. All copies" in notice("abbca", 2)
+    assert "the host a or b. Even with copies" in notice("ab", 2)
+    assert notice("abcabc", 2) == notice("aabbcc", 3) == notice("aabbcc", 1) == ""
