@@ -100,7 +100,7 @@ def test_a_run_keeps_its_copies_on_other_nodes(edition, per_node, copies, tmp_pa
     monkeypatch.setattr("goco_mpi.pieces.piece_holders.STOPPED_TOGETHER", 1 / (MPI.COMM_WORLD.size - 0.5))
     tables = {"edition": edition, "data": {"source": "digits", "test_fraction": 0.0}, "model": {"kind": "softmax"}}
     for rounds, n in zip((2, 4), per_node, strict=True):
-        monkeypatch.setattr(Session, "ranks_per_node", lambda session, n=n: n)
+        monkeypatch.setattr(MPI, "Get_processor_name", lambda n=n: f"node{MPI.COMM_WORLD.rank // n}")
         results.append(train({**tables, "rounds": rounds, "checkpoint": {"every": 1}}, out=out, resume=True))
     assert [(result.nit, sum(row["rows"] for row in result.ranks)) for result in results] == [
         (2, copies * 1797),

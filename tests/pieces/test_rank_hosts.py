@@ -100,7 +100,7 @@ def test_a_small_host_does_not_get_all_copies():
 
 
 def test_mixed_groups_keep_the_order_of_their_sums():
-    for hosts in ("ABCABC", "ABCDE" * 13):
+    for hosts in ("ABCABC", "ABCDE" * 14):
         assert layout_on(hosts).piece_holders.owners == layout_on("A" * len(hosts)).piece_holders.owners
 
 

@@ -1,0 +1,80 @@
+"""Jobs whose ranks are on imitated hosts, in any order."""
+
+import json
+
+import freezing_rank
+import numpy as np
+import pytest
+from frozen_jobs import Job
+
+import goco_mpi
+from goco_mpi.config.reading import parse_config
+from goco_mpi.mpi.run.checkpoint.job_experiment import experiment_of_job
+from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import MPI
+from goco_mpi.record.run_directory import read_run
+from goco_mpi.simulate.replay_run import replay
+
+SHUFFLED = """
+import runpy, sys
+from mpi4py import MPI
+MPI.Get_processor_name = lambda: "abccab"[MPI.COMM_WORLD.rank]
+sys.argv[1:] = {entry!r}, "2,3", "early"
+runpy.run_path({program!r}, run_name="__main__")
+"""
+
+
+@pytest.mark.medium
+@pytest.mark.variants(2)
+@pytest.mark.parametrize("entry", ["train", "minimize", "fit", "fit_goco", "sums"])
+def test_a_job_on_shuffled_hosts_ends_without_one(mpiexec, tmp_path, entry):
+    job = Job(mpiexec, tmp_path, SHUFFLED.format(entry=entry, program=freezing_rank.__file__), n_ranks=6)
+    assert job.wait() == 75, job.log
+    assert len(job.frozen) == 2
+    assert "cannot spare" not in job.log
+    job.check_model()
+
+
+def put_alone(monkeypatch, rank):
+    monkeypatch.setattr(MPI, "Get_processor_name", lambda: "small" if MPI.COMM_WORLD.rank == rank else "large")
+    monkeypatch.setattr(Session, "_has_warned_of_hosts", False)
+
+
+@pytest.mark.mpi(min_size=3)
+def test_a_job_names_a_needed_host_once(session, monkeypatch, capfd):
+    put_alone(monkeypatch, 1)
+    for is_first in (True, False):
+        goco_mpi.train({"rounds": 2})
+        assert capfd.readouterr().err.count("cannot spare the host large.") == (is_first and session.root)
+    for call in (goco_mpi.standby_sum(float, range(6)), goco_mpi.partial_mean(np.zeros(2))):
+        put_alone(monkeypatch, 1)
+        with call:
+            assert capfd.readouterr().err.count("cannot spare the host large.") == session.root
+
+
+@pytest.mark.medium
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.parametrize(("kind", "recorded"), [("lbfgs", [0, 1, 1]), ("goco_exact", [0, 1, 0])])
+def test_a_run_resumes_and_replays_on_other_hosts(session, monkeypatch, tmp_path, kind, recorded):
+    out = session.broadcast(tmp_path) / "out"
+    tables = {"data": {"source": "breast_cancer"}, "model": {"kind": "logistic"}, "checkpoint": {"every": 1}}
+    for rounds, alone, nodes in ((2, 1, [0, 1, 0]), (4, 0, recorded)):
+        put_alone(monkeypatch, alone)
+        goco_mpi.train(tables | {"rounds": rounds, "method": {"kind": kind}}, out=out, resume=True)
+        run = read_run(out)
+        assert run.run["config"]["placement"]["nodes"][:3] == nodes
+        assert replay(run).agrees
+
+
+def test_a_checkpoint_without_nodes_keeps_its_placement(tmp_path):
+    (path := tmp_path / "out.checkpoints" / "checkpoint-00000001").mkdir(parents=True)
+    document = {"n_ranks": 6, "rounds": [1] * 6, "config": {"placement": {"replication": 2, "ranks_per_node": 1}}}
+    (path / "complete.json").write_text(json.dumps(document))
+
+    def resumed(kind, hosts):
+        config = experiment_of_job(parse_config({"method": {"kind": kind}}), hosts, 10**10, tmp_path / "out", False)
+        return config.placement.ranks_per_node, config.placement.nodes
+
+    assert resumed("lbfgs", "abcabc") == resumed("goco_exact", "abcabc") == resumed("goco_exact", "aabbcc") == (1, ())
+    assert resumed("lbfgs", "aabbcc") == (2, ())
+    assert resumed("lbfgs", "abca") == (1, (0, 1, 2, 0))
