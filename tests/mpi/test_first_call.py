@@ -35,7 +35,7 @@ def done():
 
 class Finder:
     def find_spec(self, name, *_):
-        if name == "goco_mpi.protocol":
+        if name == "goco_mpi.protocol.standby":
             hold("import")
 
 
