@@ -192,3 +192,12 @@ def test_the_wait_is_as_long_as_the_work_that_would_be_lost(worked_s, waited_s, 
     roster.begin_wait()
     overdue = Attempts(roster, lambda ranks: True, {}).overdue({1}, waited_s, worked_s, limit_s)
     assert overdue == ({1} if is_overdue else set())
+
+
+def test_a_minority_gives_up_on_no_rank():
+    roster = Roster(1, 5)
+    attempts = Attempts(roster, lambda ranks: True, {})
+    assert attempts.can_give_up({0, 3})
+    roster.waited(0.0)
+    roster.waited(LIMIT.seconds)
+    assert not attempts.can_give_up({0, 3})

@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 from goco_mpi.protocol.membership.roster import Roster
+from goco_mpi.protocol.membership.verdicts import UNREACHED_S
 
 MIN_WAIT_S = 5.0
 """Shortest wait for a rank before a new attempt. A shared file system may hold up a healthy one for seconds."""
@@ -114,7 +115,8 @@ class Attempts:
     def can_give_up(self, ranks: set[int]) -> bool:
         """Return whether an attempt can begin without further ranks."""
         without = ranks.union(self.current.without)
-        return self._roster.has_majority_without(without) and self._can_spare(without)
+        unreached = self._roster.silent(UNREACHED_S)
+        return self._roster.has_majority_without(without.union(unreached)) and self._can_spare(without)
 
     def give_up(self, ranks: set[int]) -> None:
         """Begin an attempt without further ranks."""

@@ -35,6 +35,8 @@ LONGEST_STEP_S = 0.5
 """Longest time between two checks that counts as waiting. After a longer one, this rank was itself stopped."""
 SUSPECT_S = 1.5
 """Silence after which the waiting ranks save what they have."""
+UNREACHED_S = SUSPECT_S / 2
+"""Silence after which a rank does not count towards the majority. After a cut, some fall silent a little later."""
 ERROR_DELAY_S = 2.0
 """Time that the first waiting rank has to act, before the others do the same."""
 MIN_QUIET_S, MAX_QUIET_S = 2.5, 30.0
@@ -129,7 +131,7 @@ class WaitRules:
     @property
     def unreached(self) -> list[int]:
         """The ranks that are silent, or will soon count as silent."""
-        return self._roster.silent(SUSPECT_S / 2)
+        return self._roster.silent(UNREACHED_S)
 
     @property
     def is_first(self) -> bool:
