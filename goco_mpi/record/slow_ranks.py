@@ -59,7 +59,7 @@ class Pace(NamedTuple):
 
 
 def find_slow(paces: Sequence[Pace], in_loading: Mapping[int, float]) -> list[dict[str, Any]]:
-    """Return ``slow_ranks`` of a result. ``in_loading`` has the slowness of ranks that the loading left out."""
+    """Return ``slow_ranks`` of a result. ``in_loading`` has the slowness of late readers; NaN if their files differ."""
     taken_over: Counter[int] = Counter()
     for pace in paces:
         taken_over.update(pace.computed_for)
@@ -83,6 +83,8 @@ def find_slow(paces: Sequence[Pace], in_loading: Mapping[int, float]) -> list[di
         limit = MIN_SLOWNESS_ON_SHARED_CORES if pace.shares_cores else MIN_SLOWNESS
         if least >= limit and (least - 1.0) * work_s >= MIN_COST_S:
             slowness, is_bound = least, pace.is_cut or most > EQUAL_SIZES * least
+        elif math.isnan(in_loading.get(pace.rank, 0.0)):
+            continue
         elif math.isnan(time) and pace.rank in in_loading:
             slowness, is_bound = in_loading[pace.rank], False
         elif missed >= min_missed and missed * work_s >= MIN_COST_S and _upper_quartile(larger) < MIN_SLOWNESS:

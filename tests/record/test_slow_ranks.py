@@ -78,3 +78,9 @@ def test_hundreds_of_ranks_give_a_short_line():
         "Slow: ranks 400 and 401 on n100 (4.0 to 5.0 times as slow), 4 ranks on n101 (3.0 times as slow), "
         "4 ranks on n0 (2.0 times as slow), 49 more hosts (2.0 times as slow)."
     )
+
+
+def test_a_packed_file_does_not_make_its_reader_slow():
+    changes = {0: {"seconds": {}}, 1: {"computed_for": {0: 4 * N_SUMS}}}
+    assert text(paces([1, 1, 1]), changes, {0: math.inf}).startswith("Slow: rank 0")
+    assert text(paces([1, 1, 1]), changes, {0: math.nan}) == ""

@@ -46,11 +46,14 @@ class Loading:
         Duration in seconds.
     n_test_rows : dict of int to int
         Those of each rank that has any.
+    has_packed_files : bool
+        One rank unpacks each of them, so that a late rank may only have had more work.
     """
 
     rows: HeldRows | None = None
     load_s: float = 0.0
     n_test_rows: dict[int, int] = field(default_factory=dict)
+    has_packed_files: bool = False
 
     @property
     def sizes(self) -> list[int] | None:
@@ -64,8 +67,9 @@ class Loading:
 
     @property
     def late(self) -> dict[int, float]:
-        """The ranks that were left out of the loading; see `Ranks`."""
-        return {} if self.rows is None else dict(self.rows.readers.late)
+        """The slowness of the ranks that were late in the loading; NaN if it cannot be told."""
+        late = {} if self.rows is None else dict(self.rows.readers.late)
+        return dict.fromkeys(late, math.nan) if self.has_packed_files else late
 
     @property
     def bytes_read(self) -> int:
@@ -117,4 +121,6 @@ def load(
         rows = session.on_all_ranks(lambda: load_on(session))
     if rows.readers.late:
         n_test_rows = rows.readers.from_root(lambda: n_test_rows)
-    return local_objective(rows, layout, session.rank), Loading(rows, time.perf_counter() - start, n_test_rows)
+    is_packed = location.shared_bytes > sum(file.size for file in location.files)
+    local = local_objective(rows, layout, session.rank)
+    return local, Loading(rows, time.perf_counter() - start, n_test_rows, is_packed)
