@@ -113,6 +113,7 @@ def verdicts(members):
     return [verdict for member in members for verdict in member.verdicts]
 
 
+@pytest.mark.medium
 def test_all_remaining_ranks_end_in_the_same_attempt():
     kinds = set()
     for seed in range(150):
