@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import warnings
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -18,12 +16,13 @@ from goco_mpi.config.switches import TABLE_RULES
 from goco_mpi.core.placement import of_pieces
 from goco_mpi.data.first_look import skipping_unlabelled
 from goco_mpi.data.load import HeldRows, load_rows, load_without_late
-from goco_mpi.data.readers import Location, keys_of_source, locate, open_source
+from goco_mpi.data.readers import keys_of_source, open_source
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source
+from goco_mpi.data.source_state import SourceState
 from goco_mpi.data.split import Split
 from goco_mpi.data.tasks import notify
-from goco_mpi.errors import ArgumentError, InputError
+from goco_mpi.errors import ArgumentError, InputError, RunError
 from goco_mpi.estimators.row_offsets import with_offset_features
 from goco_mpi.mpi.membership import own_signs
 from goco_mpi.pieces.ranks import Ranks, equal_part
@@ -83,16 +82,13 @@ def load_source(
     InputError
         If the source cannot be read; on all ranks.
     """
-
-    def find() -> tuple[DataConfig, Location, dict[str, int]]:
-        config = _keys(source, NO_TARGET if target == "" else target, keys)
-        location = locate(config)
-        return config, location, _times_of_change(location)
-
-    finders = ranks.answering()
-    config, location, times = finders.from_root(find)
-    if finders.is_late and not _times_of_change(location).items() <= times.items():
-        warnings.warn(CHANGED_FILES.format(config.source, ranks.rank), stacklevel=5)
+    finders = ranks.answering(is_first_look=True)
+    finders.barrier()  # any rank may have written the files
+    found = finders.from_root(lambda: SourceState(_keys(source, NO_TARGET if target == "" else target, keys)))
+    config, location = found.config, found.location
+    with own_signs.own.in_package():
+        if finders.is_late and found.has_changed():
+            ranks.end_job(RunError(CHANGED_FILES.format(config.source, ranks.rank)))
     placement = of_pieces(ranks.holders)
     is_guess = not isinstance(source, Mapping)
     identifiers: Identifiers = "drop beside words" if is_guess else "keep"
@@ -120,15 +116,6 @@ def load_source(
     rows = load_on(ranks) if needs_all else load_without_late(ranks, placement, location, load_on)
     describe_columns(model, rows.train.features.shape[1], rows.preparation.feature_names, rows.preparation.encoding)
     return rows, config.held_out_by
-
-
-def _times_of_change(location: Location) -> dict[str, int]:
-    """Return when each of the files that this node sees was last written."""
-    times = {}
-    for file in location.files:
-        with contextlib.suppress(OSError):
-            times[file.path] = Path(file.path).stat().st_mtime_ns
-    return times
 
 
 def _keys(source: str | Path | Mapping[str, Any], target: str | None, keys: Mapping[str, Any]) -> DataConfig:

@@ -19,7 +19,7 @@ from goco_mpi.mpi.membership.answering_ranks import AnsweringRanks
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.membership.presence import absent, answers, hosts_of, job_ranks_of
-from goco_mpi.mpi.membership.timely_ranks import TimelyRanks
+from goco_mpi.mpi.membership.timely_ranks import TimelyRanks, Work
 from goco_mpi.mpi.membership.waiting import left_out_error, limit_of_environment
 from goco_mpi.mpi.rank_places import RankPlaces
 from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
@@ -273,7 +273,7 @@ class Session(Ranks):
         self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool], root_reads: bool = False
     ) -> tuple[Ranks, T | None]:
         """See `Ranks`."""
-        timely = TimelyRanks(self, can_spare, is_loading=True, root_reads=root_reads)
+        timely = TimelyRanks(self, can_spare, work=Work.LOADING_BY_ROOT if root_reads else Work.LOADING)
         with self.members.in_rounds():  # a late rank may hang in a file, while its thread answers
             result = timely.attempt(action)
         return AnsweringRanks(self, can_spare, timely.late), result

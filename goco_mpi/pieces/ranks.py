@@ -141,8 +141,11 @@ class Ranks:
         """
         return self, action(self)
 
-    def answering(self, late: Mapping[int, float] = late) -> Ranks:
-        """Return ranks whose calls go on without ``late`` ones, and without silent ones whose pieces have a copy."""
+    def answering(self, late: Mapping[int, float] = late, is_first_look: bool = False) -> Ranks:
+        """Return ranks whose calls go on without ``late`` ones, and without silent ones whose pieces have a copy.
+
+        If a call ``is_first_look`` at the data, a silent rank has the user's limit, as it may be writing them.
+        """
         return self
 
     def repeated(self, action: Callable[[Ranks], T]) -> T:

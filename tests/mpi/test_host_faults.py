@@ -56,23 +56,29 @@ goco_mpi.LogisticRegression(fit_intercept=False, out="out").fit("rows.csv", "y")
 
 
 @pytest.mark.medium
-def test_a_fit_waits_for_a_silent_rank_that_writes_its_file(mpiexec, tmp_path):
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("limit_s", [None, 600])
+def test_a_fit_never_overlooks_the_files_of_a_silent_rank(mpiexec, tmp_path, limit_s):
     program = """
-import ctypes, shutil
-from goco_mpi.protocol.membership import attempts
-attempts.BUSY_S = 1.0
+import ctypes
+from goco_mpi.protocol.membership import attempts, limits
+attempts.BUSY_S = limits.FIT_END_S = 1.0
 goco_mpi.Ridge().fit("rows.csv", "y")
-for out in (None, "out"):
+header, *rows = open("rows.csv")
+for part, out in enumerate([None, "out"]):
     MPI.COMM_WORLD.Barrier()
     if rank == 0:
-        ctypes.PyDLL(None).sleep(4)
-        os.rename(shutil.copy("rows.csv", "part"), "new.csv")
-    goco_mpi.LogisticRegression(fit_intercept=False, out=out).fit("new.csv", "y")
+        ctypes.PyDLL(None).sleep(4 + 4 * part)
+        with open("part", "w") as file:
+            file.writelines([header, *rows[part::2]])
+        os.renames("part", f"parts/{part}.csv")
+    goco_mpi.LogisticRegression(fit_intercept=False, out=out).fit("parts", "y")
 """
-    job = Job(mpiexec, tmp_path, RANK + program, n_ranks=3, limit_s=None)
-    assert job.wait() == 0, job.log
-    job.check_model()
-    assert job.log.count("'new.csv' has changed since the fit began without rank 0") == 1
+    job = Job(mpiexec, tmp_path, RANK + program, n_ranks=3, limit_s=limit_s)
+    if job.wait() == 0:
+        job.check_model()
+    else:
+        assert limit_s is None and "'parts' has changed since the fit began without rank 0" in job.log, job.log
 
 
 @pytest.mark.medium

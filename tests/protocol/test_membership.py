@@ -202,3 +202,12 @@ def test_a_minority_gives_up_on_no_rank():
     roster.waited(0.0)
     roster.waited(LIMIT.seconds)
     assert not attempts.can_give_up({0, 3})
+
+
+@pytest.mark.parametrize(("rank", "n_limits"), [(0, 1), (1, 10)])
+def test_the_second_half_leaves_the_first_time_to_finish(rank, n_limits):
+    rules = WaitRules(Roster(rank, 2), Phase.SET_UP)
+    while rules.verdict(LIMIT, False, len, None).decision is not Decision.END_JOB:
+        rules.count(LOOK_S)
+        rules.ask()
+    assert rules.waited_s // LIMIT.seconds == n_limits

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, TypeVar, cast
 
-from goco_mpi.mpi.membership.timely_ranks import SomeRanks, TimelyRanks
+from goco_mpi.mpi.membership.timely_ranks import SomeRanks, TimelyRanks, Work
 from goco_mpi.pieces.ranks import Failure, Ranks, tried
 
 if TYPE_CHECKING:
@@ -25,11 +26,18 @@ class AnsweringRanks(SomeRanks):
         Whether the work can be done without these ranks of the session.
     late : mapping of int to float
         The ranks that are late already, the same on all ranks.
+    work : Work
     """
 
-    def __init__(self, session: Session, can_spare: Callable[[Collection[int]], bool], late: Mapping[int, float]):
+    def __init__(
+        self,
+        session: Session,
+        can_spare: Callable[[Collection[int]], bool],
+        late: Mapping[int, float],
+        work: Work = Work.SET_UP,
+    ) -> None:
         super().__init__(session, late)
-        self._can_spare = can_spare
+        self._can_spare, self._work = can_spare, work
 
     def repeated(self, action: Callable[[Ranks], T]) -> T:
         """See `Ranks`."""
@@ -50,7 +58,7 @@ class AnsweringRanks(SomeRanks):
         return self._attempt(lambda ranks: ranks.broadcast(value, ranks.on_time.index(sender)), needed=[sender])
 
     def from_root(self, action: Callable[[], T], any_error: bool = False) -> T:
-        """See `Ranks`. If the action fails, it waits for the silent ranks: one may have the file, or still write it."""
+        """See `Ranks`. If the action fails, it waits for silent ranks that may have the file, or still write it."""
         error: Exception | None = None
 
         def on_root(ranks: Ranks) -> tuple[T | None, Failure | None]:
@@ -61,9 +69,13 @@ class AnsweringRanks(SomeRanks):
             return result, failure
 
         result, failure = self._attempt(on_root, ends_in_gather=True)
-        if failure is not None and (silent := [rank for rank, factor in self.late.items() if factor == math.inf]):
+        silent = {rank for rank, factor in self.late.items() if factor == math.inf}
+        if failure is not None and (0 in silent or (silent and self._work is Work.FIRST_LOOK)):
+            needed = silent - self._session.absent.keys()
+            if needed and self.root:
+                sys.stderr.write(f"goco: {failure[1]} This is tried again when the late ranks have come.\n")
             self._set_late({})
-            result, failure = self._attempt(on_root, set(silent) - self._session.absent.keys(), ends_in_gather=True)
+            result, failure = self._attempt(on_root, needed, ends_in_gather=True)
         self.raise_first([failure], error if self.root else None, any_error)
         return cast("T", result)
 
@@ -75,7 +87,7 @@ class AnsweringRanks(SomeRanks):
         def can_spare(ranks: Collection[int]) -> bool:
             return set(needed).isdisjoint(ranks) and self._can_spare(ranks)
 
-        timely = TimelyRanks(self._session, can_spare, self.late)
+        timely = TimelyRanks(self._session, can_spare, self.late, self._work)
         try:
             return cast("T", timely.attempt(action, ends_in_gather))
         finally:

@@ -55,6 +55,8 @@ class Members:
         Of the ranks that have passed the last meeting.
     named_late : set of int
         The late ranks that a notice has named.
+    unseen : set of int
+        The ranks that may not have begun the present fit.
     is_together : bool
         Whether this rank is in the action of `together`.
     """
@@ -66,6 +68,7 @@ class Members:
         self._steps = itertools.count()
         self._save: Callable[[list[int]], None] | None = None
         self.named_late: set[int] = set()
+        self.unseen: set[int] = set()
         self.is_together = False
         self._use(comm)
 
@@ -156,7 +159,7 @@ class Members:
                 self.waiting().until(lambda: self.missing != self._rules.agreed)
             finally:
                 self.is_together = False
-            if not self.meet(phase=Phase.EVALUATION):
+            if not self.meet(phase=self._last_phase):
                 if agreed is not None:
                     raise agreed
                 return cast("T", result)
@@ -166,7 +169,10 @@ class Members:
         rules, waiting = self._rules, self.waiting()
         if not rules.can_spare([rules.rank]) or own.disk_works():
             return
-        waiting.until(lambda: waiting.waited_s >= PROBING_S, needs=lambda ranks: False)
+        with answers.turn(False), own.in_package():
+            while waiting.waited_s < PROBING_S:
+                waiting.check(needs=lambda ranks: False)
+                time.sleep(MAX_PAUSE_S)
         gone = {rules.rank, *rules.suspects(SUSPECT_S)}
         if rules.can_spare(gone) and any(one.signs.disk_works for k, one in rules.reports.items() if k not in gone):
             this = hosts_text(self.presence.hosts_of([rules.rank]))
@@ -187,7 +193,12 @@ class Members:
 
     def waiting(self, phase: Phase = Phase.SET_UP) -> RankWait:
         """Return a new wait. All waits in `together` have one phase."""
-        return RankWait(self.presence, Phase.EVALUATION if self.is_together else phase, last_meeting.fail, self._save)
+        return RankWait(self.presence, self._last_phase if self.is_together else phase, last_meeting.fail, self._save)
+
+    @property
+    def _last_phase(self) -> Phase:
+        """The phase of `together`. A rank that may still be in the program has the limit of its exit."""
+        return Phase.EXIT if self.unseen - self.missing.ranks else Phase.EVALUATION
 
     def wait(self, condition: Callable[[], object]) -> None:
         """Wait without using the core for a condition that needs all ranks of `comm`."""
@@ -209,6 +220,7 @@ class Members:
             return request.Test()
 
         self.wait(is_over)
+        self.unseen.clear()
 
     def check_losses(self) -> None:
         """End the collective call in progress if `comm` has lost ranks."""

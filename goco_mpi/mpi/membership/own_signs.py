@@ -55,7 +55,7 @@ class OwnSigns:
 
     @contextlib.contextmanager
     def in_package(self, is_inside: bool = True) -> Iterator[None]:
-        """Mark a block as code of the package, in which a rank can be stuck, or as the program's own."""
+        """Mark a block as code of the package, in which a rank can be stuck, or else as a wait or the program's own."""
         self._blocks[block := object()] = is_inside
         try:
             yield

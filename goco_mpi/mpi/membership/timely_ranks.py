@@ -6,6 +6,8 @@ Each collective call of an attempt is a *step*, in which the ranks exchange lett
 from __future__ import annotations
 
 import contextlib
+import enum
+import math
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -33,6 +35,15 @@ _NEWS = Attempt(sys.maxsize)
 
 class _Interruption(BaseException):
     """Ends the part of this rank in an attempt. No handler of errors must take it for one."""
+
+
+class Work(enum.Enum):
+    """The kinds of actions, by the ranks on which they give up."""
+
+    SET_UP = "silent and stuck ones"
+    FIRST_LOOK = "the same, but not before the user's limit: they may be writing the files"
+    LOADING = "also slow ones; each rank has a result of its own"
+    LOADING_BY_ROOT = "the same, but the root has all the work, and does not count as slow"
 
 
 class SomeRanks(Ranks):
@@ -71,10 +82,7 @@ class TimelyRanks(SomeRanks):
     session : Session
     can_spare, late
         See `Attempts`.
-    is_loading : bool
-        Whether an attempt also gives up on slow ranks, and each rank has a result of its own.
-    root_reads : bool
-        Whether the root alone has work, so that it does not count as slow.
+    work : Work
     """
 
     def __init__(
@@ -82,13 +90,14 @@ class TimelyRanks(SomeRanks):
         session: Session,
         can_spare: Callable[[Collection[int]], bool] = lambda ranks: False,
         late: Mapping[int, float] = Ranks.late,
-        is_loading: bool = False,
-        root_reads: bool = False,
+        work: Work = Work.SET_UP,
     ) -> None:
         super().__init__(session, late)
         self._members, self._can_spare = session.members, can_spare
-        self._is_loading, self._root_reads = is_loading, root_reads
         self._presence = presence = session.members.presence
+        self._root_reads = work is Work.LOADING_BY_ROOT
+        self._is_loading = self._root_reads or work is Work.LOADING
+        self._excludes = work is Work.FIRST_LOOK and presence.limit_s(Phase.EXIT) < math.inf
         self._rules = Attempts(presence.rules, can_spare, late)
         self._mail = presence.mailbox = presence.mailbox or Mailbox(presence.comm)
         self._series = self._mail.first_label[0] + 1
@@ -105,6 +114,7 @@ class TimelyRanks(SomeRanks):
                         self._wait(lambda: set(self._on_time) - self._members.missing.absent, gives_up=False)
                     result = self._go_through(action, ends_in_gather)
                 self._begin()
+        self._members.unseen.intersection_update(self.late)
         shared, failure = self._rules.last.result
         if failure is not None:
             raise self.agreed(cast("GocoError", failure[0](failure[1])))
@@ -249,7 +259,7 @@ class TimelyRanks(SomeRanks):
             receivers = () if self.is_late else self._mail.receivers().difference(self.late)
             return set(senders).difference(found).union(receivers)
 
-        self._wait(awaited, is_alone=is_alone)
+        self._wait(awaited, is_alone=is_alone, phase=Phase.EXIT if self._excludes else Phase.SET_UP)
         return [found[sender] for sender in senders]
 
     def _wait(
@@ -266,14 +276,15 @@ class TimelyRanks(SomeRanks):
             needed = suspects.intersection(self._on_time if gives_up else ranks)
             return bool(needed) and not (phase is Phase.SET_UP and self._can_give_up(needed))
 
-        with answers.turn(False):
+        with answers.turn(False), own.in_package(False):
             while True:
                 self._follow_news()
                 if (remaining := awaited()) != ranks:
                     ranks, since_s, pause_s = remaining, waiting.waited_s, MIN_PAUSE_S
                 if not ranks:
                     return
-                if ranks & self._members.missing.failed:
+                missing = self._members.missing
+                if ranks & missing.failed or not self._can_spare_excluded(ranks & missing.absent):
                     self._members.require_all()
                 self._members.check_calls()
                 waiting.check(needs)
@@ -296,13 +307,20 @@ class TimelyRanks(SomeRanks):
     # --- new attempts ---
 
     def _overdue(self, awaited: set[int], waited_s: float, is_alone: bool) -> set[int]:
+        if self._excludes:
+            return awaited & self._members.missing.absent
         worked_s = time.perf_counter() - self._began_s - waited_s if self._is_loading else None
         if is_alone or (self._root_reads and self._on_time[0] in awaited):
             waited_s = 0.0
         with lock:
             return self._rules.overdue(awaited, waited_s, worked_s, self._presence.limit_s(Phase.SET_UP))
 
+    def _can_spare_excluded(self, ranks: set[int]) -> bool:
+        return not ranks or self._can_spare(ranks.union(self._rules.current.without))
+
     def _can_give_up(self, ranks: set[int]) -> bool:
+        if self._root_reads and not answers.are_possible and self._on_time[0] in ranks:
+            return False  # it is silent while it reads
         return self._rules.can_give_up(ranks) and not self._presence.is_stopped()
 
     def _give_up(self, ranks: set[int]) -> None:

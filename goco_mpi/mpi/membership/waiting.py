@@ -115,7 +115,7 @@ class RankWait:
     def until(self, condition: Callable[[], object], needs: Needs = len) -> None:
         """Wait without using the core until a condition holds; see `check`."""
         pause_s = MIN_PAUSE_S
-        with answers.turn(False):
+        with answers.turn(False), own.in_package(False):
             while not condition():
                 self.check(needs)
                 time.sleep(pause_s)

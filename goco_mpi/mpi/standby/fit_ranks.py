@@ -16,6 +16,7 @@ from goco_mpi.mpi import launcher
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.answering_ranks import AnsweringRanks
 from goco_mpi.mpi.membership.members import EndedEarlyError
+from goco_mpi.mpi.membership.timely_ranks import Work
 from goco_mpi.mpi.membership.waiting import limit_of_environment, notices, wait_for_start
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
@@ -94,9 +95,10 @@ class FitRanks(Session):
         self.driver.rules.sums.expect_late(ranks.late)
         return ranks, result
 
-    def answering(self, late: Mapping[int, float] = Ranks.late) -> Ranks:
+    def answering(self, late: Mapping[int, float] = Ranks.late, is_first_look: bool = False) -> Ranks:
         """See `Ranks`."""
-        return AnsweringRanks(self, lambda ranks: not self.holders.lost(set(ranks)), late)
+        work = Work.FIRST_LOOK if is_first_look else Work.SET_UP
+        return AnsweringRanks(self, lambda ranks: not self.holders.lost(set(ranks)), late, work)
 
     def agree(self, name: str, value: T) -> T:
         """See `Ranks`."""

@@ -90,7 +90,9 @@ def ranks_of_fit(comm: MPI.Intracomm | None, for_gossip: bool) -> Ranks:
         ranks = job_ranks(for_gossip)
     else:
         ranks = _group_ranks(MPI.Intracomm(comm), for_gossip)  # not a subclass with other methods
-    notices.is_joining = True
+    if isinstance(ranks, FitRanks):
+        ranks.members.unseen = set(range(ranks.size))
+        notices.is_joining = True
     return ranks
 
 

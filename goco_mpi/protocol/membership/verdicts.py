@@ -41,6 +41,8 @@ ERROR_DELAY_S = 2.0
 """Time that the first waiting rank has to act, before the others do the same."""
 MIN_QUIET_S, MAX_QUIET_S = 2.5, 30.0
 """Time without a sign of the silent ranks on the disk, before a minority saves, and at most before it ends a wait."""
+LIMITS_OF_SECOND_HALF = 10
+"""Before the rounds and without a directory, the other half may have gone on. It has so many limits to finish."""
 
 Needs = Callable[[set[int]], object]
 """Returns whether a wait cannot end without some ranks."""
@@ -79,11 +81,13 @@ class WaitRules:
         return self.waited_s >= self._counted_s + self._period_s
 
     def ask(self) -> None:
-        """Ask the other ranks for their reports. Outside of the rounds, a long wait also probes all disks."""
+        """Ask the other ranks for their reports. A long wait also probes all disks, if a rank may be using its own."""
         if not self._counted_s:
             self._roster.begin_wait()
         uses_files = self._phase is Phase.SET_UP or self._phase in ENDS
-        self._roster.waited(self.waited_s - self._counted_s, uses_files and self.waited_s >= SUSPECT_S / 2)
+        signs = [self._roster.signs, *(one.signs for one in self._roster.reports.values())]
+        probes = uses_files and self.waited_s >= SUSPECT_S / 2 and any(one.is_in_package for one in signs)
+        self._roster.waited(self.waited_s - self._counted_s, probes)
         self._counted_s = self.waited_s
 
     def verdict(self, limit: Limit, is_stopped: bool, needs: Needs, quiet_s: float | None) -> Verdict:
@@ -120,7 +124,8 @@ class WaitRules:
         if self._roster.has_majority_without(self.unreached):
             return True
         if quiet_s is None:
-            return self._roster.can_spare(self.unreached)
+            is_early = self._phase is Phase.SET_UP and self.waited_s < LIMITS_OF_SECOND_HALF * limit_s
+            return self._roster.can_spare(self.unreached) and not is_early
         return quiet_s >= min(max(limit_s / 2, MIN_QUIET_S), MAX_QUIET_S)
 
     def suspects(self, seconds: float, least_step_s: float = 0.0) -> dict[int, Standing]:
