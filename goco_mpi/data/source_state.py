@@ -6,6 +6,7 @@ import contextlib
 import time
 from pathlib import Path
 
+from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.readers import locate
 from goco_mpi.errors import InputError
@@ -22,7 +23,7 @@ class SourceState:
         self.location = locate(config)
         self._looked_s = time.time()
         paths = [file.path for file in self.location.files] or [config.source]
-        if self.location.kind == "npy" and config.target:
+        if self.location.kind == "npy" and config.target and config.target != NO_TARGET:
             paths.append(config.target)
         self._times: set[float] = set()
         for path in paths:
