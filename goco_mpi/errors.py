@@ -133,15 +133,15 @@ def as_disk_error(error: BaseException) -> DiskError | None:
         return error
     if (cause := _os_error(error)) is None or cause.errno not in DISK_FAULTS:
         return None
-    text = f"The file system has failed on {os.uname().nodename}: {disk_reason(cause)}. Check its mounts."
+    text = f"The file system has failed on {os.uname().nodename}: {disk_reason(error)}. Check its mounts."
     return DiskError(text)
 
 
 def disk_reason(error: BaseException) -> str:
-    """Return the words of the operating system for an error, and its file."""
-    if (cause := _os_error(error)) is None:
+    """Return the words of the operating system and their file, or else the text of an error."""
+    if (cause := _os_error(error)) is None or not cause.filename:
         return str(error).removesuffix(".")
-    return f"{cause.strerror or cause} for {str(cause.filename)!r}" if cause.filename else f"{cause.strerror or cause}"
+    return f"{cause.strerror or cause} for {str(cause.filename)!r}"
 
 
 def _os_error(error: BaseException | None) -> OSError | None:

@@ -33,7 +33,8 @@ from sample_files import (
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data import readers
 from goco_mpi.data.readers import open_source
-from goco_mpi.errors import InputError
+from goco_mpi.errors import DiskError, InputError
+from goco_mpi.pieces.ranks import Ranks
 
 FEATURES = np.random.default_rng(0).standard_normal((40, 3)).round(3)
 TARGETS = np.arange(40.0)
@@ -177,9 +178,10 @@ def test_disk_errors_are_reported(tmp_path, write, monkeypatch):
 
     monkeypatch.setattr(os, "readv", fail)
     monkeypatch.setattr(os, "read", fail)
-    message = refusal(**options)
-    assert repr(str(path_of(options))) in message
-    assert "cannot be read: Input/output error" in message
+    with pytest.raises(DiskError) as raised, opened(**options) as source:
+        Ranks().on_all_ranks(lambda: read_all(source))
+    assert repr(str(path_of(options))) in str(raised.value)
+    assert "cannot be read: Input/output error" in str(raised.value)
 
 
 @pytest.mark.variants(2)
