@@ -44,6 +44,7 @@ def test_series_has_the_sizes_that_fit(name: str, scaling: str, capsys: pytest.C
     for is_array in (False,) if "kubernetes" in options else (False, True):
         assert jobscript(keys, f"{options} --scaling {scaling}", is_array) == 0
         script, said = capsys.readouterr()
+        script = re.sub(r'guard "\$@".*', "", script)  # it gets the directories, too
         assert [int(size) for size in re.findall(r'(?:runs/a|"\$member")/(\d+)', script)] == sizes
         assert said.count("--scaling runs on") == 1
 

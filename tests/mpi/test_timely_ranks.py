@@ -43,7 +43,8 @@ def test_all_ranks_end_in_one_attempt_whoever_gives_up_on_whom(session, monkeypa
         monkeypatch.setattr(TimelyRanks, "_overdue", overdue)
         ranks, result = session.without_late(action, lambda late: len(late) < session.size)
         assert result == (None if ranks.is_late else [0, 1, 2])
-        of_all_kinds(ranks, session.rank)
+        assert ranks.gather(session.rank) == ranks.on_time
+        ranks.repeated(lambda timely: of_all_kinds(timely, session.rank))
         assert session.gather(dict(ranks.late)) == [ranks.late] * session.size
         n_late += math.inf in ranks.late.values()
     assert n_late

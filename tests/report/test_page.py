@@ -83,7 +83,7 @@ class Page(HTMLParser):
 @pytest.fixture(scope="module")
 def recorded(run_experiment: Callable[..., Path]) -> Path:
     """A run of two ranks."""
-    return run_experiment("two_ranks")
+    return run_experiment("two_ranks", "method.late_gradients=wait")  # on a busy machine it would be biased
 
 
 @pytest.fixture(scope="module")
