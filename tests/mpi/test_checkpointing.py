@@ -29,6 +29,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.mpi.run.setup import Control
 from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.protocol.observer import CallAfterRound
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.outcome import Outcome
@@ -244,7 +245,14 @@ def _parts(session: Session, config: RunConfig, out: Path) -> list[dict[str, Any
 @pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("name", ["running sums", "allreduce", "gradient_coding"])
-def test_a_run_with_timed_checkpoints_resumes_where_it_stopped(session: Session, name: str) -> None:
+def test_a_run_with_timed_checkpoints_resumes_where_it_stopped(session: Session, name: str, monkeypatch) -> None:
+    first_rounds, poll = {}, StopConditions.poll
+
+    def poll_after_two_rounds(conditions, rank):  # on a busy machine, the time may be over before the first
+        if rank.counts.rounds >= first_rounds.setdefault(conditions, rank.counts.rounds) + 2:
+            poll(conditions, rank)
+
+    monkeypatch.setattr(StopConditions, "poll", poll_after_two_rounds)
     config = real(session.size, **ASYNCHRONOUS[name], rounds=100_000, stop={"time_limit_s": 0.3})
     config = parse_config_with(config, checkpoint={"every_s": 0.1})
     with common_directory(session) as directory:
