@@ -140,7 +140,7 @@ def as_disk_error(error: BaseException) -> DiskError | None:
 def disk_reason(error: BaseException) -> str:
     """Return the words of the operating system and their file, or else the text of an error."""
     if (cause := _os_error(error)) is None or not cause.filename:
-        return str(error).removesuffix(".")
+        return str(getattr(error, "strerror", None) or error).removesuffix(".")
     return f"{cause.strerror or cause} for {str(cause.filename)!r}"
 
 
