@@ -122,8 +122,12 @@ def pytest_configure(config: pytest.Config) -> None:
         return
     from goco_mpi.mpi.session import Session
 
+    def keep_open(session, *arguments):
+        """MPI would give the messages of an unfinished collective call to the successor of a freed communicator."""
+        session.members.presence.close = lambda: None
+
     # A test that fails inside a session ends the job through this plugin, which says what failed.
-    Session.abort = lambda self, *arguments: None
+    Session.abort = keep_open
     if _world().rank > 0:
         reporter = config.pluginmanager.get_plugin("terminalreporter")
         config.pluginmanager.unregister(reporter)
