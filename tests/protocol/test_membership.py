@@ -204,6 +204,16 @@ def test_a_minority_gives_up_on_no_rank():
     assert not attempts.can_give_up({0, 3})
 
 
+def test_a_silent_rank_does_not_make_excluded_ones_needed():
+    roster = Roster(1, 5)
+    roster.lose({0, 3})
+    roster.waited(0.0)
+    roster.waited(1.0)
+    attempts = Attempts(roster, lambda ranks: True, {})
+    assert attempts.can_give_up({0, 3})
+    assert not attempts.can_give_up({0, 2, 3})
+
+
 @pytest.mark.parametrize(("rank", "n_limits"), [(0, 1), (1, 10)])
 def test_the_second_half_leaves_the_first_time_to_finish(rank, n_limits):
     rules = WaitRules(Roster(rank, 2), Phase.SET_UP)

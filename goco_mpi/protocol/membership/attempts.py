@@ -113,9 +113,9 @@ class Attempts:
         return awaited if worked_s is not None and waited_s >= patience_s else set()
 
     def can_give_up(self, ranks: set[int]) -> bool:
-        """Return whether an attempt can begin without further ranks."""
+        """Return whether an attempt can begin without further ranks. For excluded ones a majority has decided so."""
         without = ranks.union(self.current.without)
-        unreached = self._roster.silent(UNREACHED_S)
+        unreached = [] if ranks <= self._roster.missing.absent else self._roster.silent(UNREACHED_S)
         return self._roster.has_majority_without(without.union(unreached)) and self._can_spare(without)
 
     def give_up(self, ranks: set[int]) -> None:
