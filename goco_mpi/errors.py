@@ -45,8 +45,10 @@ class SilenceError(RunError):
         self.hosts = dict(hosts or {})
 
 
-class DiskError(RunError):
-    """A fault of the file system on one node; see `as_disk_error`."""
+class DiskError(RunError, InputError):
+    """A fault of the file system on one node; see `as_disk_error`. Programs may catch it as an unreadable input."""
+
+    exit_code = RunError.exit_code
 
 
 class OutOfMemoryError(RunError, MemoryError):
