@@ -201,7 +201,7 @@ class FitRun(FitProgress):
                 save(work, ranks.absent)
 
         ranks.together(save_on_root, save)
-        ranks.together(self._directory.close)  # another rank may begin the next fit in this directory
+        self._directory.close_together()  # another rank may begin the next fit in this directory
         super().finish(table, warnings, preparation)
 
     def save_first(self, table: Array) -> None:

@@ -118,6 +118,24 @@ class OutputDirectory:
             f"{self.claim.loss if self.claim.was_lost else changed}, and is not replaced. {name} is in {str(spare)!r}."
         )
 
+    def close_together(self, tidy: Callable[[], None] = lambda: None) -> None:
+        """Do `close` on all ranks, and before that ``tidy`` on the root. Collective.
+
+        The root keeps the claim until no rank can have to save in its place. The others renew it until it is gone, so
+        that a rank which is cut off does not take them for frozen.
+        """
+        ranks = self._ranks
+
+        def root_first() -> None:
+            ranks.barrier()
+            if ranks.root:
+                tidy()
+                self.close()
+            ranks.barrier()
+            self.close()
+
+        ranks.together(root_first)
+
     def close(self) -> None:
         """Delete the status, give up the claim, and let this node see the result. It may be called again."""
         if own.claim is self.claim:

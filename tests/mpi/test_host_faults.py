@@ -3,6 +3,7 @@
 import errno
 import os
 
+import freezing_rank
 import numpy as np
 import pytest
 from frozen_jobs import LIMIT_S, HostJob, Job
@@ -35,6 +36,26 @@ def test_rounds_and_checkpoints_outlast_the_limit(mpiexec, tmp_path, fault):
     with HostJob(mpiexec, tmp_path, "lbfgs", "abc", fault, 0, "early", keys=keys) as job:
         job.wait_until(lambda: list(tmp_path.glob("out.checkpoints/checkpoint-*0[5-9]/complete.json")))
         job.check()
+
+
+@pytest.mark.medium
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("entry", ["fit_file", "means"])
+def test_a_root_that_is_cut_off_after_saving_keeps_the_claim(mpiexec, tmp_path, entry):
+    program = f"""
+import runpy
+from goco_mpi.mpi.membership.presence import Presence
+from goco_mpi.mpi.output import OutputDirectory
+def save_and_fall_silent(*arguments, save=OutputDirectory.save):
+    Presence._send = lambda presence: None
+    return save(*arguments)
+if rank == 0:
+    OutputDirectory.save = save_and_fall_silent
+runpy.run_path({freezing_rank.__file__!r})["ENTRIES"][{entry!r}]()
+"""
+    job = Job(mpiexec, tmp_path, RANK + program, n_ranks=3)
+    job.check_end_without(0)
+    assert not [*tmp_path.glob("*.saved-*"), *tmp_path.glob("*.status")], job.log
 
 
 @pytest.mark.medium
@@ -119,15 +140,19 @@ print(len(model.coef_), file=unclosed)
 
 
 @pytest.mark.mpi
-def test_a_fault_of_all_disks_is_no_invalid_input(session, tmp_path, monkeypatch):
+def test_a_fault_of_all_disks_has_the_code_of_a_failed_run(session, tmp_path, monkeypatch):
     def fail(*arguments, **named):
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     path = session.broadcast(tmp_path) / "rows.csv"
     session.from_root(lambda: np.savetxt(path, np.eye(9, 2), delimiter=",", header="a,y", comments=""))
     monkeypatch.setattr(InputFile, "__init__", fail)
-    with pytest.raises(goco_mpi.RunError, match=f"file system has failed on {os.uname().nodename}: Input/output"):
+    with pytest.raises(
+        goco_mpi.RunError, match=f"file system has failed on {os.uname().nodename}: Input/out"
+    ) as raised:
         goco_mpi.train({"data": {"source": str(path), "target": "y"}, "model": {"kind": "least_squares"}})
+    assert raised.value.exit_code == 1
+    assert isinstance(raised.value, goco_mpi.InputError)  # which programs for 0.4.0 catch
 
 
 @pytest.mark.mpi

@@ -67,7 +67,7 @@ class LoopFiles:
         """Write the record. Collective."""
         self._directory.status.finish(**self._numbers())
         self._session.together(self._write)
-        self._directory.close()
+        self._directory.close_together()
 
     def _write(self) -> None:
         summary = loop_directory.RankSummary(

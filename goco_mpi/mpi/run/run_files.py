@@ -100,8 +100,9 @@ class RunDirectory(OutputDirectory):
             yield StatusWriter(self.status)
         except BaseException:
             self._tidy()
+            self.close()
             raise
-        self._session.together(self._tidy)
+        self.close_together(self._tidy)
 
     def _tidy(self) -> None:
         if self._session.root and not self.claim.is_lost():
@@ -109,7 +110,6 @@ class RunDirectory(OutputDirectory):
                 stop_file(self.path).unlink(missing_ok=True)
             with contextlib.suppress(OSError):
                 checkpoint_files.directory_of(self.path).rmdir()
-        self.close()
 
     def save_first(self, config: RunConfig, verbose: bool, outcome: Outcome) -> None:
         """Write a provisional record on this rank alone, unless another rank of the job has written one."""
