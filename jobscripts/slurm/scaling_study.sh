@@ -36,7 +36,7 @@ guard() { # guard OUT...: end a job that has lost a node, once no run renews its
     local last='' now looks=1
     until [ $((looks % 7)) -eq 0 ] && has_lost_node; do
         sleep 10
-        now=$(for dir; do [ -e "$dir.ended" ] || cat -- "$dir"{,/}.status/claim; done 2>/dev/null)
+        now=$(for dir; do [ -e "$dir.ended" ] || cat "$(realpath -m -- "$dir")"{,/}.status/claim; done 2>/dev/null)
         if [ "$now" = "$last" ]; then looks=$((looks + 1)); else last=$now looks=1; fi
     done
     scancel --state=RUNNING "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"

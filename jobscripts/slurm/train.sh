@@ -33,7 +33,7 @@ guard() { # guard OUT...: end a job that has lost a node, once no run renews its
     local last='' now looks=1
     until [ $((looks % 7)) -eq 0 ] && has_lost_node; do
         sleep 10
-        now=$(for dir; do [ -e "$dir.ended" ] || cat -- "$dir"{,/}.status/claim; done 2>/dev/null)
+        now=$(for dir; do [ -e "$dir.ended" ] || cat "$(realpath -m -- "$dir")"{,/}.status/claim; done 2>/dev/null)
         if [ "$now" = "$last" ]; then looks=$((looks + 1)); else last=$now looks=1; fi
     done
     grep -qsx 0 -- "${!#}.ended" || { [ "${SLURM_RESTART_COUNT:-0}" -lt 5 ] && scontrol requeue "$SLURM_JOB_ID"; }

@@ -404,6 +404,7 @@ GUARDED = {
     "no run begins": ("", 0, 6, True),
     "all nodes are there": ("", 10, 13, True),
     "the run goes on": (RENEWING, 0, 15, True),
+    "it goes on behind a link": ('mkdir -p real.status; ln -sfn real "$out"; out=real; ' + RENEWING, 0, 15, True),
     "the run has finished": (RENEWING + ended("0", "0 a"), 0, 6, False),
     "the run has failed": (ended("1", "0 a"), 0, 6, True),
 }

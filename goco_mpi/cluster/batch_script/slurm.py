@@ -69,7 +69,7 @@ guard() {{ # guard OUT...: end a job that has lost a node, once no run renews it
     local last='' now looks=1
     until [ $((looks % {GUARD_LOOKS + 1})) -eq 0 ] && has_lost_node; do
         sleep {GUARD_PAUSE_S}
-        now=$(for dir; do [ -e "$dir.ended" ] || cat -- "$dir"{{,/}}.status/claim; done 2>/dev/null)
+        now=$(for dir; do [ -e "$dir.ended" ] || cat "$(realpath -m -- "$dir")"{{,/}}.status/claim; done 2>/dev/null)
         if [ "$now" = "$last" ]; then looks=$((looks + 1)); else last=$now looks=1; fi
     done
     {restart}scancel --state=RUNNING {_own_id(job)}
