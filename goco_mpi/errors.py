@@ -9,7 +9,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Protocol
 
-DISK_FAULTS = errno.EIO, errno.ESTALE, errno.ENOTCONN, errno.ESHUTDOWN, errno.ETIMEDOUT, errno.EHOSTDOWN
+NETWORK_FAULTS = errno.ENOTCONN, errno.ESHUTDOWN, errno.ETIMEDOUT, errno.EHOSTDOWN
+DISK_FAULTS = errno.EIO, errno.ESTALE, *NETWORK_FAULTS
 """The errors with which a disk or a mount fails, whatever the path is."""
 
 
@@ -137,6 +138,11 @@ def as_disk_error(error: BaseException) -> DiskError | None:
         return None
     text = f"The file system has failed on {os.uname().nodename}: {disk_reason(error)}. Check its mounts."
     return DiskError(text)
+
+
+def may_be_of_socket(error: BaseException) -> bool:
+    """Return whether an error may come from a connection of the user's program instead of a mount."""
+    return isinstance(error, OSError) and error.errno in NETWORK_FAULTS and error.filename is None
 
 
 def disk_reason(error: BaseException) -> str:

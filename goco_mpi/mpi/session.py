@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, TypeVar, cast
 
 from goco_mpi.compute import threads
-from goco_mpi.errors import GocoError, RunError, SilenceError, as_disk_error, out_of_memory
+from goco_mpi.errors import GocoError, RunError, SilenceError, as_disk_error, may_be_of_socket, out_of_memory
 from goco_mpi.mpi import large_messages, launcher, process_failures, rank_process
 from goco_mpi.mpi.membership import exit_hooks, last_meeting
 from goco_mpi.mpi.membership.answering_ranks import AnsweringRanks
@@ -152,7 +152,7 @@ class Session(Ranks):
         agreed = isinstance(error, GocoError) and (error.agreed or self.size == 1)
         if error is None or isinstance(error, SystemExit) or agreed:
             self.close()
-        elif (fault := as_disk_error(error)) is not None:
+        elif (fault := as_disk_error(error)) is not None and not may_be_of_socket(error):
             self.abort(f"{self.prefix} {fault}")
         elif isinstance(error, GocoError):
             self.abort(f"{self.prefix} {error}", error)

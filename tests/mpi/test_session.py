@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 import sys
@@ -216,8 +217,10 @@ def launch(mpiexec: list[str], n_ranks: int, program: str) -> subprocess.Complet
     [
         ("raise ValueError('some bug')", "unexpected error; please report it"),
         ("raise RunError('this rank alone')", "this rank alone"),
+        (f"raise OSError({errno.ETIMEDOUT}, 'no answer')", 'File "<string>", line 4'),
+        (f"raise OSError({errno.ETIMEDOUT}, 'no answer', 'rows.csv')", "The file system has failed"),
     ],
-    ids=["a bug", "an error of one rank"],
+    ids=["a bug", "an error of one rank", "a connection of the program", "a mount"],
 )
 def test_an_unexpected_error_on_one_rank_ends_the_job(mpiexec: list[str], statement: str, said: str) -> None:
     program = (
