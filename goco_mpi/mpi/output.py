@@ -128,6 +128,7 @@ class OutputDirectory:
 
         def root_first() -> None:
             ranks.barrier()
+            self._stop_watching()  # the claim will no longer show whether the root runs
             if ranks.root:
                 tidy()
                 self.close()
@@ -138,8 +139,7 @@ class OutputDirectory:
 
     def close(self) -> None:
         """Delete the status, give up the claim, and let this node see the result. It may be called again."""
-        if own.claim is self.claim:
-            own.claim = None
+        self._stop_watching()
         with own.in_package(self._ranks.size > 1):
             if self._is_open:
                 self.status.close()
@@ -148,6 +148,10 @@ class OutputDirectory:
                     self._is_open = False  # any later status is that of another job
             self.claim.close(self._ranks.root)
             atomic_files.refresh(self.path)
+
+    def _stop_watching(self) -> None:
+        if own.claim is self.claim:
+            own.claim = None
 
 
 class StatusFile:

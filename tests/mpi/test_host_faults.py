@@ -59,6 +59,20 @@ runpy.run_path({freezing_rank.__file__!r})["ENTRIES"][{entry!r}]()
 
 
 @pytest.mark.medium
+def test_the_second_half_ends_if_the_root_freezes_without_its_claim(mpiexec, tmp_path):
+    program = """
+from goco_mpi.mpi.output import OutputDirectory
+def close_and_freeze(directory, close=OutputDirectory.close):
+    close(directory)
+    os.kill(os.getpid(), signal.SIGSTOP)
+if rank == 0:
+    OutputDirectory.close = close_and_freeze
+goco_mpi.LogisticRegression(fit_intercept=False, out="out").fit("rows.csv", "y")
+"""
+    Job(mpiexec, tmp_path, RANK + program, n_ranks=2).check_end_without(0)
+
+
+@pytest.mark.medium
 def test_later_fits_go_on_without_a_frozen_rank(mpiexec, tmp_path):
     program = """
 import pandas as pd
