@@ -186,19 +186,21 @@ class StepAgreement:
         own = version, step, seconds, finishing, counted, waiting, n_numbers, held
         needs_all = finishing or waiting == Waiting.ALWAYS or bool(self.finishers - self.failed)
         self._report = Report(self._n_reports, self._seen, *own, self.quorum.n_voters, needs_all)
-        patience_s = 2.0 * self._times.patience * self._times.slack_s()
-        if waiting == Waiting.LONG:
-            patience_s += self._times.grace_s(waiting)
         if self._coordinator in self._missing | self.failed:
             self._turn_to_next()
         else:
             self._report_to(self._coordinator)
         if finishing or waiting or self.waiting or is_new_term:  # the others must not wait for this rank's gradient
             self._report_to(*self._outboxes.keys() - {self._coordinator})
-        give_up_s = max(self._clock(), self._left_s + self._times.gradient_s) + patience_s
-        others_s = 3.0 * self._times.gradient_s  # if this rank is left out, the others first end their steps
+        patience_s = give_up_s = others_s = math.inf
         n_failed = len(self.failed)
         while True:
+            if math.isinf(patience_s) and math.isfinite(self._times.gradient_s):  # only an order tells the first time
+                patience_s = 2.0 * self._times.patience * self._times.slack_s()
+                if waiting == Waiting.LONG:
+                    patience_s += self._times.grace_s(waiting)
+                give_up_s = max(self._clock(), self._left_s + self._times.gradient_s) + patience_s
+                others_s = 3.0 * self._times.gradient_s  # if this rank is left out, the others first end their steps
             if self._report is not None and not needs_all and self.finishers - self.failed:
                 self._n_reports, needs_all = self._n_reports + 1, True
                 self._report = replace(self._report, number=self._n_reports, needs_all=True)
@@ -261,6 +263,8 @@ class StepAgreement:
         term = self._term if self._coordinator in order.regulars or order.finishing else self._next_term(order.regulars)
         if self._rank not in order.members:
             self.regulars, self._missing = order.regulars, set()
+            if math.isinf(self._times.gradient_s):  # this order has replaced the first, so the rank must report again
+                self._times.gradient_s = order.seconds
         elif self._report is not None and order.answers[self._rank] == self._report.number:
             self._order, self._report, self._times.gradient_s = order, None, order.seconds
             self.regulars, self.waiting = order.regulars, order.waiting
