@@ -53,9 +53,20 @@ def test_a_violation_shows_its_schedule_and_messages():
 
 @pytest.mark.parametrize(
     ("seed", "failed"),
-    [(4398, {0}), (14412, {2, 3})],
-    ids=["only some get the last order before any step", "a member has ended a step of a newer order"],
+    [(4398, {0}), (14412, {2, 3}), (6308, {1, 4}), (13308, set())],
+    ids=[
+        "only some get the last order before any step",
+        "a member has ended a step of a newer order",
+        "a frozen rank misses the first order, and others fail",
+        "a frozen rank misses the first order",
+    ],
 )
 def test_a_loop_ends_after_a_rare_schedule(seed, failed):
     run = sample("mean", seed)
     assert (run.network.failed, run.error) == (failed, None)
+
+
+@pytest.mark.parametrize("seed", [3059, 3319], ids=["not a suspect", "not a slow network"])
+def test_a_pause_in_a_wait_is_not_blamed_on_the_neighbours(seed):
+    run = sample("gossip", seed)
+    assert all(run.ranks[rank].rounds.round >= run.n_rounds for rank in run.network.living)

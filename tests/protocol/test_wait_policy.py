@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from goco_mpi.protocol.deadline import Deadline
+from goco_mpi.protocol.deadline import TIME_SLICES_S, Deadline
 from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 from goco_mpi.protocol.gossip.wait_policy import MAX_START_SKEW_S, NETWORK_WEIGHT, WaitPolicy
 
@@ -33,6 +33,19 @@ def test_waiting_for_longer_work_does_not_count_as_network_time():
     policy.end(13.5)
     assert deadline.seconds == pytest.approx(0.1 * (2.0 + NETWORK_WEIGHT * 0.5))
     assert policy.end_work(14.0) == 0.5  # work counts from the end of the wait
+
+
+def test_an_own_pause_gives_one_more_look_and_no_long_deadline():
+    one, deadline = neighbor(), Deadline(None, 0.1, first_s=0.5)
+    policy = WaitPolicy([one], deadline, now=0.0)
+    policy.end_work(1.0)
+    assert policy.begin(0, 1.0) == 1.5
+    assert [policy.looks_again(now) for now in (1.5, 60.0, 60.0)] == [False, True, False]
+    deliver(one, 0)
+    policy.end(60.0)
+    assert deadline.seconds == pytest.approx(0.1 * (1.0 + NETWORK_WEIGHT * (0.5 + TIME_SLICES_S)))
+    policy.begin(1, 61.0)
+    assert policy.looks_again(120.0)
 
 
 def test_the_setup_does_not_count_as_work():

@@ -334,7 +334,7 @@ class GossipExchange(VectorExchange):
             return None
         now = self._clock()
         until = self.wait_policy.until(now)
-        return until if now < until else None
+        return until if now < until or self.wait_policy.looks_again(now) else None
 
     def end_wait(self) -> None:
         """End the wait, and update the deadline and the failure detectors."""

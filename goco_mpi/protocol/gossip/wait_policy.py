@@ -10,7 +10,7 @@ import math
 from collections.abc import Sequence
 from typing import Protocol
 
-from goco_mpi.protocol.deadline import PATIENT_FACTOR, Deadline
+from goco_mpi.protocol.deadline import PATIENT_FACTOR, TIME_SLICES_S, Deadline
 from goco_mpi.protocol.gossip.channels import ReceiveChannel
 from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 from goco_mpi.protocol.gossip.grace import Grace
@@ -74,6 +74,8 @@ class WaitPolicy:
         self._work_s = self._longest_work_s = self._grace_s = 0.0
         self._round = 0
         self._wait_began_s = self._until = now
+        self._paused_from = math.inf  # a rank that still waits at this time has not run meanwhile
+        self._has_looked_again = False
         self._prompt_s: float | None = None
         self._trusted: list[ReceiveChannel] = []
         self._missing: list[ReceiveChannel] = []
@@ -113,6 +115,8 @@ class WaitPolicy:
         if self.grace is not None:
             self.grace.begin(round_, self._work_s, [neighbor.receive for neighbor in self._neighbors])
         self._until = now + wait_s
+        self._paused_from = self._until + TIME_SLICES_S + (0.0 if self.grace is None else self.grace.seconds())
+        self._has_looked_again = False
         return self._until
 
     def until(self, now: float) -> float:
@@ -130,12 +134,19 @@ class WaitPolicy:
             self._until = min(self._until, now + learned_s)
         return self._until + self._grace_s
 
+    def looks_again(self, now: float) -> bool:
+        """Return True once if this rank has paused beyond its wait. The missing vectors may have come meanwhile."""
+        if now <= self._paused_from or self._has_looked_again:
+            return False
+        self._has_looked_again = True
+        return True
+
     def _network_s(self, now: float) -> float:
-        """Return the time that messages have taken: the wait, without the time that neighbours worked longer."""
+        """Return the time that messages have taken: the wait, without longer work of neighbours or an own pause."""
         longer_work_s = max(max(channel.work_s for channel in self._trusted) - self._work_s, 0.0)
         if self.grace is not None:  # the neighbours may have waited for a rank with more rows
             longer_work_s = max(longer_work_s, self.grace.rows_s)
-        return max(now - self._wait_began_s - longer_work_s, 0.0)
+        return max(min(now, self._paused_from) - self._wait_began_s - longer_work_s, 0.0)
 
     def is_missing_any(self) -> bool:
         """Return whether the vector of a trusted or excused neighbour for this round is still missing."""
