@@ -3,7 +3,7 @@
 import pytest
 from gossip_runs import GossipRun
 from mean_runs import MeanRun
-from network import Network, Schedule, Stop
+from network import FOR_EVER, Network, Schedule, Stop
 from schedules import PAUSED, SAMPLED, SWEPT, sample, sweep, sweep_pauses
 
 pytestmark = pytest.mark.variants("all")
@@ -64,6 +64,12 @@ def test_a_violation_shows_its_schedule_and_messages():
 def test_a_loop_ends_after_a_rare_schedule(seed, failed):
     run = sample("mean", seed)
     assert (run.network.failed, run.error) == (failed, None)
+
+
+def test_a_rank_that_needs_all_asks_again_if_its_answer_was_replaced():
+    stops = Stop(2, 0.5, at_s=0.29), Stop(1, 10.0, at_s=0.32), Stop(4, FOR_EVER, at_s=0.35)
+    run = MeanRun(Schedule(5, stops), 6, leaves={4: 2}).run().check()
+    assert [run.means[rank].step for rank in run.network.living] == [6] * 4
 
 
 @pytest.mark.parametrize("seed", [3059, 3319], ids=["not a suspect", "not a slow network"])

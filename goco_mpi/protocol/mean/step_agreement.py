@@ -193,7 +193,7 @@ class StepAgreement:
         if finishing or waiting or self.waiting or is_new_term:  # the others must not wait for this rank's gradient
             self._report_to(*self._outboxes.keys() - {self._coordinator})
         patience_s = give_up_s = others_s = math.inf
-        n_failed = len(self.failed)
+        n_failed, known_order = len(self.failed), self.newest_order
         while True:
             if math.isinf(patience_s) and math.isfinite(self._times.gradient_s):  # only an order tells the first time
                 patience_s = 2.0 * self._times.patience * self._times.slack_s()
@@ -202,8 +202,8 @@ class StepAgreement:
                 give_up_s = max(self._clock(), self._left_s + self._times.gradient_s) + patience_s
                 others_s = 3.0 * self._times.gradient_s  # if this rank is left out, the others first end their steps
             if self._report is not None and not needs_all and self.finishers - self.failed:
-                self._n_reports, needs_all = self._n_reports + 1, True
-                self._report = replace(self._report, number=self._n_reports, needs_all=True)
+                needs_all = True
+                self._renew_report()
                 self._report_to(self._coordinator)
             due_s = self._decide(lacks_mean) if self._coordinator == self._rank else math.inf
             if self._order is not None:
@@ -216,6 +216,9 @@ class StepAgreement:
             if needs_all and len(self.failed) > n_failed:  # the failed rank may have given the last order to only some
                 n_failed, give_up_s = len(self.failed), now
             if self._coordinator in self.failed or now >= give_up_s:
+                if needs_all and self.newest_order > known_order:  # that order may have replaced the answer
+                    known_order = self.newest_order
+                    self._renew_report()
                 if self._coordinator != self._rank and (not needs_all or self._coordinator in self.failed):
                     self._turn_to_next()
                 if self._coordinator == self._rank or needs_all:
@@ -342,6 +345,12 @@ class StepAgreement:
         limit_s = usual_s + self._times.slack_s(usual_s)
         is_recent = self._failure_s <= self._left_s + limit_s + NOTICE_S
         return self._rank in self.regulars and seconds <= limit_s and is_recent
+
+    def _renew_report(self) -> None:
+        """Give the report a number that no order has answered. It needs all ranks."""
+        assert self._report is not None
+        self._n_reports += 1
+        self._report = replace(self._report, number=self._n_reports, needs_all=True)
 
     def _report_to(self, *ranks: int) -> None:
         assert self._report is not None
