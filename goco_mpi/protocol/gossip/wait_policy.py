@@ -142,7 +142,10 @@ class WaitPolicy:
         return True
 
     def _network_s(self, now: float) -> float:
-        """Return the time that messages have taken: the wait up to about its planned end, without longer work."""
+        """Return the time that messages have taken: the wait, without the time that neighbours worked longer.
+
+        A pause of this rank only counts until shortly after the planned end of the wait.
+        """
         longer_work_s = max(max(channel.work_s for channel in self._trusted) - self._work_s, 0.0)
         if self.grace is not None:  # the neighbours may have waited for a rank with more rows
             longer_work_s = max(longer_work_s, self.grace.rows_s)
