@@ -81,19 +81,46 @@ static PyObject *number_product(PyObject *module, PyObject *args)
     return give_back(&buffers, Py_NewRef(Py_None));
 }
 
+/* Return a position of 2 or 4 bytes. A negative one is beyond all columns. */
+static inline __attribute__((always_inline)) uint32_t place_at(const void *places, int size, Py_ssize_t i)
+{
+    return size == 4 ? ((const uint32_t *)places)[i] : ((const uint16_t *)places)[i];
+}
+
 /* Add n numbers to their few categories. Each has several sums, as an addition would often wait for the one before. */
-static void add_to_few(const uint16_t *places, const double *rows, Py_ssize_t n, double *columns, int64_t n_columns)
+static inline __attribute__((always_inline)) void add_to_few(const void *places, int size, const double *rows,
+                                                             Py_ssize_t n, double *columns, int64_t n_columns)
 {
     double sums[FEW_CATEGORIES][8] = {{0.0}};
     Py_ssize_t i = 0;
     for (; i + 8 <= n; i += 8)
         for (int k = 0; k < 8; k++)
-            sums[places[i + k]][k] += rows[i + k];
+            sums[place_at(places, size, i + k)][k] += rows[i + k];
     for (; i < n; i++)
-        sums[places[i]][0] += rows[i];
+        sums[place_at(places, size, i)][0] += rows[i];
     for (int64_t column = 0; column < n_columns; column++)
         for (int k = 0; k < 8; k++)
             columns[column] += sums[column][k];
+}
+
+/* Multiply one categorical column of n rows. It is compiled for each size of the positions. */
+static inline __attribute__((always_inline)) void category_column(const void *places, int size, Py_ssize_t n,
+                                                                  Py_ssize_t width, int power, double *restrict rows,
+                                                                  double *restrict columns, int64_t n_columns)
+{
+    if (width == 1 && power < 0) {
+#pragma GCC unroll 4
+        for (Py_ssize_t i = 0; i < n; i++)
+            rows[i] += columns[place_at(places, size, i)];
+    } else if (width == 1 && n_columns <= FEW_CATEGORIES) {
+        add_to_few(places, size, rows, n, columns, n_columns);
+    } else if (width == 1) {
+#pragma GCC unroll 4
+        for (Py_ssize_t i = 0; i < n; i++)
+            columns[place_at(places, size, i)] += rows[i];
+    } else
+        for (Py_ssize_t i = 0; i < n; i++)
+            add_entry(0, 1.0, width, power < 0 ? -1 : 1, rows + i * width, columns + place_at(places, size, i) * width);
 }
 
 /* Add the vector of each row's category to the row, or the other way round, for some rows and categorical columns.
@@ -105,7 +132,7 @@ static PyObject *category_product(PyObject *module, PyObject *args)
     int power;
     if (!PyArg_ParseTuple(args, "Onnnnnni", &arrays, &step, &first_row, &end_row, &first, &end, &width, &power))
         return NULL;
-    TAKE("H", "l", "d", "d");
+    TAKE("Hi", "l", "d", "d");
     const int64_t *stripes = view[1].buf;
     const Py_ssize_t n_rows = length(&view[2]) / width;
     if (end_row > n_rows || end >= length(&view[1]) || length(&view[0]) < (end - 1) * step + n_rows ||
@@ -113,23 +140,14 @@ static PyObject *category_product(PyObject *module, PyObject *args)
         return refuse(&buffers, "lengths of arrays do not fit");
     Py_BEGIN_ALLOW_THREADS
     for (Py_ssize_t stripe = first; stripe < end; stripe++) {
-        const uint16_t *places = (const uint16_t *)view[0].buf + stripe * step;
-        double *restrict rows = view[2].buf;
-        double *restrict columns = (double *)view[3].buf + (stripes[stripe] - stripes[first]) * width;
+        const char *places = (const char *)view[0].buf + (stripe * step + first_row) * view[0].itemsize;
+        double *rows = (double *)view[2].buf + first_row * width;
+        double *columns = (double *)view[3].buf + (stripes[stripe] - stripes[first]) * width;
         const int64_t n_columns = stripes[stripe + 1] - stripes[stripe];
-        if (width == 1 && power < 0) {
-#pragma GCC unroll 4
-            for (Py_ssize_t i = first_row; i < end_row; i++)
-                rows[i] += columns[places[i]];
-        } else if (width == 1 && n_columns <= FEW_CATEGORIES) {
-            add_to_few(places + first_row, rows + first_row, end_row - first_row, columns, n_columns);
-        } else if (width == 1) {
-#pragma GCC unroll 4
-            for (Py_ssize_t i = first_row; i < end_row; i++)
-                columns[places[i]] += rows[i];
-        } else
-            for (Py_ssize_t i = first_row; i < end_row; i++)
-                add_entry(places[i], 1.0, width, power < 0 ? -1 : 1, rows + i * width, columns);
+        if (view[0].itemsize == 4)
+            category_column(places, 4, end_row - first_row, width, power, rows, columns, n_columns);
+        else
+            category_column(places, 2, end_row - first_row, width, power, rows, columns, n_columns);
     }
     Py_END_ALLOW_THREADS
     return give_back(&buffers, Py_NewRef(Py_None));
@@ -141,15 +159,17 @@ static PyObject *mark_categories(PyObject *module, PyObject *args)
     PyObject *arrays;
     if (!PyArg_ParseTuple(args, "O", &arrays))
         return NULL;
-    TAKE("H", "!B");
-    const uint16_t *position = view[0].buf, *end = position + length(&view[0]);
+    TAKE("Hi", "!B");
+    const void *places = view[0].buf;
+    const int size = (int)view[0].itemsize;
+    Py_ssize_t row = 0, n_rows = length(&view[0]);
     uint8_t *marks = view[1].buf;
     const Py_ssize_t n_categories = length(&view[1]);
     Py_BEGIN_ALLOW_THREADS
-    for (; position < end && *position < n_categories; position++)
-        marks[*position] = 1;
+    for (; row < n_rows && place_at(places, size, row) < n_categories; row++)
+        marks[place_at(places, size, row)] = 1;
     Py_END_ALLOW_THREADS
-    if (position < end)
+    if (row < n_rows)
         return refuse(&buffers, "a category is outside its column");
     return give_back(&buffers, Py_NewRef(Py_None));
 }

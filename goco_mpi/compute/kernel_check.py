@@ -83,6 +83,9 @@ def comparisons(compiled: Any, kinds: Mapping[str, int]) -> Iterator[Comparison]
     out = np.zeros(3)
     compiled.number_product((np.array([np.nan, 3.0]), layout[0], np.ones(1), np.array([1.0, 2.0]), out), 1, 1)
     yield "a product with a gap", out, np.array([7.0, 1.0, 3.0])
+    out, categories = np.zeros(2), (np.array([1, 0], np.int32), np.array([0, 2]))
+    compiled.category_product((*categories, out, np.array([3.0, 5.0])), 2, 0, 2, 0, 1, 1, -1)
+    yield "a product with categories", out, np.array([5.0, 3.0])
 
 
 def _gradients(compiled: Any, kind: str, number: int, x: Array) -> Iterator[Comparison]:

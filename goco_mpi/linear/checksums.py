@@ -19,9 +19,12 @@ HASHED_LENGTH = 2048
 HASHED_ROW_STEP = 61
 
 
-def of_rows(rows: WeightedRows) -> int:
-    """Return a checksum of rows that does not depend on how the indices of CSR features are stored."""
-    x = rows.features.expanded() if is_narrow_table(rows.features) else rows.features
+def of_rows(rows: WeightedRows, expands_tables: bool = False) -> int:
+    """Return a checksum of rows that does not depend on how the indices of CSR features are stored.
+
+    With ``expands_tables``, a narrow table has the checksum of its CSR rows, which needs a copy of them.
+    """
+    x = rows.features.expanded() if expands_tables and is_narrow_table(rows.features) else rows.features
     if isinstance(x, CategoricalRows):
         return of_arrays([*per_row(rows), x.numbers, x.positions], x.shape)
     return of_arrays([*per_row(rows), x if isinstance(x, np.ndarray) else x.data], of_pattern(x))

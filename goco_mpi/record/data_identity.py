@@ -20,6 +20,8 @@ class DataIdentity(msgspec.Struct, frozen=True):
         A checksum of the sizes and times of the files. While it is the same, they need not be read again.
     n_ranks : int
         The ranks with which the run began. The checksum takes the test rows in as many parts.
+    expands_tables : bool
+        Whether the checksum takes a narrow table as CSR rows, as for runs that began up to 0.4.0.
     """
 
     checksum: str
@@ -27,6 +29,7 @@ class DataIdentity(msgspec.Struct, frozen=True):
     n_params: int
     files: str | None = None
     n_ranks: int = 0
+    expands_tables: bool = True
 
 
 def identity_in(document: Mapping[str, Any]) -> DataIdentity | None:

@@ -27,6 +27,7 @@ def software() -> dict[str, Any]:
         "libraries": dict(_library_versions()),
         "gradients": kernels.name(),
         "table_tiles": True,  # a replay must round as the run did
+        "long_table_tiles": True,
         "solver": SOLVER_VERSION,
         "solver_state": STATE_VERSION,
         "stated_rates": RATES_VERSION,

@@ -34,6 +34,7 @@ from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.data.standardize import Scaling
 from goco_mpi.errors import InputError, RunError
+from goco_mpi.linear.objectives.categorical import CategoricalRows
 from goco_mpi.linear.objectives.matrix import with_csr_sums
 from goco_mpi.linear.problem import Problem
 from goco_mpi.record.checkpoint_files import LOOSE, DamagedError, in_mean, ranks_in, read_rank, solver_round
@@ -139,8 +140,10 @@ def replay(run: RunRecord) -> Replay:
     result = run.run["result"]
     schedule = _recorded_schedule(config, result["step_size"])
     problem = load_problem(config, _recorded_scaling(run))
-    if not run.run["environment"].get("table_tiles"):
-        problem.train = dataclasses.replace(problem.train, features=with_csr_sums(problem.train.features))
+    features = problem.train.features
+    has_long_column = isinstance(features, CategoricalRows) and features.positions.dtype == np.int32
+    if not run.run["environment"].get("long_table_tiles" if has_long_column else "table_tiles"):
+        problem.train = dataclasses.replace(problem.train, features=with_csr_sums(features))
     shape = len(tables), problem.objective.n_params
     if recorded.shape != shape:
         raise RunError(
@@ -205,7 +208,7 @@ def _parameters(
     if layout.method.exchange == "standby":
         version = run.run["environment"].get("solver")
         if isinstance(terms := contexts[0].problem, Problem) and version <= SOLVER_TO_INFINITY:
-            terms.follows_infinity = True
+            terms.follows_infinity = terms.scores_exact_fit = True
         if isinstance(terms, Problem) and version <= SOLVER_OF_ALL_RANKS:
             terms.has_earlier_steps, terms.n_ranks = True, 1 if version == SOLVER_OF_ONE_RANK else n_workers
         events = [Events(table, 0) for table in tables]

@@ -56,6 +56,25 @@ def test_products_are_those_of_the_dense_matrix():
         np.testing.assert_array_equal(holder.pull_back(values, (0, 1, 2)), sums)
 
 
+def test_long_columns_are_read_in_place():
+    rng, n_rows = np.random.default_rng(0), 150_000
+    rows = CategoricalRows.empty(Layout(np.ones(1), np.empty(0, "i4"), np.array([1, 4, 70_004], "i4")), n_rows, "f8")
+    rows.numbers[:], rows.positions[:] = 2.0, rng.integers([3, 70_000], size=(n_rows, 2))
+    features = np.column_stack([np.zeros(n_rows, int), rows.positions + np.array([1, 4])])
+    for n, width, n_copied in (n_rows, 1, 0), (n_rows, 2, 0), (100, 1, 400):
+        found = matrix.Matrix(rows.chosen(slice(0, n)))
+        places, entries = found.columns.searchsorted(features[:n]), np.array([[2.0], [1.0], [1.0]])
+        table, values = rng.normal(size=(found.n_columns, width)), rng.normal(size=(n, width))
+        np.add.at(sums := np.zeros_like(table), places, entries * values[:, None])
+        np.testing.assert_allclose(found.times(table), (entries * table[places]).sum(axis=1), atol=1e-9)
+        np.testing.assert_allclose(found.pull_back(values)[0], sums, atol=1e-9)
+        assert found.tiles.n_bytes == n_copied
+    for wrong in -1, 70_000:
+        rows.positions[-1, 1] = wrong
+        with pytest.raises(ValueError, match="outside its column"):
+            matrix.Matrix(rows).times(table)
+
+
 def test_the_loss_alone_is_that_of_numpy():
     for rng in map(np.random.default_rng, range(20)):
         (rows, dense), intercept = random_piece(rng), rng.random() < 0.5

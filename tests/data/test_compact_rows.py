@@ -71,7 +71,7 @@ def test_narrow_tables_keep_the_checksum_of_csr_rows(monkeypatch, is_compiled):
         layout = Layout(np.array([4.0]), np.zeros(1, np.int32), np.array([2, width], np.int32), True)
         rows = CategoricalRows(layout, np.array([[np.nan], [0.0]]), np.array([[5], [0]], "u2"))
         csr = sp.csr_array(([4.0, 1, 1, 1, 1, 1], [0, 1, 7, width, 2, width], [0, 4, 6]))
-        found, of_csr = (checksums.of_rows(WeightedRows(x, np.ones(2), np.ones(2))) for x in (rows, csr))
+        found, of_csr = (checksums.of_rows(WeightedRows(x, np.ones(2), np.ones(2)), True) for x in (rows, csr))
         assert (found == of_csr) == (width < 16384)
 
 

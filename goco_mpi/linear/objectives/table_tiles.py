@@ -8,24 +8,25 @@ of their positions, which counts the categories that they have.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import numpy as np
 from numpy.lib.stride_tricks import as_strided
 from numpy.typing import NDArray
 
 from goco_mpi.compute import kernels, threads, vectors
-from goco_mpi.linear.objectives.categorical import CategoricalRows
+from goco_mpi.linear.objectives.categorical import CategoricalRows, position_type
 from goco_mpi.linear.objectives.features import Array
 from goco_mpi.linear.objectives.tiles import SIDE, Tiles, Wave
 
 
 def supports(rows: CategoricalRows, shift: Array | None) -> bool:
-    """Return whether all positions have 2 bytes, only numbers are shifted, and the rows are not mostly zeros."""
+    """Return whether all categories are known, only numbers are shifted, and the rows are not mostly zeros."""
     if rows.layout.sums_as_csr:
         return False
     shifts_ones = shift is not None and shift[len(rows.layout.means) :].any()
-    has_short_positions = rows.positions.dtype == np.uint16 and rows.positions.size > 0
-    return has_short_positions and not shifts_ones and rows.numbers.size <= 2 * rows.nnz
+    are_known = rows.positions.dtype == position_type(rows.layout) and rows.positions.size > 0
+    return are_known and not shifts_ones and rows.numbers.size <= 2 * rows.nnz
 
 
 def used_columns(rows: CategoricalRows, shift: Array | None) -> NDArray[np.bool_]:
@@ -78,14 +79,15 @@ class TableTiles(Tiles):
         self._places = as_strided(places, ((n_stripes - 1) * self._step + n_rows,), (places.itemsize,))
         self._shares = self._shares_of_stripes(np.full(n_stripes, n_rows))
 
-    def _without_unused(self, positions: NDArray[np.uint16]) -> NDArray[np.uint16]:
+    def _without_unused(self, positions: NDArray[Any]) -> NDArray[Any]:
         """Count the stripes and the slots among `columns`, and return the positions in these stripes."""
-        starts, places = self._stripes, np.empty(positions.shape, np.uint16)
+        starts = self._stripes
         self._stripes, self._frequent = self.columns.searchsorted(starts), self.columns.searchsorted(self._frequent)
+        places = np.empty(positions.shape, np.uint16 if np.diff(self._stripes).max() <= SIDE else np.int32)
 
         def renumber(stripe: int) -> None:
             used = self.columns[self._stripes[stripe] : self._stripes[stripe + 1]] - starts[stripe]
-            numbers = np.empty(used[-1] + 1, np.uint16)
+            numbers = np.empty(used[-1] + 1, places.dtype)
             numbers[used] = np.arange(len(used))
             places[stripe] = numbers.take(positions[stripe])
 

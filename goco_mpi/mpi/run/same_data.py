@@ -70,7 +70,8 @@ def checked(point: ResumePoint, layout: Layout, held: HeldRows) -> DataIdentity:
     source, before = layout.config.data.source, point.data
     if before is not None and before.files is not None and before.files == point.stamp:
         return before
-    now = _identity(held, (before and before.n_ranks) or layout.n_workers, point.stamp)
+    expands_tables = before is not None and before.expands_tables
+    now = _identity(held, (before and before.n_ranks) or layout.n_workers, point.stamp, expands_tables)
     if before is not None and before.checksum != now.checksum:
         raise held.readers.agreed(
             InputError(
@@ -89,7 +90,7 @@ def _difference(before: DataIdentity, now: DataIdentity) -> str:
     return f"{before.n_rows} rows. Got {got}"
 
 
-def _identity(held: HeldRows, n_parts: int, stamp: str | None) -> DataIdentity:
+def _identity(held: HeldRows, n_parts: int, stamp: str | None, expands_tables: bool) -> DataIdentity:
     """Return the same identity, whichever ranks have read which rows."""
     assert held.source is not None and held.objective is not None
     ranks, source, prepared = held.readers, held.source, held.preparation
@@ -98,13 +99,13 @@ def _identity(held: HeldRows, n_parts: int, stamp: str | None) -> DataIdentity:
     if known is None:
         rows = {("test", k): part for k, part in _test_parts(held, n_rows - sum(held.sizes), n_parts).items()}
         rows |= {("shard", shard): held.piece(shard) for shard in held.summed}
-        own = {name: checksums.of_rows(one) for name, one in rows.items()}
+        own = {name: checksums.of_rows(one, expands_tables) for name, one in rows.items()}
     if ranks.root:
         names = [None if array is None else array.tolist() for array in (prepared.labels, prepared.feature_names)]
         scaling = [array for array in (prepared.shift, prepared.scale) if array is not None]
         own["names", 0] = checksums.of_arrays(scaling, (names, (source.categories, known)))
     of_all = sorted(item for one in ranks.gather(own) for item in one.items())
-    return DataIdentity(_digest(of_all), n_rows, held.objective.n_params, stamp, n_parts)
+    return DataIdentity(_digest(of_all), n_rows, held.objective.n_params, stamp, n_parts, expands_tables)
 
 
 def _test_parts(held: HeldRows, n_test: int, n_parts: int) -> dict[int, WeightedRows]:
