@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import functools
 import mmap
+import sys
 from collections.abc import Callable
 from itertools import pairwise
 from typing import Any
@@ -18,6 +19,10 @@ Array = NDArray[np.float64]
 
 PART_LENGTH = 1 << 16
 """Numbers of each vector in a task. The temporary arrays of a task then stay in the cache."""
+_MADV_POPULATE_WRITE = 23
+"""Linux before 5.14 refuses it, and gives each page when it is first written."""
+
+_libc = ctypes.CDLL(None)
 
 
 @functools.lru_cache(maxsize=64)
@@ -26,7 +31,7 @@ def parts(length: int) -> list[slice]:
     return [slice(start, min(start + PART_LENGTH, length)) for start in range(0, max(length, 1), PART_LENGTH)]
 
 
-def total(function: Callable[..., Any], *vectors: NDArray[Any]) -> Any:
+def total(function: Callable[..., Any], *vectors: NDArray[Any] | range) -> Any:
     """Return the sum of a function over the parts of vectors.
 
     Examples
@@ -44,14 +49,14 @@ def dot(one: Array, other: Array) -> float:
     return float(total(np.dot, one, other))
 
 
-def mapped(function: Callable[..., Any], *vectors: NDArray[Any], out: Array | None = None) -> Array:
+def mapped(function: Callable[..., Any], *vectors: NDArray[Any], out: NDArray[Any] | None = None) -> NDArray[Any]:
     """Return a function of each element of vectors, in ``out`` if given."""
     result = np.empty(vectors[0].shape) if out is None else out
     each(lambda own, *parts: np.copyto(own, function(*parts)), result, *vectors)
     return result
 
 
-def each(function: Callable[..., object], *vectors: NDArray[Any]) -> None:
+def each(function: Callable[..., object], *vectors: NDArray[Any] | range) -> None:
     """Call a function with the parts of vectors."""
     if len(vectors[0]) <= PART_LENGTH:
         function(*vectors)
@@ -79,7 +84,7 @@ def zeros(length: int) -> Array:
 
 def release_freed() -> None:
     """Give freed memory back to the system. The malloc of glibc keeps that of each thread for this thread."""
-    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+    if trim := getattr(_libc, "malloc_trim", None):
         trim(ctypes.c_size_t(0))
 
 
@@ -88,8 +93,12 @@ def returnable(shape: tuple[int, ...], dtype: Any) -> NDArray[Any]:
     size = int(np.prod(shape)) * np.dtype(dtype).itemsize
     if size < 1 << 19:
         return np.empty(shape, dtype)
-    flags = mmap.MAP_PRIVATE | getattr(mmap, "MAP_POPULATE", 0)
+    # Pages come faster all at once. But mmap holds Python's lock meanwhile, whereas a call through ctypes does not.
+    populate = getattr(mmap, "MAP_POPULATE", 0) if threads.count() == 1 else 0
     try:
-        return np.frombuffer(mmap.mmap(-1, size, flags=flags), dtype).reshape(shape)
+        found = np.frombuffer(mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | populate), dtype).reshape(shape)
     except OSError as error:
         raise MemoryError(f"Unable to allocate {size / 2**20:.0f} MiB: {error.strerror}") from None
+    if not populate and sys.platform == "linux":
+        _libc.madvise(ctypes.c_void_p(found.ctypes.data), ctypes.c_size_t(size), _MADV_POPULATE_WRITE)
+    return found

@@ -9,10 +9,12 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.linear.scores import intercept_beside_offsets
@@ -76,7 +78,12 @@ def scores_of(objective: Objective, rows_of: Callable[[int], WeightedRows], para
         return rows.targets[counted], rows.weights[counted], rows.offsets_of(counted)
 
     def outcomes(piece: int) -> Array:
-        targets, weights, offsets = values(piece)
+        rows = rows_of(piece)
+        return np.asarray(vectors.total(partial(outcomes_of, rows), rows.targets, rows.weights))
+
+    def outcomes_of(rows: WeightedRows, targets: Array, weights: Array) -> Array:
+        counted, offsets = np.flatnonzero(weights), rows.offsets
+        targets, weights = targets[counted], weights[counted]
         if objective.is_regression:
             return np.array([weights.sum(), offsets is not None, weights @ targets])
         classes = np.bincount(np.maximum(targets, 0.0).astype(np.intp), weights, max(objective.n_outputs, 2))
@@ -85,9 +92,12 @@ def scores_of(objective: Objective, rows_of: Callable[[int], WeightedRows], para
     def comparison(piece: int) -> Array:
         rows, sums = rows_of(piece), np.zeros(8)
         for block, outputs in _outputs(objective, rows, params):
-            counted = block.start + np.flatnonzero(rows.weights[block])
-            sums += _sums(objective, outputs[counted - block.start], constant, means[0], rows, counted)
+            sums += vectors.total(partial(comparison_of, rows), range(block.start, block.stop), outputs)
         return sums
+
+    def comparison_of(rows: WeightedRows, numbers: range, outputs: Array) -> Array:
+        counted = np.flatnonzero(rows.weights[numbers.start : numbers.stop])
+        return np.array(_sums(objective, outputs[counted], constant, means[0], rows, numbers.start + counted))
 
     total = yield from agreed((yield Sum("test outcomes", outcomes, 0.01)))
     if not (weight := float(total[0])):

@@ -235,12 +235,13 @@ class Problem:
     has_earlier_steps : bool
         For a replay of solvers before version 4. Their L-BFGS had no balance, and a shorter history and a smaller head
         on more ranks.
-    follows_infinity : bool
-        For a replay of solvers before version 5. They followed infinite coefficients through all their checks.
+    follows_infinity, scores_exact_fit : bool
+        For a replay of solvers before version 5. They followed infinite coefficients through all their checks, and
+        ``model.refit`` took both fits to the same tolerance.
     """
 
     slices = WHOLE
-    is_on_path = has_earlier_steps = follows_infinity = False
+    is_on_path = has_earlier_steps = follows_infinity = scores_exact_fit = False
 
     def __init__(
         self,

@@ -16,6 +16,7 @@ from typing import Any, cast
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.model_scores import ModelScores, scores_of
 from goco_mpi.linear.objectives import WeightedRows
@@ -24,9 +25,9 @@ from goco_mpi.linear.paths.count_tables import Verdict, has_counts
 from goco_mpi.linear.paths.division import TRACE, classes_of
 from goco_mpi.linear.paths.fold_fits import chosen_problem
 from goco_mpi.linear.paths.folds import SpreadFolds
-from goco_mpi.linear.paths.plan import PathPlan, PathScores
+from goco_mpi.linear.paths.plan import MANY_ROWS, PathPlan, PathScores
 from goco_mpi.linear.paths.search import PathState
-from goco_mpi.linear.problem import Problem, measure_columns
+from goco_mpi.linear.problem import MAX_WHOLE, Problem, measure_columns
 from goco_mpi.linear.solvers.solver import minimize
 from goco_mpi.linear.solvers.start import Start
 from goco_mpi.linear.solvers.state import InterimResult, Solution, SolverState, Watch, WithFit
@@ -34,6 +35,8 @@ from goco_mpi.pieces.sums import Reached, Sum, Sums, agreed
 
 FEW_HELD_OUT = 1 / 8
 """Part of the training rows that the best fit of a search may lack if it is scored as it is."""
+SCORED_TOLERANCE = 3e-3
+"""The tolerance of a fit to many wide rows that is only scored. Its loss then has five digits."""
 
 
 @dataclass(frozen=True)
@@ -96,9 +99,8 @@ class HeldOutTest:
 
         def trained(piece: int) -> WeightedRows:
             rows, parts = problem.read(piece), self.trained(problem, piece)
-            weights = rows.weights * (parts if self.traces is None else parts + self.traces[classes_of(rows)])
-            weights /= total
-            return rows.changed(weights=weights)
+            parts = parts if self.traces is None else parts + self.traces[classes_of(rows)]
+            return rows.changed(weights=vectors.mapped(lambda own, part: own * part / total, rows.weights, parts))
 
         objective = copy.copy(problem.objective)
         objective.unit_weight /= total
@@ -108,8 +110,8 @@ class HeldOutTest:
         """Return the scores of a model on the test rows."""
 
         def tested(piece: int) -> WeightedRows:
-            rows = problem.read(piece)
-            return rows.changed(weights=rows.weights - rows.weights * self.trained(problem, piece))
+            rows, parts = problem.read(piece), self.trained(problem, piece)
+            return rows.changed(weights=vectors.mapped(lambda own, part: own - own * part, rows.weights, parts))
 
         return scores_of(problem.objective, functools.cache(tested), params)
 
@@ -131,6 +133,8 @@ class RefitState(WithFit):
         After the test: the scores by which its penalty was chosen.
     scored_params : ndarray or None
         Those of the scored model, if the last fit does not begin at them.
+    is_rough : bool
+        Whether a fit with a fixed penalty ends at `SCORED_TOLERANCE` before the test.
     """
 
     held_out: HeldOutTest | None = None
@@ -138,6 +142,7 @@ class RefitState(WithFit):
     training_loss: float | None = None
     chosen: PathScores | None = None
     scored_params: Array | None = None
+    is_rough: bool = False
 
     @property
     def scores(self) -> PathScores | None:
@@ -181,7 +186,8 @@ def score_and_refit(
 
     if state.test is None:
         training = held_out.training(problem, refit.is_per_weight)
-        solution, chosen = yield from _fit_training_rows(training, plan, held_out, state.fit, tolerance, of_fit)
+        of_score = max(tolerance, SCORED_TOLERANCE) if state.is_rough else tolerance
+        solution, chosen = yield from _fit_training_rows(training, plan, held_out, state.fit, of_score, of_fit)
         loss, weight = state.fit.loss(), 1.0 if refit.is_per_weight else held_out.share
         params, training_loss = yield from agreed((solution.params, None if loss is None else loss / weight))
         test = yield from held_out.scores(problem, params)
@@ -205,7 +211,7 @@ def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: Ref
     def weights(piece: int) -> Array:
         rows = problem.read(piece)
         classes = classes_of(rows) if n_classes > 1 else np.zeros(rows.n_rows, np.intp)
-        trained = rows.weights * held_out.trained(problem, piece)
+        trained = vectors.mapped(np.multiply, rows.weights, held_out.trained(problem, piece))
         return np.concatenate([np.bincount(classes, own, n_classes) for own in (trained, rows.weights)])
 
     counts: Verdict = "yes" if refit.weights_are_counts else "no"
@@ -219,7 +225,18 @@ def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: Ref
     share = float((trained + traces * whole).sum())
     if isinstance(fit, PathState) and plan is not None and plan.is_short:
         fit = replace(fit, columns=(yield from measure_columns(penalised)))
-    return replace(state, fit=fit, held_out=replace(held_out, share=share, traces=traces if traces.any() else None))
+    held_out = replace(held_out, share=share, traces=traces if traces.any() else None)
+    return replace(state, fit=fit, held_out=held_out, is_rough=_may_be_rough(problem, fit, int(ends[-1])))
+
+
+def _may_be_rough(problem: Problem, fit: InterimResult, n_rows: int) -> bool:
+    """Return whether the last digits of the first fit take many rounds, and do not show in its score.
+
+    A warm start may know the test rows, which a rough fit would not forget.
+    """
+    penalty, is_large = problem.objective.penalty, n_rows >= MANY_ROWS and problem.objective.n_features > MAX_WHOLE
+    is_cold = isinstance(fit, Start) and not fit.first_params.any()
+    return bool(is_large and is_cold and penalty.is_smooth and penalty.l2.any() and not problem.scores_exact_fit)
 
 
 def _fit_training_rows(

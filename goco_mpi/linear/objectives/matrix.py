@@ -172,7 +172,8 @@ class Matrix:
     def block_times(self, block: Features, table: Array) -> Array:
         """Return a `block` times a table with a row for each feature and the intercept; if dense, in a buffer."""
         if self.is_dense:
-            outputs = np.matmul(block, table[: self.n_features], out=_buffers("outputs", len(block), table.shape[1]))
+            outputs = _buffers("outputs", len(block), table.shape[1])
+            np.dot(block, table[: self.n_features], out=outputs)  # matmul holds Python's lock for a short result
         else:
             outputs = block @ table[: self.n_features]
         if self.intercept:

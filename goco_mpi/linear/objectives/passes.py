@@ -284,5 +284,5 @@ def moments(objective: Objective, table: Array, rows: WeightedRows, powers: tupl
 
 def _ignore_weightless(outputs: Array, weights: Array) -> None:
     """Set the outputs of rows of weight 0 to 1. Their features may be fill values, with which a loss overflows."""
-    if np.count_nonzero(weights) < len(weights):
-        outputs[weights == 0.0] = 1.0
+    if (is_weightless := weights == 0.0).any():
+        outputs[is_weightless] = 1.0

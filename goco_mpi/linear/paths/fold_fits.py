@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.paths.division import Division
@@ -41,10 +42,10 @@ def fold_of(
 
     def trained(piece: int) -> WeightedRows:
         rows = problem.read(piece)
-        return rows.changed(weights=rows.weights * parts(piece)[0])
+        return rows.changed(weights=vectors.mapped(np.multiply, rows.weights, parts(piece)[0]))
 
     def held_out(piece: int) -> WeightedRows:
-        weights = plan.weights_in_scores(problem, piece) * parts(piece)[1]
+        weights = vectors.mapped(np.multiply, plan.weights_in_scores(problem, piece), parts(piece)[1])
         if plan.is_short:  # its few scores do not pay for a copy
             return problem.read(piece).changed(weights=weights, l2_weight=0.0)
         return replace(problem.read(piece), weights=weights, l2_weight=0.0).chosen(np.flatnonzero(weights))

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute import vectors
 from goco_mpi.compute.random_streams import split_mix
 from goco_mpi.compute.vectors import Array
 from goco_mpi.linear import checksums
@@ -70,7 +71,13 @@ class SpreadFolds:
 
     def counts(self, fold: int, rows: range) -> tuple[Array, Array]:
         """See `Folds`."""
-        return self._of_numbers(fold, np.arange(rows.start, rows.stop, dtype=np.uint64))
+
+        def fill(own: range, trained: Array, scored: Array) -> None:
+            trained[:], scored[:] = self._of_numbers(fold, np.arange(own.start, own.stop, dtype=np.uint64))
+
+        found = np.empty(len(rows)), np.empty(len(rows))
+        vectors.each(fill, rows, *found)
+        return found
 
     def of_classes(
         self, fold: int, classes: NDArray[np.intp], n_before: NDArray[np.int64], n_all: NDArray[np.int64]
