@@ -6,21 +6,27 @@ The ranks take the blocks of the input in turn, and rank 0 receives their result
 from __future__ import annotations
 
 import argparse
+import contextlib
 import functools
 import itertools
 import math
-from collections import Counter
-from collections.abc import Callable, Generator, Iterable
+import sys
+from collections import Counter, deque
+from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from goco_mpi.data.tasks import Progress, in_order, notify
+from goco_mpi.data.tasks import RESULTS_AHEAD, Progress, in_lanes, notify
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import launcher
 
 if TYPE_CHECKING:
     from goco_mpi.data.files.block_files import WrongCutError
-    from goco_mpi.data.new_samples import NewRows
+    from goco_mpi.data.new_samples import Lane, NewRows
     from goco_mpi.pieces.ranks import Ranks
+
+STREAM_BYTES = 8 << 20
+"""Bytes of a compressed file for each rank that shares its blocks. Each of these ranks unpacks all of it."""
+_END = sys.maxsize, 0
 
 
 class Command(Protocol):
@@ -60,8 +66,9 @@ def run_command(create: Callable[[], Command]) -> int:
 
 
 class _Block(NamedTuple):
-    """The result of a block, or an error, and the counts of its rows."""
+    """The result of a block, or an error, and the counts of its rows. ``place`` is its lane and its number there."""
 
+    place: tuple[int, int]
     file: int
     result: Any
     n_rows: int = 0
@@ -120,17 +127,35 @@ class ModelPass:
 
     def run(self, ranks: Ranks, work: Work) -> None:
         """Do some work for all rows. Collective."""
-        state: str | WrongCutError = "begin"
-        while state != "done":
-            if state != "more":
-                blocks = self._blocks(ranks, turn := self._turn_length(ranks.size), work)
-                self._reset()
-                work.begin()
-            parts = ranks.gather_on_root([next(blocks, None) for _ in range(turn)])
-            state = ranks.from_root(functools.partial(self._take, itertools.chain.from_iterable(parts), work))
-            if not isinstance(state, str) and self._samples.content:
-                blocks.close()
-                self._samples.content.recover(state)
+        content = self._samples.content
+        while (wrong_cut := self._attempt(ranks, work)) and content:
+            content.recover(wrong_cut)
+
+    def _attempt(self, ranks: Ranks, work: Work) -> WrongCutError | None:
+        """Do the work from the first row on, up to the end or to a wrong cut. Collective."""
+        self._reset()
+        work.begin()
+        turn, arrived = self._turn_length(ranks.size), [deque[_Block]() for _ in range(ranks.size)]
+
+        def take(parts: Iterable[list[_Block]]) -> set[int] | WrongCutError | None:
+            for waiting, part in zip(arrived, parts, strict=True):
+                waiting.extend(part)
+            while all(arrived):  # a rank without a waiting block may have the next one
+                block = min(arrived, key=lambda waiting: waiting[0].place).popleft()
+                if block.place == _END:
+                    self._check_rows()
+                    return None
+                if wrong_cut := self._take(block, work):
+                    return wrong_cut
+            self._progress.show(f"{self._n_rows} rows")
+            return {rank for rank, waiting in enumerate(arrived) if len(waiting) < RESULTS_AHEAD * turn}
+
+        senders: set[int] | WrongCutError | None = set(range(ranks.size))
+        with contextlib.closing(self._blocks(ranks, turn, work)) as blocks:
+            while isinstance(senders, set):
+                own = list(itertools.islice(blocks, turn)) if ranks.rank in senders else []
+                senders = ranks.from_root(functools.partial(take, ranks.gather_on_root(own)))
+        return senders
 
     def notify(self) -> None:
         """Print the notices about the rows of the last pass, on rank 0."""
@@ -149,43 +174,63 @@ class ModelPass:
         return math.ceil(content.run_length * min(1.0, content.n_runs() / n_ranks))
 
     def _blocks(self, ranks: Ranks, turn: int, work: Work) -> Generator[_Block, None, None]:
-        """Yield the results of the blocks of this rank."""
-        own = (one for place, one in enumerate(self._samples.blocks()) if place // turn % ranks.size == ranks.rank)
-        try:
-            yield from in_order(functools.partial(_computed, work, file, start()) for file, start in own)
-        except InputError as error:
-            yield _Block(0, error)
+        """Yield the results of the blocks of this rank, and then a mark for their end."""
 
-    def _take(self, blocks: Iterable[_Block | None], work: Work) -> str | WrongCutError:
-        """Pass on the next results of each rank; return ``more``, ``done``, or the error of a wrong cut."""
+        def tasks(number: int, lane: Lane, seat: int, n_seats: int) -> Iterator[Callable[[], _Block]]:
+            place = 0
+            try:
+                for file, start in lane:
+                    if place // turn % n_seats == seat:
+                        yield functools.partial(_computed, work, (number, place), file, start())
+                    place += 1
+            except InputError as error:
+                yield functools.partial(_Block, (number, place), 0, error)
+
+        def own_lanes() -> Iterator[Iterator[Callable[[], _Block]]]:
+            first_rank = 0
+            for number, (stream_bytes, lane) in enumerate(self._samples.lanes()):
+                n_seats = ranks.size if stream_bytes is None else min(1 + stream_bytes // STREAM_BYTES, ranks.size)
+                if (seat := (ranks.rank - first_rank) % ranks.size) < n_seats:
+                    yield tasks(number, lane, seat, n_seats)
+                first_rank += n_seats
+
+        try:
+            yield from in_lanes(own_lanes())
+        except InputError as error:  # a file cannot be opened
+            yield _Block((0, 0), 0, error)
+        finally:
+            if self._samples.content:
+                self._samples.content.close()
+        yield _Block(_END, 0, None)
+
+    def _take(self, block: _Block, work: Work) -> WrongCutError | None:
+        """Count the rows of the next block and pass its result on, unless it has a wrong cut."""
         from goco_mpi.data.files.block_files import WrongCutError
         from goco_mpi.data.parsed_source import CellError
 
-        for block in blocks:
-            if block is None:
-                if not self._n_rows:
-                    which = " with a target and a weight above 0" if self._lines.total() else ""
-                    which = " with a label of the training data" if self.n_unseen_labels else which
-                    raise InputError(f"data.source {self._source!r} is empty: it has no rows{which}.")
-                return "done"
-            if isinstance(block.result, WrongCutError):
-                return block.result
-            if isinstance(block.result, CellError) and self._samples.content:
-                raise block.result.located(self._samples.content.subject(block.file), self._lines[block.file])
-            if isinstance(block.result, Exception):
-                raise block.result
-            self._lines[block.file] += block.n_rows + block.n_skipped
-            self._unseen.update(block.unseen)
-            self._n_rows += block.n_rows
-            self._n_unlabelled += block.n_unlabelled
-            self.n_unseen_labels += block.n_unseen_labels
-            if block.n_rows:
-                work.take(block.result)
-        self._progress.show(f"{self._n_rows} rows")
-        return "more"
+        if isinstance(block.result, WrongCutError):
+            return block.result
+        if isinstance(block.result, CellError) and self._samples.content:
+            raise block.result.located(self._samples.content.subject(block.file), self._lines[block.file])
+        if isinstance(block.result, Exception):
+            raise block.result
+        self._lines[block.file] += block.n_rows + block.n_skipped
+        self._unseen.update(block.unseen)
+        self._n_rows += block.n_rows
+        self._n_unlabelled += block.n_unlabelled
+        self.n_unseen_labels += block.n_unseen_labels
+        if block.n_rows:
+            work.take(block.result)
+        return None
+
+    def _check_rows(self) -> None:
+        if not self._n_rows:
+            which = " with a target and a weight above 0" if self._lines.total() else ""
+            which = " with a label of the training data" if self.n_unseen_labels else which
+            raise InputError(f"data.source {self._source!r} is empty: it has no rows{which}.")
 
 
-def _computed(work: Work, file: int, read: Callable[[], NewRows]) -> _Block:
+def _computed(work: Work, place: tuple[int, int], file: int, read: Callable[[], NewRows]) -> _Block:
     from goco_mpi.data.files.block_files import WrongCutError
     from goco_mpi.data.parsed_source import CellError
 
@@ -194,5 +239,5 @@ def _computed(work: Work, file: int, read: Callable[[], NewRows]) -> _Block:
         n_rows = rows.features.shape[0]
         result = work.compute(rows) if n_rows else None
     except (CellError, WrongCutError, InputError) as error:
-        return _Block(file, error)
-    return _Block(file, result, n_rows, rows.n_skipped, rows.n_unlabelled, rows.unseen, rows.n_unseen_labels)
+        return _Block(place, file, error)
+    return _Block(place, file, result, n_rows, rows.n_skipped, rows.n_unlabelled, rows.unseen, rows.n_unseen_labels)

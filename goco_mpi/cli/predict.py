@@ -24,9 +24,8 @@ class _Predictions:
     """The work of writing a row for each row of the input."""
 
     def __init__(self, options: argparse.Namespace) -> None:
-        import numpy as np
-
         from goco_mpi.cli.prediction_files import Output
+        from goco_mpi.data.tables.arrays import texts
 
         self._pass, self._with_probabilities = ModelPass(options, "predicting"), options.probabilities
         self._model = model = self._pass.model
@@ -37,7 +36,7 @@ class _Predictions:
         names = [*options.key, "prediction", *(f"probability_{one}" for one in model.labels if options.probabilities)]
         self._output = Output(options.out, names, options.raw)
         self._output.check(options.force, self._pass.paths)
-        self._labels: Any = np.array(model.labels, object)
+        self._labels: Any = texts(model.labels)
         if model.labels and self._output.is_parquet:
             classes = model.estimator.classes_
             if classes.dtype.kind == "b" or model.labels == list(map(str, classes.tolist())):
@@ -73,10 +72,19 @@ class _Predictions:
                 self._write(new)
                 self._n_written += len(new)
 
+    def _labels_of(self, classes: Any) -> Any:
+        import pyarrow as pa
+
+        from goco_mpi.data.tables.arrays import of_numpy
+
+        if isinstance(self._labels, pa.Array):
+            return pa.DictionaryArray.from_arrays(of_numpy(classes), self._labels)
+        return self._labels[classes]
+
     def _parts(self, rows: NewRows) -> Iterator[Any]:
         model = self._model
         for part, outputs in model.outputs(rows.features, rows.offsets):
-            columns = [self._labels[model.classes(outputs)] if model.labels else model.loss.inverse_link(outputs)]
+            columns = [self._labels_of(model.classes(outputs)) if model.labels else model.loss.inverse_link(outputs)]
             if self._with_probabilities:
                 columns += list(model.probabilities(outputs).T)
             yield self._output.rows([*(key[part] for key in rows.keys), *columns])

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.data.input_file import as_input_error
+from goco_mpi.data.tables.arrays import of_numpy, texts, where, whole
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record.atomic_files import atomic_file
 
@@ -24,6 +27,9 @@ _CONVERTED = re.compile(
 )
 """Text that a spreadsheet or pandas may take for a formula, a number, a date, a boolean or a gap, or begins with '."""
 _SPECIAL = re.compile(r'[,;"\t\r\n]')
+_TEXT = pa.large_string()
+_AS_IN_PYTHON = {r"0\.00000([1-9])(\d*)$": r"\1.\2e-6", r"0\.0000([1-9])(\d*)$": r"\1.\2e-5", r"\.e": "e"}
+"""Arrow writes an exponent below 1e-6, and Python below 1e-4."""
 
 
 class Output:
@@ -47,6 +53,7 @@ class Output:
             ("--coefficients", "coefficients") if of_coefficients else ("--out", "predictions")
         )
         self._needs_mark = _CONVERTED.fullmatch if of_coefficients else _FORMULA.match
+        self._may_change = "^" if of_coefficients else rf"^[^\pL\pN]|^$|{_SPECIAL.pattern}"
         self.is_parquet = path is not None and path.suffix.lower() == ".parquet"
 
     def check(self, force: bool, inputs: Sequence[str]) -> None:
@@ -67,18 +74,35 @@ class Output:
                 raise InputError(f"The file {str(path)!r} exists. Choose another {option}, or replace it with --force.")
 
     def rows(self, columns: Sequence[Any]) -> Any:
-        """Return numpy or Arrow columns as rows to write, which can be sliced: lines or an Arrow table."""
+        """Return numpy or Arrow columns as rows to write, which can be sliced: an array of lines, or a table."""
         if self.is_parquet:
             return pa.table([_widened(column) for column in columns], self._names)
-        return list(map(",".join, zip(*map(self._cells, columns), strict=True)))
+        comma, line_break, nothing = texts([",", "\n", ""]).cast(_TEXT)
+        *first, last = (pc.coalesce(self._cells(column), nothing) for column in columns)
+        return pc.binary_join_element_wise(*first, pc.binary_join_element_wise(last, line_break, nothing), comma)
 
-    def _cells(self, column: Any) -> list[str]:
-        if isinstance(column, np.ndarray) and column.dtype.kind in "fiu":
-            return ["" if value is None else str(value) for value in column.tolist()]  # None if it is masked
-        values = column.tolist() if isinstance(column, np.ndarray) else column.to_pylist()
-        words = ["" if value is None else str(value) for value in values]
-        cells = {word: self._cell(word) for word in set(words)}
-        return [cells[word] for word in words]
+    def _cells(self, column: Any) -> Any:
+        """Return the values of a column as Python prints them, in an Arrow array. A gap is empty or null."""
+        if isinstance(column, np.ndarray):
+            if column.dtype.kind == "f" and not np.ma.is_masked(column):
+                return _printed_floats(np.ascontiguousarray(column, np.float64))
+            words = _printed(column.tolist())
+            return words if column.dtype.kind in "fiu" else self._as_text(words)
+        column = whole(column)
+        if pa.types.is_dictionary(column.type) and len(column.dictionary) <= len(column):
+            return self._cells(column.dictionary).take(column.indices)
+        if column.type in (pa.string(), _TEXT) or pa.types.is_integer(column.type):
+            return self._as_text(column.cast(_TEXT))
+        return self._as_text(_printed(column.to_pylist()))
+
+    def _as_text(self, words: Any) -> Any:
+        """Return the `_cell` of each word. Python only looks at those that may need a mark or quotes."""
+        is_unusual = pc.match_substring_regex(words, self._may_change)
+        if not is_unusual.true_count:
+            return words
+        unusual = words.filter(is_unusual).dictionary_encode()
+        cells = _printed(map(self._cell, unusual.dictionary.to_pylist()))
+        return pc.replace_with_mask(words, is_unusual, cells.take(unusual.indices))
 
     def _cell(self, text: str) -> str:
         if not self._raw and self._needs_mark(text):
@@ -89,10 +113,10 @@ class Output:
     @contextmanager
     def opened(self) -> Iterator[Callable[[Any], None]]:
         """Yield a function that writes `rows`. A file appears only when it is complete."""
-        header, writer = [",".join(map(self._cell, self._names))], None
+        header, writer = ",".join(map(self._cell, self._names)) + "\n", None
 
         def write(rows: Any) -> None:
-            nonlocal writer
+            nonlocal header, writer
             if self.is_parquet:
                 import pyarrow.parquet
 
@@ -100,13 +124,14 @@ class Output:
                 with as_input_error("--key must have the same type in all files", OSError):
                     writer.write_table(rows.cast(writer.schema))
                 return
-            text = "\n".join([*header, *rows, ""])
-            header.clear()
+            text = _joined(rows)
             if file is None:
-                sys.stdout.write(text)
+                sys.stdout.write(header + str(text, "utf-8"))
             else:
-                file.write(text.encode())
+                file.write(header.encode())
+                file.write(text)
                 file.flush()
+            header = ""
 
         try:
             with ExitStack() as stack:
@@ -118,6 +143,31 @@ class Output:
             raise
         except OSError as error:
             raise RunError(f"The {self._content} cannot be written: {error.strerror or error}.") from None
+
+
+def _printed(values: Iterable[object]) -> Any:
+    return texts("" if value is None else str(value) for value in values).cast(_TEXT)
+
+
+def _printed_floats(numbers: Array) -> Any:
+    """Return the same as `_printed`, mostly without Python's lock. Both have the fewest digits that are exact."""
+    words = of_numpy(numbers).cast(_TEXT)
+    sizes = np.abs(numbers)
+    if (is_small := (sizes > 0.0) & (sizes < 1e-4)).any():
+        small = where(words, is_small)
+        for pattern, replacement in _AS_IN_PYTHON.items():
+            small = pc.replace_substring_regex(small, pattern, replacement)
+        words = pc.replace_with_mask(words, of_numpy(is_small), pc.replace_substring_regex(small, r"e-(\d)$", r"e-0\1"))
+    if (is_other := ~(sizes < 1e9) | (numbers == np.floor(numbers))).any():  # Arrow has 1e+10, and 1 for 1.0
+        words = pc.replace_with_mask(words, of_numpy(is_other), _printed(numbers[is_other].tolist()))
+    return words
+
+
+def _joined(lines: Any) -> memoryview:
+    """Return the text of an array of lines, without a copy."""
+    _, offsets, text = lines.buffers()
+    starts = np.frombuffer(offsets, np.int64, len(lines) + 1, 8 * lines.offset)
+    return memoryview(text or b"")[starts[0] : starts[-1]]
 
 
 def _widened(column: Any) -> Any:

@@ -112,6 +112,8 @@ class TableSwitches(_Switches):
     """A new number in a bin without rows goes to the nearest bin with rows."""
     limits_edges = _Since(WITH_FILLED_BINS)
     """The number of given edges has a limit."""
+    enlarges_blocks = _Since(WITH_FILLED_BINS)
+    """Large text is read in larger blocks. The last bits of the means depend on that."""
 
 
 def with_marks_by_value(rules: int) -> int:

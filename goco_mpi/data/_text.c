@@ -230,6 +230,29 @@ static PyObject *padded(PyObject *self, PyObject *arguments) {
     return Py_BuildValue("");
 }
 
+static PyObject *contains(PyObject *self, PyObject *arguments) {
+    const char *text, *part, *found;
+    Py_ssize_t size, part_size;
+    if (!PyArg_ParseTuple(arguments, "y#y#", &text, &size, &part, &part_size)) return NULL;
+    Py_BEGIN_ALLOW_THREADS
+    found = part_size ? memmem(text, size, part, part_size) : text;
+    Py_END_ALLOW_THREADS
+    return PyBool_FromLong(found != NULL);
+}
+
+static PyObject *count_codes(PyObject *self, PyObject *arguments) {
+    Py_buffer codes, out;
+    if (!PyArg_ParseTuple(arguments, "y*w*", &codes, &out)) return NULL;
+    const uint32_t *at = codes.buf, *end = at + codes.len / 4;
+    const Py_ssize_t n_words = out.len / 8;
+    int64_t *counts = out.buf;
+    Py_BEGIN_ALLOW_THREADS
+    for (; at < end && *at < n_words; at++) counts[*at]++;
+    Py_END_ALLOW_THREADS
+    PyBuffer_Release(&codes), PyBuffer_Release(&out);
+    return at == end ? Py_BuildValue("") : PyErr_Format(PyExc_ValueError, "a code has no word");
+}
+
 #include "_text_cells.h"
 
 static PyMethodDef METHODS[] = {
@@ -240,6 +263,8 @@ static PyMethodDef METHODS[] = {
     {"hashes", hashes, METH_VARARGS, "Write the hash of each word between two offsets."},
     {"find_words", find_words, METH_VARARGS, "Write the position of each word among known ones."},
     {"padded", padded, METH_VARARGS, "Flag the columns of CSV text that may have numbers with leading zeros."},
+    {"contains", contains, METH_VARARGS, "Return whether a text has a part."},
+    {"count_codes", count_codes, METH_VARARGS, "Add to each count how often its int32 code occurs."},
     {NULL, NULL, 0, NULL},
 };
 static struct PyModuleDef MODULE = {PyModuleDef_HEAD_INIT, "_text", NULL, 0, METHODS};

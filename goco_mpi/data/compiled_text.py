@@ -41,8 +41,18 @@ def _first_difference(module: Any) -> str | None:
     module.find_words(np.full(2, -1, np.int32), *word, *word, places, True)
     if places[0]:
         return "a word is not found"
+    if not module.contains(WORD, b"mpi") or module.contains(WORD, b"pim"):
+        return "a search in a text has another result"
+    module.count_codes(np.array([1, 0, 1], np.int32), counts := np.zeros(2, np.int64))
+    if counts.tolist() != [1, 2]:
+        return "words have other counts"
     module.hashes(*word, hashes)
     return None if hashes[0] == HASH else "a word has another hash"
 
 
 compiled: Any = load(NAME, _first_difference)
+
+
+def contains(text: bytes, part: bytes) -> bool:
+    """Return ``part in text``, and leave Python's lock to other threads meanwhile."""
+    return part in text if compiled is None else bool(compiled.contains(text, part))

@@ -67,6 +67,10 @@ class NewRows:
     n_unseen_labels: int = 0
 
 
+Lane = Iterator[tuple[int, Callable[[], Callable[[], NewRows]]]]
+"""For each block its file, and a function to call at once if the block is wanted, which returns its reader."""
+
+
 class NewSamples:
     """Samples in any format that training reads, as features of a trained model.
 
@@ -166,15 +170,16 @@ class NewSamples:
             weights=self._encoding.other_column(names.of_key("weights", weights)) if weights else None,
         )
 
-    def blocks(self) -> Iterator[tuple[int, Callable[[], Callable[[], NewRows]]]]:
-        """Yield the file of each block, and a function to call at once if it is wanted, which returns its reader."""
-        if self.content is not None:
-            try:
-                for block, _ in self.content.share():
-                    yield block.file, functools.partial(self._reader, self.content, block)
-            finally:
-                self.content.close()
+    def lanes(self) -> Iterator[tuple[int | None, Lane]]:
+        """Yield the blocks in `BlockFiles.lanes`, each with the size of its file if that is a stream."""
+        if (content := self.content) is None:
+            yield None, self._blocks_of_arrays()
             return
+        for stream, blocks in content.lanes():
+            lane = ((block.file, functools.partial(self._reader, content, block)) for block, _ in blocks)
+            yield None if stream is None else content.files[stream].size, lane
+
+    def _blocks_of_arrays(self) -> Lane:
         with open_source(self._config, 0) if self._labelled else open_unlabelled(self._kind, self._config) as source:
             self._check_encoding(source.stored_encoding)
             self._check_width(source.n_features)

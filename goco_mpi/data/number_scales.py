@@ -34,7 +34,7 @@ def number_scales(train: WeightedRows, owned: Mapping[int, Rows], n_numbers: int
             block = select(rows, slice(start, min(start + step, count(rows))))
             with np.errstate(all="ignore"):  # the solver refuses values that are too large
                 values, weights = _numbers(train.features, block, n_numbers) - centre, train.weights[block]
-                total += weights @ values, weights @ np.square(values, out=values)
+                total += weights.dot(values), weights.dot(np.square(values, out=values))  # @ holds Python's lock
         return total.reshape(-1)
 
     tasks = [(shard, start) for shard, rows in owned.items() for start in range(0, count(rows), BLOCKS_PER_TASK * step)]

@@ -6,6 +6,7 @@ import contextlib
 import functools
 import itertools
 import math
+import sys
 import time
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -15,12 +16,14 @@ from typing import Any, Generic, Protocol, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute import threads
 from goco_mpi.data.block_source import BlockSource
+from goco_mpi.data.extent import Extent
 from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError
 from goco_mpi.data.read_rows import ranges
 from goco_mpi.data.row_numbers import Rows, are_close, as_slice, count, select
 from goco_mpi.data.source import Values
-from goco_mpi.data.tasks import Progress, in_order
+from goco_mpi.data.tasks import RESULTS_AHEAD, Progress, in_lanes, in_order
 from goco_mpi.errors import InputError
 from goco_mpi.pieces.ranks import Ranks
 
@@ -31,7 +34,7 @@ MIN_TASKS, MAX_TASKS = 4, 64
 N_HOLDERS = 4
 """Number of ranks that may parse a task."""
 SENT_BLOCKS = 32
-"""Blocks of which a rank sends rows at a time. It frees them before the next ones."""
+"""Blocks of which a rank sends rows at a time, unless it has more threads. It frees them before the next ones."""
 
 
 class CellError(Exception):
@@ -152,9 +155,8 @@ class ParsedSource(BlockSource, Generic[P]):
         progress = Progress(f"reading {self.name!r}", group.rank)
         n_each = self._tasks_per_rank()
         if n_each < MIN_TASKS:
-            return self._parse_all(
-                content.sample() if self._sample else content.share(group.rank, group.size), progress
-            )
+            lanes = (blocks for _, blocks in content.lanes(group.rank, group.size))
+            return self._parse_all([content.sample()] if self._sample else lanes, progress)
         seconds: list[float] = []
         failed = n_tasks = n_each * group.size
 
@@ -164,7 +166,7 @@ class ParsedSource(BlockSource, Generic[P]):
                 return []
             began_s, done = time.perf_counter(), min(len(seconds) / n_each, 1.0)
             blocks = ((block, done) for block, _ in content.share(task, n_tasks))
-            found = list(self._parse_all(blocks, progress))
+            found = list(self._parse_all([blocks], progress))
             if found and isinstance(found[-1][1], Exception):
                 failed = task
             seconds.append(time.perf_counter() - began_s)
@@ -184,13 +186,17 @@ class ParsedSource(BlockSource, Generic[P]):
         content = self.content
         if not content.task_threads or content.from_beginning or self._streaming or self._sample:
             return 0
-        n_tasks = sum(file.size for file in content.files) // (TASK_BYTES * content.task_threads)
+        size = sum(file.size for file in content.files)
+        n_tasks = size // (TASK_BYTES * content.task_threads)
+        if content.block_bytes > TASK_BYTES:  # each thread should get a block, unless the tasks become too few
+            n_blocks = size // content.block_bytes
+            n_tasks = min(n_tasks, n_blocks, max(n_blocks // content.task_threads, MIN_TASKS * self._group.size))
         if content.run_length > 1:  # a task would decode its run from the beginning
             n_tasks = min(n_tasks, int(content.n_runs()))
         return min(MAX_TASKS, n_tasks // self._group.size)
 
     def _parse_all(
-        self, blocks: Iterable[tuple[Block, float]], progress: Progress
+        self, lanes: Iterable[Iterable[tuple[Block, float]]], progress: Progress
     ) -> Iterator[tuple[Block, P | Exception]]:
         """Yield blocks with their rows, up to the first one with an error."""
 
@@ -200,12 +206,13 @@ class ParsedSource(BlockSource, Generic[P]):
             except (CellError, WrongCutError, InputError) as error:  # it may follow from a wrong cut on another rank
                 return block, error
 
-        def tasks() -> Iterator[Callable[[], tuple[Block, P | Exception]]]:
+        def tasks(blocks: Iterable[tuple[Block, float]]) -> Iterator[Callable[[], tuple[Block, P | Exception]]]:
             for block, done in blocks:
                 progress.show(f"{100 * done:.0f} %")
                 yield functools.partial(attempt, block, self.content.fetch(block))
 
-        for block, parsed in in_order(tasks()):
+        n_ahead = RESULTS_AHEAD if self._streaming else sys.maxsize  # all rows are kept anyway
+        for block, parsed in in_lanes(map(tasks, lanes), n_ahead):
             yield block, parsed
             if isinstance(parsed, Exception):
                 return
@@ -235,7 +242,12 @@ class ParsedSource(BlockSource, Generic[P]):
 
         own = [place for place, block in enumerate(self.blocks) if block in self._targets]
         with contextlib.closing(self.content):
-            yield from in_order(functools.partial(apply, self._parsed(place)) for place in own)
+            yield from self.each_block(lambda place: functools.partial(apply, self._parsed(place)), own)
+
+    def each_block(self, task_of: Callable[[int], Callable[[], T]], places: Iterable[int]) -> Iterator[T]:
+        """See `Source`. The tasks run in all threads, and streams are read side by side."""
+        lanes = itertools.groupby(places, lambda place: self.content.stream_of(self.blocks[place].file))
+        return in_lanes(map(task_of, list(own)) for _, own in lanes)
 
     def located(self, block: Block, error: CellError) -> InputError:
         """Return the error for a wrong value, with its file and row."""
@@ -256,7 +268,7 @@ class ParsedSource(BlockSource, Generic[P]):
             if len(missing := np.flatnonzero(parsers < 0)):
                 parsers[missing] = np.arange(len(missing)) * group.size // len(missing)
                 taken = [] if self._streaming else missing[parsers[missing] == group.rank].tolist()
-                found = group.on_all_ranks(lambda: list(in_order(map(self._parser, taken))))
+                found = group.on_all_ranks(lambda: list(self.each_block(self._parser, taken)))
                 self._kept |= {self.blocks[place]: parsed for place, parsed in zip(taken, found, strict=True)}
         return self._parsers
 
@@ -283,8 +295,9 @@ class ParsedSource(BlockSource, Generic[P]):
                 self._drop(self.blocks[place])
             return found
 
-        for first in range(0, np.bincount(parsers).max(), SENT_BLOCKS):
-            sent = group.on_all_ranks(functools.partial(answers, own[first : first + SENT_BLOCKS]))
+        n_sent = max(SENT_BLOCKS, *group.gather(threads.count()))
+        for first in range(0, np.bincount(parsers).max(), n_sent):
+            sent = group.on_all_ranks(functools.partial(answers, own[first : first + n_sent]))
             for place, parsed in (item for one in group.exchange(sent).values() for item in one.items()):
                 block = self.blocks[place]
                 self._kept[block], self._targets[block] = parsed, parsed.targets
@@ -333,13 +346,15 @@ class ParsedSource(BlockSource, Generic[P]):
 
     def values(self, name: Values, start: int, stop: int, wanted: Rows = slice(None)) -> NDArray[np.float64]:
         """See `Source`."""
-        selected, found = np.arange(start, stop)[wanted], [np.empty(0)]
-        for place, _ in self._blocks(start, stop):
+        found, blocks = [np.empty(0)], list(self._blocks(start, stop))
+        for place, rows in blocks:
             if self.blocks[place] not in self._targets:
                 self._parser(place, features=False)()
-            rows = selected[slice(*np.searchsorted(selected, self.bounds[place : place + 2]))] - self.bounds[place]
-            found.append(self.decoded(self._targets[self.blocks[place]], name)[self._among_kept(place, rows)])
-        return np.concatenate(found)
+            own: Rows = rows
+            if len(blocks) == 1:
+                own = select(rows, slice(*wanted.indices(stop - start)[:2]) if isinstance(wanted, slice) else wanted)
+            found.append(self.decoded(self._targets[self.blocks[place]], name)[self._among_kept(place, own)])
+        return found[1] if len(blocks) == 1 else np.concatenate(found)[wanted]
 
     def _among_kept(self, place: int, rows: Rows) -> Rows:
         """Return the positions of rows of a block among those that this rank has."""
@@ -382,6 +397,10 @@ class ParsedSource(BlockSource, Generic[P]):
     def bytes_read(self) -> int:
         """See `Source`."""
         return self.content.bytes_read
+
+    def extent(self) -> Extent:
+        """See `Source`."""
+        return Extent(1.0 / (1.0 - self.content.left_out), self.n_features)
 
     def forget(self) -> None:
         """See `Source`."""

@@ -14,7 +14,6 @@ from goco_mpi.data.row_size import RowSize, sampled_size
 from goco_mpi.data.run_samples import RunSamples
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import PARTITIONS_BY_TARGET
-from goco_mpi.linear.objectives.categorical import position_type
 from goco_mpi.linear.solvers.hessian_plan import WORK_PER_PARAMETER, head_size
 from goco_mpi.linear.solvers.step_history import StepHistory
 from goco_mpi.pieces.slices import planned_slices
@@ -43,25 +42,29 @@ class PeakMemory(NamedTuple):
 
 def peak_memory(source: Source, samples: RunSamples, layout: Layout) -> PeakMemory:
     """Return the estimate for a source that one process has opened. Ranks are taken to have as many threads as it."""
-    row, split, n_ranks = _row_size(source, samples), samples.split, layout.n_workers
-    n_own, n_test = split.n_train / n_ranks, split.n_test / n_ranks
-    n_held = split.n_train * int(layout.placement.load.max()) / layout.placement.n_shards
+    extent, n_ranks = source.extent(), layout.n_workers
+    row = _row_size(source, samples)._replace(n_features=extent.n_features, widest=extent.widest)
+    n_all, n_train = extent.growth * source.n_samples, extent.growth * samples.split.n_train
+    n_own, n_test = n_train / n_ranks, (n_all - n_train) / n_ranks
+    n_held = n_train * int(layout.placement.load.max()) / layout.placement.n_shards
     is_exact = layout.method.exchange == "standby"
     defers_copies = is_exact and source.quick_to_read and not (source.sparse or source.on_root)
     fixed = PYTHON_BYTES + SCIPY_BYTES * source.sparse
     if source.stored_encoding is not None and isinstance(source, ParsedSource):
-        fixed += ARROW_BYTES + WORD_BYTES * sum(map(len, source.categories))
+        fixed += ARROW_BYTES + WORD_BYTES * extent.n_words
 
     tiled = row.tiled
-    if samples.is_compact and source.layout and not layout.config.sets_zeros and position_type(source.layout) == "u2":
-        tiled = 2 * row.n_ones * (n_ranks > 1)  # see TableTiles
+    if samples.is_compact and source.layout and not layout.config.sets_zeros:
+        tiled = row.position_bytes * row.n_ones * (n_ranks > 1)  # see TableTiles
 
     def training(n_read: float, n_computed: float) -> float:
-        return (n_read + n_test) * (row.stored + ROW_BYTES) + n_computed * tiled + _method(row, samples, layout)
+        return (
+            (n_read + n_test) * (row.stored + ROW_BYTES) + n_computed * tiled + _method(row, n_train, samples, layout)
+        )
 
     n_read = n_own if defers_copies else n_held
-    loading = _loading(source, row, n_read + n_test, n_ranks)
-    loading += SPLIT_BYTES * source.n_samples * _lists_all(source, layout)
+    loading = _loading(source, row, n_all, n_read + n_test, n_ranks)
+    loading += SPLIT_BYTES * n_all * _lists_all(source, layout)
     calm = training(n_read, n_own if is_exact else n_held)
     standing_in = training(n_held, n_held) + _reading(source) * (n_read < n_held)
     return PeakMemory(fixed + max(loading, calm), fixed + max(loading, standing_in))
@@ -85,9 +88,9 @@ def _lists_all(source: Source, layout: Layout) -> bool:
     )
 
 
-def _loading(source: Source, row: RowSize, n_read: float, n_ranks: int) -> float:
-    """Return the peak of a rank that reads so many rows."""
-    n_parsed = source.n_samples / (1 if source.on_root else n_ranks)
+def _loading(source: Source, row: RowSize, n_all: float, n_read: float, n_ranks: int) -> float:
+    """Return the peak of a rank that reads so many of all rows."""
+    n_parsed = n_all / (1 if source.on_root else n_ranks)
     final = (n_parsed + n_read * (n_ranks > 1) if source.on_root else n_read) * (row.stored + ROW_BYTES)
     if not isinstance(source, ParsedSource):
         return final
@@ -101,11 +104,12 @@ def _reading(source: Source) -> float:
     return source.content.reading_bytes(threads.count()) if isinstance(source, ParsedSource) else 0.0
 
 
-def _method(row: RowSize, samples: RunSamples, layout: Layout) -> float:
+def _method(row: RowSize, n_train: float, samples: RunSamples, layout: Layout) -> float:
     """Return the bytes of the vectors and matrices of the method. The exact solver also judges the result of gossip."""
     objective, n_ranks = samples.objective, layout.n_workers
-    n_params, n_entries = objective.n_params, samples.split.n_train * (row.n_values + row.n_ones)
-    size = head_size(objective.n_features, objective.n_outputs, n_entries + WORK_PER_PARAMETER * n_params)
+    n_features = row.n_features + samples.intercept
+    n_params, n_entries = n_features * objective.n_outputs, n_train * (row.n_values + row.n_ones)
+    size = head_size(n_features, objective.n_outputs, n_entries + WORK_PER_PARAMETER * n_params)
     n_used, n_pairs = min(n_params, n_entries * objective.n_outputs), len(StepHistory.empty(n_params, n_entries).slopes)
     n_sliced = (SLICED_VECTORS + 2 * n_pairs) / planned_slices(n_ranks, n_params)
     n_whole = WHOLE_VECTORS + (layout.method.exchange != "standby") * (3 * len(layout.graph.neighbors(0)) + 6)

@@ -102,6 +102,8 @@ def read_values(source: Source, parts: Sequence[Rows], name: Values = "targets")
         If they cannot be read or are not finite.
     """
     out = np.empty(sum(map(count, parts)))
+    if threads.count() > 1:  # new pages take most of the time
+        threads.touch(out)
     for part in ranges(parts, source.block_bytes, out.itemsize, source.cuts):
         out[part.positions] = source.values(name, part.start, part.stop, part.wanted)
     return out

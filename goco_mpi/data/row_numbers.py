@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute import threads
 from goco_mpi.compute.random_streams import Purpose, split_mix, stream
 
 Rows = slice | NDArray[np.intp]
@@ -42,11 +43,11 @@ class MarkedRows:
 
     def __getitem__(self, positions: Rows) -> NDArray[np.intp]:
         firsts = self.n_marked if self.is_marked else self.bounds - self.n_marked
-        return _looked_up(np.r_[positions], firsts, self._of_span, np.intp)
+        return _looked_up(positions, firsts, self._of_span, np.intp)
 
     def have(self, rows: Rows) -> NDArray[np.bool_]:
         """Return for each row whether it is one of these."""
-        return np.asarray(_looked_up(np.r_[rows], self.bounds, self.marks, np.bool_) == self.is_marked)
+        return np.asarray(_looked_up(rows, self.bounds, self.marks, np.bool_) == self.is_marked)
 
     def around(self, rows: slice) -> NDArray[np.intp]:
         """Return these rows in all spans that a range touches. It must not be empty."""
@@ -58,14 +59,22 @@ class MarkedRows:
 
 
 def _looked_up(
-    wanted: NDArray[Any], firsts: NDArray[np.int64], of_span: Callable[[int], NDArray[Any]], dtype: Any
+    wanted: Rows, firsts: NDArray[np.int64], of_span: Callable[[int], NDArray[Any]], dtype: Any
 ) -> NDArray[Any]:
     """Return some entries of an array that is made in spans, which begin at these positions."""
-    order = np.argsort(wanted, kind="stable")
-    ends, found = np.searchsorted(wanted, firsts, sorter=order), np.empty(len(wanted), dtype)
-    for span in np.flatnonzero(np.diff(ends)).tolist():
-        own = order[ends[span] : ends[span + 1]]
-        found[own] = of_span(span)[wanted[own] - firsts[span]]
+    found = np.empty(count(wanted), dtype)
+    if isinstance(wanted, slice):
+        order: Rows = slice(0, len(found))
+        ends = (firsts - wanted.start).clip(0, len(found))
+    else:
+        order = np.argsort(wanted, kind="stable")
+        ends = np.searchsorted(wanted, firsts, sorter=order)
+
+    def fill(span: int) -> None:
+        own = select(order, slice(ends[span], ends[span + 1]))
+        found[own] = of_span(span)[np.r_[select(wanted, own)] - firsts[span]]
+
+    threads.each(fill, np.flatnonzero(np.diff(ends)).tolist(), calls_blas=False)
     return found
 
 

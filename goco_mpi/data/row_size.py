@@ -23,6 +23,8 @@ class RowSize(NamedTuple):
     n_values, n_ones : float
         The stored entries that differ from 1, and the others. Dense rows have only the first.
     form : {'dense', 'csr', 'compact'}
+    widest : int
+        The features of the largest categorical column, if that is known.
 
     Examples
     --------
@@ -35,13 +37,19 @@ class RowSize(NamedTuple):
     n_values: float
     n_ones: float = 0
     form: str = "dense"
+    widest: int = 0
+
+    @property
+    def position_bytes(self) -> int:
+        """Bytes of a category in compact rows."""
+        return 2 if self.widest <= 2**16 and self.n_features <= self.n_ones * 2**16 + 2 * self.n_values else 4
 
     @property
     def stored(self) -> float:
         """Bytes of the features."""
         if self.form == "csr":
             return (self.value_bytes + 4) * (self.n_values + self.n_ones) + 4
-        return self.value_bytes * self.n_values + (2 if self.n_features <= self.n_ones * 2**16 else 4) * self.n_ones
+        return self.value_bytes * self.n_values + self.position_bytes * self.n_ones
 
     @property
     def tiled(self) -> float:

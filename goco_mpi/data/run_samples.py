@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute import vectors
 from goco_mpi.config import error_conditions
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.schema import replace as replace_keys
@@ -23,7 +25,7 @@ from goco_mpi.data.row_numbers import Rows
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source, Values
 from goco_mpi.data.split import PARTITIONS_BY_TARGET, Split, split, train_test_by_keys
-from goco_mpi.data.tasks import notify
+from goco_mpi.data.tasks import in_order, notify
 from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
 from goco_mpi.linear.objectives import Objective, WeightedRows
@@ -75,8 +77,8 @@ class RunSamples(Samples):
             )
         if self.config.sets_zeros:
             rows = replace(rows, features=with_csr_sums(rows.features))
-        targets = rows.targets if self.labels is None else self.labels.encode(rows.targets)
-        weights = rows.weights * (n_train / self.total_weight) * (1.0 / n_train)
+        targets = rows.targets if self.labels is None else vectors.mapped(self.labels.encode, rows.targets)
+        weights = vectors.mapped(lambda own: own * (n_train / self.total_weight) * (1.0 / n_train), rows.weights)
         return replace(rows, targets=targets, weights=weights, is_test=self.split.test_marks(parts))
 
     def prepare(
@@ -256,9 +258,8 @@ def _of_own_ranges(
 ) -> dict[int, Array]:
     """Return the values of `Source.own_ranges`, or a function of them and their rows, by the first row. Collective."""
     own = source.own_ranges(group)
-    return group.on_all_ranks(
-        lambda: {rows.start: use(source.values(name, rows.start, rows.stop), rows) for rows in own}
-    )
+    tasks = (functools.partial(use, source.values(name, rows.start, rows.stop), rows) for rows in own)
+    return group.on_all_ranks(lambda: {rows.start: found for rows, found in zip(own, in_order(tasks), strict=True)})
 
 
 def _in_order(parts: Iterable[Mapping[int, Array]]) -> Array:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.data.extent import Extent
 from goco_mpi.data.row_numbers import Rows
 from goco_mpi.data.split import Split
 from goco_mpi.data.standardize import Scaling
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from goco_mpi.data.input_file import InputFile
     from goco_mpi.linear.objectives.categorical import Layout
 
+T = TypeVar("T")
 Values = Literal["targets", "weights", "offsets", "fold_keys"]
 """The numbers of a row beside its features. Weights are positive. Offsets include the logarithm of the exposure. A fold
 key is the time of ``data.time``, or a hash of the group of ``data.groups``."""
@@ -133,6 +135,10 @@ class Source(ABC):
         is_all = wanted is None or (isinstance(wanted, slice) and wanted == slice(0, stop - start))
         return lambda: self.features(start, stop) if is_all else self.features(start, stop)[wanted]
 
+    def each_block(self, task_of: Callable[[int], Callable[[], T]], places: Iterable[int]) -> Iterator[T]:
+        """Yield the results of a task for each of some ascending ranges of rows, which lie between the `cuts`."""
+        return (task_of(place)() for place in places)
+
     def values(self, name: Values, start: int, stop: int, wanted: Rows = slice(None)) -> NDArray[np.float64]:
         """Return one number for each row from ``start`` to ``stop`` - 1, or for the ``wanted`` ones among them."""
         if name != "targets":  # the others are only asked for if the source has them
@@ -177,6 +183,10 @@ class Source(ABC):
         if self.sparse:
             return 12 * self.n_stored // self.n_samples + 8
         return self.n_features * self.dtype.itemsize
+
+    def extent(self) -> Extent:
+        """Return the size of all samples."""
+        return Extent(1.0, self.n_features)
 
     def forget(self) -> None:  # noqa: B027 - most sources keep nothing
         """Free what is only kept for the next read."""

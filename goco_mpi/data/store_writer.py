@@ -20,7 +20,6 @@ from goco_mpi.data.readers import open_source
 from goco_mpi.data.source import Source, Values
 from goco_mpi.data.split import PARTITIONS_BY_TARGET, split, train_test_by_keys
 from goco_mpi.data.standardize import from_moments
-from goco_mpi.data.tasks import in_order
 from goco_mpi.errors import RunError
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.atomic_files import atomic_directory, check_output
@@ -216,8 +215,9 @@ class _Writer:
         source = self._source
         length = max(1, BLOCK_BYTES // source.row_bytes)
         cuts = [*range(0, source.n_samples, length), source.n_samples] if source.cuts is None else source.cuts.tolist()
-        tasks = (source.features_task(start, stop, last_use=True) for start, stop in itertools.pairwise(cuts))
-        blocks = (task() for task in tasks) if source.cuts is None else in_order(tasks)
+        blocks = source.each_block(
+            lambda place: source.features_task(cuts[place], cuts[place + 1], last_use=True), range(len(cuts) - 1)
+        )
         for start, stop in itertools.pairwise(cuts):
             yield slice(start, stop), next(blocks).tocsr() if source.sparse else next(blocks)
             self._progress(step, stop, source.n_samples)

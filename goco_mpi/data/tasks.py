@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import itertools
+import queue
 import sys
+import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
+from collections.abc import Callable, Generator, Iterable, Iterator
+from typing import Generic, TypeVar
 
 from goco_mpi.compute import threads
 
 T = TypeVar("T")
 
+RESULTS_AHEAD = 8
+"""Results per thread that may wait in `in_lanes`. They take about as much memory as parsing does."""
 PROGRESS_PERIOD_S = 10.0
 quiet = False
 """Whether this process prints neither progress nor notices about the data, as with ``--quiet``."""
@@ -38,6 +43,77 @@ def in_order(tasks: Iterable[Callable[[], T]]) -> Iterator[T]:
                 yield started.popleft().result()
         while started:
             yield started.popleft().result()
+
+
+def in_lanes(lanes: Iterable[Iterable[Callable[[], T]]], n_ahead: int = RESULTS_AHEAD) -> Generator[T, None, None]:
+    """Yield the results of the tasks of all lanes in their order, as `in_order` does.
+
+    A *lane* is a series of tasks that take long to hand out, such as the blocks of a compressed file. Each lane gets a
+    thread for that, and all threads share the tasks. ``n_ahead`` results per thread may wait for the caller.
+
+    Examples
+    --------
+    >>> list(in_lanes([[lambda: 1, lambda: 2], [lambda: 3]]))
+    [1, 2, 3]
+    """
+    waiting, n_threads = deque(lanes), threads.count()
+    if (n_open := min(len(waiting), n_threads)) < 2:
+        yield from in_order(itertools.chain.from_iterable(waiting))
+        return
+    from concurrent.futures import ThreadPoolExecutor
+
+    def submit(task: Callable[[], T]) -> Callable[[], T]:
+        free_threads.acquire()  # a task holds its text until it has run
+        future = pool.submit(task)
+        future.add_done_callback(lambda _: free_threads.release())
+        return future.result
+
+    free_threads, started = threading.Semaphore(n_threads), deque[_Lane[T]]()
+    with ThreadPoolExecutor(n_threads) as pool:
+        try:
+            while waiting or started:
+                while waiting and len(started) < n_open:
+                    started.append(_Lane(map(submit, waiting.popleft()), n_ahead * n_threads // n_open))
+                yield from started[0].results()
+                started.popleft()
+        finally:
+            for lane in started:
+                lane.stop()
+
+
+class _Lane(Generic[T]):
+    """A thread that submits tasks, and keeps for each a function that waits for its result."""
+
+    def __init__(self, submitted: Iterable[Callable[[], T]], n_ahead: int) -> None:
+        self._queue: queue.SimpleQueue[Callable[[], T] | BaseException | None] = queue.SimpleQueue()
+        self._room, self._is_stopped = threading.Semaphore(n_ahead - 1), False
+        self._thread = threading.Thread(target=self._feed, args=(submitted,), name="goco-lane", daemon=True)
+        self._thread.start()
+
+    def _feed(self, submitted: Iterable[Callable[[], T]]) -> None:
+        try:
+            for result in submitted:
+                self._queue.put(result)
+                self._room.acquire()
+                if self._is_stopped:
+                    break
+        except BaseException as error:
+            self._queue.put(error)
+        self._queue.put(None)
+
+    def results(self) -> Iterator[T]:
+        while (result := self._queue.get()) is not None:
+            if isinstance(result, BaseException):
+                raise result
+            yield result()
+            self._room.release()
+        self._thread.join()
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self._room.release()
+        if not sys.is_finalizing():  # the thread would never run again
+            self._thread.join()
 
 
 def notify(text: str) -> None:

@@ -34,7 +34,7 @@ def trained(text, **keys):
 def new_rows(source, path, labels=None, labelled=True, **keys):
     prepared = Preparation(labels, encoding=source and source.stored_encoding)
     samples = NewSamples(DataConfig(source=path, **keys), prepared, source.n_features if source else 1, (), labelled)
-    (rows,) = [start()() for _, start in samples.blocks()]
+    (rows,) = [start()() for _, lane in samples.lanes() for _, start in lane]
     return rows
 
 

@@ -1,13 +1,16 @@
-"""Ranks predict for the parts of large row groups in turns."""
+"""Ranks predict for the parts of large row groups, and for compressed files, in turns."""
 
 import argparse
+import itertools
 
 import numpy as np
 import pandas as pd
 import pytest
 
 from goco_mpi import train
+from goco_mpi.cli import model_pass
 from goco_mpi.cli.model_pass import ModelPass
+from goco_mpi.data.files import text_files
 from goco_mpi.data.tables import parquet_files
 
 pytestmark = pytest.mark.mpi(min_size=2)
@@ -37,3 +40,23 @@ def test_a_rank_decodes_only_its_own_row_groups(session, tmp_path, monkeypatch, 
     ModelPass(options, "predicting").run(session, found := FirstColumn())
     assert found == table.x.tolist() * session.root
     assert len(started) == max(groups_per_rank, 1)
+
+
+@pytest.mark.medium
+def test_a_small_stream_is_unpacked_by_one_rank(session, tmp_path, monkeypatch):
+    def write():
+        (folder / "parts").mkdir()
+        for number, (start, stop) in enumerate(itertools.pairwise([0, 10, 1000, 1000, 1060, 1070, N])):
+            table[start:stop].to_csv(folder / "parts" / f"{number}.csv{'' if number == 4 else '.gz'}", index=False)
+
+    folder, table = session.comm.bcast(tmp_path), pd.DataFrame({"x": np.arange(N) + 0.5, "target": np.arange(N) / 7})
+    session.from_root(write)
+    train({"data": {"source": str(folder / "parts")}, "model": {"kind": "least_squares"}}, out=folder / "run")
+    monkeypatch.setattr(text_files, "BLOCK_BYTES", 100)
+    monkeypatch.setattr(model_pass, "STREAM_BYTES", (folder / "parts" / "1.csv.gz").stat().st_size)
+    blocks, started = text_files.TextFiles._blocks, []
+    monkeypatch.setattr(text_files.TextFiles, "_blocks", lambda *given: (started.append(given[1]), blocks(*given))[1])
+    options = argparse.Namespace(run=folder / "run", data=str(folder / "parts"), set=[], command="predict")
+    ModelPass(options, "predicting").run(session, found := FirstColumn())
+    assert sorted(session.comm.allreduce(started)) == [0, 1, 1, 2, 3, 5]
+    assert found == table.x.tolist() * session.root

@@ -53,7 +53,10 @@ def predictions(table, form, parts, comm, folder):
     samples = NewSamples(
         DataConfig(source=str(folder)), Preparation(encoding=model.encoding_.to_array()), len(model.coef_)
     )
-    found = np.concatenate([start()().features @ model.coef_ for _, start in samples.blocks()]) + model.intercept_
+    found = (
+        np.concatenate([start()().features @ model.coef_ for _, lane in samples.lanes() for _, start in lane])
+        + model.intercept_
+    )
     return found[np.argsort(np.concatenate(parts))]
 
 

@@ -7,6 +7,8 @@ import re
 
 import numpy as np
 
+from goco_mpi.data.compiled_text import contains
+
 _PAIR, _QUOTE = b"\\\\", b'\\"'
 
 
@@ -39,7 +41,7 @@ def are_escapes(text: bytes, separators: bytes, assumed: bool) -> bool:
     >>> [are_escapes(text, b",", False) for text in (rb'"5\" nail",1', rb'"5\"",1', rb'"C:\",1', rb'5\",1')]
     [True, True, False, False]
     """
-    if b"\\" not in text or b'"' not in text:
+    if not (contains(text, b"\\") and contains(text, b'"')):
         return assumed
     within_cell = rb'\\"( *[^ \r\n%b]|[^"\r\n]*"(?![^\r\n%b]))' % (re.escape(separators), re.escape(separators))
     if not assumed and not re.search(within_cell, text):

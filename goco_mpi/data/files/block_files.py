@@ -47,11 +47,13 @@ class BlockFiles(ABC):
         The part of the bytes that `sample` has left out.
     task_threads : int
         Threads for which the tasks of all ranks are sized, from `threads_for`. 0: each rank parses an equal part.
+    block_bytes : int
+        About the size of a block of text; 0 for other files.
     """
 
     from_beginning = False
     left_out = 0.0
-    task_threads = 0
+    task_threads = block_bytes = 0
 
     def __init__(self, files: Sequence[DataFile]) -> None:
         self.files = files
@@ -87,6 +89,11 @@ class BlockFiles(ABC):
         """Return about the number of runs in all files, judged by the first. Only if `run_length` is above 1."""
         return sum(map(len, self.runs(0))) / self.run_length * self._starts[-1] / self._starts[1]
 
+    @property
+    def large_block_bytes(self) -> int:
+        """The ``block_bytes`` with which a run reads all rows. A sample has smaller blocks."""
+        return self.block_bytes
+
     def recover(self, error: WrongCutError) -> None:
         """Change the reading so that the next pass avoids an error. All ranks must do so."""
         self.from_beginning = True
@@ -96,16 +103,35 @@ class BlockFiles(ABC):
         return threads.count() if group.size > 1 and not any(map(self.is_stream, range(len(self.files)))) else 0
 
     def share(self, part: int = 0, n_parts: int = 1) -> Iterator[tuple[Block, float]]:
-        """Yield the blocks that begin in an equal part of all bytes, and how much of the part is before each."""
-        own = equal_part(self._starts[-1], part, n_parts)
-        for file, (start, stop) in enumerate(itertools.pairwise(self._starts)):
-            if start < own.stop and own.start < stop:
-                for number, position in enumerate(self.positions(file)):
-                    at = min(start + position, stop - 1)
-                    if at >= own.stop:
-                        break
-                    if at >= own.start:
-                        yield Block(file, number), (at - own.start) / (own.stop - own.start)
+        """Yield the blocks that begin in an equal part of all bytes, each with the fraction that is done."""
+        return itertools.chain.from_iterable(blocks for _, blocks in self.lanes(part, n_parts))
+
+    def lanes(self, part: int = 0, n_parts: int = 1) -> Iterator[tuple[int | None, Iterator[tuple[Block, float]]]]:
+        """Yield the `share` in lanes, which several threads may go through at once, each with `stream_of`."""
+        own, n_passed = equal_part(self._starts[-1], part, n_parts), 0
+
+        def blocks_of(file: int) -> Iterator[tuple[Block, float]]:
+            nonlocal n_passed
+            start, stop = self._starts[file : file + 2]
+            reached = max(start, own.start)
+            for number, position in enumerate(self.positions(file)):
+                at = min(start + position, stop - 1)
+                if at >= own.stop:
+                    break
+                if at >= own.start:
+                    n_passed += at - reached
+                    reached = at
+                    yield Block(file, number), n_passed / (own.stop - own.start)
+            n_passed += min(stop, own.stop) - reached
+
+        ends = enumerate(itertools.pairwise(self._starts))
+        touched = [file for file, (start, stop) in ends if start < own.stop and own.start < stop]
+        for stream, files in itertools.groupby(touched, self.stream_of):
+            yield stream, itertools.chain.from_iterable(map(blocks_of, list(files)))
+
+    def stream_of(self, file: int) -> int | None:
+        """Return the file if it is a stream, which has a lane of its own. Other files share one."""
+        return file if self.is_stream(file) else None
 
     def sample(self) -> Iterator[tuple[Block, float]]:
         """Yield a few runs of blocks from the beginning to the end, as `share`; of a stream the first ones."""

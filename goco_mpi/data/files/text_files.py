@@ -3,38 +3,29 @@
 from __future__ import annotations
 
 import codecs
-import importlib
-import re
+import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
-from typing import Any
 
+from goco_mpi.data.compiled_text import contains
 from goco_mpi.data.files.backslashes import are_escapes, unescaped, with_doubled_quotes
 from goco_mpi.data.files.block_files import Block, BlockFiles, WrongCutError, WrongEscapesError
 from goco_mpi.data.files.listing import DataFile
-from goco_mpi.data.input_file import InputFile, as_input_error
+from goco_mpi.data.files.unpacking import is_packed, text_chunks
+from goco_mpi.data.input_file import InputFile
 from goco_mpi.errors import InputError
 
 BLOCK_BYTES = 4 << 20
 """Text that is parsed at a time."""
+CHUNKS_PER_BLOCK = 8
+"""A stream is read in smaller chunks, as the text behind the end of a block is copied."""
 PARSING_COPIES = 12
 """Memory of a thread that parses, relative to its text."""
 WINDOW_BYTES = 16 << 10
 """Text before the end of a block that shows whether this place is within quotes."""
+LONG_SEARCH_BYTES = 1 << 20
+"""Text for which it pays to search without Python's lock first."""
 MAX_LINE_BYTES = 64 << 20
 BACKSLASH_ADVICE = " Set data.backslashes to true if a backslash escapes a quote, otherwise to false."
-
-_COMPRESSIONS = {
-    rb"\x1f\x8b": "gzip",
-    rb"BZh[1-9][1\x17]": "bz2",
-    rb"\xfd7zXZ": "lzma",
-    rb"\(\xb5/\xfd|P\*M\x18": "zstd",
-}
-_WIDE_ENCODINGS = {
-    rb"\xff\xfe\0\0|\0\0\xfe\xff": "utf-32",
-    rb"\xff\xfe|\xfe\xff": "utf-16",
-    rb"([^\0]\0){4}": "utf-16-le",
-    rb"(\0[^\0]){4}": "utf-16-be",
-}
 
 
 def within_quotes(text: bytes, start: int, stop: int, separators: bytes, at_start: bool = False) -> bool:
@@ -48,6 +39,8 @@ def within_quotes(text: bytes, start: int, stop: int, separators: bytes, at_star
     >>> [within_quotes(text, 0, len(text), b",") for text in (b'1,"a', b'1,"a,"', b'1,5" nail', b'"a""b')]
     [True, False, False, True]
     """
+    if stop - start > LONG_SEARCH_BYTES and not contains(text, b'"'):
+        return at_start
     is_open = False
     while separators and (stop := text.rfind(b'"', start, stop)) >= 0:
         before = text[stop - 1 : stop] if stop > start else b"\n"
@@ -78,6 +71,16 @@ def line_end(text: bytes, start: int, least: int, separators: bytes) -> int | No
     return None
 
 
+class _OwnStream(threading.local):
+    """The stream that this thread reads, and its newest block with position and text. It ends with the thread."""
+
+    blocks: Generator[tuple[Block, int, bytes], None, None] | None = None
+    newest: tuple[Block, int, bytes] | None = None
+
+    def __reduce__(self) -> tuple[type[_OwnStream], tuple[()]]:
+        return _OwnStream, ()
+
+
 class TextFiles(BlockFiles):
     """Text files, whose blocks are whole lines. UTF-16 and UTF-32 become UTF-8.
 
@@ -92,7 +95,6 @@ class TextFiles(BlockFiles):
         Whether these are escapes within quotes. The text of a block comes without such escapes.
     checks_backslashes : bool
         Whether a block that contradicts ``backslashes`` raises `WrongEscapesError`.
-    block_bytes : int
     """
 
     separators = b""
@@ -102,8 +104,7 @@ class TextFiles(BlockFiles):
         super().__init__(files)
         self.block_bytes = BLOCK_BYTES
         self._first_bytes: dict[int, bytes] = {}
-        self._stream: Generator[tuple[Block, int, bytes], None, None] | None = None
-        self._newest: tuple[Block, int, bytes] | None = None
+        self._stream = _OwnStream()
 
     def first_row(self, file: int) -> int:
         """Return the number of bytes of text before the first row."""
@@ -139,7 +140,7 @@ class TextFiles(BlockFiles):
         if file not in self._first_bytes:
             with self.opened(file) as opened:
                 self._first_bytes[file] = opened.read(8)
-        return self.from_beginning or bool(_recognise(self._first_bytes[file], _COMPRESSIONS | _WIDE_ENCODINGS))
+        return self.from_beginning or is_packed(self._first_bytes[file])
 
     def positions(self, file: int) -> Iterator[int]:
         """See `BlockFiles`."""
@@ -163,7 +164,7 @@ class TextFiles(BlockFiles):
 
     def reading_bytes(self, n_threads: int) -> float:
         """See `BlockFiles`."""
-        return PARSING_COPIES * min(n_threads * self.block_bytes, self._starts[-1])
+        return PARSING_COPIES * min(n_threads * self.large_block_bytes, self._starts[-1])
 
     def _contradicts(self, text: bytes) -> bool:
         """Return whether some lines show that ``backslashes`` is wrong."""
@@ -179,9 +180,9 @@ class TextFiles(BlockFiles):
 
     def close(self) -> None:
         """See `BlockFiles`."""
-        if self._stream is not None:
-            self._stream.close()
-        self._stream = self._newest = None
+        if self._stream.blocks is not None:
+            self._stream.blocks.close()
+        self._stream.blocks = self._stream.newest = None
 
     def too_long(self, file: int) -> InputError:
         """Return the error for a line without an end."""
@@ -218,25 +219,34 @@ class TextFiles(BlockFiles):
 
     def _advance(self, block: Block) -> tuple[Block, int, bytes] | None:
         """Read a stream up to a block; return the block, its position and its text, or None behind the end."""
-        if self._stream is None or not self._newest or self._newest[0].file != block.file or self._newest[0] > block:
+        own = self._stream
+        if own.blocks is None or not own.newest or own.newest[0].file != block.file or own.newest[0] > block:
             self.close()
-            self._stream = self._blocks(block.file)
-            self._newest = next(self._stream, None)
-        while self._newest and self._newest[0] < block:
-            self._newest = next(self._stream, None)
-        return self._newest
+            own.blocks = self._blocks(block.file)
+            own.newest = next(own.blocks, None)
+        while own.newest and own.newest[0] < block:
+            own.newest = next(own.blocks, None)
+        return own.newest
 
     def _blocks(self, file: int) -> Generator[tuple[Block, int, bytes], None, None]:
-        text, skip, number, begun = b"", self.first_row(file), 0, 0
-        for position, chunk in self._chunks(file, max(8, self.block_bytes)):
-            text, skip = text + chunk[skip:], max(0, skip - len(chunk))
-            while (end := self._line_end(text, 0, self.block_bytes)) is not None and not self._contradicts(text[:end]):
-                yield Block(file, number), begun, text[:end]
-                text, number, begun = text[end:], number + 1, position
-            if end is not None or len(text) > self.block_bytes + MAX_LINE_BYTES:
-                text = text[:end]
+        parts, skip, number, begun = list[bytes](), self.first_row(file), 0, 0
+        for position, chunk in self._chunks(file, max(8, self.block_bytes // CHUNKS_PER_BLOCK)):
+            parts.append(chunk[skip:])
+            skip = max(0, skip - len(chunk))
+            if sum(map(len, parts)) <= self.block_bytes:
+                continue
+            text = b"".join(parts)
+            while (end := self._line_end(text, 0, self.block_bytes)) and end < len(text):  # \n may follow a last \r
+                lines, text = text[:end], text[end:]
+                yield Block(file, number), begun, lines
+                if self._contradicts(lines):  # the reader of this block raises the error
+                    return
+                number, begun = number + 1, position
+            parts = [text]
+            if len(text) > self.block_bytes + MAX_LINE_BYTES:
                 break
-        if self._contradicts(text):  # the reader of this block raises the error
+        text = b"".join(parts)
+        if self._contradicts(text):
             yield Block(file, number), begun, text
             return
         if len(text) > self.block_bytes + MAX_LINE_BYTES:
@@ -250,27 +260,5 @@ class TextFiles(BlockFiles):
             yield Block(file, number), begun, text
 
     def _chunks(self, file: int, size: int) -> Iterator[tuple[int, bytes]]:
-        """Yield the text of a file in chunks, each with about its position in the file."""
-        with self.opened(file) as opened, as_input_error(f"{opened.subject} is damaged"), _unpacked(opened) as stream:
-            position, chunk = 0, stream.read(size)
-            wide = _recognise(chunk, _WIDE_ENCODINGS)
-            decoder = codecs.getincrementaldecoder(wide)() if wide else None
-            while chunk:
-                yield position, decoder.decode(chunk).encode() if decoder else chunk
-                position, chunk = opened.tell(), stream.read(size)
-            if decoder:
-                decoder.decode(b"", final=True)
-
-
-def _recognise(start: bytes, names: dict[bytes, str]) -> str | None:
-    return next((name for pattern, name in names.items() if re.match(pattern, start)), None)
-
-
-def _unpacked(file: InputFile) -> Any:
-    compression = _recognise(file.read(8), _COMPRESSIONS)
-    file.seek(0)
-    if compression != "zstd":
-        return importlib.import_module(compression).open(file) if compression else file
-    import pyarrow as pa
-
-    return pa.CompressedInputStream(file, compression)
+        with self.opened(file) as opened:
+            yield from text_chunks(opened, size)

@@ -165,11 +165,17 @@ def open_source(
 
 
 def open_data(
-    config: RunConfig, group: Ranks | None = None, streaming: bool = False, location: Location | None = None
+    config: RunConfig,
+    group: Ranks | None = None,
+    streaming: bool = False,
+    location: Location | None = None,
+    sample: bool = False,
 ) -> Source:
     """Open the samples of an experiment for its model, as `open_source` does. Collective."""
     is_regression = objectives.is_regression(config.model.kind)
-    return open_source(config.data, config.seed, group, streaming, is_regression=is_regression, location=location)
+    return open_source(
+        config.data, config.seed, group, streaming, sample, is_regression=is_regression, location=location
+    )
 
 
 def shared_bytes(config: DataConfig, seed: int, may_be_compact: bool = False, harmless: float = 0.0) -> int | None:

@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 from goco_mpi.compute.vectors import release_freed
 from goco_mpi.config.data_source import NO_TARGET
 from goco_mpi.config.schema import DataConfig
+from goco_mpi.data.extent import Extent
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile, unpacked_bytes
 from goco_mpi.data.input_file import as_input_error
@@ -39,7 +40,7 @@ from goco_mpi.data.tables.summary import TableSummary
 from goco_mpi.data.tables.table_files import TableFiles
 from goco_mpi.data.tables.table_rows import TableRows, Targets, convert
 from goco_mpi.data.tables.value_effects import pair_sums
-from goco_mpi.data.tasks import in_order, notify
+from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.memory import check_columns
@@ -120,6 +121,8 @@ class TableSource(ParsedSource[Any]):
         own: tuple[TableFiles, Reading, bool] = pickle.loads(sent)  # a copy of its own for each rank
         self._table, self._reading, self._is_guess = own
         self.quick_to_read = kind == "parquet" and self._table.run_length == 1
+        if not sample:
+            self._table.block_bytes = self._table.large_block_bytes
         if group.rank:
             self._table.counts.clear()
         if kind == "csv":
@@ -302,8 +305,10 @@ class TableSource(ParsedSource[Any]):
             codes, words = cells.words_of(values if kept is None else take(values, kept), plan.no_label)
             return np.asarray(np.array(words.to_pylist())[codes])
 
-        tasks = (functools.partial(read, block, self._table.fetch(block)) for block in self.blocks)
-        groups: NDArray[Any] = np.concatenate(list(in_order(tasks)))
+        def task_of(place: int) -> Callable[[], NDArray[Any]]:
+            return functools.partial(read, self.blocks[place], self._table.fetch(self.blocks[place]))
+
+        groups: NDArray[Any] = np.concatenate(list(self.each_block(task_of, range(len(self.blocks)))))
         if n_missing := np.count_nonzero(groups == ""):
             raise InputError(f"{key} must name the group of every sample. {n_missing} samples have none.")
         if not self._table.is_typed or cells.typed_kind(self._table.first_rows([name])[name].type) == "number":
@@ -313,6 +318,17 @@ class TableSource(ParsedSource[Any]):
                 except (ValueError, OverflowError):
                     continue
         return groups
+
+    def extent(self) -> Extent:
+        """See `Source`."""
+        growth, known, hashed = super().extent().growth, [], []
+        for column in self.encoding.categorical:
+            n_values = round(self._reading.n_values_in(column, growth)) if growth > 1.0 else column.width
+            if column.n_hashes or n_values > max(column.width, self._config.most_categories):
+                hashed.append(self._config.n_hashes(n_values) if n_values > column.width else column.width)
+            else:
+                known.append(n_values)
+        return Extent(growth, self.encoding.starts[0] + sum(known + hashed), sum(known), max(known + hashed, default=0))
 
     def forget(self) -> None:
         """See `Source`."""

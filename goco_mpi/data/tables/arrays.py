@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from numpy.typing import NDArray
+from numpy.typing import ArrayLike, NDArray
 
 from goco_mpi.data.compiled_text import compiled
 
@@ -25,8 +25,22 @@ def texts(words: Iterable[str]) -> Any:
     lengths = np.fromiter(map(len, given), np.int32, len(given))
     if lengths.sum() != len(text):  # some characters have several bytes
         lengths = np.array([len(word.encode(errors="replace")) for word in given], np.int32)
-    ends = np.concatenate([[0], lengths.cumsum()], dtype=np.int32)
-    return pa.Array.from_buffers(pa.string(), len(given), [None, pa.py_buffer(ends), pa.py_buffer(text)])
+    return cut_into_words(text, lengths.cumsum())
+
+
+def cut_into_words(text: bytes | NDArray[np.uint8], ends: ArrayLike) -> Any:
+    """Return an Arrow array of the strings that end at these places of a text. It shares the text."""
+    starts = np.concatenate([[0], ends], dtype=np.int32)
+    return pa.Array.from_buffers(pa.string(), len(starts) - 1, [None, pa.py_buffer(starts), pa.py_buffer(text)])
+
+
+def is_utf8(words: Any) -> bool:
+    """Return whether all strings of an array are valid. It leaves Python's lock to other threads."""
+    try:
+        words.validate(full=True)
+    except pa.ArrowInvalid:
+        return False
+    return True
 
 
 def whole(column: Any) -> Any:
@@ -58,9 +72,10 @@ def to_numpy(array: Any, dtype: Any, missing: float = 0) -> NDArray[Any]:
     return np.where(_bits(valid, stop), values, dtype(missing))[start:] if array.null_count else values[start:]
 
 
-def of_numpy(numbers: NDArray[np.int64]) -> Any:
-    """Return an Arrow array of whole numbers."""
-    return pa.Array.from_buffers(pa.int64(), len(numbers), [None, pa.py_buffer(numbers)])
+def of_numpy(values: NDArray[Any]) -> Any:
+    """Return an Arrow array of contiguous numbers or booleans."""
+    content = np.packbits(values, bitorder="little") if values.dtype == bool else values
+    return pa.Array.from_buffers(_arrow_type(values.dtype), len(values), [None, pa.py_buffer(content)])
 
 
 def take(values: Any, rows: NDArray[Any]) -> Any:
@@ -70,8 +85,7 @@ def take(values: Any, rows: NDArray[Any]) -> Any:
 
 def where(values: Any, is_kept: NDArray[np.bool_]) -> Any:
     """Return some rows of an array. It is faster than `take` if they are nearly all."""
-    bits = pa.py_buffer(np.packbits(is_kept, bitorder="little"))
-    return values.filter(pa.Array.from_buffers(pa.bool_(), len(is_kept), [None, bits]))
+    return values.filter(of_numpy(is_kept))
 
 
 def with_nulls(words: Any, is_null: NDArray[np.bool_]) -> Any:

@@ -1,11 +1,9 @@
-"""The cells of a column as words, numbers or dates, whether the file has text or typed values."""
+"""The cells of a column as words or numbers, whether the file has text or typed values."""
 
 from __future__ import annotations
 
 import contextlib
-import datetime
 import functools
-import re
 import unicodedata
 from typing import Any, NamedTuple
 
@@ -14,11 +12,14 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
+from goco_mpi.data.compiled_text import compiled
 from goco_mpi.data.tables.arrays import (
     WordIndex,
+    cut_into_words,
     is_bytes,
     is_long_text,
     is_text,
+    is_utf8,
     take,
     text_of,
     texts,
@@ -56,6 +57,8 @@ FIRST_YEAR = 1969
 EXACT = 2**53
 """Whole numbers from this one on may be rounded in float64."""
 EXACT_DIGITS = 15
+FIRST_COMBINING = 0xCC
+"""The first byte of the first combining accent in UTF-8. Text with only lower bytes is composed."""
 MARK_SLOTS = 1 << 12
 """Size of a hash table of marks. In a table that is nearly empty, other words are rejected at once."""
 UNCLEAR = r"^[-+\x{2212}]?[1-9]\d?\d?[.,]\d{3}$"
@@ -69,10 +72,6 @@ NUMBER = {
     r"([eE][-+]?\d+)?|(?i:inf(inity)?))$"
     for mark, gap in THOUSANDS.items()
 }
-_SECONDS = re.compile(r"(:\d\d:\d\d)(?![:\d])(?:(\.\d{1,6})\d*)?")
-_DURATION = re.compile(r"(?=.)(?:(-?\d+) days?,? ?\+?)?(?:(\d+):(\d\d):(\d\d(?:\.\d+)?))?")
-_ISO_START = b"0000-00-00"
-_ZERO_FOR_DIGITS = bytes.maketrans(b"123456789", b"0" * 9)
 _PER_SECOND = {"s": 1.0, "ms": 1e3, "us": 1e6, "ns": 1e9}
 _word_set = functools.lru_cache(maxsize=64)(texts)
 
@@ -85,7 +84,11 @@ class Words(NamedTuple):
 
     def counts(self) -> NDArray[np.intp]:
         """Return the number of rows of each word."""
-        return np.bincount(self.codes, minlength=len(self.words))
+        if compiled is None:
+            return np.bincount(self.codes, minlength=len(self.words))
+        counts = np.zeros(len(self.words), np.int64)
+        compiled.count_codes(np.ascontiguousarray(self.codes, np.int32), counts)  # numpy would hold Python's lock
+        return counts
 
     def used(self) -> Any:
         """Return the words that occur."""
@@ -119,12 +122,26 @@ def words_of(column: Any, missing: tuple[str, ...] = ()) -> Words:
     if array.null_count or words.null_count:
         words = pa.concat_arrays([pc.coalesce(words, empty[0]), empty])
     characters = text_of(words)[0]
-    if characters.max(initial=0) > 127:
-        decoded = (word.decode(errors="backslashreplace") for word in words.view(pa.binary()).to_pylist())
-        words = texts(unicodedata.normalize("NFC", word).strip() for word in decoded)
-    elif characters.min(initial=127) <= ord(" "):
+    highest = characters.max(initial=0)
+    if highest >= FIRST_COMBINING or (highest > 127 and not is_utf8(words)):
+        words = _composed(words)
+    if highest > 127 or characters.min(initial=127) <= ord(" "):
         words = pc.utf8_trim_whitespace(words)
     return without(Words(codes, words), missing)
+
+
+def _composed(words: Any) -> Any:
+    """Return words with their accents composed, and with escapes for bytes that are no UTF-8.
+
+    They are converted as one text, with a zero byte behind each.
+    """
+    characters, starts = text_of(words)
+    joined = np.insert(characters, starts[1:], 0).tobytes()
+    text = np.frombuffer(unicodedata.normalize("NFC", joined.decode(errors="backslashreplace")).encode(), np.uint8)
+    n_before = np.arange(len(words))
+    n_own_zeros = np.flatnonzero(characters == 0).searchsorted(starts[1:])
+    ends = np.flatnonzero(text == 0)[n_before + n_own_zeros]
+    return cut_into_words(np.delete(text, ends), ends - n_before)
 
 
 def marked(words: Any, marks: tuple[str, ...]) -> NDArray[np.bool_]:
@@ -150,9 +167,10 @@ def without(text: Words, missing: tuple[str, ...]) -> Words:
 def categories_of(text: Words, missing: tuple[str, ...], shortens_times: bool = True) -> Words:
     """Return words as the names of categories, given all marks for missing values."""
     codes, words = without(text, missing)
-    if has_character(words, ".") and pc.ends_with(words, ".0").true_count:
+    characters = text_of(words)[0].tobytes()
+    if b"." in characters and pc.ends_with(words, ".0").true_count:
         words = pc.replace_substring_regex(words, WHOLE_WITH_POINT, r"\1")
-    if shortens_times and has_character(words, ":") and matching(words, r"^[-\d T]+:\d\d:").any():
+    if shortens_times and b":" in characters and matching(words, r"^[-\d T]+:\d\d:").any():
         for pattern, shorter in SHORTER_TIMES.items():
             words = pc.replace_substring_regex(words, pattern, shorter)
     return Words(codes, words)
@@ -200,65 +218,6 @@ def read_numbers(words: Any, decimal: str) -> Array:
         values[rows] = to_numpy(plain.cast(pa.float64()), np.float64)
     values[among(words, TRUE)], values[among(words, FALSE)] = 1.0, 0.0
     return values
-
-
-def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR) -> Array:
-    """Return the days since 1970 that words stand for, in this form or as in ISO 8601, and NaN for other words.
-
-    Examples
-    --------
-    >>> read_dates(texts(["03.01.1970", "1970-01-01T13:00+01:00", "30.02.1970"]), "%d.%m.%Y").tolist()
-    [2.0, 0.5, nan]
-    """
-    values, is_iso = np.full(len(words), np.nan), _begin_as_iso(words) & (not form.startswith("%Y-%d"))
-    for zone in (None, "UTC"):
-        with contextlib.suppress(pa.ArrowInvalid):
-            some, kind = words if is_iso.all() else take(words, np.flatnonzero(is_iso)), pa.timestamp("us", zone)
-            some[:16].cast(kind)
-            values[is_iso] = typed_numbers(some.cast(kind))
-            break
-    rows = np.flatnonzero(np.isnan(values) & (is_iso | (form != ISO)))
-    for row, word in zip(rows, take(words, rows).to_pylist(), strict=True):
-        with contextlib.suppress(ValueError, OverflowError):
-            if is_iso[row] and not form.startswith("%Y-"):
-                time = datetime.datetime.fromisoformat(word.removesuffix(" UTC"))
-            else:
-                time = datetime.datetime.strptime(_SECONDS.sub(_with_fraction, word) if "%S.%f" in form else word, form)
-                if "%y" in form:
-                    time = time.replace(year=first_year + (time.year - first_year) % 100)
-            values[row] = time.replace(tzinfo=time.tzinfo or datetime.UTC).timestamp() / DAY_S
-    return values
-
-
-def read_durations(words: Any) -> Array:
-    """Return the days that words stand for, as pandas and Python print durations, and NaN for other words.
-
-    Examples
-    --------
-    >>> read_durations(texts(["2 days", "-1 days +18:00:00", "1 day, 6:00:00", "2"])).tolist()
-    [2.0, -0.25, 1.25, nan]
-    """
-    values = np.full(len(words), np.nan)
-    for row, found in enumerate(map(_DURATION.fullmatch, words.to_pylist())):
-        if found:
-            days, hours, minutes, seconds = map(float, found.groups("0"))
-            values[row] = (DAY_S * days + 3600 * hours + 60 * minutes + seconds) / DAY_S
-    return values
-
-
-def _begin_as_iso(words: Any) -> NDArray[np.bool_]:
-    """Return which words begin like 2024-03-14. A regular expression would take longer than reading the dates."""
-    text, starts = text_of(words)
-    found = np.diff(starts) >= len(_ISO_START)
-    if found.any():
-        firsts = np.lib.stride_tricks.sliding_window_view(text, len(_ISO_START))[starts[:-1][found]]
-        found[found] = np.frombuffer(firsts.tobytes().translate(_ZERO_FOR_DIGITS), f"S{len(_ISO_START)}") == _ISO_START
-    return found
-
-
-def _with_fraction(seconds: re.Match[str]) -> str:
-    """Return seconds with one to six decimals, as ``%f`` needs them."""
-    return seconds[1] + (seconds[2] or ".0")
 
 
 def typed_kind(kind: Any) -> str | None:

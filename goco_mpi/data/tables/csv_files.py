@@ -18,21 +18,22 @@ from msgspec.structs import asdict
 
 from goco_mpi.config.data_keys import SEPARATOR_NAMES
 from goco_mpi.config.schema import DataConfig, replace
-from goco_mpi.data.compiled_text import compiled
+from goco_mpi.data.compiled_text import compiled, contains
 from goco_mpi.data.files import text_files
 from goco_mpi.data.files.backslashes import are_escapes, unescaped, with_doubled_quotes
 from goco_mpi.data.files.block_files import Block, WrongCutError, WrongEscapesError
-from goco_mpi.data.files.listing import DataFile
+from goco_mpi.data.files.listing import DataFile, unpacked_bytes
 from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.parsed_source import CellError
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import texts, whole
 from goco_mpi.data.tables.columns import Names, listed
-from goco_mpi.data.tables.csv_layout import SEPARATORS, Layout, decoded, find_layout
+from goco_mpi.data.tables.csv_layout import SEPARATORS, Layout, as_utf8, decoded, find_layout
 from goco_mpi.data.tables.encoding import Encoding, reading_keys
 from goco_mpi.data.tables.new_rows import MAX_VOTERS
 from goco_mpi.data.tables.plain_text import plain_columns
 from goco_mpi.data.tables.table_files import TableFiles
+from goco_mpi.data.tables.times import read_dates
 from goco_mpi.data.tables.wide_text import wide_columns
 from goco_mpi.errors import InputError
 
@@ -40,6 +41,8 @@ FIRST_BYTES = 1 << 20
 """Text that proposes the kinds of the columns."""
 COLUMNS_PER_BLOCK = 256
 """Wider tables get larger blocks, up to 32 times, as each column of a block has a fixed cost."""
+COLUMNS_PER_LARGE_BLOCK, MAX_GROWTH, MIN_LARGE_BLOCKS = 12, 4, 64
+"""The same for a table that is large enough for so many blocks. The fixed cost is under Python's lock."""
 
 _TOTAL = re.compile(rb'[\r\n][\t;,| "]*((grand )?totals?|sum|summe|gesamt):?"?[\t;,|][^\r\n]*[\s;,|]*\Z', re.IGNORECASE)
 
@@ -87,6 +90,15 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         comma = rb'"[^",]*\d,\d' if self.separator == "," else rb",\d"
         self.may_have_commas = not config.decimal and (self.separator == ";" or bool(re.search(comma, text)))
         self._notice_total()
+
+    @property
+    def large_block_bytes(self) -> int:
+        """See `BlockFiles`."""
+        if not self.config.switches.enlarges_blocks:
+            return self.block_bytes
+        by_width = 1 + len(self.stored_names(0)) // COLUMNS_PER_LARGE_BLOCK
+        by_size = unpacked_bytes(self.files) // (MIN_LARGE_BLOCKS * text_files.BLOCK_BYTES)
+        return max(self.block_bytes, text_files.BLOCK_BYTES * min(by_width, by_size, MAX_GROWTH))
 
     def recover(self, error: WrongCutError) -> None:
         """See `BlockFiles`. If blocks contradict each other, backslashes are ordinary characters."""
@@ -243,7 +255,7 @@ class CsvFiles(text_files.TextFiles, TableFiles):
         """See `TableFiles`. If pyarrow cannot read a number, all columns are text."""
         layout, table = self._layout(block.file), None
         with as_input_error(f"{self.subject(block.file)} is not a CSV file", CellError):
-            text = content if content.isascii() else decoded(content, self.config.encoding).encode()
+            text = as_utf8(content, self.config.encoding)
             if self.config.switches.refuses_second_header:
                 self._check_one_header(text, layout)
             if any(places.values()):
@@ -266,7 +278,9 @@ class CsvFiles(text_files.TextFiles, TableFiles):
     def _check_one_header(self, text: bytes, layout: Layout) -> None:
         """Refuse a line that repeats the names of the columns, as in files that were joined."""
         header, at = layout.header.encode(), -1
-        while header and (at := text.find(header, at + 1)) >= 0:
+        if not header or not contains(text, header):
+            return
+        while (at := text.find(header, at + 1)) >= 0:
             start = at - len(codecs.BOM_UTF8) * text.endswith(codecs.BOM_UTF8, 0, at)
             is_line = text[max(0, start - 1) : start] + text[at + len(header) : at + len(header) + 1]
             if not is_line.strip(b"\r\n") and not text_files.within_quotes(text, 0, start, self.separators):
@@ -340,7 +354,7 @@ def _is_row(trained: Encoding, line: list[str]) -> bool:
         if word in (*column.words, *cells.NO_NUMBER, *trained.plan.marks(column)):
             return True
         if column.kind == "date":
-            return bool(np.isfinite(cells.read_dates(texts([word]), column.date_format))[0])
+            return bool(np.isfinite(read_dates(texts([word]), column.date_format))[0])
         if column.kind != "category":
             return bool(np.isfinite(cells.read_numbers(texts([word]), trained.decimal))[0])
     return not trained.may_have_titles

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import codecs
+import contextlib
 import functools
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+import numpy as np
+
 from goco_mpi.config.data_keys import SEPARATOR_NAMES
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.text_files import line_end
+from goco_mpi.data.tables.arrays import cut_into_words, is_utf8
 from goco_mpi.data.tables.cells import FALSE, NO_NUMBER, TRUE
 from goco_mpi.data.tables.columns import MAX_COLUMNS, folded
 from goco_mpi.errors import InputError
@@ -24,16 +28,10 @@ EXAMINED_COLUMNS = 100
 
 _VALUE = re.compile(r"[-+\u2212]?[.,]?\d[-+\d\s.,:/eETZ]*|-?[iI]nf|" + "|".join(TRUE + FALSE))
 """A number, date or boolean, as opposed to a name."""
-_WINDOWS = "goco-windows-1252"
-
-
-def _as_windows(error: UnicodeError) -> tuple[str, int]:
-    assert isinstance(error, UnicodeDecodeError)
-    byte = error.object[error.start : error.start + 1]
-    return byte.decode("cp1252", "ignore") or byte.decode("latin-1"), error.start + 1
-
-
-codecs.register_error(_WINDOWS, _as_windows)
+_WINDOWS = "".join(bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(256))
+"""The character of each byte in Windows-1252, or in Latin-1 if it has none there."""
+_ESCAPED = 0xDC00
+"""The handler ``surrogateescape`` adds this to a byte."""
 
 
 def decoded(text: bytes, encoding: str | None) -> str:
@@ -44,9 +42,28 @@ def decoded(text: bytes, encoding: str | None) -> str:
     >>> decoded(b"K\xf6ln", None) == decoded(b"K\xc3\xb6ln", None)
     True
     """
-    if encoding is None:
-        return text.decode("utf-8", _WINDOWS)
-    return text.decode("utf-8" if codecs.lookup(encoding).name.startswith("utf") else encoding)
+    if encoding is not None:
+        return text.decode("utf-8" if _is_unicode(encoding) else encoding)
+    with contextlib.suppress(UnicodeDecodeError):
+        return text.decode()
+    found = text.decode(errors="surrogateescape")
+    if len(found) == len(text):  # no character is in UTF-8
+        return codecs.charmap_decode(text, "strict", _WINDOWS)[0]  # type: ignore[arg-type]
+    for byte in range(128, 256):
+        found = found.replace(chr(_ESCAPED + byte), _WINDOWS[byte])
+    return found
+
+
+def as_utf8(text: bytes, encoding: str | None) -> bytes:
+    """Return `decoded` text as UTF-8. If it is that already, this takes neither a copy nor Python's lock."""
+    is_ascii = np.frombuffer(text, np.uint8).max(initial=0) < 128
+    if is_ascii or (_is_unicode(encoding or "utf-8") and is_utf8(cut_into_words(text, [len(text)]))):
+        return text
+    return decoded(text, encoding).encode()
+
+
+def _is_unicode(encoding: str) -> bool:
+    return codecs.lookup(encoding).name.startswith("utf")
 
 
 @dataclass(frozen=True)

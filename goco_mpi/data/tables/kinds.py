@@ -15,6 +15,7 @@ from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, text_of, texts
 from goco_mpi.data.tables.columns import IDENTIFIER, Column, listed
 from goco_mpi.data.tables.evidence import Evidence
+from goco_mpi.data.tables.times import read_dates
 
 MAX_MISTAKES = 3
 """Different words among numbers or dates that are taken for mistakes."""
@@ -218,7 +219,7 @@ def _as_dates(name: str, words: Any, rules: Rules, is_sure: bool = False) -> Ver
         return None
     form = forms[0]
     column = Column(name, "date", form, first_year=first_year if first_year and "%y" in form else cells.FIRST_YEAR)
-    days = cells.read_dates(words, form, column.first_year)
+    days = read_dates(words, form, column.first_year)
     is_date, others = np.isfinite(days), np.flatnonzero(np.isnan(days))
     if len({one[:2] for one in forms}) > 1:
         doubt = (
@@ -254,11 +255,11 @@ def _date_formats(words: Any, rules: Rules) -> list[str]:
     are_months = with_rare and cells.matching(words, _LIKE_MONTH).mean() > 0.5 and not _are_seasons(words)
     if given is None and not are_months and cells.matching(words, _LIKE_DATE).mean() <= 0.5:
         return []
-    is_iso = np.isfinite(cells.read_dates(words, cells.ISO))
+    is_iso = np.isfinite(read_dates(words, cells.ISO))
     if not switches.finds_rare_dates and is_iso.mean() > 0.5:
         return [cells.ISO]
     if given:
-        n_dates = np.isfinite(cells.read_dates(words, given)).sum()
+        n_dates = np.isfinite(read_dates(words, given)).sum()
         if 2 * n_dates > len(words) and (n_dates > is_iso.sum() or given.startswith("%Y-%d")):
             return [given]
     rest = np.flatnonzero(~is_iso)
@@ -266,8 +267,8 @@ def _date_formats(words: Any, rules: Rules) -> list[str]:
     characters, counts = set("".join(some)), {}
     forms = _MONTHS if are_months else _ALL_FORMS if with_rare else _USUAL_FORMS
     for form in forms if some else ():
-        if set(re.sub("%.", "", form)) <= characters and np.isfinite(cells.read_dates(texts(some), form)).any():
-            counts[form] = int(np.isfinite(cells.read_dates(words, form)).sum())
+        if set(re.sub("%.", "", form)) <= characters and np.isfinite(read_dates(texts(some), form)).any():
+            counts[form] = int(np.isfinite(read_dates(words, form)).sum())
     counts = counts or {cells.ISO: int(is_iso.sum())}
     return [form for form, count in counts.items() if count == max(counts.values()) > len(words) / 2]
 

@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 from numpy.typing import NDArray
 
-from goco_mpi.data.compiled_text import NUMBER_COLUMN, WORD_COLUMN, compiled
+from goco_mpi.data.compiled_text import NUMBER_COLUMN, WORD_COLUMN, compiled, contains
 from goco_mpi.data.tables.arrays import text_of, texts
 
 _SEPARATORS = frozenset(",;|\t ")
@@ -29,7 +29,7 @@ def plain_columns(
     """
     if compiled is None or not places or width == 1 or separator not in _SEPARATORS or separator == decimal:
         return None
-    if b'"' in text or text.startswith(codecs.BOM_UTF8):
+    if contains(text, b'"') or text.startswith(codecs.BOM_UTF8):
         return None
     n_rows = compiled.count_lines(text)
     if n_rows * width > len(text) + 1:  # many short lines must not take the memory of whole rows
@@ -59,7 +59,7 @@ def _dictionaries(text: bytes, spans: NDArray[np.int32]) -> list[Any]:
     for own in spans:
         codes = np.empty(n_rows, np.int32)
         n_words = compiled.encode_words(text, own, codes, ends, characters)
-        parts = ends[: n_words + 1].tobytes(), characters[: ends[n_words]].tobytes()
+        parts = ends[: n_words + 1].copy(), characters[: ends[n_words]].copy()
         words = pa.Array.from_buffers(pa.string(), n_words, [None, *map(pa.py_buffer, parts)])
         found.append(pa.DictionaryArray.from_buffers(kind, n_rows, [None, pa.py_buffer(codes)], words))
     return found

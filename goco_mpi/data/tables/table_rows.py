@@ -19,6 +19,7 @@ from goco_mpi.data.tables.arrays import hashes, is_bytes, storage, take, texts, 
 from goco_mpi.data.tables.cells import Array, Words
 from goco_mpi.data.tables.columns import Column, Plan
 from goco_mpi.data.tables.evidence import Findings
+from goco_mpi.data.tables.times import read_dates, read_durations
 
 MAX_SPELLINGS = 4096
 """Numbers as labels are printed as they were written if there are at most so many."""
@@ -156,8 +157,8 @@ def convert(table: Mapping[str, Any], plan: Plan, dtype: Any, text: Mapping[str,
         found = text.get(column.name) or _words_of(values, column)
         found = cells.categories_of(found, plan.word_marks(column), plan.switches.reads_as_printed)
         categories.append(Words(found.codes[rows], found.words))
-    categories = _packed(categories, n_rows)
     used = [words.used() for words in categories]
+    categories = _packed(categories, n_rows)
     parts = targets, numbers, categories, sums, counts, used, kept, unlabelled, spellings
     return TableRows(n_rows, n_lines - n_rows, *parts, to_bin=to_bin)
 
@@ -191,11 +192,11 @@ def numbers_of(values: Any, column: Column, plan: Plan, text: Words | None = Non
     else:
         codes, words = cells.without(text or _words_of(array, column), cells.NO_NUMBER + marks)
         if column.kind == "date":
-            numbers = cells.read_dates(words, column.date_format, column.first_year)
+            numbers = read_dates(words, column.date_format, column.first_year)
         elif column.kind in ("number", "boolean"):
             numbers = cells.read_numbers(words, plan.decimal)
         elif column.kind == "duration":
-            numbers = cells.read_durations(words)
+            numbers = read_durations(words)
         else:
             numbers = np.full(len(words), np.nan)
         if (wrong := (np.isnan(numbers) & ~cells.among(words, ("",)))[codes]).any():
@@ -219,8 +220,8 @@ def marked_numbers(marks: tuple[str, ...], decimal: str) -> Array:
 
 def marked_days(column: Column, marks: tuple[str, ...]) -> list[tuple[float, float]]:
     """Return the first and the last time of each date among marks. A mark without a time stands for its whole day."""
-    days = cells.read_dates(texts(marks), column.date_format, column.first_year)
-    days = np.where(np.isnan(days), cells.read_dates(texts(marks), column.date_format.split(" %H")[0]), days)
+    days = read_dates(texts(marks), column.date_format, column.first_year)
+    days = np.where(np.isnan(days), read_dates(texts(marks), column.date_format.split(" %H")[0]), days)
     return [
         (day, day if ":" in mark else day + 1 if day == _LAST_DAY else float(np.nextafter(day + 1, day)))
         for mark, day in zip(marks, days.tolist(), strict=True)

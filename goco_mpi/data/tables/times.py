@@ -1,0 +1,156 @@
+"""Dates and durations that are written as text.
+
+Python's ``datetime`` defines what a word means. The usual forms are read as whole arrays, to the same bits.
+"""
+
+from __future__ import annotations
+
+import calendar
+import contextlib
+import datetime
+import re
+from collections.abc import Iterable
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from numpy.typing import NDArray
+
+from goco_mpi.compute.vectors import Array
+from goco_mpi.data.tables.arrays import take, text_of, texts, to_numpy
+from goco_mpi.data.tables.cells import DAY_S, FIRST_YEAR, ISO, among, typed_numbers
+
+MIN_ARRAY_WORDS = 64
+"""Fewer words are read faster one by one."""
+
+_SECONDS = re.compile(r"(:\d\d:\d\d)(?![:\d])(?:(\.\d{1,6})\d*)?")
+_DURATION = re.compile(r"(?=.)(?:(-?\d+) days?,? ?\+?)?(?:(\d+):(\d\d):(\d\d(?:\.\d+)?))?")
+_ISO_START = b"0000-00-00"
+_ZERO_FOR_DIGITS = bytes.maketrans(b"123456789", b"0" * 9)
+_USUAL_FORM = re.compile(
+    r"(%[dmbByY][-/., ]*){2,3}([T:]?%[HI](:%M:%S\.%f|[:.]?%M([:.]?%S)?)( ?%p)?( ?%z|Z| UTC| GMT)?)?"
+)
+_FIELDS = {
+    "%Y": r"(?P<year>\d{4})",
+    "%y": r"(?P<short_year>\d\d)",
+    "%m": r"(?P<month>\d\d?)",
+    "%b": "(?P<short_name>[A-Za-z]+)",
+    "%B": "(?P<name>[A-Za-z]+)",
+    "%d": r"(?P<day>\d\d?)",
+    "%H": r"(?P<hour>\d\d?)",
+    "%I": "(?P<clock>1[0-2]|0?[1-9])",
+    "%M": r"(?P<minute>[0-5]\d)",
+    "%S": r"(?P<second>[0-5]\d)",
+    ".%f": r"(?:\.(?P<fraction>\d{1,6})\d*)?",
+    "%p": "(?P<half>[A-Za-z]{2})",
+    "%z": r"(?:Z|(?P<sign>[-+])(?P<zone_hours>[01]\d):?(?P<zone_minutes>[0-5]\d))",
+    ".": r"\.",
+}
+_ISO_FORM = "%Y-%m-%d(?:[ T]%H:%M(?::%S.%f)?%z?)?(?: UTC)?"
+
+
+def read_dates(words: Any, form: str, first_year: int = FIRST_YEAR) -> Array:
+    """Return the days since 1970 that words stand for, in this form or as in ISO 8601, and NaN for other words.
+
+    Examples
+    --------
+    >>> read_dates(texts(["03.01.1970", "1970-01-01T13:00+01:00", "30.02.1970"]), "%d.%m.%Y").tolist()
+    [2.0, 0.5, nan]
+    """
+    values, is_iso = np.full(len(words), np.nan), _begin_as_iso(words) & (not form.startswith("%Y-%d"))
+    for zone in (None, "UTC"):
+        with contextlib.suppress(pa.ArrowInvalid):
+            some, kind = words if is_iso.all() else take(words, np.flatnonzero(is_iso)), pa.timestamp("us", zone)
+            some[:16].cast(kind)
+            values[is_iso] = typed_numbers(some.cast(kind))
+            break
+    by_iso = is_iso & (not form.startswith("%Y-"))
+    for is_own, own_form in ((by_iso, ISO), (~by_iso & (form != ISO), form)):
+        rows = np.flatnonzero(np.isnan(values) & is_own)
+        if len(rows) >= MIN_ARRAY_WORDS and (pattern := _pattern_of(own_form)):
+            values[rows] = _days_by_pattern(take(words, rows), pattern, first_year)
+    rows = np.flatnonzero(np.isnan(values) & (is_iso | (form != ISO)))
+    for row, word in zip(rows, take(words, rows).to_pylist(), strict=True):
+        with contextlib.suppress(ValueError, OverflowError):
+            if by_iso[row]:
+                time = datetime.datetime.fromisoformat(word.removesuffix(" UTC"))
+            else:
+                time = datetime.datetime.strptime(_SECONDS.sub(_with_fraction, word) if "%S.%f" in form else word, form)
+                if "%y" in form:
+                    time = time.replace(year=first_year + (time.year - first_year) % 100)
+            values[row] = time.replace(tzinfo=time.tzinfo or datetime.UTC).timestamp() / DAY_S
+    return values
+
+
+def _pattern_of(form: str) -> str | None:
+    """Return a regular expression for the usual words of a form, with a group for each field; None for a rare form."""
+    n_years, n_months = len(re.findall("%[yY]", form)), len(re.findall("%[mbB]", form))
+    if form != ISO and not (_USUAL_FORM.fullmatch(form) and n_years == n_months == 1):
+        return None
+    pattern = re.sub(r"\.%f|%.|\.", lambda field: _FIELDS[field[0]], _ISO_FORM if form == ISO else form)
+    if form == ISO or re.search("(%[dmyYHIMS]){2}", form):  # only its length shows where a number ends
+        pattern = pattern.replace(r"\d?", r"\d").replace("0?", "0")
+    return f"^{pattern}$"
+
+
+def _days_by_pattern(words: Any, pattern: str, first_year: int) -> Array:
+    """Return the days since 1970 for the words that match a pattern and are valid, and NaN for all others."""
+    found = pc.extract_regex(words, pattern)
+    fields = {field.name: values for field, values in zip(found.type, found.flatten(), strict=True)}
+
+    def number(name: str, default: int = 0) -> Any:
+        return to_numpy(pc.ascii_lpad(fields[name], 1, "0"), np.int64) if name in fields else default
+
+    def position(name: str, names: Iterable[str]) -> Any:
+        if name not in fields:
+            return 0
+        return to_numpy(pc.index_in(pc.ascii_lower(fields[name]), value_set=texts(map(str.lower, names))), np.int64, -1)
+
+    year = number("year") if "year" in fields else first_year + (number("short_year") - first_year) % 100
+    month = number("month") + position("short_name", calendar.month_abbr) + position("name", calendar.month_name)
+    months = (12 * (year - 1970) + month - 1).view("M8[M]")
+    first, end = (one.astype("M8[D]").view(np.int64) for one in (months, months + np.timedelta64(1, "M")))
+    day = first + number("day", default=1) - 1
+    half = position("half", (f"{datetime.time(hour):%p}" for hour in (0, 12)))
+    hour = number("clock") % 12 + 12 * half if "clock" in fields else number("hour")
+    minutes = 60 * (24 * day + hour) + number("minute")
+    if "sign" in fields:
+        minutes += np.where(among(fields["sign"], ("-",)), 1, -1) * (60 * number("zone_hours") + number("zone_minutes"))
+    microseconds = 10**6 * (60 * minutes + number("second"))
+    if "fraction" in fields:
+        microseconds += to_numpy(pc.ascii_rpad(fields["fraction"], 6, "0"), np.int64)
+    is_day = (year >= 1) & (year <= datetime.MAXYEAR) & (month >= 1) & (month <= 12) & (first <= day) & (day < end)
+    is_exact = microseconds.astype(np.float64).astype(np.int64) == microseconds
+    return np.where(is_day & (hour < 24) & (half >= 0) & is_exact, microseconds / 1e6 / DAY_S, np.nan)
+
+
+def read_durations(words: Any) -> Array:
+    """Return the days that words stand for, as pandas and Python print durations, and NaN for other words.
+
+    Examples
+    --------
+    >>> read_durations(texts(["2 days", "-1 days +18:00:00", "1 day, 6:00:00", "2"])).tolist()
+    [2.0, -0.25, 1.25, nan]
+    """
+    values = np.full(len(words), np.nan)
+    for row, found in enumerate(map(_DURATION.fullmatch, words.to_pylist())):
+        if found:
+            days, hours, minutes, seconds = map(float, found.groups("0"))
+            values[row] = (DAY_S * days + 3600 * hours + 60 * minutes + seconds) / DAY_S
+    return values
+
+
+def _begin_as_iso(words: Any) -> NDArray[np.bool_]:
+    """Return which words begin like 2024-03-14. A regular expression would take longer than reading the dates."""
+    text, starts = text_of(words)
+    found = np.diff(starts) >= len(_ISO_START)
+    if found.any():
+        firsts = np.lib.stride_tricks.sliding_window_view(text, len(_ISO_START))[starts[:-1][found]]
+        found[found] = np.frombuffer(firsts.tobytes().translate(_ZERO_FOR_DIGITS), f"S{len(_ISO_START)}") == _ISO_START
+    return found
+
+
+def _with_fraction(seconds: re.Match[str]) -> str:
+    """Return seconds with one to six decimals, as ``%f`` needs them."""
+    return seconds[1] + (seconds[2] or ".0")
