@@ -12,7 +12,7 @@ import os
 import statistics
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
@@ -173,12 +173,21 @@ def measure(setup: Setup) -> Iterator[Row]:
             job = Job(setup, python, Path(folder, "whole"))
             job.write(*table)
             job.step("choose_penalty", job.train)
-            tools = {GOCO: job.goco, VOWPAL: job.vowpal_wabbit, POLARS: job.polars}
-            turns = [{tool: train() for tool, train in tools.items()} for _ in range(setup.repeats)]
-            for tool in tools:
-                yield {"table": name, "tool": tool, **_cells([turn[tool] for turn in turns], job.log_loss(tool))}
+            rows, turns = _in_turns(name, job, {GOCO: job.goco, VOWPAL: job.vowpal_wabbit, POLARS: job.polars})
+            yield from rows
             ratios += _ratios(name, job, turns, has_aims=table[0] == "clicks")
+            if table[0] == "clicks":
+                rows, of_tenfold = _tenfold(job, turns)
+                yield from rows
+                ratios += of_tenfold
     yield from ratios
+
+
+def _in_turns(name: str, job: Job, tools: dict[str, Callable[[], Steps]]) -> tuple[list[Row], list[dict[str, Steps]]]:
+    """Train with the tools in turns. Return a row for each tool, and the costs of each turn."""
+    turns = [{tool: train() for tool, train in tools.items()} for _ in range(job.setup.repeats)]
+    cells = {tool: _cells([turn[tool] for turn in turns], job.log_loss(tool)) for tool in tools}
+    return [{"table": name, "tool": tool, **cells[tool]} for tool in tools], turns
 
 
 def _check(setup: Setup) -> None:
@@ -206,7 +215,7 @@ def _cells(samples: Sequence[Steps], log_loss: float) -> Row:
 
 
 def _ratios(name: str, job: Job, turns: Sequence[dict[str, Steps]], has_aims: bool) -> Iterator[Row]:
-    """Yield goco's costs relative to the peers, its serial part, and for the click log its growth with the rows."""
+    """Yield goco's costs relative to the peers, and its serial part."""
     own = [_whole(turn[GOCO]) for turn in turns]
     for peer in (VOWPAL, POLARS):
         ratios = [ours.seconds / _whole(turn[peer]).seconds for ours, turn in zip(own, turns, strict=True)]
@@ -219,9 +228,19 @@ def _ratios(name: str, job: Job, turns: Sequence[dict[str, Steps]], has_aims: bo
     locked = [100.0 * sum(one.locked_s.values()) / one.alone_s for one in projections]
     yield figure(f"{name}: of these, tasks in the lock", locked, "%")
     yield figure(f"{name}: gain of {N_CORES} cores, projected", [one.gain for one in projections])
-    if has_aims:
-        tenth = replace(job, folder=job.folder.with_name("tenth"))
-        tenth.write("clicks", str(job.setup.n_rows // 10))
-        growth = np.divide(own, [_whole(tenth.goco()) for _ in turns])
-        for quantity, ratios in zip(("time", "memory"), growth.T.tolist(), strict=True):
-            yield figure(f"{name}: {quantity} of goco / that for a tenth of the rows", ratios, at_most=11.0)
+
+
+def _tenfold(small: Job, small_turns: Sequence[dict[str, Steps]]) -> tuple[list[Row], list[Row]]:
+    """Return the rows and the ratios of a click log with ten times the rows. polars would need about 15 GB for it."""
+    job, name = replace(small, folder=small.folder.with_name("tenfold")), "clicks x 10"
+    job.write("clicks", str(10 * job.setup.n_rows))
+    rows, turns = _in_turns(name, job, {GOCO: job.goco, VOWPAL: job.vowpal_wabbit})
+    own = [_whole(turn[GOCO]) for turn in turns]
+    times, memories = np.divide(own, [_whole(turn[VOWPAL]) for turn in turns]).T.tolist()
+    growth = np.divide(own, [_whole(turn[GOCO]) for turn in small_turns]).T.tolist()
+    return rows, [
+        figure(f"{name}: time of goco / {VOWPAL}", times, at_most=TIME_AIMS["clicks"]),
+        figure(f"{name}: memory of goco / {VOWPAL}", memories),
+        figure(f"{name}: time of goco / that for a tenth of the rows", growth[0], at_most=11.0),
+        figure(f"{name}: memory of goco / that for a tenth of the rows", growth[1], at_most=11.0),
+    ]
