@@ -3,15 +3,26 @@
 from __future__ import annotations
 
 import argparse
+import math
+from typing import TYPE_CHECKING
 
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.survival_odds import loss_probability, tolerated_failures
-from goco_mpi.errors import check_range
-from goco_mpi.linear.useful_nodes import GAIN_OF_LARGE_NODE, useful_nodes
+from goco_mpi.data.tasks import notify
+from goco_mpi.errors import InputError, check_range
+from goco_mpi.linear.useful_nodes import GAIN_OF_LARGE_NODE, useful_cores, useful_nodes
 from goco_mpi.mpi import launcher
 from goco_mpi.pieces.ranks import Ranks
 
+if TYPE_CHECKING:
+    from goco_mpi.config.layout import Layout
+    from goco_mpi.data.peak_memory import PeakMemory
+    from goco_mpi.data.run_samples import RunSamples
+    from goco_mpi.data.source import Source
+
 MIB = 2**20
+SLOW_BYTES = 1 << 30
+"""Size of files from which a sample is advised."""
 MIN_GROWTH = 1.1
 """Ratio from which the memory without slow ranks is worth naming."""
 FAILURE_RATE = 0.01
@@ -25,28 +36,27 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.config.notices import notices
     from goco_mpi.config.reading import default_method_of, read_config
     from goco_mpi.data import missing_kernels
-    from goco_mpi.data.peak_memory import peak_memory
-    from goco_mpi.data.readers import open_data
     from goco_mpi.data.row_numbers import count
-    from goco_mpi.data.run_samples import divide
 
     check_range("--ranks", options.ranks, 1, 2**31)
     launcher.limit_threads(launcher.inspect())
     given = read_config(options.experiment, options.set)
     layout = lay_out(given, options.ranks)
-    config = layout.config
-    with open_data(config, streaming=True) as source:
-        samples = divide(config, source, Ranks())
-        config, n_train, marked = samples.config, samples.split.n_train, samples.split.marked
-        n_test, n_marked = samples.split.n_test, 0 if marked is None else count(marked)
-        peak, small = peak_memory(source, samples, layout), source.on_root
-        per_row = source.n_stored / source.n_samples if source.sparse else source.n_features
+    samples, source, peak, n_streams = _examined(layout, layout.config.check.sample and not options.all_rows)
+    config, split, (growth, n_features, *_) = samples.config, samples.split, source.extent()
+    n_marked = 0 if split.marked is None else count(split.marked)
+
+    def about(number: float) -> str:
+        return f"about {float(f'{number:.2g}'):.0f}" if growth > 1.0 else f"{number:.0f}"
+
     if layout.grid is not None:
         from goco_mpi.core.share_models.held_shares import check_size
 
         check_size(samples.objective.n_params)
     chosen = default_method_of(options.experiment, options.set)
     l2 = samples.objective.settings.l2 if samples.objective.settings else 0.0
+    if config.model.l2 is None:
+        l2 /= growth
     l1 = f", l1 = {config.model.l1:.3g}" if config.model.l1 else ""
     copies = int(layout.placement.replication.max())
     labels = "" if samples.labels is None else f", {len(samples.labels.values)} labels"
@@ -55,14 +65,14 @@ def run(options: argparse.Namespace) -> int:
     if peak.standing_in > MIN_GROWTH * peak.calm:
         memory += f", or {_mib(peak.calm)} if no rank is slow"
     lines = {
-        "data": f"{source.n_samples} samples, {source.n_features} features{labels}",
-        "split": f"{n_train - n_marked} samples for training, {n_test + n_marked} for the test"
-        + "; then all for the saved model" * config.refits,
+        "data": f"{about(growth * source.n_samples)} samples, {about(n_features)} features{labels}",
+        "split": f"{about(growth * (split.n_train - n_marked))} samples for training, "
+        f"{about(growth * (split.n_test + n_marked))} for the test" + "; then all for the saved model" * config.refits,
         "model": f"{config.model.kind}, l2 = {l2:.3g}{l1}" + ", positive" * config.model.positive,
         "method": config.method.kind + ("" if chosen is None else f", as {chosen[1]}"),
         "shards": f"{config.data.n_shards}, each on {copies} rank{'s' * (copies > 1)}{reason}",
         "failures": _failures(layout.placement),
-        "memory": memory + "; rank 0 reads all data" * (small and options.ranks > 1),
+        "memory": memory + "; rank 0 reads all data" * (source.on_root and options.ranks > 1),
     }
     if (path := config.path).penalty is not None:
         where = f"{path.folds} folds" if path.folds > 1 else f"{100 * path.held_out:g} % of the training samples"
@@ -73,7 +83,11 @@ def run(options: argparse.Namespace) -> int:
         lines["model"] = f"{config.model.kind}, l2 chosen on {where}, in a short search from strong to weak"
     if config.method.kind == "lbfgs":
         n_outputs = len(samples.labels.values) if samples.labels and config.model.kind == "softmax" else 1
-        lines["nodes"] = _nodes(per_row * n_train, source.n_features, n_outputs, source.sparse)
+        n_entries = growth * split.n_train * (source.n_stored / source.n_samples if source.sparse else n_features)
+        lines["nodes"] = _nodes(n_entries, n_features, n_outputs, source.sparse)
+        lines["cores"] = _cores(n_entries, n_features * n_outputs, source.sparse, n_streams, options.ranks)
+    if growth > 1.0:
+        lines["sample"] = f"only {100 / growth:.2g} % of the data were read; to check every row, add --all-rows"
     if options.ranks == 1:
         del lines["failures"]
     for name, value in lines.items():
@@ -82,6 +96,31 @@ def run(options: argparse.Namespace) -> int:
         print(f"{'notice':>8}  {notice}")
     print(f"{options.experiment} is ready for {options.ranks} rank{'s' * (options.ranks > 1)}.")
     return 0
+
+
+def _examined(layout: Layout, sample: bool) -> tuple[RunSamples, Source, PeakMemory, float]:
+    """Read the data. Return their samples, their closed source, the peak of a rank, and the number of streams."""
+    from goco_mpi.data.files.listing import unpacked_bytes
+    from goco_mpi.data.peak_memory import peak_memory
+    from goco_mpi.data.readers import locate, open_data
+    from goco_mpi.data.readers.formats import PARSED
+    from goco_mpi.data.run_samples import divide
+
+    location = locate(layout.config.data)
+    is_large = location.kind in PARSED and location.by_all
+    if is_large and location.shared_bytes > SLOW_BYTES and not layout.config.check.sample:
+        notify("all rows are checked. For an estimate from a few of them, add --set check.sample=true.")
+    streams = [file.size for file in location.files if unpacked_bytes([file]) > file.size]
+    n_streams = sum(file.size for file in location.files) / max(streams) if streams else math.inf
+    try:
+        with open_data(layout.config, streaming=True, location=location, sample=sample and is_large) as source:
+            samples = divide(layout.config, source, Ranks())
+            return samples, source, peak_memory(source, samples, layout), n_streams
+    except InputError as error:
+        if not (sample and is_large):
+            raise
+        notify(f"all rows are checked, as a sample of them has this fault: {error}")  # it may only lack a rare label
+    return _examined(layout, sample=False)
 
 
 def _mib(n_bytes: float) -> str:
@@ -96,6 +135,17 @@ def _nodes(n_entries: float, n_features: int, n_outputs: int, is_sparse: bool) -
     if small == 1:
         return "these data can use 1; more nodes add memory, but little speed"
     return f"these data can use about {large} with 16 cores or more, or {small} with one core; more add little speed"
+
+
+def _cores(n_entries: float, n_params: int, is_sparse: bool, n_streams: float, n_ranks: int) -> str:
+    """Return how many cores make a rank faster, and how to use more."""
+    n_cores, needs_ranks = useful_cores(n_entries / n_ranks, n_params, is_sparse, n_streams / n_ranks)
+    text = f"a rank can use about {n_cores}"
+    if needs_ranks:
+        return f"{text}; on nodes with {2 * n_cores} or more, start several ranks with goco jobscript --ranks-per-node"
+    if useful_cores(n_entries / n_ranks, n_params, is_sparse)[0] >= 2 * n_cores:
+        return f"{text}; for more, divide the compressed text into more files"
+    return f"{text}; more add little speed"
 
 
 def _failures(placement: Placement) -> str:

@@ -203,6 +203,12 @@ def _lines(found: FirstLook, given: dict[str, Any], method: dict[str, Any], is_g
     if method_class(method.get("kind", "lbfgs")).in_step:
         period = f"this method takes {ROUNDS_IN_PLACE_OF_SECONDS} rounds instead"
     yield from ("", "[checkpoint]", f"every_s = 300  # {period}; after a failure continue with goco run --resume")
+    if found.left_out:
+        yield from (
+            "",
+            "[check]",
+            "sample = true  # goco check reads only a part of the rows, unless you add --all-rows",
+        )
 
 
 def _columns(encoding: Encoding, most_categories: int, is_sample: bool) -> Iterator[str]:

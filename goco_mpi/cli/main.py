@@ -178,6 +178,7 @@ def _add_check(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("experiment", metavar="EXPERIMENT.toml")
     parser.add_argument("--ranks", type=int, default=8, metavar="N", help="number of ranks (default 8)")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="change a key")
+    parser.add_argument("--all-rows", action="store_true", help="check every row, although check.sample is set")
 
 
 def _add_predict(parser: argparse.ArgumentParser) -> None:

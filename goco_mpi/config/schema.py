@@ -222,6 +222,13 @@ class CheckpointConfig(Table, frozen=True):
     refuses this key for them, and edition 2 saves them every 10 rounds unless ``every`` is set."""
 
 
+class CheckConfig(Table, frozen=True):
+    """The command ``goco check``. These keys do not change a run."""
+
+    sample: bool = False
+    """Estimate the size of large tables and svmlight files from a few blocks. ``--all-rows`` overrules it."""
+
+
 class RunConfig(Table, frozen=True):
     """A whole experiment."""
 
@@ -244,6 +251,7 @@ class RunConfig(Table, frozen=True):
     edition: Annotated[int, unit("version"), msgspec.Meta(ge=FIRST_EDITION, le=EDITION)] = FIRST_EDITION
     """Selects a set of defaults. ``goco init`` writes the newest. From edition 2 on, large jobs need less time and
     memory, and have other test rows. Edition 3 gives better models of tables."""
+    check: CheckConfig = CheckConfig()
 
     @property
     def switches(self) -> EditionSwitches:
@@ -324,6 +332,7 @@ def to_dict(config: RunConfig) -> dict[str, Any]:
 
 __all__ = [
     "NODE_KEYS",
+    "CheckConfig",
     "CheckpointConfig",
     "DataConfig",
     "Injection",

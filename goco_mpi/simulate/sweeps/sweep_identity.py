@@ -40,6 +40,7 @@ def identities(config: RunConfig, n_ranks: int, mode: str) -> list[str]:
     An added key only counts if it is set, so that sweeps find the runs that were stored without it.
     """
     tables, defaults, found = to_dict(config), to_dict(RunConfig()), []
+    del tables["check"]
     defaults["method"] = {"average": False, "tolerance": None, "preconditioned": False}
     if common_option(config.method, "momentum", GocoOptions) == 0.0:  # another method has always had a momentum
         defaults["method"]["momentum"] = 0.0

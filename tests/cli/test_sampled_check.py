@@ -1,0 +1,60 @@
+"""``goco check`` sizes large files from a sample if the experiment says so."""
+
+import re
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from goco_mpi.cli.main import main
+from goco_mpi.data import readers
+from goco_mpi.data.files import block_files, text_files
+from goco_mpi.linear import useful_nodes
+
+N_ROWS = 40_000
+
+
+@pytest.fixture
+def table(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(text_files, "BLOCK_BYTES", 8000)
+    monkeypatch.setattr(block_files, "UNSAMPLED_BYTES", 0)
+    monkeypatch.setattr(readers, "SMALL_BYTES", 0)
+    rng = np.random.default_rng(0)
+    words = pd.DataFrame({"user": rng.zipf(1.3, N_ROWS), "shop": rng.integers(900, size=N_ROWS)})
+    table = ("w" + words.astype(str)).assign(x=rng.random(N_ROWS).round(2), y=rng.integers(2, size=N_ROWS))
+    table.to_csv("t.csv", index=False)
+    assert main(["init", "t.csv"]) == 0
+    Path("e.toml").write_text(capsys.readouterr().out)
+    return table
+
+
+def test_a_sample_gives_the_size_of_all_rows(table, capsys):
+    assert main(["check", "e.toml"]) == 0
+    printed = capsys.readouterr().out
+    n_rows, n_features = map(int, re.search(r"about (\d+) samples, about (\d+) features", printed).groups())
+    assert n_rows == pytest.approx(N_ROWS, rel=0.05)
+    assert n_features == pytest.approx(table.user.nunique() + table.shop.nunique(), rel=0.2)
+    assert "% of the data were read; to check every row, add --all-rows" in printed
+
+
+def test_only_the_key_leaves_rows_unchecked(table, capsys):
+    table.loc[3000, "x"] = np.inf
+    table.to_csv("t.csv", index=False)
+    Path("earlier.toml").write_text(Path("e.toml").read_text().partition("[check]")[0])
+    assert [main(["check", *words.split()]) for words in ("e.toml", "e.toml --all-rows", "earlier.toml")] == [0, 2, 2]
+    assert capsys.readouterr().err.count("in row 3000 ") == 2
+
+
+def test_a_sample_without_a_rare_label_refuses_nothing(table, capsys):
+    table.assign(y=table.index == 3000).to_csv("t.csv", index=False)
+    assert main(["check", "e.toml", "--set", "model.guessed=false"]) == 0
+    assert f"  {N_ROWS} samples" in capsys.readouterr().out
+
+
+def test_several_ranks_are_advised_if_the_rows_take_the_time(table, capsys, monkeypatch):
+    for n_entries, is_advised in (useful_nodes.ENTRIES_PER_JOB, False), (100, True):
+        monkeypatch.setattr(useful_nodes, "ENTRIES_PER_JOB", n_entries)
+        assert main(["check", "e.toml", "--ranks", "1", "--set", "data.max_categories=100"]) == 0
+        assert ("--ranks-per-node" in capsys.readouterr().out) == is_advised
