@@ -36,7 +36,7 @@ from goco_mpi.pieces.sums import Reached, Sum, Sums, agreed
 FEW_HELD_OUT = 1 / 8
 """Part of the training rows that the best fit of a search may lack if it is scored as it is."""
 SCORED_TOLERANCE = 3e-3
-"""The tolerance of a fit to many wide rows that is only scored. Its loss then has five digits."""
+"""The tolerance of a fit to many wide rows that is only scored. Its test loss then has about four digits."""
 
 
 @dataclass(frozen=True)

@@ -81,6 +81,7 @@ def logs(tmp_path, monkeypatch):
     return texts
 
 
+@pytest.mark.medium
 def test_every_command_unpacks_its_files_at_once(logs, monkeypatch, capsys):
     def blocks(self, file, blocks=text_files.TextFiles._blocks):
         together.wait(HANG_S)

@@ -176,6 +176,26 @@ def test_score_of_many_rows_is_that_of_a_fit_without_the_test_rows(experiment, m
 
 
 @pytest.mark.medium
+def test_score_of_many_wide_rows_takes_fewer_rounds_and_leaves_the_model(experiment, monkeypatch):
+    for module in "problem", "refit", "solvers.hessian_plan":
+        monkeypatch.setattr(f"goco_mpi.linear.{module}.MAX_WHOLE", 100)
+    tables = experiment(frame := orders(400), "logistic")
+    exact = goco.train(tables, out="exact")
+    monkeypatch.setattr("goco_mpi.linear.refit.MANY_ROWS", 1000)
+    assert not goco.train(tables | {"rounds": 8, "checkpoint": {"every": 3}}, out="run").success
+    assert goco.train(tables, out="run", resume=True).nit < exact.nit
+
+    x, y, run = scaled(frame), frame.is_dear, read_run(Path("run"))
+    model = linear_model.LogisticRegression(solver="newton-cholesky", tol=1e-10)
+    loss = metrics.log_loss(y[IS_TEST], model.fit(x[~IS_TEST], y[~IS_TEST]).predict_proba(x[IS_TEST]))
+    assert run.run["result"]["test_log_loss"]["model"] == pytest.approx(loss, abs=5e-4)
+    np.testing.assert_allclose(predictions(frame), model.fit(x, y).predict_proba(x), atol=1e-5)
+    earlier = read_run(Path("exact"))
+    earlier.run["environment"]["solver"] = 4
+    assert replay(run).agrees and replay(earlier).agrees
+
+
+@pytest.mark.medium
 @pytest.mark.variants(1)
 @pytest.mark.parametrize(
     ("kind", "column", "factor"),

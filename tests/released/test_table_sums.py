@@ -7,7 +7,10 @@ import pandas as pd
 import pytest
 
 from goco_mpi import train
+from goco_mpi.config.schema import DataConfig
 from goco_mpi.data import run_samples
+from goco_mpi.data.files import text_files
+from goco_mpi.data.readers import open_source
 from goco_mpi.linear import checksums
 from goco_mpi.linear.objectives import categorical, table_tiles
 from goco_mpi.record.run_directory import read_run
@@ -63,9 +66,19 @@ def test_a_narrow_table_is_resumed_with_the_checksum_of_its_run(tmp_path, monkey
         patch.setattr(checksums, "of_rows", of_release)
         assert not train(keys | {"rounds": 4}, out=out).success
     assert asked == {False}
-    for path in [out / "run.json", *out.rglob("complete.json")] if is_earlier else ():
+    for path in [out / "run.json", *tmp_path.rglob("complete.json")] if is_earlier else ():
         document = json.loads(path.read_text())
         del document["data"]["expands_tables"]
         path.write_text(json.dumps(document))
     (tmp_path / "t.csv").touch()
     assert train(keys, out=out, resume=True).success
+
+
+def test_only_the_newest_rules_read_large_text_in_larger_blocks(tmp_path, monkeypatch):
+    monkeypatch.setattr(text_files, "BLOCK_BYTES", 1000)
+    table = pd.DataFrame(np.random.default_rng(0).integers(10**7, size=(1300, 13))).add_prefix("c")
+    table.to_csv(path := tmp_path / "t.csv", index=False)
+    for rules, block_bytes in (5, 1000), (6, 2000):
+        with open_source(DataConfig(source=str(path), target="c0", table_rules=rules), 0) as source:
+            assert len(source.blocks) == pytest.approx(path.stat().st_size / block_bytes, abs=2)
+            np.testing.assert_array_equal(source.features(0, len(table)), table.iloc[:, 1:])

@@ -48,7 +48,7 @@ def decoded(text: bytes, encoding: str | None) -> str:
         return text.decode()
     found = text.decode(errors="surrogateescape")
     if len(found) == len(text):  # no character is in UTF-8
-        return codecs.charmap_decode(text, "strict", _WINDOWS)[0]  # type: ignore[arg-type]
+        return codecs.charmap_decode(text, "strict", _WINDOWS)[0]
     for byte in range(128, 256):
         found = found.replace(chr(_ESCAPED + byte), _WINDOWS[byte])
     return found

@@ -91,12 +91,8 @@ def divide(problem: Problem, plan: PathPlan) -> Sums[tuple[Division, Array]]:
     def weights(piece: int) -> Array:
         rows = problem.read(piece)
         parts = (part for fold in range(n_folds) for part in division.parts(problem, plan, fold, piece))
-        return np.ravel(
-            [
-                by_class(rows, rows.weights),
-                *(by_class(rows, vectors.mapped(np.multiply, rows.weights, part)) for part in parts),
-            ]
-        )
+        of_parts = (by_class(rows, vectors.mapped(np.multiply, rows.weights, part)) for part in parts)
+        return np.ravel([by_class(rows, rows.weights), *of_parts])
 
     class_ends = (yield Sum("rows", sizes, 0.01)).round().astype(np.int64).reshape(-1, n_classes).cumsum(axis=0)
     division = Division(tuple(class_ends.sum(axis=1).tolist()))
@@ -181,9 +177,8 @@ def _spread(plan: PathPlan) -> SpreadFolds:
 
 def classes_of(rows: WeightedRows) -> NDArray[np.intp]:
     """Return the number of each row's class."""
-    return vectors.mapped(
-        lambda own: np.maximum(own, 0.0).astype(np.intp), rows.targets, out=np.empty(rows.n_rows, np.intp)
-    )
+    classes = np.empty(rows.n_rows, np.intp)
+    return vectors.mapped(lambda own: np.maximum(own, 0.0).astype(np.intp), rows.targets, out=classes)
 
 
 def _places(problem: Problem, plan: PathPlan, piece: int) -> Places:
