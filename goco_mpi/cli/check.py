@@ -16,6 +16,7 @@ from goco_mpi.pieces.ranks import Ranks
 
 if TYPE_CHECKING:
     from goco_mpi.config.layout import Layout
+    from goco_mpi.data.extent import Extent
     from goco_mpi.data.peak_memory import PeakMemory
     from goco_mpi.data.run_samples import RunSamples
     from goco_mpi.data.source import Source
@@ -42,8 +43,8 @@ def run(options: argparse.Namespace) -> int:
     launcher.limit_threads(launcher.inspect())
     given = read_config(options.experiment, options.set)
     layout = lay_out(given, options.ranks)
-    samples, source, peak, n_streams = _examined(layout, layout.config.check.sample and not options.all_rows)
-    config, split, (growth, n_features, *_) = samples.config, samples.split, source.extent()
+    samples, source, extent, peak, n_streams = _examined(layout, layout.config.check.sample and not options.all_rows)
+    config, split, growth, n_features = samples.config, samples.split, extent.growth, extent.n_features
     n_marked = 0 if split.marked is None else count(split.marked)
 
     def about(number: float) -> str:
@@ -59,7 +60,8 @@ def run(options: argparse.Namespace) -> int:
         l2 /= growth
     l1 = f", l1 = {config.model.l1:.3g}" if config.model.l1 else ""
     copies = int(layout.placement.replication.max())
-    labels = "" if samples.labels is None else f", {len(samples.labels.values)} labels"
+    bound = "at least " if growth > 1.0 else ""
+    labels = "" if samples.labels is None else f", {bound}{len(samples.labels.values)} labels"
     reason = f", as {default_copies(given, options.ranks)[1]}" if chooses_copies(given, options.ranks) else ""
     memory = f"a rank needs about {_mib(peak.standing_in)} at its peak"
     if peak.standing_in > MIN_GROWTH * peak.calm:
@@ -87,7 +89,7 @@ def run(options: argparse.Namespace) -> int:
         lines["nodes"] = _nodes(n_entries, n_features, n_outputs, source.sparse)
         lines["cores"] = _cores(n_entries, n_features * n_outputs, source.sparse, n_streams, options.ranks)
     if growth > 1.0:
-        lines["sample"] = f"only {100 / growth:.2g} % of the data were read; to check every row, add --all-rows"
+        lines["sample"] = f"these are estimates from {source.n_samples} rows; to check every row, add --all-rows"
     if options.ranks == 1:
         del lines["failures"]
     for name, value in lines.items():
@@ -98,8 +100,8 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _examined(layout: Layout, sample: bool) -> tuple[RunSamples, Source, PeakMemory, float]:
-    """Read the data. Return their samples, their closed source, the peak of a rank, and the number of streams."""
+def _examined(layout: Layout, sample: bool) -> tuple[RunSamples, Source, Extent, PeakMemory, float]:
+    """Read the data. Return their samples, closed source and size, the peak of a rank, and the number of streams."""
     from goco_mpi.data.files.listing import unpacked_bytes
     from goco_mpi.data.peak_memory import peak_memory
     from goco_mpi.data.readers import locate, open_data
@@ -114,8 +116,8 @@ def _examined(layout: Layout, sample: bool) -> tuple[RunSamples, Source, PeakMem
     n_streams = sum(file.size for file in location.files) / max(streams) if streams else math.inf
     try:
         with open_data(layout.config, streaming=True, location=location, sample=sample and is_large) as source:
-            samples = divide(layout.config, source, Ranks())
-            return samples, source, peak_memory(source, samples, layout), n_streams
+            samples, extent = divide(layout.config, source, Ranks()), source.extent()
+            return samples, source, extent, peak_memory(source, extent, samples, layout), n_streams
     except InputError as error:
         if not (sample and is_large):
             raise

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import math
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
 
 
 class Extent(NamedTuple):
@@ -23,3 +28,19 @@ class Extent(NamedTuple):
     n_features: int
     n_words: int = 0
     widest: int = 0
+
+
+def values_in_all(blocks: Sequence[NDArray[Any]], growth: float) -> int:
+    """Estimate the different values in ``growth`` times as many blocks, given the different ones of each block.
+
+    Values in only one block give the rate of new ones, and those in two how fast it falls (Good & Toulmin, Biometrika
+    43, 1956). It is taken to fall with a power of the size. Counts of rows would mislead in a sorted table. There, one
+    value of each block is not new, as it has begun in the block before.
+    """
+    counts = np.unique(np.concatenate(blocks), return_counts=True)[1]
+    n_once, n_twice = (int(np.count_nonzero(counts == times)) for times in (1, 2))
+    if n_once <= len(blocks):
+        return len(counts)
+    power = 1.0 - 2.0 * n_twice / n_once * len(blocks) / max(len(blocks) - 1, 1)
+    gain = (math.pow(growth, power) - 1.0) / power if power else math.log(growth)
+    return len(counts) + round((n_once - len(blocks)) * gain)

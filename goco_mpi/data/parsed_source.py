@@ -247,7 +247,8 @@ class ParsedSource(BlockSource, Generic[P]):
     def each_block(self, task_of: Callable[[int], Callable[[], T]], places: Iterable[int]) -> Iterator[T]:
         """See `Source`. The tasks run in all threads, and streams are read side by side."""
         lanes = itertools.groupby(places, lambda place: self.content.stream_of(self.blocks[place].file))
-        return in_lanes(map(task_of, list(own)) for _, own in lanes)
+        tasks = (map(task_of, list(own)) for _, own in lanes)
+        return in_lanes(tasks, n_ahead=2)  # features can be far larger than their text
 
     def located(self, block: Block, error: CellError) -> InputError:
         """Return the error for a wrong value, with its file and row."""
@@ -400,7 +401,10 @@ class ParsedSource(BlockSource, Generic[P]):
 
     def extent(self) -> Extent:
         """See `Source`."""
-        return Extent(1.0 / (1.0 - self.content.left_out), self.n_features)
+        if not self.content.left_out:
+            return super().extent()
+        n_rows = self.content.rows_of_all({block: self._size(place) for place, block in enumerate(self.blocks)})
+        return Extent(n_rows / self.n_samples, self.n_features)
 
     def forget(self) -> None:
         """See `Source`."""

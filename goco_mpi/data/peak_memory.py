@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from goco_mpi.compute import threads
 from goco_mpi.config.layout import Layout
+from goco_mpi.data.extent import Extent
 from goco_mpi.data.parsed_source import ParsedSource
 from goco_mpi.data.row_size import RowSize, sampled_size
 from goco_mpi.data.run_samples import RunSamples
@@ -40,9 +41,9 @@ class PeakMemory(NamedTuple):
     standing_in: float
 
 
-def peak_memory(source: Source, samples: RunSamples, layout: Layout) -> PeakMemory:
+def peak_memory(source: Source, extent: Extent, samples: RunSamples, layout: Layout) -> PeakMemory:
     """Return the estimate for a source that one process has opened. Ranks are taken to have as many threads as it."""
-    extent, n_ranks = source.extent(), layout.n_workers
+    n_ranks = layout.n_workers
     row = _row_size(source, samples)._replace(n_features=extent.n_features, widest=extent.widest)
     n_all, n_train = extent.growth * source.n_samples, extent.growth * samples.split.n_train
     n_own, n_test = n_train / n_ranks, (n_all - n_train) / n_ranks
@@ -58,9 +59,8 @@ def peak_memory(source: Source, samples: RunSamples, layout: Layout) -> PeakMemo
         tiled = row.position_bytes * row.n_ones * (n_ranks > 1)  # see TableTiles
 
     def training(n_read: float, n_computed: float) -> float:
-        return (
-            (n_read + n_test) * (row.stored + ROW_BYTES) + n_computed * tiled + _method(row, n_train, samples, layout)
-        )
+        of_rows = (n_read + n_test) * (row.stored + ROW_BYTES) + n_computed * tiled
+        return of_rows + _method(row, n_train, samples, layout)
 
     n_read = n_own if defers_copies else n_held
     loading = _loading(source, row, n_all, n_read + n_test, n_ranks)

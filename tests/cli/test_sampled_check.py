@@ -36,7 +36,26 @@ def test_a_sample_gives_the_size_of_all_rows(table, capsys):
     n_rows, n_features = map(int, re.search(r"about (\d+) samples, about (\d+) features", printed).groups())
     assert n_rows == pytest.approx(N_ROWS, rel=0.05)
     assert n_features == pytest.approx(table.user.nunique() + table.shop.nunique(), rel=0.2)
-    assert "% of the data were read; to check every row, add --all-rows" in printed
+    assert "rows; to check every row, add --all-rows" in printed
+
+
+def estimates(capsys, *options):
+    assert main(["check", "e.toml", *options]) == 0
+    return list(map(int, re.search(r"about (\d+) samples, about (\d+) features", capsys.readouterr().out).groups()))
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("n_adjacent", [3, 100, 5000])
+def test_a_sample_gives_the_features_of_a_sorted_table(table, capsys, n_adjacent):
+    table.assign(user=[f"w{row // n_adjacent:05}" for row in table.index], shop="a").to_csv("t.csv", index=False)
+    assert estimates(capsys)[1] == pytest.approx(N_ROWS / n_adjacent + 2, rel=0.25)
+
+
+def test_a_sample_gives_the_rows_of_plain_and_compressed_files(table, capsys):
+    Path("parts").mkdir()
+    table[:36_000].to_csv("parts/a.csv.gz", index=False)
+    table[36_000:].to_csv("parts/b.csv", index=False)
+    assert estimates(capsys, "--set=data.source=parts")[0] == pytest.approx(N_ROWS, rel=0.1)
 
 
 def test_only_the_key_leaves_rows_unchecked(table, capsys):

@@ -5,8 +5,10 @@ from __future__ import annotations
 import functools
 import itertools
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from pathlib import PurePath
 from typing import Any, NamedTuple
 
 from goco_mpi.compute import threads
@@ -57,6 +59,7 @@ class BlockFiles(ABC):
 
     def __init__(self, files: Sequence[DataFile]) -> None:
         self.files = files
+        self._covered = Counter[int]()  # the bytes of each file in the sample
         self._starts = [0, *itertools.accumulate(max(1, file.size) for file in files)]
         self.counts: list[int] = []
 
@@ -136,7 +139,7 @@ class BlockFiles(ABC):
     def sample(self) -> Iterator[tuple[Block, float]]:
         """Yield a few runs of blocks from the beginning to the end, as `share`; of a stream the first ones."""
         is_small = self._starts[-1] <= UNSAMPLED_BYTES
-        files, covered = _spread(len(self.files), len(self.files) if is_small else SAMPLED_BLOCKS), 0
+        files, covered = _spread(len(self.files), len(self.files) if is_small else SAMPLED_BLOCKS), Counter[int]()
         most = SAMPLED_BLOCKS if is_small else SAMPLED_BLOCKS // len(files)
         for file in files:
             size = max(1, self.files[file].size)
@@ -146,15 +149,26 @@ class BlockFiles(ABC):
                         size = min(position, size - 1)
                         break
                     yield Block(file, number), 0.0
-                covered += size
+                covered[file] = size
                 continue
             starts, runs = list(self.positions(file)), self.runs(file)
             ends, n_blocks = [0, *starts[1:], size], len(starts)
             for number in (one for run in _spread(len(runs), n_blocks if is_small else most) for one in runs[run]):
-                covered += ends[number + 1] - ends[number]
+                covered[file] += ends[number + 1] - ends[number]
                 yield Block(file, number), 0.0
-            covered += 0 if n_blocks else size
-        self.left_out = 1.0 - covered / self._starts[-1]
+            covered[file] += 0 if n_blocks else size
+        self._covered, self.left_out = covered, 1.0 - covered.total() / self._starts[-1]
+
+    def rows_of_all(self, sampled_rows: Mapping[Block, int]) -> float:
+        """Estimate the number of rows from those of a `sample`. Each compression has its own rows per byte."""
+        endings, rows, sizes = [PurePath(file.path).suffix for file in self.files], Counter[str](), Counter[str]()
+        for block, n_rows in sampled_rows.items():
+            rows[endings[block.file]] += n_rows
+        for number, size in self._covered.items():
+            sizes[endings[number]] += size
+        rates = {ending: rows[ending] / size for ending, size in sizes.items() if size}
+        usual = rows.total() / sizes.total()
+        return sum(file.size * rates.get(ending, usual) for file, ending in zip(self.files, endings, strict=True))
 
     def subject(self, file: int) -> str:
         """Return the beginning of an error message about a file."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -97,20 +96,6 @@ class WordSample:
             return len(counts)
         by_hashes, by_rows = len(counts) * _N_HASHES / self._limit, len(counts) * self.n_rows / int(counts.sum())
         return by_rows if by_hashes > 0.85 * by_rows else by_hashes  # a frequent word may have been left out
-
-    def n_different_in(self, growth: float) -> float:
-        """Return an estimate of the different words in ``growth`` times as many rows.
-
-        The words that occur once give the rate of new ones, and those that occur twice how fast it falls (Good &
-        Toulmin, Biometrika 43, 1956). It is taken to fall with a power of the rows.
-        """
-        counts = self.read()[1]
-        n_once, n_twice = (int(np.count_nonzero(counts == times)) for times in (1, 2))
-        if not n_once:
-            return self.n_different()
-        power = 1.0 - 2.0 * n_twice / n_once
-        n_new = n_once * ((math.pow(growth, power) - 1.0) / power if power else math.log(growth))
-        return self.n_different() * (1.0 + n_new / len(counts))
 
     def _thin(self, merge: bool = True) -> None:
         if not self._parts:

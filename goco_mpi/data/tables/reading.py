@@ -323,14 +323,6 @@ class Reading:
         of_pairs = (math.prod(sizes.get(name, BINS_OF_PAIR) for name in pair) for pair in self._derived.pairs)
         return [min(size, self._config.most_categories) for size in (*sizes.values(), *of_pairs)]
 
-    def n_values_in(self, column: Column, growth: float) -> float:
-        """Return about the number of values that a categorical feature has in ``growth`` times the known rows."""
-        if (evidence := self._evidence.get(column.name)) is None or self._columns[column.name].kind != "category":
-            return column.width  # a pair, or bins
-        if column.name in self._examined and not self.trusts_names_only:  # in all rows
-            growth = 1.0
-        return max(column.width, evidence.words.n_different_in(growth) + evidence.numbers.n_different_in(growth))
-
     def _unused(self, features: list[Column]) -> list[str]:
         found = self._identifying & self._named if self.trusts_names_only else self._identifying
         unused = [column.name for column in features if column.kind == "other" or column.name in found]
