@@ -182,7 +182,7 @@ class Matrix:
 
     def block_pull_back(self, block: Features, values: Array, out: Array) -> None:
         """Add the transpose of a `block` times ``values`` to ``out``."""
-        out[: self.n_features] += (values.T @ block).T if self.is_dense else block.T @ values
+        out[: self.n_features] += values.T.dot(block).T if self.is_dense else block.T @ values
         if self.intercept:
             out[-1] += values.sum(axis=0)
 
