@@ -148,7 +148,7 @@ class ModelPass:
                 if wrong_cut := self._take(block, work):
                     return wrong_cut
             self._progress.show(f"{self._n_rows} rows")
-            return {rank for rank, waiting in enumerate(arrived) if len(waiting) < RESULTS_AHEAD * turn}
+            return {rank for rank, waiting in enumerate(arrived) if len(waiting) < self._n_ahead * turn}
 
         senders: set[int] | WrongCutError | None = set(range(ranks.size))
         with contextlib.closing(self._blocks(ranks, turn, work)) as blocks:
@@ -165,6 +165,11 @@ class ModelPass:
         left_out = [f"rows {which} are left out: {count}." for which, count in counts.items() if count]
         for text in filter(None, [*self._samples.notices, *left_out, unseen_notice(self._unseen)]):
             notify(text)
+
+    @property
+    def _n_ahead(self) -> int:
+        """The results that may wait for each thread, and on rank 0 for each rank. They grow with the classes."""
+        return math.ceil(2 * RESULTS_AHEAD / max(len(self.model.labels), 2))
 
     def _turn_length(self, n_ranks: int) -> int:
         """Return the number of blocks that a rank takes at a time: up to a row group, which it then decodes once."""
@@ -195,7 +200,7 @@ class ModelPass:
                 first_rank += n_seats
 
         try:
-            yield from in_lanes(own_lanes())
+            yield from in_lanes(own_lanes(), self._n_ahead)
         except InputError as error:  # a file cannot be opened
             yield _Block((0, 0), 0, error)
         finally:

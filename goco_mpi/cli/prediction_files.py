@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.data.input_file import as_input_error
-from goco_mpi.data.tables.arrays import of_numpy, texts, where, whole
+from goco_mpi.data.tables.arrays import of_numpy, texts, where
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.record.atomic_files import atomic_file
 
@@ -88,7 +88,8 @@ class Output:
                 return _printed_floats(np.ascontiguousarray(column, np.float64))
             words = _printed(column.tolist())
             return words if column.dtype.kind in "fiu" else self._as_text(words)
-        column = whole(column)
+        if isinstance(column, pa.ChunkedArray):  # Arrow cannot join all dictionaries
+            return pa.concat_arrays([_printed(()), *map(self._cells, column.chunks)])
         if pa.types.is_dictionary(column.type) and len(column.dictionary) <= len(column):
             return self._cells(column.dictionary).take(column.indices)
         if column.type in (pa.string(), _TEXT) or pa.types.is_integer(column.type):

@@ -16,7 +16,7 @@ from goco_mpi.compute import threads
 T = TypeVar("T")
 
 RESULTS_AHEAD = 8
-"""Results per thread that may wait in `in_lanes`. They take about as much memory as parsing does."""
+"""Results per thread that may wait in `in_lanes`. If each is as large as its text, parsing needs more than these."""
 PROGRESS_PERIOD_S = 10.0
 quiet = False
 """Whether this process prints neither progress nor notices about the data, as with ``--quiet``."""

@@ -116,5 +116,7 @@ def test_keys_stay_text():
     columns = [column, column.dictionary_encode(), column.cast(pa.large_string())]
     assert written(columns) == [marked] * 3
     assert written(columns, raw=True) == [[word or "" for word in words]] * 3
+    of_groups = [pa.array(own).dictionary_encode("encode") for own in (words[:3], words[3:])]
+    assert written([pa.chunked_array(of_groups), column]) == [marked] * 2
     typed = [[-1, None], [True, None], [1.0, None], [datetime.date(2024, 1, 31), None], [None, None]]
     assert written(list(map(pa.array, typed))) == [[cell, ""] for cell in ("-1", "True", "1.0", "2024-01-31", "")]
