@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+import numpy as np
+
 from goco_mpi.compute import threads
 from goco_mpi.config.layout import Layout
 from goco_mpi.data.extent import Extent
@@ -24,8 +26,10 @@ PYTHON_BYTES, ARROW_BYTES, SCIPY_BYTES = 65 * MIB, 45 * MIB, 20 * MIB
 """A process with numpy and MPI, and the further libraries for tables and for sparse rows."""
 WORD_BYTES = 200
 """A category of a table: as text in Python, in the stored encoding, and in its hash table."""
-ROW_BYTES, PARSED_CATEGORY_BYTES = 48, 8
-"""The vectors with a number per row; and a cell of a category while it is read, with its part of the block's words."""
+ROW_BYTES = 48
+"""The vectors with a number per row."""
+CODE_BYTES, RARE_WORD_BYTES, MANY_VALUES = 4, 4, 1 << 13
+"""A cell of a category while it is read, and its part of the block's words if the column has so many values."""
 SPLIT_BYTES = 18
 """The arrays over all rows, per row, unless each rank only lists its own rows."""
 WHOLE_VECTORS, SLICED_VECTORS, HESSIAN_COPIES = 18, 14, 4
@@ -96,7 +100,9 @@ def _loading(source: Source, row: RowSize, n_all: float, n_read: float, n_ranks:
         return final
     parsed = row.stored
     if source.layout is not None:
-        parsed = row.value_bytes * len(source.layout.means) + PARSED_CATEGORY_BYTES * (len(source.layout.starts) - 1)
+        widths = np.diff(source.layout.starts)
+        of_words = CODE_BYTES * len(widths) + RARE_WORD_BYTES * int(np.count_nonzero(widths > MANY_VALUES))
+        parsed = row.value_bytes * len(source.layout.means) + of_words
     return max(final, n_parsed * (parsed + ROW_BYTES) + _reading(source))
 
 
