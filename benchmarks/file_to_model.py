@@ -231,13 +231,14 @@ def _ratios(name: str, job: Job, turns: Sequence[dict[str, Steps]], has_aims: bo
 
 
 def _tenfold(small: Job, small_turns: Sequence[dict[str, Steps]]) -> tuple[list[Row], list[Row]]:
-    """Return the rows and the ratios of a click log with ten times the rows. polars would need about 15 GB for it."""
-    job, name = replace(small, folder=small.folder.with_name("tenfold")), "clicks x 10"
+    """Return the rows and the ratios of ten times the clicks, in a third of the turns. polars would need 15 GB."""
+    setup = replace(small.setup, repeats=max(small.setup.repeats // 3, 1))
+    job, name = replace(small, setup=setup, folder=small.folder.with_name("tenfold")), "clicks x 10"
     job.write("clicks", str(10 * job.setup.n_rows))
     rows, turns = _in_turns(name, job, {GOCO: job.goco, VOWPAL: job.vowpal_wabbit})
     own = [_whole(turn[GOCO]) for turn in turns]
     times, memories = np.divide(own, [_whole(turn[VOWPAL]) for turn in turns]).T.tolist()
-    growth = np.divide(own, [_whole(turn[GOCO]) for turn in small_turns]).T.tolist()
+    growth = np.divide(own, np.median([_whole(turn[GOCO]) for turn in small_turns], axis=0)).T.tolist()
     return rows, [
         figure(f"{name}: time of goco / {VOWPAL}", times, at_most=TIME_AIMS["clicks"]),
         figure(f"{name}: memory of goco / {VOWPAL}", memories),
