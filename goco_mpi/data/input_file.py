@@ -76,6 +76,8 @@ class InputFile(io.FileIO):
         with suppress(OSError):  # this saves a copy; `readinto` tries again, and reports the error
             first = os.read(self.fileno(), min(size, 2**30))
         self.bytes_read += len(first)
+        if len(first) == size:
+            return first
         rest = np.empty(size - len(first), np.uint8)
         return first + rest[: self.readinto(rest)].tobytes()
 

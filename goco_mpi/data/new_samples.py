@@ -33,6 +33,9 @@ from goco_mpi.errors import InputError
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record.run_directory import read_run
 
+FEW_LABELS = 8
+"""Classes up to which new rows may have large blocks. With more, their probabilities would take too much memory."""
+
 
 @dataclass(eq=False)
 class NewRows:
@@ -154,6 +157,9 @@ class NewSamples:
             with as_input_error(f"{table.subject(0)} cannot be read"):
                 plan = with_decimal(plan, trained, table.first_rows, table.separator)
         self._plan, table.decimal = plan, plan.decimal
+        has_few_outputs = prepared.labels is None or len(prepared.labels) <= FEW_LABELS
+        if trained.plan.switches.enlarges_blocks and trained.sparse and has_few_outputs:  # BLAS rounds by a row's place
+            table.block_bytes = table.large_block_bytes
         self._encoding.prepare()
 
     def _with_targets(self, plan: Plan, table: TableFiles) -> Plan:

@@ -7,6 +7,7 @@ import pandas as pd
 import pytest
 
 from goco_mpi import train
+from goco_mpi.cli.main import main
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data import run_samples
 from goco_mpi.data.files import text_files
@@ -82,3 +83,19 @@ def test_only_the_newest_rules_read_large_text_in_larger_blocks(tmp_path, monkey
         with open_source(DataConfig(source=str(path), target="c0", table_rules=rules), 0) as source:
             assert len(source.blocks) == pytest.approx(path.stat().st_size / block_bytes, abs=2)
             np.testing.assert_array_equal(source.features(0, len(table)), table.iloc[:, 1:])
+
+
+def test_larger_blocks_leave_the_predictions_as_they_are(tmp_path, monkeypatch, capsys):
+    def predicted():
+        assert main(["predict", str(tmp_path / "run"), str(tmp_path / "t.csv"), "--probabilities"]) == 0
+        return capsys.readouterr().out
+
+    def fetch(self, block, fetch=text_files.TextFiles.fetch):
+        sizes.add(self.block_bytes)
+        return fetch(self, block)
+
+    train(experiment(tmp_path, 12), out=tmp_path / "run")
+    whole, sizes = predicted(), set()
+    monkeypatch.setattr(text_files, "BLOCK_BYTES", 1400)
+    monkeypatch.setattr(text_files.TextFiles, "fetch", fetch)
+    assert predicted() == whole and sizes == {2800}
