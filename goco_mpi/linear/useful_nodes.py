@@ -17,7 +17,7 @@ GAIN_OF_LARGE_NODE = 10.0
 """Speed of a node with 16 cores or more, relative to one core. It is assumed from the projection for 128 cores."""
 SERIAL_SHARE, UNPACKING_SHARE = 0.1, 0.15
 """Part of a job's work on each row that only one thread of a rank can do, and that only one for each stream can."""
-ENTRIES_PER_JOB, JOB_ENTRIES_PER_PARAMETER = 6e6, 3.0
+ENTRIES_PER_JOB, JOB_ENTRIES_PER_PARAMETER = 8e6, 5.0
 """Sparse entries whose whole job takes as long as the start of a rank, and as its serial work on a parameter."""
 
 
