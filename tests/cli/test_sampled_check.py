@@ -51,6 +51,11 @@ def test_a_sample_gives_the_features_of_a_sorted_table(table, capsys, n_adjacent
     assert estimates(capsys)[1] == pytest.approx(N_ROWS / n_adjacent + 2, rel=0.25)
 
 
+def test_a_sample_gives_the_features_of_a_pair(table, capsys):
+    n_features = table.user.nunique() + table.shop.nunique() + table.groupby(["user", "shop"]).ngroups
+    assert estimates(capsys, '--set=data.pairs=[["user", "shop"]]')[1] == pytest.approx(n_features, rel=0.25)
+
+
 def test_a_sample_gives_the_rows_of_plain_and_compressed_files(table, capsys):
     Path("parts").mkdir()
     table[:36_000].to_csv("parts/a.csv.gz", index=False)

@@ -30,7 +30,7 @@ from goco_mpi.data.readers.formats import open_table
 from goco_mpi.data.row_numbers import Rows
 from goco_mpi.data.source import Values
 from goco_mpi.data.tables import cells
-from goco_mpi.data.tables.arrays import hashes, take, texts, to_numpy
+from goco_mpi.data.tables.arrays import take, texts, to_numpy
 from goco_mpi.data.tables.columns import Plan, listed, similar
 from goco_mpi.data.tables.encoding import reading_keys
 from goco_mpi.data.tables.evidence import Findings
@@ -321,21 +321,19 @@ class TableSource(ParsedSource[Any]):
 
     def extent(self) -> Extent:
         """See `Source`."""
+
+        def values_of(rows: TableRows) -> list[NDArray[np.int32]]:
+            return [np.unique(positions) for positions in self.encoding.positions(rows)]
+
         growth, known, hashed = super().extent().growth, [], []
-        estimates = self._values_in_all(growth) if growth > 1.0 else {}
-        for column in self.encoding.categorical:
-            n_values = max(column.width, estimates.get(column.name, 0))
+        blocks = self.each_own_block(values_of) if growth > 1.0 else ()
+        for column, *of_blocks in zip(self.encoding.categorical, *blocks, strict=True):
+            n_values = max(column.width, values_in_all(of_blocks, growth)) if of_blocks else column.width
             if column.n_hashes or n_values > max(column.width, self._config.most_categories):
                 hashed.append(self._config.n_hashes(n_values) if n_values > column.width else column.width)
             else:
                 known.append(n_values)
         return Extent(growth, self.encoding.starts[0] + sum(known + hashed), sum(known), max(known + hashed, default=0))
-
-    def _values_in_all(self, growth: float) -> dict[str, int]:
-        """Estimate from a sample how many values each column of words has."""
-        names = [column.name for column in self._plan.features if column.kind == "category"]
-        blocks = list(self.each_own_block(lambda rows: [hashes(words.used()) for words in rows.categories]))
-        return {name: values_in_all(own, growth) for name, *own in zip(names, *blocks, strict=True)}
 
     def forget(self) -> None:
         """See `Source`."""
