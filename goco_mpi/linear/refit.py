@@ -232,11 +232,14 @@ def _begun(problem: Problem, refit: RefitPlan, plan: PathPlan | None, state: Ref
 def _may_be_rough(problem: Problem, fit: InterimResult, n_rows: int) -> bool:
     """Return whether the last digits of the first fit take many rounds, and do not show in its score.
 
-    A warm start may know the test rows, which a rough fit would not forget.
+    A warm start may know the test rows, which a rough fit would not forget. With a log link, rare categories
+    settle last, and can change the test loss by several percent.
     """
+    if problem.scores_exact_fit or problem.objective.has_log_link:
+        return False
     penalty, is_large = problem.objective.penalty, n_rows >= MANY_ROWS and problem.objective.n_features > MAX_WHOLE
     is_cold = isinstance(fit, Start) and not fit.first_params.any()
-    return bool(is_large and is_cold and penalty.is_smooth and penalty.l2.any() and not problem.scores_exact_fit)
+    return bool(is_large and is_cold and penalty.is_smooth and penalty.l2.any())
 
 
 def _fit_training_rows(

@@ -175,10 +175,21 @@ def test_score_of_many_rows_is_that_of_a_fit_without_the_test_rows(experiment, m
     assert scored == ("search_rows" if few_held_out else "training_rows")
 
 
-@pytest.mark.medium
-def test_score_of_many_wide_rows_takes_fewer_rounds_and_leaves_the_model(experiment, monkeypatch):
+@pytest.fixture
+def wide(monkeypatch):
     for module in "problem", "refit", "solvers.hessian_plan":
         monkeypatch.setattr(f"goco_mpi.linear.{module}.MAX_WHOLE", 100)
+
+
+@pytest.mark.medium
+def test_score_with_a_log_link_keeps_its_digits_on_many_wide_rows(experiment, monkeypatch, wide):
+    exact = goco.train(tables := experiment(orders(400), "poisson"))
+    monkeypatch.setattr("goco_mpi.linear.refit.MANY_ROWS", 1000)
+    assert goco.train(tables).test_score == pytest.approx(exact.test_score, abs=1e-9)
+
+
+@pytest.mark.medium
+def test_score_of_many_wide_rows_takes_fewer_rounds_and_leaves_the_model(experiment, monkeypatch, wide):
     tables = experiment(frame := orders(400), "logistic")
     exact = goco.train(tables, out="exact")
     monkeypatch.setattr("goco_mpi.linear.refit.MANY_ROWS", 1000)
