@@ -69,7 +69,7 @@ def percents(session: Session, data: dict[str, str], repeats: int, from_disk: bo
             session.from_root(lambda: _leave_cache(data["source"]))
         with contextlib.ExitStack() as stack:
             began_s = clock()
-            rows = loading.load(session, layout, stack)[1].rows
+            rows = loading.load(session, layout, stack)[2].rows
             assert rows is not None
             loaded_s = clock()
             stamp = same_data.stamp_of_files(config.data) if session.root else None

@@ -69,6 +69,8 @@ class Layout:
     grid : Grid or None
         The groups of exact GOCO, from which its topology and placement follow.
     rates_version : int
+    dealt : PieceHolders or None
+        The holders after the nodes were timed.
     """
 
     config: RunConfig
@@ -79,6 +81,11 @@ class Layout:
     code: Code | None = None
     grid: Grid | None = None
     rates_version: int = RATES_VERSION
+    dealt: PieceHolders | None = None
+
+    def with_holders(self, holders: PieceHolders) -> Layout:
+        """Return the layout of exact sums with another deal of its pieces."""
+        return replace(self, placement=of_pieces(holders), dealt=holders)
 
     @property
     def n_workers(self) -> int:
@@ -94,7 +101,7 @@ class Layout:
     @functools.cached_property
     def piece_holders(self) -> PieceHolders:
         """The holders of the shards, if each round is a sum that does not wait for slow ranks."""
-        return _piece_holders(self.config, self.n_workers)
+        return self.dealt or _piece_holders(self.config, self.n_workers)
 
     @functools.cached_property
     def completion_rates(self) -> Array:

@@ -17,7 +17,7 @@ from typing import Any, Literal, cast
 
 import numpy as np
 
-from goco_mpi.core.placement import Placement
+from goco_mpi.core.placement import Placement, of_pieces
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data import slow_readers, standardize
 from goco_mpi.data.readers import Location
@@ -29,6 +29,7 @@ from goco_mpi.data.tasks import notify
 from goco_mpi.errors import RunError
 from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.linear.preparation import Preparation
+from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.memory import check_rows
 
@@ -48,13 +49,14 @@ class _OnFirstNodeError(RunError):
 
 
 def load_without_late(
-    ranks: Ranks, placement: Placement, location: Location, load: Callable[[Ranks], HeldRows]
+    ranks: Ranks, holders: PieceHolders, location: Location, load: Callable[[Ranks], HeldRows]
 ) -> HeldRows:
     """Return the rows of this rank, for a training that can begin without some ranks. Collective.
 
     ``load`` opens the source on the ranks that it gets, and returns their `load_rows`. It is interrupted if some hold
     it up, and called again for the others. The next collective calls should be those of `HeldRows.readers`.
     """
+    placement = of_pieces(holders)
 
     def can_spare(late: Collection[int]) -> bool:
         return bool(np.delete(placement.held, list(late), axis=0).any(axis=0).all())
@@ -62,7 +64,8 @@ def load_without_late(
     def load_on(readers: Ranks) -> HeldRows:
         if not location.by_all and 0 in readers.late and not readers.from_root(location.is_visible):
             raise _OnFirstNodeError
-        slow_readers.leave_out_slow_processors(readers, location.shared_bytes)
+        readers.use(holders)
+        slow_readers.leave_out_idle_ranks(readers)
         return load(readers)
 
     def part_for(late: int) -> tuple[dict[int, WeightedRows], HeldRows | None]:
@@ -74,7 +77,7 @@ def load_without_late(
     except _OnFirstNodeError:
         readers, rows = ranks.without_late(load_on, lambda late: 0 not in late and can_spare(late))
     if readers.root and (slow := sorted(rank for rank, factor in readers.late.items() if factor < math.inf)):
-        notify(f"slow to read: {ranks_text(slow)}. The others begin with their copies.")
+        notify(f"slow to read: {ranks_text(slow)}. The others load the rows.")
     parts = readers.to_late(part_for)
     if rows is None:
         received = {piece: own for pieces, _ in parts for piece, own in pieces.items()}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import bisect
 import contextlib
 import functools
 import itertools
@@ -25,7 +26,7 @@ from goco_mpi.data.row_numbers import Rows, are_close, as_slice, count, select
 from goco_mpi.data.source import Values
 from goco_mpi.data.tasks import RESULTS_AHEAD, Progress, in_lanes, in_order
 from goco_mpi.errors import InputError
-from goco_mpi.pieces.ranks import Ranks
+from goco_mpi.pieces.ranks import Ranks, equal_part
 
 TASK_BYTES = 4 << 20
 """Smallest size of a task per thread, if fast ranks parse for slow ones."""
@@ -149,22 +150,25 @@ class ParsedSource(BlockSource, Generic[P]):
         return summary
 
     def _part(self) -> Iterable[tuple[Block, P | Exception]]:
-        """Return this rank's blocks in order: an equal part, or of large files a part by its speed. Collective."""
+        """Return this rank's blocks in order: its dealt part, and of large files more if it is fast. Collective."""
         group, content = self._group, self.content
         self._kept, self._targets = {}, {}
         progress = Progress(f"reading {self.name!r}", group.rank)
-        n_each = self._tasks_per_rank()
-        if n_each < MIN_TASKS:
-            lanes = (blocks for _, blocks in content.lanes(group.rank, group.size))
+        n_tasks, readers = self._tasks_per_rank() * group.size, group.readers_of_parts()
+        if n_tasks < MIN_TASKS * group.size:
+            first, n_own = sum(rank < group.rank for rank in readers), readers.count(group.rank)
+            lanes = (blocks for _, blocks in content.lanes(first, len(readers), n_own) if n_own)
             return self._parse_all([content.sample()] if self._sample else lanes, progress)
+        n_tasks = round(n_tasks / len(readers)) * len(readers) or n_tasks  # few rows then change their rank
+        owners = [readers[task * len(readers) // n_tasks] for task in range(n_tasks)]
         seconds: list[float] = []
-        failed = n_tasks = n_each * group.size
+        failed, n_own = n_tasks, owners.count(group.rank)
 
         def do(task: int) -> list[tuple[Block, P | Exception]]:
             nonlocal failed
             if task > failed:
                 return []
-            began_s, done = time.perf_counter(), min(len(seconds) / n_each, 1.0)
+            began_s, done = time.perf_counter(), min(len(seconds) / n_own, 1.0)
             blocks = ((block, done) for block, _ in content.share(task, n_tasks))
             found = list(self._parse_all([blocks], progress))
             if found and isinstance(found[-1][1], Exception):
@@ -172,13 +176,16 @@ class ParsedSource(BlockSource, Generic[P]):
             seconds.append(time.perf_counter() - began_s)
             return found
 
-        n_others = min(N_HOLDERS, group.size) - 1
+        working = sorted(set(owners))
+        n_others = min(N_HOLDERS, len(working)) - 1
         holders = []
-        for task in range(n_tasks):  # the helpers of a rank begin with different tasks
+        for task, owner in enumerate(owners):  # the helpers of a rank begin with different tasks
             steps = [0, *(1 + (task + other) % n_others for other in range(n_others))]
-            holders.append([(task // n_each + step) % group.size for step in steps])
+            place = bisect.bisect_left(working, owner)
+            holders.append([working[(place + step) % len(working)] for step in steps])
         results = group.share_tasks(holders, do)
-        self.reading_s = group.gather(n_each * sum(seconds) / len(seconds) if seconds else math.inf)
+        task_s = sum(seconds) / len(seconds) if seconds else math.inf
+        self.reading_s = group.gather(n_own * task_s if n_own else 0.0)
         return itertools.chain.from_iterable(results.values())
 
     def _tasks_per_rank(self) -> int:
@@ -297,8 +304,9 @@ class ParsedSource(BlockSource, Generic[P]):
             return found
 
         n_sent = max(SENT_BLOCKS, *group.gather(threads.count()))
-        for first in range(0, np.bincount(parsers).max(), n_sent):
-            sent = group.on_all_ranks(functools.partial(answers, own[first : first + n_sent]))
+        n_steps = math.ceil(np.bincount(parsers).max() / n_sent)
+        for step in range(n_steps):  # a slow rank has fewer blocks in each
+            sent = group.on_all_ranks(functools.partial(answers, own[equal_part(len(own), step, n_steps)]))
             for place, parsed in (item for one in group.exchange(sent).values() for item in one.items()):
                 block = self.blocks[place]
                 self._kept[block], self._targets[block] = parsed, parsed.targets

@@ -24,16 +24,18 @@ from goco_mpi.data import missing_kernels
 from goco_mpi.data.category_groups import Parts
 from goco_mpi.data.labels import Labels
 from goco_mpi.data.load import HeldRows
+from goco_mpi.data.node_speeds import deal_for_arrays
 from goco_mpi.data.slow_readers import summed_pieces
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators import checks, table_input
 from goco_mpi.estimators.comm_parameter import ranks_of
 from goco_mpi.estimators.fit_folds import FoldColumn
 from goco_mpi.estimators.row_offsets import NO_OFFSETS, Roles, RowOffsets, as_keys, named_roles, without_unexposed
-from goco_mpi.estimators.same_rows import check_same
+from goco_mpi.estimators.same_rows import check_pieces, check_same
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.mpi import launcher
+from goco_mpi.pieces.deal import JobSize
 from goco_mpi.pieces.ranks import Ranks, equal_part, tried
 from goco_mpi.pieces.sums import Computation, Sum, Sums
 
@@ -107,7 +109,7 @@ class FitInput:
     @property
     def first(self) -> WeightedRows:
         """Some rows of this rank, perhaps none, which show the form of the features and the targets."""
-        return self.piece(self.ranks.holders.own(self.ranks.rank)[0]) if self.loaded is None else self.loaded.train
+        return self.piece(self.ranks.holders.block(self.ranks.rank)[0]) if self.loaded is None else self.loaded.train
 
     @property
     def n_features(self) -> int:
@@ -224,6 +226,7 @@ def _of_arrays(
         return prepared(part.start, part.stop)
 
     if is_divided:
+        ranks.use(ranks.holders.equal)  # the user has chosen the part of each rank
         return FitInput(
             ranks, pieces_of_parts(ranks, prepared(0, rows.n_rows)).__getitem__, dtype, offsets.roles, held_out_by=by
         )
@@ -232,6 +235,9 @@ def _of_arrays(
         settings, encoding = (facts, names, classes.tolist(), offsets.roles), getattr(model, "encoding_", None)
         if (encoding := check_same(ranks, rows_in, rows.features, settings, encoding)) is not None:
             model.encoding_ = encoding
+        n_entries = rows.features.size
+        ranks.use(deal_for_arrays(ranks, JobSize(n_entries, rows.features.shape[1], n_entries * dtype.itemsize)))
+        check_pieces(ranks, rows_in, rows.features)
     n_pieces = ranks.holders.n_pieces
     data = FitInput(ranks, lambda piece: rows_in(equal_part(rows.n_rows, piece, n_pieces)), dtype, offsets.roles)
     return replace(data, held_out_by=by, whole=None if model.distributed else lambda: prepared(0, rows.n_rows))

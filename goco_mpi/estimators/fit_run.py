@@ -62,6 +62,8 @@ class FitRun(FitProgress):
         super().__init__(data, bool(model.verbose), path)
         self._out = Path(model.out)
         self._work = RankWork(socket.gethostname(), threads.count(), rank=ranks.rank)
+        self._work.slowness = ranks.holders.slowness.get(ranks.rank)
+        self._work.share = len(ranks.holders.own(ranks.rank)) / ranks.holders.n_pieces
         self._directory = OutputDirectory(ranks, self._work.host, self._out, "out =")
         rows = RowsOfFit(data, bool(model.distributed))
         settings = settings_of(model) | {"standardize": repr(losses[0].scales is not None)}  # a source may ask for it
@@ -289,8 +291,8 @@ class FitRun(FitProgress):
         work.wait_s = self._ranks.wait_s - self._earlier_wait_s
         return {
             "round": self.n_iterations,
-            "gradients": (work.own_pieces + work.standby_pieces) / n_own,
-            "late": max(n_sums - work.own_pieces // n_own, 0),
+            "gradients": (work.own_pieces + work.standby_pieces) / max(n_own, 1),
+            "late": max(n_sums - work.own_pieces // n_own, 0) if n_own else 0,
             "wait_s": round(work.wait_s, 3),
             **({"loss": self.history[-1][3] / holders.n_ranks} if self.history else {}),
         }

@@ -43,7 +43,7 @@ LARGEST = 1e200
 def check_same(ranks: Ranks, rows_in: Callable[[slice], WeightedRows], x: Features, settings: object, shared: T) -> T:
     """Compare this rank's rows and settings with those of others, without waiting for slow ones. Collective.
 
-    All ranks compare a sample, which has all rows of small data. The holders of each piece then compare all its rows.
+    All ranks compare a sample, which has all rows of small data. For larger ones, `check_pieces` must follow.
     An earlier step of a pipeline rounds differently on another processor. So the values need only be nearly equal.
 
     Parameters
@@ -63,17 +63,22 @@ def check_same(ranks: Ranks, rows_in: Callable[[slice], WeightedRows], x: Featur
     ArgumentError
         If the rows or the settings differ. The whole job ends.
     """
-    n_rows, holders = x.shape[0], ranks.holders
+    n_rows = x.shape[0]
     n_in_run = max(int(n_rows * SAMPLE_BYTES / max(nbytes(x), 1)) // N_RUNS, 1)
     runs = [slice(0, n_rows)]
-    if is_large := nbytes(x) > MAX_WHOLE_BYTES and n_rows >= holders.n_pieces:
+    if _is_sampled(x, ranks):
         runs = [slice(start, start + n_in_run) for start in (n_rows * run // N_RUNS for run in range(N_RUNS))]
     own = np.hstack([_summary(rows_in(run), (settings, x.shape, x.size, x.dtype)) for run in runs])
     rank, numbers, shared = ranks.agree("rows", (ranks.rank, own[0], shared))
     _compare(ranks, own, numbers, rank)
-    if not is_large:
-        return shared
+    return shared
 
+
+def check_pieces(ranks: Ranks, rows_in: Callable[[slice], WeightedRows], x: Features) -> None:
+    """Let the holders of each piece compare all its rows, if `check_same` has only taken a sample. Collective."""
+    n_rows, holders = x.shape[0], ranks.holders
+    if holders.copies == 1 or not _is_sampled(x, ranks):
+        return
     longest = max(MAX_NUMBERS_OF_PIECES // holders.n_pieces, MIN_SKETCH_LENGTH)
     length = min(x.shape[1], longest) if isinstance(x, np.ndarray) else 1
 
@@ -92,7 +97,10 @@ def check_same(ranks: Ranks, rows_in: Callable[[slice], WeightedRows], x: Featur
     held = holders.held(ranks.rank)
     for piece, own in zip(held, threads.each(of_piece, held), strict=True):
         _compare(ranks, own, table[piece], next(rank for rank in holders.holders(piece) if rank != ranks.rank))
-    return shared
+
+
+def _is_sampled(x: Features, ranks: Ranks) -> bool:
+    return bool(nbytes(x) > MAX_WHOLE_BYTES and x.shape[0] >= ranks.holders.n_pieces)
 
 
 def _compare(ranks: Ranks, own: Array, numbers: Array, rank: int) -> None:

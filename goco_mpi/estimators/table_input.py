@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +17,8 @@ from goco_mpi.config.switches import TABLE_RULES
 from goco_mpi.core.placement import of_pieces
 from goco_mpi.data.first_look import skipping_unlabelled
 from goco_mpi.data.load import HeldRows, load_rows, load_without_late
-from goco_mpi.data.readers import keys_of_source, open_source
+from goco_mpi.data.node_speeds import deal_for_files
+from goco_mpi.data.readers import estimated_size, keys_of_source, open_source
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source
 from goco_mpi.data.source_state import SourceState
@@ -89,6 +91,9 @@ def load_source(
     with own_signs.own.in_package():
         if finders.is_late and found.has_changed():
             ranks.end_job(RunError(CHANGED_FILES.format(config.source, ranks.rank)))
+    if not (needs_all := getattr(model, "solver", None) == "goco"):
+        estimate = partial(estimated_size, config, 0, location)
+        ranks.use(deal_for_files(ranks, ranks.holders.equal, location.n_bytes, estimate))
     placement = of_pieces(ranks.holders)
     is_guess = not isinstance(source, Mapping)
     identifiers: Identifiers = "drop beside words" if is_guess else "keep"
@@ -112,8 +117,7 @@ def load_source(
                 notify(f"not used as features: {', '.join(map(repr, opened.unused_columns))}.")
             return load_rows(opened, readers, placement, divide, "separate")
 
-    needs_all = getattr(model, "solver", None) == "goco"
-    rows = load_on(ranks) if needs_all else load_without_late(ranks, placement, location, load_on)
+    rows = load_on(ranks) if needs_all else load_without_late(ranks, ranks.holders, location, load_on)
     describe_columns(model, rows.train.features.shape[1], rows.preparation.feature_names, rows.preparation.encoding)
     return rows, config.held_out_by
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import itertools
 import math
 from collections import Counter
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 import numpy as np
 from numpy.typing import NDArray
@@ -55,6 +55,13 @@ def default_copies(n_ranks: int, ranks_per_node: int = 1, nodes: Sequence[int] =
     return min(n_ranks, 2 if n_nodes * STOPPED_TOGETHER <= 1.0 else 3)
 
 
+class Deal(NamedTuple):
+    """The number of pieces that each rank owns, and about that which it holds; see `goco_mpi.pieces.deal`."""
+
+    n_owned: tuple[int, ...]
+    n_held: tuple[int, ...]
+
+
 @dataclass(frozen=True)
 class PieceHolders:
     """The holders of ``n_pieces`` pieces on ``n_ranks`` ranks.
@@ -62,6 +69,8 @@ class PieceHolders:
     Each rank owns successive pieces. Their standby holders are the other ranks of its group in turn, so that the pieces
     of a slow rank are spread over as many ranks as possible. Each rank is the standby holder of as many pieces, give or
     take one. With ``copies = 1`` there are no standby holders, and the others wait for a slow rank.
+
+    A deal *moves* the last pieces of some ranks to other owners. The order in which the pieces are added stays.
 
     Attributes
     ----------
@@ -78,6 +87,10 @@ class PieceHolders:
         first rank of the next node, as in experiments of edition 1.
     nodes : tuple of int
         The node of each rank, in any order. If given, it replaces the two attributes before it.
+    deal : Deal or None
+        None: equal parts.
+    slowness : mapping of int to float
+        The time of each rank that was timed for a deal, relative to the fastest one.
 
     Examples
     --------
@@ -95,22 +108,48 @@ class PieceHolders:
     ranks_per_node: int = 1
     spreads_nodes: bool = True
     nodes: tuple[int, ...] = ()
+    deal: Deal | None = None
+    slowness: Mapping[int, float] = field(default_factory=dict, compare=False)
 
     def on_hosts(self, hosts: Sequence[str]) -> Self:
         """Return the holders of the same pieces for the host of each rank."""
         ranks_per_node, nodes = node_layout(hosts)
         return replace(self, ranks_per_node=ranks_per_node, nodes=nodes)
 
+    @cached_property
+    def equal(self) -> Self:
+        """The holders of the same pieces without a deal."""
+        return replace(self, deal=None) if self.deal else self
+
+    @property
+    def can_be_dealt(self) -> bool:
+        """Whether there are pieces to move. A job without copies keeps equal parts: its user has chosen to wait."""
+        return min(self.copies, self.n_ranks) > 1 and self.n_pieces >= 2 * self.n_ranks
+
     def hosts_notice(self, hosts: Sequence[str], remedy: str = "") -> str | None:
         """Return a notice if sums with copies cannot spare one of several hosts."""
-        teams = (team for group in self.owners for team in self._teams(group, self.n_teams))
         voters = self.voters if self.n_ranks > 2 else []  # one of two ranks can choose alone
-        return hosts_notice(hosts, [*self._holders, *teams], voters, remedy) if self.copies > 1 else None
+        return hosts_notice(hosts, self._holders_and_teams(), voters, remedy) if self.copies > 1 else None
+
+    def needed_nodes(self) -> set[int]:
+        """Return the nodes that have all holders of a piece, or a whole team."""
+        nodes_of = ({self._node_of[rank] for rank in ranks} for ranks in self._holders_and_teams())
+        return {min(nodes) for nodes in nodes_of if len(nodes) == 1}
+
+    def keeps_majority(self, ranks: Collection[int]) -> bool:
+        """Return whether most of some ranks remain if any one node stops; of a job on one node, if any rank does."""
+        n_stopped = len(ranks_by_node(ranks, self._node_of)[0]) if len(set(self._node_of)) > 1 else 1
+        return 2 * n_stopped < len(ranks)
+
+    @cached_property
+    def spares(self) -> frozenset[int]:
+        """The ranks to which the deal gives no rows. They follow the solver, and take over if their team stops."""
+        return frozenset(rank for rank, n in enumerate(self.deal.n_owned if self.deal else ()) if not n)
 
     @cached_property
     def groups(self) -> RankGroups:
         """The groups of ranks. Each adds up the pieces that its ranks own, and has their copies."""
-        return RankGroups(self.n_ranks, self.n_groups or default_n_groups(self.n_ranks), self.nodes)
+        return RankGroups(self.n_ranks, self.n_groups or default_n_groups(self.n_ranks), self.nodes, self.spares)
 
     @cached_property
     def voters(self) -> list[int]:
@@ -132,24 +171,42 @@ class PieceHolders:
             voters = in_turn[: n_voters if n_voters % 2 else n_voters - 1]
         return sorted(voters)
 
-    def own(self, rank: int) -> range:
-        """Return the pieces that a rank owns."""
+    def block(self, rank: int) -> range:
+        """Return a rank's equal part of the pieces. They are added first, whichever ranks compute them."""
         return range(self._first(rank), self._first(rank + 1))
+
+    def kept(self, rank: int) -> range:
+        """Return the pieces of its block that a rank owns. It sends their sum."""
+        return self.block(rank)[: self.deal.n_owned[rank] if self.deal else None]
+
+    @cached_property
+    def moved(self) -> dict[int, int]:
+        """The owner of each other piece, which it sends singly."""
+        if self.deal is None:
+            return {}
+        ranks, n_owned = list(itertools.chain(*self.owners.values())), self.deal.n_owned
+        pieces = [piece for rank in ranks for piece in self.block(rank)[n_owned[rank] :]]
+        takers = [rank for rank in ranks for _ in range(n_owned[rank] - len(self.block(rank)))]
+        return dict(zip(pieces, takers, strict=True))
+
+    def own(self, rank: int) -> list[int]:
+        """Return the pieces that a rank owns. The moved ones come first, so that its sum is its last message."""
+        return [*(piece for piece, owner in self.moved.items() if owner == rank), *self.kept(rank)]
 
     def owner(self, piece: int) -> int:
         """Return the rank that computes a piece unless it is late."""
-        return ((piece + 1) * self.n_ranks - 1) // self.n_pieces
+        return self.moved.get(piece, ((piece + 1) * self.n_ranks - 1) // self.n_pieces)
 
     @cached_property
     def owners(self) -> dict[int, list[int]]:
-        """The ranks of each group that own pieces. Groups without pieces are left out."""
+        """The ranks of each group whose blocks have pieces. Groups without pieces are left out."""
         members = {group: self.groups.members(group) for group in range(self.groups.n_groups)}
-        owners = {group: [rank for rank in ranks if self.own(rank)] for group, ranks in members.items()}
+        owners = {group: [rank for rank in ranks if self.block(rank)] for group, ranks in members.items()}
         return {group: ranks for group, ranks in owners.items() if ranks}
 
     def pieces(self, group: int) -> list[int]:
         """Return the pieces that the ranks of a group own."""
-        return [piece for rank in self.groups.members(group) for piece in self.own(rank)]
+        return [piece for rank in self.groups.members(group) for piece in self.block(rank)]
 
     def first_piece(self, group: int) -> int:
         """Return the first of the pieces of a group."""
@@ -175,6 +232,8 @@ class PieceHolders:
         >>> [PieceHolders(default_n_pieces(n_ranks), n_ranks).n_teams for n_ranks in (2, 4, 8, 16, 32)]
         [1, 2, 4, 7, 10]
         """
+        if self.deal is not None:  # the number of slices decides the bits of scalar products
+            return self.equal.n_teams
         groups = self.groups
 
         def is_enough(team: list[int]) -> bool:
@@ -203,7 +262,7 @@ class PieceHolders:
         """Return the sum of a function over all pieces, with the same bits as the sum of ranks that exchange them."""
 
         def sum_of(ranks: list[int]) -> NDArray[Any]:
-            of_ranks = (added(as_term(value(piece)) for piece in self.own(rank)) for rank in ranks)
+            of_ranks = (added(as_term(value(piece)) for piece in self.block(rank)) for rank in ranks)
             return added(of_ranks, start=next(of_ranks))
 
         of_groups = map(sum_of, self.owners.values())
@@ -215,14 +274,17 @@ class PieceHolders:
     def _teams(self, group: int, n_teams: int) -> list[list[int]]:
         return [self.groups.team(group, part, n_teams) for part in range(n_teams)]
 
+    def _holders_and_teams(self) -> list[list[int]]:
+        return [*self._holders, *(team for group in self.owners for team in self._teams(group, self.n_teams))]
+
     @cached_property
     def _node_of(self) -> Sequence[int]:
         return self.nodes or [rank // self.ranks_per_node for rank in range(self.n_ranks)]
 
     @cached_property
     def _holders(self) -> list[list[int]]:
-        if self.nodes or (self.spreads_nodes and 1 < self.ranks_per_node < self.n_ranks):
-            return self._dealt_over_nodes()
+        if self.deal or self.nodes or (self.spreads_nodes and 1 < self.ranks_per_node < self.n_ranks):
+            return self._spread_over_nodes()
         found = []
         for owner in range(self.n_ranks):
             others = self._standby_ranks(owner)
@@ -233,11 +295,11 @@ class PieceHolders:
                 found.append([owner, *standby])
         return found
 
-    def _dealt_over_nodes(self) -> list[list[int]]:
+    def _spread_over_nodes(self) -> list[list[int]]:
         """Return the holders of each piece, after giving each copy to the rank that has the fewest so far.
 
         A piece is on different nodes if it can be. The copies of one owner are spread first, then those of all owners,
-        and then those of one node: over ranks, and over nodes.
+        and then those of one node: over ranks, and over nodes. After a deal, they count relative to a rank's quota.
         """
         node, of_nodes = self._node_of, ranks_by_node(range(self.n_ranks), self._node_of)
         place_on_node = {rank: place for ranks in of_nodes for place, rank in enumerate(ranks)}
@@ -245,15 +307,18 @@ class PieceHolders:
         needed = {one for one, size in Counter(self.nodes).items() if 2 * size > self.n_ranks}
         candidates = [self._standby_ranks(owner) for owner in range(self.n_ranks)]
         found = [[self.owner(piece)] for piece in range(self.n_pieces)]
-        of_all = [0] * self.n_ranks
+        of_all, quota = [0] * self.n_ranks, [self.n_pieces] * self.n_ranks
+        if self.deal is not None:
+            quota = [n_held - n_owned for n_owned, n_held in zip(*self.deal, strict=True)]
         of_owner, of_node, between_nodes = (Counter[tuple[int, int]]() for _ in range(3))
 
         def add_holder(holders: list[int]) -> None:
             owner, home, nodes = holders[0], node[holders[0]], {node[rank] for rank in holders} - needed
 
-            def burden(rank: int) -> tuple[int, ...]:
+            def burden(rank: int) -> tuple[float, ...]:
                 spread = of_node.get((home, rank), 0), between_nodes.get((home, node[rank]), 0)
-                return node[rank] in nodes, of_owner.get((owner, rank), 0), of_all[rank], *spread
+                parts = ((n + 1) / max(quota[rank], 1) for n in (of_owner.get((owner, rank), 0), of_all[rank]))
+                return node[rank] in nodes, max(of_all[rank] + 1 - quota[rank], 0), *parts, *spread
 
             rank = min((rank for rank in candidates[owner] if rank not in holders), key=burden)
             holders.append(rank)
@@ -262,11 +327,8 @@ class PieceHolders:
             of_node[home, rank] += 1
             between_nodes[home, node[rank]] += 1
 
-        def turn(piece: int) -> tuple[int, int]:
-            owner = found[piece][0]
-            return piece - self._first(owner), place_on_node[owner]
-
-        for piece in sorted(range(self.n_pieces), key=turn):
+        turns = ((k, place, piece) for rank, place in place_on_node.items() for k, piece in enumerate(self.own(rank)))
+        for *_, piece in sorted(turns):
             for _ in range(min(self.copies - 1, len(candidates[found[piece][0]]))):
                 add_holder(found[piece])
         return found
@@ -275,7 +337,7 @@ class PieceHolders:
         """Return the ranks that may hold copies of an owner's pieces, in turn."""
         group = self.groups.members(self.groups.group_of(owner))
         place = group.index(owner)
-        others = [*group[place + 1 :], *group[:place]]
+        others = [rank for rank in (*group[place + 1 :], *group[:place]) if rank not in self.spares]
         elsewhere = [rank for rank in others if self._node_of[rank] != self._node_of[owner]]
         if (self.spreads_nodes or self.nodes) and len(elsewhere) < self.copies - 1:
             return others

@@ -35,7 +35,8 @@ class RankGroups:
     """The ranks of each group. Successive ranks, which may share a machine or a switch, are in different groups.
 
     With ``nodes``, the node of each rank, the ranks of a node are dealt out over the teams. They are only dealt out
-    over the groups if a node would have most of a group, as other groups give a sum other rounding errors.
+    over the groups if a node would have most of a group, as other groups give a sum other rounding errors. The
+    ``spares`` join the teams last, so that each team has another rank if it can.
 
     Examples
     --------
@@ -51,10 +52,14 @@ class RankGroups:
     n_ranks: int
     n_groups: int = 1
     nodes: tuple[int, ...] = ()
+    spares: frozenset[int] = frozenset()
 
     @cached_property
     def _seats(self) -> list[Sequence[int]]:
-        """The ranks of each group, node after node."""
+        return [sorted(ranks, key=self.spares.__contains__) for ranks in self._node_after_node()]
+
+    def _node_after_node(self) -> list[Sequence[int]]:
+        """Return the ranks of each group."""
 
         def dealt(ranks: Sequence[int]) -> list[Sequence[int]]:
             return [ranks[group :: self.n_groups] for group in range(self.n_groups)]

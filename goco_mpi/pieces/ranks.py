@@ -8,6 +8,7 @@ from typing import TypeVar, cast
 
 from goco_mpi.compute import threads
 from goco_mpi.errors import ArgumentError, DiskError, GocoError, as_disk_error
+from goco_mpi.pieces.deal import Node
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.sums import Computation, computed_alone
 from goco_mpi.pieces.terms import Term
@@ -55,6 +56,8 @@ class Ranks:
         Whether the job continues when one of its ranks fails.
     holders : PieceHolders
         The ranks that have the data of each piece of `run`.
+    timed_nodes : mapping of int to Node, or None
+        Those of the ranks in the last timing for a deal; None before the first.
     late : mapping of int to float
         The ranks of a larger group that `without_late` has left out, with their times relative to the median rank, or
         infinity. They make the same calls, and get their results, but add nothing. Their own ``rank`` is -1.
@@ -68,6 +71,7 @@ class Ranks:
     rank, size = 0, 1
     fault_tolerant = False
     holders = PieceHolders(n_pieces=1, n_ranks=1, copies=1)
+    timed_nodes: Mapping[int, Node] | None = None
     late: Mapping[int, float] = MappingProxyType({})
 
     @property
@@ -165,6 +169,14 @@ class Ranks:
         """The numbers of these ranks in the group that includes the `late` ones."""
         return [rank for rank in range(self.size + len(self.late)) if rank not in self.late]
 
+    def readers_of_parts(self) -> list[int]:
+        """Return the rank that should read each equal part of the data: after a deal, a holder of that piece."""
+        if self.holders.deal is None:
+            return list(range(self.size))
+        places = {rank: place for place, rank in enumerate(self.on_time)}
+        of_pieces = map(self.holders.holders, range(self.holders.n_pieces))
+        return [next(places[rank] for rank in ranks if rank in places) for ranks in of_pieces]
+
     def can_spare(self, ranks: Collection[int]) -> bool:
         """Return whether this is an action of `without_late` that can go on without some ranks."""
         return False
@@ -246,6 +258,10 @@ class Ranks:
     def wait_s(self) -> float:
         """Seconds that this rank has waited for others in its computations."""
         return 0.0
+
+    def use(self, holders: PieceHolders) -> None:
+        """Take these holders for the next loading or the next sums. All ranks must do so; none waits."""
+        self.holders = holders
 
     def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
         """Return the result of a computation, with the same bits on every rank. ``term`` may wrap its own.

@@ -59,6 +59,10 @@ class RankWork:
     wait_s: float = 0.0
     rank: int | None = None
     """None up to version 0.3.0, whose records have all ranks in their order."""
+    slowness: float | None = None
+    """As in `PieceHolders`; None if its node was not timed."""
+    share: float = 0.0
+    """The part of the pieces that it owns; 0 up to version 0.4.0."""
 
 
 @dataclass(frozen=True)

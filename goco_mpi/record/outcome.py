@@ -130,6 +130,8 @@ class Outcome:
         Whether one rank has saved this before the evaluation.
     slow : sequence of dict, optional
         The slow ranks (`goco_mpi.record.slow_ranks`); None if the ranks were not compared.
+    deal : sequence of dict, optional
+        The speed and the pieces of each rank (`goco_mpi.record.host_shares`); None if the nodes were not timed.
     """
 
     history: TableRows
@@ -163,6 +165,7 @@ class Outcome:
     unscored: dict[str, Any] | None = None
     is_provisional: bool = False
     slow: TableRows | None = None
+    deal: TableRows | None = None
     refit: dict[str, Any] | None = None
     model: LinearLoss | None = None
     test_log_loss: dict[str, float] | None = None

@@ -199,7 +199,7 @@ def write_run(
         result["left_out"] = list(outcome.left_out)
     if outcome.is_biased:
         result["biased"] = True
-    for name in ("test_baseline", "test_log_loss", "refit", "penalty", "path", "overfitting"):
+    for name in ("test_baseline", "test_log_loss", "refit", "penalty", "path", "overfitting", "deal"):
         if (value := getattr(outcome, name)) is not None:
             result[name] = value
     if outcome.warning:
@@ -378,6 +378,7 @@ def read_outcome(run: RunRecord) -> Outcome:
         unscored=result.get("unscored_test_rows"),
         is_provisional=result.get("provisional", False),
         slow=result.get("slow_ranks"),
+        deal=result.get("deal"),
     )
 
 

@@ -22,6 +22,8 @@ MIN_TIMED, MIN_TIMED_AFTER_LOADING = 3, 10
 """Sums that give a slowness, and that overrule the one from the loading. The first use of a piece takes longer."""
 MIN_TAKEN_OVER, MIN_UNFINISHED = 0.3, 0.9
 """Parts of a rank's pieces, or of its gradients, from which it is named without a slowness."""
+MAX_DISTURBANCE = 2.5
+"""Factor by which the messages of faster ranks may prolong the pieces of a late one."""
 EQUAL_SIZES = 1.15
 MAX_NAMED = 3
 
@@ -58,48 +60,70 @@ class Pace(NamedTuple):
     shares_cores: bool = False
 
 
-def find_slow(paces: Sequence[Pace], in_loading: Mapping[int, float]) -> list[dict[str, Any]]:
-    """Return ``slow_ranks`` of a result. ``in_loading`` has the slowness of late readers; NaN if their files differ."""
+def find_slow(
+    paces: Sequence[Pace], in_loading: Mapping[int, float], timed: Mapping[int, float]
+) -> list[dict[str, Any]]:
+    """Return ``slow_ranks`` of a result.
+
+    Parameters
+    ----------
+    paces : sequence of Pace
+    in_loading : mapping of int to float
+        The slowness of late readers; NaN if their files differ.
+    timed : mapping of int to float
+        The slowness in the timing for a deal. No messages disturb it, so it counts unless the rounds were far slower.
+    """
     taken_over: Counter[int] = Counter()
     for pace in paces:
         taken_over.update(pace.computed_for)
-    paces = [pace for pace in paces if pace.size[0]]
+    slow = {rank: (slowness, False) for rank, slowness in timed.items() if slowness >= MIN_SLOWNESS}
+    with_rows = [pace for pace in paces if pace.size[0]]
+    for rank, (slowness, is_bound) in _in_rounds(with_rows, in_loading, taken_over).items():
+        if rank not in slow or MAX_DISTURBANCE * timed[rank] < slowness < math.inf:
+            slow[rank] = slowness, is_bound
+    return [
+        {
+            "rank": pace.rank,
+            "host": pace.host,
+            "slowness": round(slow[pace.rank][0], 2) if slow[pace.rank][0] < math.inf else None,
+            "at_least": slow[pace.rank][1],
+            "pieces_by_others": taken_over[pace.rank] if pace.n_own else None,
+        }
+        for pace in paces
+        if pace.rank in slow
+    ]
+
+
+def _in_rounds(
+    paces: Sequence[Pace], in_loading: Mapping[int, float], taken_over: Counter[int]
+) -> dict[int, tuple[float, bool]]:
+    """Return the slowness of the ranks that were slow in the rounds, and whether it is only a lower bound."""
     if len(paces) < 2:
-        return []
+        return {}
     usual_s, n_steps = _usual_seconds(paces), _upper_quartile(np.array([pace.n_steps for pace in paces]))
     times = np.array([_relative_time(pace, usual_s, pace.rank in in_loading) for pace in paces])
     sizes = np.array([pace.size for pace in paces]).clip(1.0)
     work_s = middle(_work_s(pace) for pace in paces if pace.n_steps > n_steps / 2) if n_steps >= MIN_TIMED else 0.0
-    found = []
+    found = {}
     for pace, time, size in zip(paces, times, sizes, strict=True):
         # Work takes longer with more data, but at most in proportion.
         larger = np.fmax.reduce(size / sizes, axis=1)
         least = _upper_quartile(time / times / larger.clip(min=1.0))
         most = _upper_quartile(time / times / larger.clip(max=1.0))
         if pace.n_own:
-            missed, min_missed = taken_over[pace.rank] / max(pace.n_own * n_steps, 1), MIN_TAKEN_OVER
+            n_missed = taken_over[pace.rank] - sum(pace.computed_for.values())  # equal ranks help each other
+            missed, min_missed = n_missed / max(pace.n_own * n_steps, 1), MIN_TAKEN_OVER
         else:
             missed, min_missed = 1.0 - pace.n_steps / max(n_steps, 1), MIN_UNFINISHED
         limit = MIN_SLOWNESS_ON_SHARED_CORES if pace.shares_cores else MIN_SLOWNESS
         if least >= limit and (least - 1.0) * work_s >= MIN_COST_S:
-            slowness, is_bound = least, pace.is_cut or most > EQUAL_SIZES * least
+            found[pace.rank] = least, pace.is_cut or most > EQUAL_SIZES * least
         elif math.isnan(in_loading.get(pace.rank, 0.0)):
             continue
         elif math.isnan(time) and pace.rank in in_loading:
-            slowness, is_bound = in_loading[pace.rank], False
+            found[pace.rank] = in_loading[pace.rank], False
         elif missed >= min_missed and missed * work_s >= MIN_COST_S and _upper_quartile(larger) < MIN_SLOWNESS:
-            slowness, is_bound = math.inf, False
-        else:
-            continue
-        found.append(
-            {
-                "rank": pace.rank,
-                "host": pace.host,
-                "slowness": round(slowness, 2) if slowness < math.inf else None,
-                "at_least": is_bound,
-                "pieces_by_others": taken_over[pace.rank] if pace.n_own else None,
-            }
-        )
+            found[pace.rank] = math.inf, False
     return found
 
 

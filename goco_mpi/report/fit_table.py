@@ -8,6 +8,8 @@ from statistics import median
 
 from goco_mpi.record import fit_directory
 from goco_mpi.record.fit_directory import FitRecord, RankWork
+from goco_mpi.record.host_shares import SHARE_TITLES, share_cells
+from goco_mpi.record.slow_ranks import MIN_SLOWNESS
 from goco_mpi.report import coefficients, penalty_path
 from goco_mpi.report.console import print_table, printable
 
@@ -53,19 +55,26 @@ def iterations(fit: FitRecord) -> Table:
 
 def work(fit: FitRecord) -> Table:
     """Return the titles and rows of a table with the work of each rank."""
-    return ("rank", "host", "threads", "own pieces", "for others", "computing", "waiting"), [
-        (k, r.host, r.threads, r.own_pieces, r.standby_pieces, f"{r.compute_s:.3g} s", f"{r.wait_s:.3g} s")
+    titles = ["rank", "host", "threads", "own pieces", "for others", "computing", "waiting"]
+    rows = [
+        [k, r.host, r.threads, r.own_pieces, r.standby_pieces, f"{r.compute_s:.3g} s", f"{r.wait_s:.3g} s"]
         for k, r in _by_rank(fit).items()
     ]
+    if not any(own.slowness for own in fit.ranks):
+        return titles, rows
+    shares = (share_cells(own.slowness, own.share) for own in fit.ranks)
+    return titles + SHARE_TITLES, [[*row, *cells] for row, cells in zip(rows, shares, strict=True)]
 
 
 def slow_ranks(fit: FitRecord) -> str:
     """Return the sentences that name the slow ranks and the absent ones; empty if there are none."""
     pieces = {rank: own.own_pieces + own.standby_pieces for rank, own in _by_rank(fit).items()}
-    slow = ", ".join(f"rank {rank}" for rank, count in pieces.items() if count < SLOW * median(pieces.values()))
+    late = {rank for rank, count in pieces.items() if count < SLOW * median(pieces.values())}
+    timed = {rank for rank, own in _by_rank(fit).items() if own.slowness and own.slowness >= MIN_SLOWNESS}
+    slow = ", ".join(f"rank {rank}" for rank in sorted(late | timed))
     absent = ", ".join(f"rank {rank} on {host}" for rank, host in sorted(fit.absent.items()))
     named = f"Slow: {slow}. " * bool(slow) + f"Absent at the end: {absent}. " * bool(absent)
-    return named and f"{named}Other ranks took over."
+    return f"{named}Other ranks took over." if late or absent else named.strip()
 
 
 def _by_rank(fit: FitRecord) -> dict[int, RankWork]:

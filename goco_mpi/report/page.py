@@ -16,6 +16,7 @@ from goco_mpi.config.default_method import ONLY_GOSSIP
 from goco_mpi.errors import InputError
 from goco_mpi.record import fit_directory
 from goco_mpi.record.atomic_files import atomic_file
+from goco_mpi.record.host_shares import hosts_table
 from goco_mpi.record.run_directory import score_number, score_text
 from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import coefficients, fit_table, model_summary, penalty_path, sections
@@ -82,6 +83,7 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
                 "penalty": penalty_path.read(run.path),
                 "resources": _resources(run),
                 "findings": [*overfitting(run.record.run), *find(run.facts())],
+                "hosts": hosts_table(run.result),
                 "ranks": _ranks(run),
             }
             for place, run in enumerate(runs)

@@ -8,11 +8,12 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.layout import Layout, lay_out
+from goco_mpi.config.layout import Layout
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError
 from goco_mpi.protocol.gossip.failure_detector import MAX_ROUNDS_TO_TRUST, ROUNDS_TO_TRUST
 from goco_mpi.record.events import Events
+from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.run_directory import RunRecord, read_tables
 from goco_mpi.report import message_ages, standby_work
 from goco_mpi.report.console import table_console
@@ -36,7 +37,7 @@ def print_round(run: RunRecord, round_: int) -> None:
     from rich.table import Table
 
     topology, events = read_events(run)
-    layout = lay_out(parse_config(run.run["config"]), len(events), run.rates_version)
+    layout = recorded_layout(run, parse_config(run.run["config"]), len(events))
     if not topology.edges and layout.method.exchange != "standby":
         raise InputError(f"--round needs a run with gossip. The ranks of {str(run.path)!r} had no neighbours.")
     last = max(int(own.rounds[:-1].max(initial=0)) for own in events)

@@ -15,13 +15,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.default_method import EXACT
-from goco_mpi.config.layout import Layout, lay_out
+from goco_mpi.config.layout import Layout
 from goco_mpi.config.reading import flat, parse_config
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core import mixing, mixing_matrix
 from goco_mpi.errors import InputError
 from goco_mpi.record.events import Events
 from goco_mpi.record.gradient_seconds import mean_gradient_s
+from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.run_directory import RunRecord, read_run, read_tables
 from goco_mpi.report import activity, message_ages, standby_work
 from goco_mpi.report.activity import SLOW_GRADIENT_RATIO, Activity
@@ -329,7 +330,7 @@ def read(path: Path) -> RunReport:
         report.missing["seconds"] = "The run was simulated without time."
     try:
         report.config = parse_config(report.record.run["config"])
-        report.layout = lay_out(report.config, report.n_ranks, report.record.rates_version)
+        report.layout = recorded_layout(report.record, report.config, report.n_ranks)
     except InputError as error:
         report.missing["layout"] = f"This version of goco cannot read the experiment: {error}"
     return report

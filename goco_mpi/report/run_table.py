@@ -6,11 +6,12 @@ import math
 from collections.abc import Sequence
 
 from goco_mpi.errors import InputError
+from goco_mpi.record.host_shares import hosts_table
 from goco_mpi.record.run_directory import RunRecord, score_number, score_text
 from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import coefficients, model_summary, penalty_path
 from goco_mpi.report.comparison import Variant, best, measure_variants, median_cost
-from goco_mpi.report.console import UNKNOWN, number_cell, table_console, without_empty_columns
+from goco_mpi.report.console import UNKNOWN, number_cell, print_table, table_console, without_empty_columns
 from goco_mpi.report.curves import COSTS, LABELS, cost_to, has_cost, percent
 from goco_mpi.report.headline import description, progress_text
 from goco_mpi.report.run_report import RunReport, median_rate, searches
@@ -30,6 +31,7 @@ def print_model(run: RunReport, shown: coefficients.Shown | None, gap: float) ->
     print(f"{description(run)} {progress_text(run, gap)}".rstrip())
     if slow := slow_text(run.result):
         print(slow)
+    print_table(*hosts_table(run.result), n_texts=2)
 
 
 def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: float) -> None:

@@ -23,7 +23,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.layout import batch, lay_out, step_schedule
+from goco_mpi.config.layout import batch, step_schedule
 from goco_mpi.config.reading import recorded_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.attendance import Attendance
@@ -39,6 +39,7 @@ from goco_mpi.linear.objectives.matrix import with_csr_sums
 from goco_mpi.linear.problem import Problem
 from goco_mpi.record.checkpoint_files import LOOSE, DamagedError, in_mean, ranks_in, read_rank, solver_round
 from goco_mpi.record.events import Events
+from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.missing_parts import Stored, begun_again, without_counts
 from goco_mpi.record.outcome import SOLVER_ENDS, stores_one_row
 from goco_mpi.record.run_directory import (
@@ -193,7 +194,7 @@ def _parameters(
 ) -> tuple[Array, Array]:
     """Return the final parameters of all ranks, and for a sensitive method those with other rounding errors."""
     n_workers = len(tables)
-    layout = lay_out(config, n_workers, run.rates_version)
+    layout = recorded_layout(run, config, n_workers)
     local_objectives = [problem.local_objective(layout, worker) for worker in range(n_workers)]
     first_params = read_first_params(run.path)
     start = np.zeros(problem.objective.n_params) if first_params is None else first_params

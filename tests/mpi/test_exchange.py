@@ -318,7 +318,7 @@ def test_neighbours_do_not_wait_for_a_slow_rank(session: Session) -> None:
         }
     )
     layout = lay_out(config, session.size)
-    local, loading = load(session, layout, ExitStack())
+    _, local, loading = load(session, layout, ExitStack())
     run = set_up(session, RankInput(layout, local, np.zeros(local.n_params), loading), Control())
     graph = run.transport._graph
     assert graph.Get_topology() == MPI.DIST_GRAPH

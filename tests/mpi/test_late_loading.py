@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+import unequal_nodes
 
 from goco_mpi import LogisticRegression, LogisticRegressionCV, train
 from goco_mpi.cli.main import main
@@ -41,8 +42,7 @@ def table(session, tmp_path, monkeypatch):
 
 
 def slow_processor(monkeypatch, session, slow):
-    monkeypatch.setattr(slow_readers, "MIN_TIMED_BYTES", 1)
-    monkeypatch.setattr(slow_readers, "_time_processor", lambda *_: 10.0 if session.rank == slow else 1.0)
+    unequal_nodes.pretend(10.0 if session.rank == slow else 1.0, patch=monkeypatch.setattr)
 
 
 @contextlib.contextmanager

@@ -20,9 +20,9 @@ def paces(slowness, piece_s=0.01, noise=0.0):
     return found
 
 
-def text(ranks, changes=None, in_loading=None, **result):
+def text(ranks, changes=None, in_loading=None, timed=None, **result):
     ranks = [pace._replace(**(changes or {}).get(pace.rank, {})) for pace in ranks]
-    return slow_text({"slow_ranks": find_slow(ranks, in_loading or {}), **result})
+    return slow_text({"slow_ranks": find_slow(ranks, in_loading or {}, timed or {}), **result})
 
 
 def test_calm_runs_name_nobody():
@@ -35,13 +35,25 @@ def test_calm_runs_name_nobody():
 
 def test_exactly_the_slow_ranks_get_their_slowness():
     for slowness in ([3, 1], [1.5, 1, 1], [1.5] * 4 + [1] * 4, [1, 1, 2, 2, 2, 2, 3, 10]):
-        found = {one["rank"]: one["slowness"] for one in find_slow(paces(slowness), {})}
+        found = {one["rank"]: one["slowness"] for one in find_slow(paces(slowness), {}, {})}
         assert found == pytest.approx({rank: factor for rank, factor in enumerate(slowness) if factor > 1})
 
 
 def test_a_rank_is_compared_in_its_own_sums():
     changes = {0: {"seconds": {5: 3.0, 10: 3.0, 15: 3.0}}, 1: {"computed_for": {0: 70}}, 2: {"computed_for": {0: 60}}}
     assert text(paces([1] * 3), changes) == "Slow: rank 0 on n0 (3.0 times as slow; others computed 130 of its pieces)."
+
+
+def test_equal_ranks_that_help_each_other_are_not_named():
+    assert text(paces([1, 1]), {0: {"computed_for": {1: 70}}, 1: {"computed_for": {0: 60}}}) == ""
+
+
+def test_the_timing_counts_unless_a_node_has_become_slower():
+    timed, spare = {0: 3.0, 1: 1.0, 2: 1.0}, {0: {"seconds": {}, "size": (0, 0), "n_own": 0}}
+    assert text(paces([6, 1, 1]), timed=timed) == "Slow: rank 0 on n0 (3.0 times as slow)."
+    assert text(paces([1, 1, 1]), spare, timed=timed) == "Slow: rank 0 on n0 (3.0 times as slow)."
+    assert text(paces([20, 1, 1]), timed=timed) == "Slow: rank 0 on n0 (20.0 times as slow)."
+    assert text(paces([1, 1, 2]), timed=dict.fromkeys(timed, 1.0)) == "Slow: rank 2 on n2 (2.0 times as slow)."
 
 
 def test_more_data_do_not_make_a_host_slow():

@@ -1,7 +1,8 @@
 """Jobs in which a rank freezes at a random moment in or after loading: make soak SOAK=endings.
 
 The rank wakes up at another moment, or never. Each job must end, and leave the model of scikit-learn on disk. With the
-default method that has the bits of a calm run. --table instead tries each entry, two ranks and three moments.
+default method that has the bits of a calm run on equal nodes, although most jobs count theirs as unequal. --table
+instead tries each entry, two ranks and three moments.
 """
 
 import argparse
@@ -17,6 +18,7 @@ from pathlib import Path
 import numpy as np
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "support"))
+import unequal_nodes
 from frozen_jobs import COMMANDS, LIMIT_S, Job
 
 EXACT = "lbfgs", "train", "minimize", "fit", "fit_file", "fit_path", "sums"
@@ -51,9 +53,10 @@ def main():
         assert job.wait() == 0, job.log
         return job.model()
 
-    def passes(case):
+    def passes(seed, case):
         entry, n_ranks, rank, *freeze = case
-        job = Job(mpiexec, Path(tempfile.mkdtemp(dir=scratch)), entry, rank, *freeze, n_ranks=n_ranks)
+        nodes = unequal_nodes.variable(*unequal_nodes.drawn(seed, n_ranks))
+        job = Job(["env", nodes, *mpiexec], Path(tempfile.mkdtemp(dir=scratch)), entry, rank, *freeze, n_ranks=n_ranks)
         try:
             code, (mark,) = job.wait(), job.directory.glob("frozen-*")
             seconds = time.time() - mark.stat().st_mtime
@@ -65,7 +68,7 @@ def main():
             assert entry not in COMMANDS or "provisional" not in job.result
             assert entry not in EXACT or np.array_equal(job.model(), calm_model(entry, n_ranks)), "other bits"
         except Exception as error:
-            print(f"FAILED {case} in {job.directory}: {type(error).__name__}: {error}", flush=True)
+            print(f"FAILED {case} with {nodes} in {job.directory}: {type(error).__name__}: {error}", flush=True)
             return False
         print(f"{case}: code {code}, {seconds:.1f} s after the freeze in {mark.read_text()}", flush=True)
         return True
@@ -74,7 +77,7 @@ def main():
     if options.table:
         cases = list(itertools.product(options.entries, [4], [0, 2], ["early", "late", "end"], [0], [0]))
     with ThreadPoolExecutor(2) as pool:  # the jobs mostly wait
-        n_passed = sum(pool.map(passes, cases))
+        n_passed = sum(pool.map(passes, itertools.count(options.seed), cases))
     print(f"{n_passed} of {len(cases)} jobs passed")
     if n_passed < len(cases):
         sys.exit(1)

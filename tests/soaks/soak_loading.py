@@ -2,7 +2,8 @@
 
 Each start of mpiexec has 2 to 16 ranks, which load some sorted tables in many small blocks. From outside a random rank
 is frozen now and then, and one rank stops within a random step of its loading. In half of the runs the others
-give up on it. Sometimes a rank counts as slow. scikit-learn judges each model.
+give up on it. In most runs the nodes count as unequal, and sometimes a rank as a slow reader. scikit-learn judges each
+model.
 
 With --kills (Open MPI 5), a rank is killed within such a step. The job must then end with a message.
 """
@@ -12,11 +13,15 @@ from __future__ import annotations
 import itertools
 import os
 import signal
+import sys
 import time
 from pathlib import Path
 
 import freezing_starts
 import numpy as np
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "support"))
+import unequal_nodes
 
 N_ROWS, L2 = 3000, 0.01
 
@@ -78,8 +83,7 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
 
     for owner, name in (TableSource, "parse"), (TableSource, "encode"), (timely_ranks.TimelyRanks, "exchange"):
         setattr(owner, name, with_stop(getattr(owner, name)))
-    slow_readers.leave_out_slow_readers, slow_readers.MIN_TIMED_BYTES = with_slow_reader, 0
-    slow_readers._time_processor = lambda *_: 100.0 if plan["is_timed"] and session.rank == plan["slow"] else 1.0
+    slow_readers.leave_out_slow_readers = with_slow_reader
     timely_ranks.TimelyRanks._overdue = lambda _, awaited, waited_s, __: awaited if waited_s > plan["wait_s"] else set()
     with Session() as session:
         folder = Path(os.environ["GOCO_SOAK_FOLDER"])
@@ -90,7 +94,11 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
             n_steps = 60 // session.size + 4  # fewer than a rank takes: each table has 60 blocks or more
             plan |= {"steps": itertools.count(-int(rng.integers(n_steps))), "is_stopped": session.rank == stopped}
             plan["slow"] = slow if rng.random() < 0.4 else None
-            plan |= {"is_timed": rng.random() < 0.5, "wait_s": np.inf if kills or rng.random() < 0.5 else 0.1}
+            plan["wait_s"] = np.inf if kills or rng.random() < 0.5 else 0.1
+            slowness, rows_dominate = unequal_nodes.drawn([seed, run], session.size)
+            if kills:  # the rank must reach its step
+                slowness[stopped] = 1.0
+            unequal_nodes.pretend(slowness[session.rank], rows_dominate)
             parsed_source.TASK_BYTES = int(rng.choice([100, 1 << 22]))
             data = {"source": path, "target": "y", "weights": "weight"}
             if kills or rng.random() < 0.7:

@@ -4,7 +4,8 @@ Each start of mpiexec has 2 to 16 ranks, which train some tens of times. Each tr
 outside a random rank is frozen now and then. After each training the ranks compare their parameters in all rounds, bit
 by bit. Every other training divides its vectors, and sends them in blocks, as if they were long. Every
 third has wide sparse rows, and from four ranks on its solver is in slices; in half of these runs only the results are
-compared, so that the slices are not joined in each round. One rank also stops between its sends.
+compared, so that the slices are not joined in each round. One rank also stops between its sends. In most trainings the
+nodes count as unequal, so that the pieces are dealt out.
 
 With --kills (Open MPI 5), each start has one training, in which a rank is killed: after a round, or between two sends.
 """
@@ -14,12 +15,17 @@ from __future__ import annotations
 import itertools
 import os
 import signal
+import sys
 import time
 import zlib
+from pathlib import Path
 from typing import Any
 
 import freezing_starts
 import numpy as np
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "support"))
+import unequal_nodes
 
 
 def experiment(rng: np.random.Generator, n_ranks: int, is_wide: bool) -> dict[str, Any]:
@@ -60,6 +66,8 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
     with Session() as session:
         for run in range(n_runs):
             sum_messages.MAX_WHOLE_SIZE, broadcast_transport.MAX_SHORT_BYTES = limits[(seed + run) % 2]
+            slowness, rows_dominate = unequal_nodes.drawn([seed, run], session.size)
+            unequal_nodes.pretend(slowness[session.rank], rows_dominate)
             checksums: dict[int, int] = {}
             last = kills and run == n_runs - 1
             killed, in_round = int(rng.integers(session.size)), int(rng.integers(1, 4))

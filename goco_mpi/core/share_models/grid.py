@@ -119,7 +119,7 @@ class Grid:
 
     def shards(self, share: int) -> range:
         """Return the shards of a share. With fewer shards than ranks some shares have none."""
-        return self._shard_owners.own(share)
+        return self._shard_owners.block(share)
 
     def placement(self) -> Placement:
         """Return which rank holds which shard, and which one owns it."""

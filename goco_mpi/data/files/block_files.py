@@ -109,9 +109,15 @@ class BlockFiles(ABC):
         """Yield the blocks that begin in an equal part of all bytes, each with the fraction that is done."""
         return itertools.chain.from_iterable(blocks for _, blocks in self.lanes(part, n_parts))
 
-    def lanes(self, part: int = 0, n_parts: int = 1) -> Iterator[tuple[int | None, Iterator[tuple[Block, float]]]]:
-        """Yield the `share` in lanes, which several threads may go through at once, each with `stream_of`."""
-        own, n_passed = equal_part(self._starts[-1], part, n_parts), 0
+    def lanes(
+        self, part: int = 0, n_parts: int = 1, n_joined: int = 1
+    ) -> Iterator[tuple[int | None, Iterator[tuple[Block, float]]]]:
+        """Yield the `share` in lanes, which several threads may go through at once, each with `stream_of`.
+
+        ``n_joined`` successive parts are read as one, as each part of a stream is unpacked from its beginning.
+        """
+        first, end = (equal_part(self._starts[-1], place, n_parts).start for place in (part, part + n_joined))
+        own, n_passed = slice(first, end), 0
 
         def blocks_of(file: int) -> Iterator[tuple[Block, float]]:
             nonlocal n_passed

@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, NamedTuple, NoReturn
 from goco_mpi.config.data_source import BUNDLED, GENERATED, NO_TARGET
 from goco_mpi.config.schema import DataConfig, RunConfig
 from goco_mpi.data.files.listing import DataFile, unpacked_bytes
+from goco_mpi.data.input_file import as_input_error
 from goco_mpi.data.readers.formats import PARSED, STORE, TABLES, find_files
 from goco_mpi.data.row_size import sampled_size
 from goco_mpi.data.source import Source
 from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
+from goco_mpi.pieces.deal import JobSize
 from goco_mpi.pieces.ranks import Ranks
 
 if TYPE_CHECKING:
@@ -55,6 +57,12 @@ class Location(NamedTuple):
     kind: str
     files: list[DataFile]
     by_all: bool
+    store_bytes: int = 0
+
+    @property
+    def n_bytes(self) -> int:
+        """`shared_bytes`, or the size of a shard store."""
+        return self.store_bytes or self.shared_bytes
 
     @property
     def shared_bytes(self) -> int:
@@ -126,7 +134,7 @@ def open_source(
     """
     group = Ranks() if group is None else group
     # Rank 0 looks at the file for all ranks, to keep the load on the file system small.
-    kind, files, by_all = location or group.from_root(lambda: locate(config))
+    kind, files, by_all, _ = location or group.from_root(lambda: locate(config))
     if kind == STORE:
         return _reader("store_reader:open_store")(config, group)
     choices = is_guess, identifiers, is_regression
@@ -189,21 +197,26 @@ def shared_bytes(config: DataConfig, seed: int, may_be_compact: bool = False, ha
     InputError
         If the source cannot be read.
     """
-    kind, files, by_all = locate(config)
+    kind, files, by_all, _ = location = locate(config)
     if not by_all:
         return None
     n_bytes = sum(file.size for file in files)
     is_plain_text = kind in ("csv", "svmlight") and unpacked_bytes(files) == n_bytes
     if is_plain_text and not files[0].constants and MAX_GROWTH * n_bytes <= harmless:
         return MAX_GROWTH * n_bytes
-    if kind in PARSED:
+    return round(estimated_size(config, seed, location, may_be_compact).n_bytes)
+
+
+def estimated_size(config: DataConfig, seed: int, location: Location, may_be_compact: bool = False) -> JobSize:
+    """Return the size of a source, judged by its first rows; see `shared_bytes`."""
+    if location.kind in PARSED:
         from goco_mpi.data.readers.sizes import estimated_rows
 
-        n_rows, row = estimated_rows(kind, config, files, may_be_compact)
+        n_rows, row, n_features = estimated_rows(location.kind, config, location.files, may_be_compact)
     else:
         with open_source(config, seed) as source:
-            n_rows, row = source.n_samples, sampled_size(source)
-    return round(n_rows * (row.stored + row.tiled))
+            n_rows, row, n_features = source.n_samples, sampled_size(source), source.n_features
+    return JobSize(n_rows * (row.n_values + row.n_ones), n_features, n_rows * (row.stored + row.tiled))
 
 
 def _open_parsed(
@@ -243,6 +256,10 @@ def keys_of_source(source: str, target: str | None = None, /, **keys: object) ->
 def locate(config: DataConfig) -> Location:
     """Find the files of a source, or raise an `InputError`."""
     kind, files = find_files(config)
+    if kind == STORE:
+        with as_input_error(f"data.source {config.source!r} cannot be read"):
+            sizes = [path.stat().st_size for path in Path(config.source).glob("*.npy")]
+        return Location(kind, files, True, sum(sizes))
     if kind == "parquet":  # the test rows and the shards of recorded runs follow from this order
         files.sort()
     return Location(kind, files, unpacked_bytes(files) > SMALL_BYTES if kind in PARSED else kind in READ_BY_ALL)

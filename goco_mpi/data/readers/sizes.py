@@ -16,12 +16,14 @@ from goco_mpi.data.row_size import RowSize
 from goco_mpi.linear.objectives.matrix import ALWAYS_TILED_COLUMNS
 
 SAMPLE_BYTES = 2 << 20
+FIRST_ROWS, MANY_WORDS = 5000, 500
+"""About the rows that propose the reading of a table, and the values among them from which a column keeps growing."""
 
 
 def estimated_rows(
     kind: str, config: DataConfig, files: Sequence[DataFile], may_be_compact: bool
-) -> tuple[float, RowSize]:
-    """Return about the number of rows and their contents, from the largest file."""
+) -> tuple[float, RowSize, float]:
+    """Return about the number of rows, the contents of the first ones, and the features of all."""
     value_bytes, by_size = np.dtype(config.dtype).itemsize, sorted(files, key=lambda file: -file.size)
     if kind != "parquet":
         text, part = TextFiles(by_size).first_text_part(SAMPLE_BYTES)
@@ -30,7 +32,7 @@ def estimated_rows(
     if kind == "svmlight":
         entries = re.findall(rb"(\d{1,10}):(1(?:\.0*)?\s)?", text)
         n_ones, width = sum(bool(one) for _, one in entries), max((int(index) for index, _ in entries), default=0)
-        return n_rows, RowSize(width, value_bytes, (len(entries) - n_ones) / n_lines, n_ones / n_lines, "csr")
+        return n_rows, RowSize(width, value_bytes, (len(entries) - n_ones) / n_lines, n_ones / n_lines, "csr"), width
     from goco_mpi.data.readers.tables import first_reading
 
     table = open_table(kind, config, files)
@@ -43,6 +45,8 @@ def estimated_rows(
     n_numbers = n_columns - len(n_words)
     width = n_numbers + round(sum(n_words))
     if 2 * width <= 3 * n_columns:  # as in Encoding.sparse
-        return n_rows, RowSize(width, value_bytes, width)
+        return n_rows, RowSize(width, value_bytes, width), width
     form = "compact" if may_be_compact and width >= ALWAYS_TILED_COLUMNS else "csr"
-    return n_rows, RowSize(width, value_bytes, n_numbers, len(n_words), form)
+    growth = max(n_rows / FIRST_ROWS, 1.0) ** 0.5
+    n_later = sum(min(n * growth, config.most_categories) - n for n in n_words if n >= MANY_WORDS)
+    return n_rows, RowSize(width, value_bytes, n_numbers, len(n_words), form), width + n_later

@@ -32,6 +32,7 @@ from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import STOPPED_EARLY
+from goco_mpi.record.host_shares import deal_rows
 from goco_mpi.record.memory import peak_mib
 from goco_mpi.record.outcome import SOLVER_ENDS, Outcome, RankFailure, stores_one_row, strength_of
 from goco_mpi.record.slow_ranks import find_slow
@@ -159,7 +160,8 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         path=path,
         left_out=attendance.left_out([end.rank for end in ends], [end.attendance for end in ends]),
         absent=session.absent,
-        slow=find_slow(paces, problem.loading.late),
+        slow=find_slow(paces, problem.loading.late, layout.piece_holders.slowness),
+        deal=deal_rows(layout.piece_holders, session.hosts),
         unscored={"ranks": failed, "rows": n_unscored, "of": sum(n_test_rows)} if n_unscored else None,
         overfitting=overfits,
         test_log_loss=log_loss,

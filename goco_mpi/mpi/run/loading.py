@@ -13,8 +13,9 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.data.load import HeldRows, load_rows, load_without_late
+from goco_mpi.data.node_speeds import deal_for_files
 from goco_mpi.data.problem import local_objective
-from goco_mpi.data.readers import locate, open_data, shared_bytes
+from goco_mpi.data.readers import estimated_size, locate, open_data, shared_bytes
 from goco_mpi.data.run_samples import divide, may_be_compact
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.session import Session
@@ -23,6 +24,8 @@ from goco_mpi.record.memory import VECTORS_OF_RUN, check_model
 
 MEMORY_FOR_DATA = 0.75
 """Part of a rank's memory that its shards and copies may take by default."""
+UNEQUAL_PARTITIONS = ("dirichlet", "column")
+"""Their shards are not dealt out: a deal counts them as equal, and might overfill a node."""
 
 
 def copies_in_memory(config: RunConfig, memory: int, wanted: int) -> float:
@@ -83,8 +86,8 @@ def load(
     stack: ExitStack,
     keeps_first_scaling: bool = False,
     examine: Callable[[HeldRows], None] = lambda rows: None,
-) -> tuple[RowObjective, Loading]:
-    """Load the shards of this rank. Collective.
+) -> tuple[Layout, RowObjective, Loading]:
+    """Deal out the shards of exact sums by the speed of the nodes, and load those of this rank. Collective.
 
     If the copies of other ranks' shards are only needed when these ranks are late, they are read then. ``stack`` closes
     the source at the end of the run. ``examine`` is the last collective step of the ranks that are on time.
@@ -116,11 +119,14 @@ def load(
 
     location = session.from_root(lambda: locate(config.data))
     if has_standby and not (config.record.optimum or config.inject.freezes):  # the set-up of these needs every rank
-        rows = load_without_late(session, layout.placement, location, load_on)
+        if config.data.partition_kind not in UNEQUAL_PARTITIONS:
+            estimate = partial(estimated_size, config.data, config.seed, location, may_be_compact(config))
+            layout = layout.with_holders(deal_for_files(session, layout.piece_holders, location.n_bytes, estimate))
+        rows = load_without_late(session, layout.piece_holders, location, load_on)
     else:
         rows = session.on_all_ranks(lambda: load_on(session))
     if rows.readers.late:
         n_test_rows = rows.readers.from_root(lambda: n_test_rows)
     is_packed = location.shared_bytes > sum(file.size for file in location.files)
     local = local_objective(rows, layout, session.rank)
-    return local, Loading(rows, time.perf_counter() - start, n_test_rows, is_packed)
+    return layout, local, Loading(rows, time.perf_counter() - start, n_test_rows, is_packed)

@@ -119,7 +119,8 @@ def _load(
         if point is not None and config.data.source not in NO_PATHS:  # the experiment alone determines built-in data
             identity = same_data.checked(point, layout, rows)
 
-    local, loading = load(session, layout, stack, point is not None and point.keeps_first_scaling, identify)
+    keeps_first_scaling = point is not None and point.keeps_first_scaling
+    layout, local, loading = load(session, layout, stack, keeps_first_scaling, identify)
     if point is not None:
         point = dataclasses.replace(point, data=(loading.readers or session).from_root(lambda: identity))
     return layout, local, loading, point

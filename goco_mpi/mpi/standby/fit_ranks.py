@@ -75,6 +75,12 @@ class FitRanks(Session):
         """See `Ranks`."""
         return self.driver.wait_s
 
+    def use(self, holders: PieceHolders) -> None:
+        """See `Ranks`."""
+        if holders != self.holders:
+            self.driver.use(holders)
+        super().use(holders)
+
     def run(self, computation: Computation[T], term: Callable[[int], Term] | None = None) -> T:
         """See `Ranks`."""
         try:

@@ -27,6 +27,7 @@ from goco_mpi.pieces.terms import Term, as_term, read_only
 from goco_mpi.protocol.membership import limits
 from goco_mpi.protocol.membership.limits import Phase
 from goco_mpi.protocol.membership.verdicts import SUSPECT_S
+from goco_mpi.record.memory import process_bytes
 
 if TYPE_CHECKING:
     from goco_mpi.protocol.actions import ComputePiece
@@ -41,6 +42,8 @@ POLLS_PER_ANSWER = 30
 """The same as a multiple of the sleep of a waiting rank, where ranks share cores."""
 LONGEST_WAIT_S = 0.1
 """Time after which a waiting rank checks for silent ranks, and whether a notice is due."""
+MEMORY_FOR_RESERVE, MAX_RESERVE_BYTES = 1 / 16, 1 << 33
+"""Part of a rank's memory for the reserve of `CatchingUp`. It only fills while another rank is frozen."""
 FROZEN = "They are frozen, or much slower than the others."
 
 
@@ -88,7 +91,8 @@ class SumDriver:
         self.rules = Computations(session.rank, holders, time.perf_counter, latency_s(session.share_cores))
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
         self.transport = connect(comm, self.rules, session.poll_s, self.rules.looked)
-        self._session, self._holders = session, holders
+        self._session = session
+        self._note(holders)
         self.wait_s = self._overslept_s = 0.0
         self._thread: ProgressThread | None = None
         if session.size > 1 and MPI.Query_thread() >= MPI.THREAD_SERIALIZED:
@@ -96,6 +100,19 @@ class SumDriver:
             self._thread = ProgressThread(self._answer, period_s).__enter__()
             if in_program:
                 self._thread.resume()
+
+    def use(self, holders: PieceHolders) -> None:
+        """Go on with another deal of the same pieces, between two calls. All ranks must do so."""
+        assert self._in_program and self._thread is not None
+        self._thread.pause()
+        self.rules.use(holders)
+        self._note(holders)
+        self._thread.resume()
+
+    def _note(self, holders: PieceHolders) -> None:
+        self._holders = holders
+        memory = process_bytes() / self._session.ranks_on_node if holders.deal else 0
+        self.rules.catching_up.reserve_bytes = min(int(MEMORY_FOR_RESERVE * memory), MAX_RESERVE_BYTES)
 
     def _answer(self) -> None:
         while self.transport.progress():

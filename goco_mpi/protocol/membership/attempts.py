@@ -6,6 +6,8 @@ takes up the highest attempt that it hears of from a rank which it counts as on 
 An attempt ends with a *confirmation*, in which no rank gives up. If one rank passes it, all have reached it, so that
 none can leave the attempt any more. Each attempt begins with a majority of the ranks, and thus only one can end. A rank
 that freezes in a confirmation must be excluded. As in a meeting, the others then pass when they all know that.
+
+Slow ranks that are late from the start take part in no attempt. A majority of the other ranks is enough then.
 """
 
 from __future__ import annotations
@@ -116,7 +118,14 @@ class Attempts:
         """Return whether an attempt can begin without further ranks. For excluded ones a majority has decided so."""
         without = ranks.union(self.current.without)
         unreached = [] if ranks <= self._roster.missing.absent else self._roster.silent(UNREACHED_S)
-        return self._roster.has_majority_without(without.union(unreached)) and self._can_spare(without)
+        return self._has_majority_without(without.union(unreached)) and self._can_spare(without)
+
+    def _has_majority_without(self, ranks: set[int]) -> bool:
+        slow = {rank for rank, factor in self._first_late.items() if factor < math.inf}
+        size = self._roster.size
+        if 2 * (size - len(ranks)) > size - len(slow):
+            ranks = ranks - slow.difference(self._roster.silent(UNREACHED_S))
+        return self._roster.has_majority_without(ranks)
 
     def give_up(self, ranks: set[int]) -> None:
         """Begin an attempt without further ranks."""

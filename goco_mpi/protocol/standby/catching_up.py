@@ -4,6 +4,9 @@ A late rank repeats the steps of the others with their totals, shares and choice
 that needs dropped ones asks another rank for its newest `Entry`, and for its position in the sums and choices at that
 moment. It then takes the same steps as all others, which change nothing for it.
 
+A spare may always be behind, and only its team can give it a state in slices. So after a deal, the past beyond the
+budget goes into a *reserve* until the late rank has its state. If the team freezes before that, it repeats the steps.
+
 A rank also asks for the last state of a solver that has ended on another rank, unless it reaches this end soon. It goes
 on with its own sum while it asks, as the other rank may be frozen.
 """
@@ -66,11 +69,14 @@ class _Mark(NamedTuple):
 class CatchingUp:
     """The past that one rank keeps, and its requests for states and answers to them."""
 
+    reserve_bytes = 0
+
     def __init__(
         self, rank: int, sums: StandbySum, shares: Shares, agreement: Agreement, clock: Callable[[], float]
     ) -> None:
         self._rank, self._sums, self._shares, self._agreement, self._clock = rank, sums, shares, agreement, clock
         self._marks: deque[_Mark] = deque()
+        self._reserve: deque[_Mark] = deque()
         self._first_choice = 0
         self._own: tuple[Entry, _Position] | None = None
         self._in_transfer = weakref.WeakKeyDictionary[Entry, weakref.ref[Packed]]()
@@ -99,9 +105,13 @@ class CatchingUp:
         n_bytes = sums.past_bytes + self._agreement.past_bytes
         marks.append(_Mark(_Position(self._shares.key, turn), self._first_choice, sums.n_sums, n_bytes))
         while n_bytes - marks[0].n_bytes > KEPT_BYTES and sums.n_sums - marks[0].n_sums >= MIN_KEPT_SUMS:
-            old = marks.popleft()
-            sums.drop_before(old.position.key[0])
-            self._agreement.drop(old.first_choice, old.position.turn)
+            self._reserve.append(old := marks.popleft())
+            kept = 0
+            while self._reserve and old.n_bytes - self._reserve[0].n_bytes >= self.reserve_bytes:
+                dropped = self._reserve.popleft()
+                self._agreement.drop(dropped.first_choice, dropped.position.turn)
+                kept = dropped.position.key[0]
+            sums.drop_before(kept, old.position.key[0])
         return marks[-1].position
 
     def finish(self) -> None:
@@ -175,7 +185,7 @@ class CatchingUp:
                 action = next(actions)
             except StopIteration as end:
                 return cast("T", end.value)
-            if sums.solved or self._is_cut_off:
+            if sums.solved or self._wants_state:
                 until = self._ask(computation)
                 action = Wait(min(until, action.until)) if isinstance(action, Wait) else action
             yield action
@@ -187,16 +197,20 @@ class CatchingUp:
         """Whether another rank has dropped something that this one may need in its series."""
         return self._sums.is_cut_off or self._agreement.is_cut_off
 
+    @property
+    def _wants_state(self) -> bool:
+        return self._is_cut_off or self._sums.is_far_behind
+
     def _ask(self, computation: Computation[Any]) -> float:
         """Ask a rank for its state if that is due; return the time at which this may next be due."""
         sums, now_s = self._sums, self._clock()
-        if self._has_lost_slice:
+        if self._has_lost_slice and (self._is_cut_off or sums.solved):
             if computation.asks_others:
                 raise RunError(LOST_SLICE)
             sums.note_conflict(sums.round)  # all ranks go back to a whole state
         if sums.solved and self._own_end_s == math.inf:
             self._own_end_s = self._next_request_s = now_s + (0.0 if sums.is_behind else OWN_END_S)
-        ranks = [rank for rank in sums.partners if self._is_cut_off or rank in sums.solved]
+        ranks = [rank for rank in sums.partners if self._wants_state or rank in sums.solved]
         if not (free := [rank for rank in ranks if rank not in self._asked_s]):
             return math.inf
         if now_s >= self._next_request_s:

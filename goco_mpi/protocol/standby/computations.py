@@ -76,8 +76,15 @@ class Computations:
         self.shares = Shares(rank, holders, self.sums, clock)
         self.catching_up = CatchingUp(rank, self.sums, self.shares, self.agreement, clock)
         self.is_mixed = False
-        self._team = Team(holders.groups.part_of(rank, holders.n_teams), holders.n_teams, holders.held(rank))
+        self._rank, self._team = rank, _team_of(rank, holders)
         self._clock, self._waited_until_s = clock, clock()
+
+    def use(self, holders: PieceHolders) -> None:
+        """Go on with another deal of the same pieces, between two computations. All ranks must do so."""
+        self._team = _team_of(self._rank, holders)
+        for rules in (self.sums, self.shares):
+            rules.use(holders)
+            rules.begin_series()
 
     def run(self, computation: Computation[Any]) -> Actions[None]:
         """Take a computation to its end, which is the same on all ranks."""
@@ -253,6 +260,10 @@ class Computations:
         self.sums.ranks_failed(ranks)
         self.shares.forget()
         self.agreement.ranks_failed(ranks)
+
+
+def _team_of(rank: int, holders: PieceHolders) -> Team:
+    return Team(holders.groups.part_of(rank, holders.n_teams), holders.n_teams, holders.held(rank))
 
 
 def _for_ever() -> Generator[Wait, None, None]:

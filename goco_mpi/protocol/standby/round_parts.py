@@ -59,7 +59,7 @@ class RoundParts:
         self._group = self._groups.group_of(rank)
         self.shape: tuple[int, ...] = ()
         # Whole vectors that this rank has computed:
-        self._own = holders.own(rank)
+        self._own = holders.kept(rank)
         self._own_sum: Term | None = None
         self._summed = self._own[:0]
         self._computed: dict[int, Term] = {}
@@ -128,10 +128,11 @@ class RoundParts:
             self._pieces[number] = part_in(message)
             self.missing.discard(number)
             self._unsent.discard(number)
-            self.helped.add(self._holders.owner(number))
+            if self._holders.moved.get(number, self._rank) == self._rank:  # otherwise its owner may have sent it
+                self.helped.add(self._holders.owner(number))
         elif kind == Kind.SUM:
             owner = self._holders.owner(number)
-            own = self._holders.own(owner)
+            own = self._holders.kept(owner)
             if owner not in self._sums or self._sums[owner][0] < number:
                 self._sums[owner] = number, part_in(message)
             self.missing.difference_update(range(own.start, number + 1))
@@ -155,7 +156,7 @@ class RoundParts:
         if piece in self.missing:
             self.missing.remove(piece)
             self._unsent.add(piece)
-        if piece not in self._own:
+        if self._holders.owner(piece) != self._rank:
             self.helped.add(self._holders.owner(piece))
         self._computed[piece] = value
         while (following := self._summed.stop) in self._computed and following in self._own:
@@ -175,9 +176,11 @@ class RoundParts:
     def new_computed(self) -> list[list[Message]]:
         """Return the messages, one per part, of each computed value that is to be sent now.
 
-        A rank sends its own pieces when all are computed, or as soon as others compute some of them.
+        A rank sends its own pieces when all are computed, or as soon as others compute some of them. It sends
+        moved pieces at once.
         """
-        if not self._unsent or not (self._summed == self._own or self._rank in self.helped or self.has_missed):
+        is_due = self._summed == self._own or self._rank in self.helped or self.has_missed
+        if not self._unsent or not (is_due or self._unsent <= self._holders.moved.keys()):
             return []
         pieces = {self._summed[-1] if piece in self._summed else piece for piece in self._unsent}
         self._unsent.clear()
@@ -274,7 +277,8 @@ class RoundParts:
             return self._message(Kind.GROUP, group, self._group_sums[group])
         if group != self._groups.group_of(rank):
             return None
-        if part == self.part and owner in self._sums and piece <= self._sums[owner][0]:
+        is_in_sum = piece not in self._holders.moved and owner in self._sums and piece <= self._sums[owner][0]
+        if part == self.part and is_in_sum:
             last, value = self._sums[owner]
             self._sums[owner] = last, _unchangeable(value)
             return self._message(Kind.SUM, last, value)
@@ -287,8 +291,8 @@ class RoundParts:
         return None
 
     def _sum_of(self, rank: int) -> Term:
-        """Return the sum of a rank's pieces. Its bits are the same whether that rank has added them or this one."""
-        own = self._holders.own(rank)
+        """Return the sum of a rank's block. Its bits are the same whether that rank has added it or this one."""
+        own = self._holders.block(rank)
         last, start = self._sums.get(rank, (own.start - 1, None))
         if rank == self._rank and self._summed:
             last = self._summed[-1]

@@ -56,19 +56,25 @@ class Shares:
     """
 
     def __init__(self, rank: int, holders: PieceHolders, sums: StandbySum, clock: Callable[[], float]) -> None:
-        self._rank, self._groups, self._sums, self._clock = rank, holders.groups, sums, clock
-        group, n_teams = self._groups.group_of(rank), holders.n_teams
-        self._teams = [self._groups.team(group, part, n_teams) for part in range(n_teams)]
-        self._part = self._groups.part_of(rank, n_teams)
+        self._rank, self._sums, self._clock = rank, sums, clock
         self._next: Key = 0, 0
         self._skipped_to = self._next
         self._offers: dict[Key, _Offer] = {}
         self._arrived: dict[Key, dict[int, Message]] = defaultdict(dict)
+        self._early: list[tuple[int, Message]] = []  # of later series, which may have other teams
         self._askers: dict[Key, set[int]] = defaultdict(set)
         self._asked_in: dict[int, int] = {}  # the last round in which each rank has asked
         self._wanted: tuple[Key, object] = self._next, None
         self._masks: dict[int, tuple[Key, Mask]] = {}
         self.silent: list[int] = []
+        self.use(holders)
+
+    def use(self, holders: PieceHolders) -> None:
+        """Take the teams of another deal, just before `begin_series`."""
+        self._groups = groups = holders.groups
+        group, n_teams = groups.group_of(self._rank), holders.n_teams
+        self._teams = [groups.team(group, part, n_teams) for part in range(n_teams)]
+        self._part = groups.part_of(self._rank, n_teams)
 
     @property
     def key(self) -> Key:
@@ -142,6 +148,9 @@ class Shares:
         """Drop the values of the series that the sums have left."""
         self._pass((self._sums.round, 0))
         self._offers, self._wanted, self.silent = {}, (self._next, None), []
+        early, self._early = self._early, []
+        for sender, message in early:
+            self.receive(sender, message)
 
     def skip_to(self, key: Key) -> None:
         """Go on with a later share. The rest of the team has the values before it."""
@@ -162,7 +171,9 @@ class Shares:
         """Take in a message."""
         key = message.round, message.number
         if message.kind == Kind.SHARE:
-            if key >= self._next:
+            if self._sums.is_in_later_series(key[0]):
+                self._early.append((sender, message))
+            elif key >= self._next:
                 self._arrived[key].setdefault(self._groups.part_of(sender, len(self._teams)), message)
         elif message.kind == Kind.WANTED and message.value is not None:
             self._masks[sender] = key, message.value.view(np.uint8)

@@ -17,6 +17,9 @@ The pieces of a rank are added in their order, then the sums of the ranks of a g
 groups, no matter which rank computed them. So all ranks get the same total, to the last bit, if the holders of a piece
 compute the same bits. Otherwise two ranks may have taken the piece from different holders.
 
+A *spare* has no pieces, and no rank waits for it. It gets the total from its team, and the terms only while the rest of
+this team is late.
+
 Each sum has a *label*, which says what is added. Parts with another label are never added, and are a conflict. The
 ranks can then leave their *series* of rounds, and begin the next one.
 
@@ -66,6 +69,10 @@ SHARE_KINDS = frozenset({Kind.SHARE, Kind.SHARE_REQUEST, Kind.WANTED})
 STATE_KINDS = frozenset({Kind.STATE_REQUEST, Kind.STATE})
 KEPT_KINDS = SHARE_KINDS | STATE_KINDS | {Kind.REQUEST, Kind.END, Kind.CONFLICT, Kind.SOLVED, Kind.DROPPED}
 """Messages that stay in an outbox when their round is over."""
+DEALT_PATIENCE = 2.0
+"""Factor on the patience after a deal, whose ranks do not end at quite the same time."""
+SPARE_WAIT_S = 0.3
+"""Time that a spare waits for the total from its team, before it asks for the terms."""
 TIMED_ROUNDS = 256
 """Number of rounds of which a rank keeps the time of its pieces."""
 BYTES_PER_SUM = 1 << 14
@@ -156,23 +163,19 @@ class StandbySum:
         bytes_per_s: float | None = None,
     ) -> None:
         self._rank = rank
-        self._holders = holders
-        self._groups = holders.groups
         self._group = holders.groups.group_of(rank)
         self._pieces = holders.pieces(self._group)
         self._clock = clock
-        self._own = holders.own(rank)
-        self._other_owners = set(holders.owners.get(self._group, ())) - {rank}
         self._rounds: dict[int, RoundParts] = {}
+        self._early: list[Message] = []  # of the next series, which may have another deal
         self._totals: dict[int, _Total] = {}
         self._was_helped = self._has_slices = self._has_begun = False
-        self._dropped_before = self._others_dropped_before = 0
+        self._dropped_before = self._others_dropped_before = self._old_before = 0
         self._series = range(SERIES_LENGTH)
         self._conflicts: set[int] = set()  # a round of each series that has one
         self._round_of = dict.fromkeys(holders.groups.partners(rank), 0)
         self._last_sent_round = 0
         self.patience = Patience(latency_s, bytes_per_s)
-        self.stand_in = StandIn(rank, holders, self.patience)
         self._compute_action = ComputePiece(self.needs)
         self._wait_action = Wait()
         self.round = self.oldest_needed = self.n_sums = self.past_bytes = 0
@@ -190,6 +193,15 @@ class StandbySum:
         self.longest_bytes = 0
         self.ended = self.has_sent_end = False
         self.counts = ExchangeCounts()
+        self.use(holders)
+
+    def use(self, holders: PieceHolders) -> None:
+        """Take another deal of the same pieces, just before `begin_series`."""
+        self._holders, self._groups, self._own = holders, holders.groups, holders.own(self._rank)
+        self._other_owners = set(holders.owners.get(self._group, ())) - holders.spares - {self._rank}
+        self._spares = holders.spares.intersection(holders.groups.members(self._group)) - {self._rank}
+        self.stand_in = StandIn(self._rank, holders, self.patience)
+        self.late = self.late | self._spares
 
     @property
     def n_own(self) -> int:
@@ -222,6 +234,11 @@ class StandbySum:
         return self.round < self._others_dropped_before
 
     @property
+    def is_far_behind(self) -> bool:
+        """Whether another rank has dropped the round in progress, or only keeps it in its reserve."""
+        return self.round < self._old_before
+
+    @property
     def partners(self) -> list[int]:
         """The ranks with which this one exchanges messages in each round."""
         return list(self._round_of)
@@ -229,6 +246,10 @@ class StandbySum:
     def is_in_series(self, round_: int) -> bool:
         """Return whether a round belongs to the series in progress."""
         return round_ in self._series
+
+    def is_in_later_series(self, round_: int) -> bool:
+        """Return whether a round belongs to a series that this rank has not begun."""
+        return self.round < self._series.stop <= round_
 
     def note_conflict(self, round_: int) -> None:
         """Note that the ranks take different steps in the series of a round."""
@@ -242,7 +263,10 @@ class StandbySum:
         """Drop the rounds so far, and go on with the first one of the next series. All ranks must do so."""
         self.round = self._last_sent_round = self._series.stop
         self._series = range(self.round, self.round + SERIES_LENGTH)
-        self._rounds = {round_: parts for round_, parts in self._rounds.items() if round_ >= self.round}
+        self._rounds.clear()
+        early, self._early = self._early, []
+        for message in early:
+            self._add(message)
         self._conflicts = {round_ for round_ in self._conflicts if round_ >= self.round}
         self._totals.clear()
         self._refuse_owed(Kind.CONFLICT)
@@ -260,16 +284,17 @@ class StandbySum:
             round_, _, rank = self.owed.pop()
             self.put(rank, Message(kind, round_, answers=True))
 
-    def drop_before(self, round_: int) -> None:
-        """Keep nothing of earlier rounds, and report that to the ranks that may still be in them."""
-        self._dropped_before = round_ = max(round_, self._dropped_before)
+    def drop_before(self, kept: int, round_: int) -> None:
+        """Keep nothing before the round ``kept``, and report that to the ranks that may still be before ``round_``."""
+        self._dropped_before = kept = max(kept, self._dropped_before)
+        round_ = max(round_, kept)
         self._forget()
         for rank in [rank for rank, reached in self._round_of.items() if reached < round_]:
-            outbox, notice = self.outboxes[rank], Message(Kind.DROPPED, round_)
-            kept = [old for old in outbox if old.kind not in SHARE_KINDS or old.round >= round_]
+            outbox, notice = self.outboxes[rank], Message(Kind.DROPPED, round_, round_ - kept)
+            rest = [old for old in outbox if old.kind not in SHARE_KINDS or old.round >= round_]
             outbox.clear()
-            outbox.extend(notice if old.kind == Kind.DROPPED else old for old in kept)
-            if all(old.kind != Kind.DROPPED for old in kept):
+            outbox.extend(notice if old.kind == Kind.DROPPED else old for old in rest)
+            if all(old.kind != Kind.DROPPED for old in rest):
                 outbox.append(notice)
 
     def skip_to(self, round_: int) -> None:
@@ -336,7 +361,8 @@ class StandbySum:
         if kind == Kind.SOLVED:
             self._note_solved(sender)
         if kind == Kind.DROPPED:
-            self._others_dropped_before = max(self._others_dropped_before, round_)
+            self._others_dropped_before = max(self._others_dropped_before, round_ - number)
+            self._old_before = max(self._old_before, round_)
         if kind == Kind.NEVER and sender not in self.left:
             self.left.add(sender)
             self.ended |= bool(self.lost())
@@ -352,16 +378,21 @@ class StandbySum:
         if value is None or kind >= Kind.SHARE:
             return
         ahead = round_ - self.round
-        if self.round < self._series.stop <= round_:
+        if self.is_in_later_series(round_):
             ahead = round_ - self._series.stop + 1
         if 0 <= ahead <= MAX_AHEAD and (ahead - 1) * value.nbytes * len(self._round_of) <= MAX_AHEAD_BYTES:
-            if (parts := self._parts_of(round_)).belongs_to(message.label):
-                parts.add(message, self._clock())
-            else:
-                self._conflicts.add(round_)
-        is_hardly_late = kind == Kind.SUM and ahead == -1 and number + 1 == self._holders.own(sender).stop
+            self._add(message)
+        is_hardly_late = kind == Kind.SUM and ahead == -1 and number + 1 == self._holders.kept(sender).stop
         if is_hardly_late and self.stand_in.excuse(sender):
             self.late.discard(sender)
+
+    def _add(self, message: Message) -> None:
+        if self.is_in_later_series(message.round):
+            self._early.append(message)
+        elif (parts := self._parts_of(message.round)).belongs_to(message.label):
+            parts.add(message, self._clock())
+        else:
+            self._conflicts.add(message.round)
 
     def pass_on(self) -> None:
         """Send what other ranks wait for. A driver may call this while a piece is computed, and between the rounds."""
@@ -406,6 +437,8 @@ class StandbySum:
         self.computed.clear()
         self.stand_in.begin_round(self._clock())
         self._has_slices, self._has_begun = now.is_sliced, True
+        if self._rank in self._holders.spares:
+            yield from self._await_team(now)
         yield from self._compute_own(now, n_threads)
         patience = self.patience
         answer_s, n_requests, stage, asked = patience.answer_s, 0, now.stage, Counter[tuple[int, int]]()
@@ -437,7 +470,7 @@ class StandbySum:
 
     def _compute_own(self, now: RoundParts, n_threads: int) -> Iterator[ComputePiece | Wait]:
         """Compute this rank's pieces, first those for which no timely rank can stand in, and note their time."""
-        own = sorted(self._own, key=lambda piece: (not self._all_late(piece), piece)) if self.late else self._own
+        own = sorted(self._own, key=lambda piece: not self._all_late(piece)) if self.late else self._own
         before_s, finished_s = self.compute_s, 0.0
         for place, piece in enumerate(own):
             if piece in now.missing:
@@ -445,10 +478,21 @@ class StandbySum:
                 n_before, began_s = len(self.computed), self.compute_s
                 yield from self._compute(now, piece, () if self._was_helped else own[place + 1 : place + n])
                 finished_s += (self.compute_s - began_s) * (len(self.computed) > n_before)
-        self.patience.begin_wait(self._clock(), self.compute_s - before_s, now.part_bytes * len(self._other_owners))
+        own_s = (self.compute_s - before_s) * (DEALT_PATIENCE if self._holders.deal else 1.0)
+        self.patience.begin_wait(self._clock(), own_s, now.part_bytes * len(self._other_owners))
         if self.computed:
             self.piece_times.append((self.round, finished_s / len(self.computed)))
             self.stand_in.note_own_pieces()
+
+    def _await_team(self, now: RoundParts) -> Iterator[Wait]:
+        """Give the team of this spare some time for the total. Ask for it if that round is long past."""
+        end_s, has_asked = self._clock() + SPARE_WAIT_S, False
+        while not self._pass_on(now) and self._clock() < end_s:
+            if self.is_behind and not has_asked and (ahead := self._ahead(now)):
+                self._request(ahead[0], ALL_PIECES)
+                has_asked = True
+            self._wait_action.until = end_s
+            yield self._wait_action
 
     def compute_owed(self) -> Iterator[Call]:
         """Compute the pieces that other ranks lack in sliced sums which this one has finished."""
@@ -483,7 +527,7 @@ class StandbySum:
         """Keep the total as long as another rank may need it, and return it."""
         late = self._late_in(now) | self.failed
         running = {rank for rank in self._other_owners if self._round_of.get(rank, -1) >= self.round}
-        self.late = self.stand_in.still_late(now, late, running, self._clock())
+        self.late = self.stand_in.still_late(now, late, running, self._clock()) | self._spares
         total = now.total()
         del self._rounds[self.round]
         self._totals[self.round] = _Total(total, now.label or 0, now.shape, sliced_term)
@@ -570,8 +614,12 @@ class StandbySum:
         for messages in now.new_computed():
             self._last_sent_round = self.round
             for rank in self._groups.members(self._group):
-                if rank != self._rank:
+                if rank != self._rank and (rank not in self._spares or self.late.issuperset(self._team_of(rank))):
                     self.put(rank, messages[self._groups.part_of(rank, now.n_parts)])
+
+    def _team_of(self, rank: int) -> list[int]:
+        n_teams = self._holders.n_teams
+        return self._groups.team(self._group, self._groups.part_of(rank, n_teams), n_teams)
 
     def _pass_on(self, now: RoundParts) -> bool:
         """Send sums that are now complete to the teams that need them; return whether this rank has the total."""
@@ -581,9 +629,12 @@ class StandbySum:
             self.late |= self._late_in(now)
             others = [groups.team(other, now.part, n_parts) for other in range(groups.n_groups) if other != group]
             self._send_to_teams(message, others)
-        if (message := now.new_total()) is not None and not now.is_sliced:
-            others = [groups.team(group, part, n_parts) for part in range(n_parts) if part != now.part]
-            self._send_to_teams(message, others)
+        if (message := now.new_total()) is not None:
+            if not now.is_sliced:
+                others = [groups.team(group, part, n_parts) for part in range(n_parts) if part != now.part]
+                self._send_to_teams(message, others)
+            for spare in filter(self.is_teammate, self._spares if self._own else ()):
+                self.put(spare, message)
         return now.is_complete
 
     def _send_to_teams(self, message: Message, teams: list[list[int]]) -> None:
@@ -662,7 +713,7 @@ class StandbySum:
         if round_ < self._series.start:
             return Message(Kind.CONFLICT, round_)
         if round_ not in self._totals:
-            found = self._parts_of(round_).answer(sender, piece) if round_ >= self.round else None
+            found = self._rounds[round_].answer(sender, piece) if round_ in self._rounds else None
             return found or Message(Kind.NOT_YET, round_)
         kept = self._totals[round_]
         total, label = kept.value, kept.label

@@ -52,7 +52,7 @@ class Kind(IntEnum):
     SOLVED = 12
     """Reports that the sender's solver has ended."""
     DROPPED = 13
-    """Reports that the sender keeps no totals and shares of earlier rounds."""
+    """Reports that the sender keeps no totals and shares of earlier rounds, but for this number in its reserve."""
 
     # These two are the kinds of `goco_mpi.protocol.standby.catching_up`. The round is that of the late rank.
     STATE_REQUEST = 14
