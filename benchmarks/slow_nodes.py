@@ -1,7 +1,8 @@
 """A whole job on emulated nodes of which some are slow, beside the same solver without copies, which waits for them.
 
-The job ``run`` is ``goco run`` on a click log, from its imports to its exit. ``fit`` fits a dense array three times, of
-which the last two count. Each run is added to a file, and is not repeated. Tables and figure show that whole file.
+The job ``run`` is ``goco run`` on a click log, from its imports to its exit. In ``rows``, the rows take most of the
+time: each node has that log one and a half times, with few features. ``fit`` fits a dense array three times, of which
+the last two count. Each run is added to a file, and is not repeated. Tables and figure show that whole file.
 It needs Linux, and uses one core.
 """
 

@@ -6,6 +6,7 @@ import contextlib
 import json
 import math
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -25,6 +26,8 @@ from goco_mpi.errors import RunError
 from goco_mpi.record.run_directory import read_result_params, read_run
 from goco_mpi.record.slow_ranks import slow_text
 
+TABLES_PER_NODE = 1.5
+"""Of the job ``rows``."""
 VARIABLES = {
     "OMP_NUM_THREADS": "1",
     "OPENBLAS_NUM_THREADS": "1",
@@ -54,10 +57,22 @@ def write_input(setup: Setup, job: str) -> Path:
 
         write_clicks(unfinished := path.with_suffix(".part"), setup.n_rows, 1, setup.target)
         unfinished.rename(path)
-    init = [sys.executable, "-m", "goco_mpi", "init", str(setup.table or path), "--target", setup.target]
+    source = setup.table or path
+    if job == "rows":
+        path = source = _repeated(source, math.ceil(TABLES_PER_NODE * setup.n_ranks), path.parent)
+    init = [sys.executable, "-m", "goco_mpi", "init", str(source), "--target", setup.target]
     experiment = Path(f"{path}.toml")
     experiment.write_text(setup.output(init))
     return experiment
+
+
+def _repeated(table: Path, n_copies: int, folder: Path) -> Path:
+    """Return a directory with copies of a table."""
+    directory = folder / f"{n_copies}-times-{table.stem}"
+    directory.mkdir(exist_ok=True)
+    for number in range(n_copies):
+        shutil.copyfile(table, directory / f"{number}-{table.name}")
+    return directory
 
 
 def launch(setup: Setup, case: Case, source: Path) -> Result:

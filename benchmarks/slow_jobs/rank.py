@@ -16,6 +16,7 @@ from typing import Any
 from benchmarks.slow_jobs.node import become_node, nodes_in, pause
 
 N_FITS = 3
+OPTIONS = {"run": [], "rows": ["--set=data.max_categories=256"]}
 SUM_WAIT_S = 20
 """A job without copies cannot end beside a frozen node. This limit shortens its hour of waiting."""
 
@@ -56,7 +57,7 @@ def _prepare_sums(folder: str, rank: int, freezes: bool = False) -> None:
     drive = _replace(SumDriver, "drive", timed)
 
 
-def run(folder: str, rank: int, waits: bool, experiment: str, frozen_rank: str) -> None:
+def run(folder: str, rank: int, waits: bool, arguments: list[str], frozen_rank: str) -> None:
     """Run ``goco run``, with its imports."""
     become_node(folder, rank)
     os.environ["MPI4PY_RC_THREAD_LEVEL"] = "serialized"  # as the command, which finds MPI started here
@@ -68,7 +69,7 @@ def run(folder: str, rank: int, waits: bool, experiment: str, frozen_rank: str) 
         return load(*arguments, **options)
 
     load = _replace(training, "load", timed)
-    sys.argv = ["goco", "run", experiment, "--quiet", "--out", f"{folder}/run"]
+    sys.argv = ["goco", "run", *arguments, "--quiet", "--out", f"{folder}/run"]
     if waits:
         sys.argv.append("--set=placement.replication=1")
         if frozen_rank:
@@ -107,8 +108,8 @@ def main(folder: str, job: str, way: str, source: str, frozen_rank: str = "") ->
     """Do a job, and write the notes."""
     rank = int(os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"])
     try:
-        if job == "run":
-            run(folder, rank, way == "waiting", source, frozen_rank)
+        if job in OPTIONS:
+            run(folder, rank, way == "waiting", [source, *OPTIONS[job]], frozen_rank)
         else:
             fit(folder, rank, way == "waiting", source)
     finally:

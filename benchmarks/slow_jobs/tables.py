@@ -15,7 +15,12 @@ AIMS = {
     ("run", "one:3"): {RATIO: 0.7, LOADING: 1.4},
     ("run", "one:10"): {RATIO: 0.45, LOADING: 1.4, AFTER_START: 1.4},
     ("run", "half:1.5"): {RATIO: 1.0},
+    ("run", "half:3"): {RATIO: 0.7},
     ("run", "stalls:0.05"): {RATIO: 1.0},
+    ("rows", CALM): {RATIO: 1.05},
+    ("rows", "half:1.5"): {RATIO: 0.92},
+    ("rows", "half:3"): {RATIO: 0.75},
+    ("rows", "spread:2"): {RATIO: 0.9},
     ("fit", CALM): {RATIO: 1.1},
 }
 

@@ -68,21 +68,24 @@ def load_without_late(
         slow_readers.leave_out_idle_ranks(readers)
         return load(readers)
 
-    def part_for(late: int) -> tuple[dict[int, WeightedRows], HeldRows | None]:
-        assert rows is not None
-        return rows.copies_for(late, placement), rows.without_rows() if readers.root else None
-
     try:
         readers, rows = ranks.without_late(load_on, can_spare, root_reads=not location.by_all)
     except _OnFirstNodeError:
         readers, rows = ranks.without_late(load_on, lambda late: 0 not in late and can_spare(late))
     if readers.root and (slow := sorted(rank for rank, factor in readers.late.items() if factor < math.inf)):
         notify(f"slow to read: {ranks_text(slow)}. The others load the rows.")
-    parts = readers.to_late(part_for)
-    if rows is None:
-        received = {piece: own for pieces, _ in parts for piece, own in pieces.items()}
-        rows = replace(cast("HeldRows", parts[0][1]), separate=received)
-    return replace(rows, readers=readers)
+    if readers.late:
+        rows = _with_late_ranks(rows, readers, ranks.rank, placement)
+    return replace(cast("HeldRows", rows), readers=readers)
+
+
+def _with_late_ranks(rows: HeldRows | None, readers: Ranks, worker: int, placement: Placement) -> HeldRows:
+    """Give the late ranks their rows. Collective. A spare needs no certain reader, so that any one may freeze."""
+    own, held = cast("HeldRows", rows), placement.held[worker]
+    senders = (one for one in readers.on_time if held[slow_readers.summed_pieces(placement, one, readers.late)].any())
+    parts = readers.to_late(lambda late: own.copies_for(late, placement), senders)
+    described = readers.repeated(lambda _: own.without_rows())
+    return rows or replace(described, separate={piece: one for pieces in parts for piece, one in pieces.items()})
 
 
 def load_rows(

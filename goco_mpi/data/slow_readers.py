@@ -6,7 +6,6 @@ same numbers, and so decide alike.
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Callable, Collection, Sequence
 
@@ -36,7 +35,8 @@ def leave_out_idle_ranks(ranks: Ranks) -> None:
     idle = {place: rank for place, rank in enumerate(on_time) if holders.deal.n_owned[rank] <= most}
     others = set(on_time).difference(idle.values())
     if idle and ranks.can_spare(idle) and (len(idle) == 1 or holders.keeps_majority(others)):
-        ranks.leave_out({place: holders.slowness.get(rank, math.inf) for place, rank in idle.items()})
+        slowest = max(holders.slowness.values())
+        ranks.leave_out({place: holders.slowness.get(rank, slowest) for place, rank in idle.items()})
 
 
 def leave_out_slow_readers(ranks: Ranks, source: Source) -> None:

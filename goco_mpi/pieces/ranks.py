@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import TypeVar, cast
 
@@ -184,8 +184,8 @@ class Ranks:
     def leave_out(self, slowness: Mapping[int, float]) -> None:
         """Make spare ranks `late`. Their action ends here, and the others get new numbers. Collective."""
 
-    def to_late(self, part: Callable[[int], T]) -> list[T]:
-        """Send ``part(rank)`` to each `late` rank, which returns those of all others. Collective."""
+    def to_late(self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
+        """Send ``part(rank)`` to each `late` rank, which returns those of its ``senders``. Collective."""
         return []
 
     # --- actions that fail on all ranks or on none ---

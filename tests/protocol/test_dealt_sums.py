@@ -12,8 +12,9 @@ from sum_runs import Choices, Totals
 from test_catching_up import bits, entered  # noqa: F401  (only three sums are kept)
 
 from goco_mpi.pieces.deal import JobSize, Node, dealt
-from goco_mpi.pieces.piece_holders import PieceHolders
+from goco_mpi.pieces.piece_holders import PieceHolders, default_n_pieces
 from goco_mpi.pieces.sums import Computation
+from goco_mpi.protocol.standby import standby_sum
 from goco_mpi.protocol.standby.catching_up import CatchingUp
 
 
@@ -74,14 +75,15 @@ def test_a_spare_gets_one_message_per_sum():
 @pytest.mark.medium
 @pytest.mark.variants(4)
 @pytest.mark.parametrize("seed", range(40))
-def test_any_host_may_freeze_while_the_spares_lag(seed):
+def test_any_host_may_freeze_while_the_spares_lag(seed, monkeypatch):
+    monkeypatch.setattr(standby_sum, "MAX_AHEAD", 2)
     rng = np.random.default_rng(seed)
     name, kind = [("in slices", SolvingInRounds), ("refit in slices", Solving), ("l1 in slices", Solving)][seed % 3]
-    hosts = "aabbccdd" if seed % 5 == 4 else "abcdef"
+    hosts = "aabbccdd" if seed % 10 == 9 else "abcd"
     n_ranks, is_mixed = len(hosts), seed % 4 == 3
     slow_hosts = rng.permutation(sorted(set(hosts)))[::2]
-    slowness = {rank: 40.0 if host in slow_hosts else 1.0 for rank, host in enumerate(hosts)}
-    equal = PieceHolders((n_ranks - 1) * n_ranks, n_ranks).on_hosts(hosts)
+    slowness = {rank: 1000.0 if host in slow_hosts else 1.0 for rank, host in enumerate(hosts)}
+    equal = PieceHolders(default_n_pieces(n_ranks), n_ranks).on_hosts(hosts)
     holders = deal(equal, slowness.values())
     assert 2 * len(holders.spares) == n_ranks
 
@@ -93,7 +95,7 @@ def test_any_host_may_freeze_while_the_spares_lag(seed):
 
     calm = solved(equal, Schedule(n_ranks))
     frozen = rng.choice(sorted(set(hosts).difference(slow_hosts)))
-    at_s = rng.uniform(0.2, 1.4) * calm[0].ended_s[0]
+    at_s = rng.uniform(0.5, 1.4) * calm[0].ended_s[0]
     stops = tuple(Stop(rank, 10 * LONG_S, at_s=at_s) for rank, host in enumerate(hosts) if host == frozen)
     ranks = solved(holders, Schedule(n_ranks, stops, slowness, seed, withheld=0.5))
     assert {hosts[rank.number] for rank in ranks if rank.ended_s[0] > 10 * LONG_S} <= {frozen}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from goco_mpi.mpi.membership.timely_ranks import SomeRanks, TimelyRanks, Work
@@ -79,9 +79,9 @@ class AnsweringRanks(SomeRanks):
         self.raise_first([failure], error if self.root else None, any_error)
         return cast("T", result)
 
-    def to_late(self, part: Callable[[int], T]) -> list[T]:
+    def to_late(self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
         """See `Ranks`."""
-        return TimelyRanks(self._session, late=self.late).to_late(part)
+        return TimelyRanks(self._session, late=self.late).to_late(part, senders)
 
     def _attempt(self, action: Callable[[Ranks], T], needed: Collection[int] = (), ends_in_gather: bool = False) -> T:
         def can_spare(ranks: Collection[int]) -> bool:

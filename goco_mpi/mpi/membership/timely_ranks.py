@@ -137,8 +137,8 @@ class TimelyRanks(SomeRanks):
         return result
 
     def _name_late(self) -> None:
-        attempt, named = self._rules.current, self._members.named_late
-        if attempt.number and (new := set(attempt.without) - named - self._members.missing.absent):
+        named, given_up = self._members.named_late, {rank for rank, factor in self.late.items() if factor == math.inf}
+        if self._rules.current.number and (new := given_up - named - self._members.missing.absent):
             named.update(new)
             if self.root:
                 what = "the loading begins again" if self._is_loading else "this call goes on"
@@ -212,11 +212,11 @@ class TimelyRanks(SomeRanks):
             self._collect(label, {}, [])
         return part(0)
 
-    def to_late(self, part: Callable[[int], T]) -> list[T]:
+    def to_late(self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
         """See `Ranks`."""
         label = self._next_label()
         if self.is_late:
-            return self._collect(label, {}, self._on_time)
+            return self._collect(label, {}, list(senders))
         for rank in self.late.keys() - self._members.missing.ranks:
             self._mail.send([rank], label, part(rank), copies=True)
         self._transfer()
