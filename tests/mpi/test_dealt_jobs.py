@@ -23,11 +23,11 @@ on_ranks = pytest.mark.mpi(min_size=3)
 
 @pytest.fixture
 def slow_half(session, monkeypatch):
-    """Return a function that makes the first or the last half of the nodes three times as slow."""
+    """Return a function that makes the first or the last half of the nodes 2.5 times as slow."""
 
     def make(rows_dominate, is_first=True):
         place = session.rank if is_first else session.size - 1 - session.rank
-        unequal_nodes.pretend(3.0 if place < session.size // 2 else 1.0, rows_dominate, monkeypatch.setattr)
+        unequal_nodes.pretend(2.5 if place < session.size // 2 else 1.0, rows_dominate, monkeypatch.setattr)
         monkeypatch.setattr(job_ranks(False), "timed_nodes", None)
 
     return make
@@ -113,7 +113,7 @@ def test_a_fast_node_may_freeze_beside_spares(mpiexec, tmp_path, moment):
 
 
 @pytest.mark.medium
-def test_reports_show_speeds_and_shares(mpiexec, tmp_path, capsys):
+def test_reports_show_speeds_and_shares(mpiexec, tmp_path, capsys, monkeypatch):
     launcher = ["env", unequal_nodes.variable([1, 2.5, 1, 2.5], rows_dominate=True), *mpiexec]
     for entry, share in ("fit_file", "12.5 %"), ("lbfgs", "75 %"):
         job = Job(launcher, tmp_path / entry, entry, "none", "never")
@@ -123,4 +123,5 @@ def test_reports_show_speeds_and_shares(mpiexec, tmp_path, capsys):
         for text in capsys.readouterr().out, page.read_text():
             assert "0.40" in text and share in text
     assert "Slow: ranks 1 and 3 on" in job.log and "(2.5 times as slow" in job.log
+    monkeypatch.chdir(job.directory)
     assert main(["report", out, "--round", "1"]) == main(["replay", out]) == 0
