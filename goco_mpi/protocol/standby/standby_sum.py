@@ -437,12 +437,12 @@ class StandbySum:
         self.computed.clear()
         self.stand_in.begin_round(self._clock())
         self._has_slices, self._has_begun = now.is_sliced, True
-        if self._rank in self._holders.spares:
+        if is_spare := self._rank in self._holders.spares:
             yield from self._await_team(now)
         yield from self._compute_own(now, n_threads)
         patience = self.patience
         answer_s, n_requests, stage, asked = patience.answer_s, 0, now.stage, Counter[tuple[int, int]]()
-        request_s = patience.end_of_own_s + answer_s
+        request_s, n_missing = patience.end_of_own_s + answer_s, len(now.missing)
         has_paused = patience.work_s > 2.0 * patience.total_s  # in its own pieces, which makes it far too patient
         while not self._pass_on(now):
             time_s = self._clock()
@@ -460,7 +460,9 @@ class StandbySum:
                 self._request_missing(now, n_requests, asked)
                 n_requests += 1
                 if n_requests % self._holders.n_ranks == 0:  # all have been asked
-                    answer_s *= 2.0
+                    is_collecting = is_spare and len(now.missing) < n_missing  # it must ask for each piece
+                    answer_s = patience.answer_s if is_collecting else 2.0 * answer_s
+                    n_missing = len(now.missing)
                 request_s = time_s + answer_s
             else:
                 self._wait_action.until = request_s if due_s == math.inf else due_s
