@@ -46,7 +46,7 @@ def _ratios(axes: Any, place: int, results: Results, cases: Sequence[Case]) -> N
 def _phases(axes: Any, place: int, results: Results, cases: Sequence[Case]) -> None:
     for way, middle in ((GOCO, place - 0.2), (WAITING, place + 0.2)):
         runs, end_s = [results[case._replace(way=way)] for case in cases], 0.0
-        if cases[0].job == "run":
+        if cases[0].job != "fit":
             parts = {name: median(run.phases[name] for run in runs) for name in PHASES}
         else:
             parts = {"one fit": median(run.seconds for run in runs)}

@@ -30,6 +30,8 @@ MIN_TIMING_S, MAX_TIMING_S, TIMING_S_PER_BYTE = 0.01, 0.25, 1e-10
 """Duration of one timing: less than a hundredth of the loading."""
 N_TIMINGS = 5
 """Timings of nodes that differ in the first one. The median counts, as a healthy node may stall."""
+MAX_TRIES = 3
+"""Fits of arrays that wait for a rank which has missed the timing."""
 READ_BYTES = 4 << 20
 """Memory that each thread reads. That of all threads exceeds the caches of most nodes."""
 THREADS_PER_REPEAT = 8
@@ -52,27 +54,30 @@ def deal_for_files(ranks: Ranks, equal: PieceHolders, n_bytes: int, estimate: Ca
 
 
 def deal_for_arrays(ranks: Ranks, job: JobSize) -> PieceHolders:
-    """Return the holders for rows that every rank has. Collective, but only the first timing waits for other ranks.
+    """Return the holders for rows that every rank has. Collective; later fits use the first complete timing.
 
-    Such a fit survives more than a timing does: failed ranks, and a freeze of either of two. So these are not timed.
+    Such a fit survives more than a timing does: a failed rank, or half of the ranks on a frozen node. Jobs in which
+    that may happen are not timed.
     """
     equal = ranks.holders.equal
     if not equal.can_be_dealt or job.n_bytes < MIN_TIMED_ARRAY_BYTES * ranks.size:
         return equal
-    if ranks.timed_nodes is None and ranks.size > 2 and not ranks.fault_tolerant:
+    is_due = ranks.n_tries_of_timing < MAX_TRIES and len(ranks.timed_nodes) < ranks.size
+    if is_due and equal.keeps_majority(range(ranks.size)) and not ranks.fault_tolerant:
         _time_nodes(ranks, equal, job.n_bytes, lambda: job)
-    return _holders(equal, ranks.timed_nodes or {}, job)
+    return _holders(equal, ranks.timed_nodes, job)
 
 
 def _holders(equal: PieceHolders, nodes: Nodes, job: JobSize | None) -> PieceHolders:
-    """Return the holders for timed nodes. A rank that has missed the timing counts as one of the slowest."""
+    """Return the holders for timed nodes. A rank that has missed the timing counts as slow and small."""
     if not nodes:
         return equal
     by_speed = sorted(nodes.values(), key=lambda node: node.together_s)
     fastest, slowest = by_speed[0], by_speed[-1]
     holders, ranks = equal, range(equal.n_ranks)
     if job is not None and fastest.together_s < slowest.together_s:
-        holders = dealt(equal, tuple(nodes.get(rank, slowest) for rank in ranks), job)
+        unknown = slowest._replace(n_bytes=min(node.n_bytes for node in by_speed))
+        holders = dealt(equal, tuple(nodes.get(rank, unknown) for rank in ranks), job)
     if holders.lost(set(ranks).difference(nodes)):
         holders = equal
     return replace(holders, slowness={rank: node.together_s / fastest.together_s for rank, node in nodes.items()})
@@ -99,6 +104,7 @@ def _time_nodes(
     found = timed.from_root(lambda: own) if timed.late else own
     assert found is not None  # only a late rank has no result of its own
     ranks.timed_nodes = found[0]
+    ranks.n_tries_of_timing += 1 if ranks.timed_nodes else MAX_TRIES  # nodes that refuse will do so again
     return found
 
 

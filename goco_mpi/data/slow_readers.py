@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 from goco_mpi.core.placement import Placement
 from goco_mpi.data.read_rows import read_features
 from goco_mpi.data.source import Source
+from goco_mpi.pieces.deal import SIMILAR
 from goco_mpi.pieces.ranks import Ranks
 
 MIN_GAIN = 1.15
@@ -23,20 +24,24 @@ PROBED_PART, MIN_PROBE_BYTES = 1 / 64, 2 << 20
 
 
 def leave_out_idle_ranks(ranks: Ranks) -> None:
-    """Go on without the ranks to which the deal gives at most one piece, before a source is opened. Collective.
+    """Go on without the spares before a source is opened, if the others can still lose a node. Collective.
 
-    They would take longer for the imports and the vocabularies than they save. Several stay if the others would have no
-    majority beside a frozen node.
+    They would hold up the imports and the vocabularies. Two or three ranks never keep such a majority. They go on
+    without a rank that has at most one piece, if that gains much.
     """
     holders, on_time = ranks.holders, ranks.on_time
     if holders.deal is None:
         return
-    most = 0 if holders.spares else 1
-    idle = {place: rank for place, rank in enumerate(on_time) if holders.deal.n_owned[rank] <= most}
-    others = set(on_time).difference(idle.values())
-    if idle and ranks.can_spare(idle) and (len(idle) == 1 or holders.keeps_majority(others)):
-        slowest = max(holders.slowness.values())
-        ranks.leave_out({place: holders.slowness.get(rank, slowest) for place, rank in idle.items()})
+    slowest = max(holders.slowness.values())
+    slowness = [holders.slowness.get(rank, slowest) for rank in on_time]
+    idle = []
+    if holders.n_ranks <= 3:
+        slow = slow_ranks(slowness, ranks.can_spare, SIMILAR)
+        idle = [place for place in slow if len(holders.own(on_time[place])) <= 1]
+    elif holders.keeps_majority(set(on_time) - holders.spares):
+        idle = [place for place, rank in enumerate(on_time) if rank in holders.spares]
+    if idle and ranks.can_spare(idle):
+        ranks.leave_out({place: slowness[place] for place in idle})
 
 
 def leave_out_slow_readers(ranks: Ranks, source: Source) -> None:

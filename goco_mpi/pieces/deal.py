@@ -86,16 +86,17 @@ def dealt(equal: PieceHolders, nodes: tuple[Node, ...], job: JobSize) -> PieceHo
             break
         holders = replace(equal, deal=deal)
         needed_s = max(seconds(rank, deal.n_owned[rank]) for rank in working)
-        if needed_s < best_s and _is_safe(holders, equal, room):
-            best, best_s = holders, needed_s / MIN_GAIN
+        if needed_s <= best_s and _is_safe(holders, equal, room):  # slow ranks only work if that gains
+            best, best_s = holders, needed_s
     return best
 
 
 def _room(equal: PieceHolders, nodes: Sequence[Node], job: JobSize) -> list[int]:
-    """Return the number of pieces that each rank may hold. If the memory is short, all nodes fill up alike."""
+    """Return the pieces that each rank may hold. If the memory is short, none gets more than with equal parts."""
     piece_bytes = max(job.n_bytes / equal.n_pieces, 1.0)
-    piece_bytes = min(piece_bytes, sum(node.n_bytes for node in nodes) / (equal.copies * equal.n_pieces))
-    return [int(-(-node.n_bytes // piece_bytes)) for node in nodes]
+    room = [int(node.n_bytes // piece_bytes) for node in nodes]
+    n_held = [len(equal.held(rank)) for rank in range(equal.n_ranks)]
+    return room if sum(room) >= sum(n_held) else list(map(max, room, n_held))
 
 
 def _deal_among(
@@ -106,7 +107,7 @@ def _deal_among(
     for group, members in equal.owners.items():
         n_pieces = len(equal.pieces(group))
         n_copies = n_pieces * (min(equal.copies, len(members)) - 1)
-        most = {rank: min(room[rank], n_pieces) for rank in members if rank in working}
+        most = {rank: min(room[rank], n_pieces) for rank in members if rank in working and room[rank]}
         if len(most) < equal.n_teams or sum(most.values()) < n_pieces + n_copies:
             return None
         for _ in range(n_pieces):
@@ -121,7 +122,7 @@ def _deal_among(
 
 
 def _is_safe(holders: PieceHolders, equal: PieceHolders, room: Sequence[int]) -> bool:
-    """Return whether dealt holders have all copies, need no further node, and fit into their room but for one piece."""
+    """Return whether dealt holders have all copies, need no further node, and fit into their room."""
     has_copies = all(len(holders.holders(piece)) >= len(equal.holders(piece)) for piece in range(equal.n_pieces))
-    fits = all(len(holders.held(rank)) <= most + 1 for rank, most in enumerate(room))
+    fits = all(len(holders.held(rank)) <= most for rank, most in enumerate(room))
     return has_copies and fits and holders.needed_nodes() <= equal.needed_nodes()

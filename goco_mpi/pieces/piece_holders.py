@@ -331,7 +331,19 @@ class PieceHolders:
         for *_, piece in sorted(turns):
             for _ in range(min(self.copies - 1, len(candidates[found[piece][0]]))):
                 add_holder(found[piece])
+        self._move_excess(found, [most - n for most, n in zip(quota, of_all, strict=True)])
         return found
+
+    def _move_excess(self, found: list[list[int]], free: list[int]) -> None:
+        """Move copies from ranks above their quota. The last ones may only have found room on their own node."""
+        for holders in found:
+            for place in [place for place, rank in enumerate(holders) if place and free[rank] < 0]:
+                nodes = {self._node_of[rank] for rank in holders if rank != holders[place]}
+                others = (rank for rank in self._standby_ranks(holders[0]) if self._node_of[rank] not in nodes)
+                taker = next((rank for rank in others if free[rank] > 0), holders[place])
+                free[holders[place]] += 1
+                free[taker] -= 1
+                holders[place] = taker
 
     def _standby_ranks(self, owner: int) -> list[int]:
         """Return the ranks that may hold copies of an owner's pieces, in turn."""

@@ -56,8 +56,9 @@ class Ranks:
         Whether the job continues when one of its ranks fails.
     holders : PieceHolders
         The ranks that have the data of each piece of `run`.
-    timed_nodes : mapping of int to Node, or None
-        Those of the ranks in the last timing for a deal; None before the first.
+    timed_nodes : mapping of int to Node
+        Those of the ranks in the last timing for a deal.
+    n_tries_of_timing : int
     late : mapping of int to float
         The ranks of a larger group that `without_late` has left out, with their times relative to the median rank, or
         infinity. They make the same calls, and get their results, but add nothing. Their own ``rank`` is -1.
@@ -71,7 +72,8 @@ class Ranks:
     rank, size = 0, 1
     fault_tolerant = False
     holders = PieceHolders(n_pieces=1, n_ranks=1, copies=1)
-    timed_nodes: Mapping[int, Node] | None = None
+    timed_nodes: Mapping[int, Node] = MappingProxyType({})
+    n_tries_of_timing = 0
     late: Mapping[int, float] = MappingProxyType({})
 
     @property

@@ -15,7 +15,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.layout import Layout, lay_out
+from goco_mpi.config.layout import Layout
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.cost_model import CostModel
@@ -24,6 +24,7 @@ from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.record.gradient_seconds import mean_gradient_s
+from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.run_directory import RunRecord, read_params, read_run, read_tables
 
 Array = NDArray[np.float64]
@@ -70,14 +71,17 @@ def read_costs(run: RunRecord) -> RecordedCosts:
     if not rows.sum():
         raise InputError(f"{str(run.path)!r} has no rows of data, by which the times of gradients are scaled.")
     mean_rows = float(rows[rows > 0].mean())
-    layout = lay_out(config, n_workers)
+    layout = recorded_layout(run, config, n_workers)
     steps = _recorded_steps(run, layout)
     times = _gradient_times(run, layout, steps)
+    traces = [trace * (mean_rows / n if n else 1.0) for trace, n in zip(times, rows, strict=True)]
+    for spare in layout.piece_holders.spares:  # only the timing shows its speed
+        traces[spare] = min(traces, key=np.mean) * (run.run["result"]["deal"][spare]["slowness"] or math.inf)
     overhead_s = _overhead_s(run)
     cost = CostModel(
         seed=config.seed,
         rows=mean_rows,
-        traces=[trace * (mean_rows / n if n else 1.0) for trace, n in zip(times, rows, strict=True)],
+        traces=traces,
         overhead_s=overhead_s,
         latency_s=_latency_s(run, layout, steps),
         bytes_per_s=config.simulate.bytes_per_s,

@@ -36,6 +36,8 @@ class Dealt(Ranks):
         pytest.param([1] * 6 + [3, 4], 1e6, {6: 3, 7: 4}, id="two"),
         pytest.param([3, 1] * 3, 1e6, {0: 3, 2: 3, 4: 3}, id="half"),
         pytest.param([3, 1] * 2, 1e6, {}, id="two ranks cannot lose one"),
+        pytest.param([1, 3, 1, 2], 1e12, {}, id="its piece would need the other holder"),
+        pytest.param([1, 1.5, 1], 1e6, {}, id="two would take as long"),
         pytest.param([1] * 4 + [3] * 4, 1e12, {}, id="many rows"),
     ],
 )

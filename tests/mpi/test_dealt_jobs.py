@@ -17,6 +17,8 @@ from goco_mpi.data.readers.tables import TableSource
 from goco_mpi.linear.solvers import hessian_plan
 from goco_mpi.mpi.standby.fit_ranks import job_ranks
 from goco_mpi.pieces import slices
+from goco_mpi.record.run_directory import read_run
+from goco_mpi.simulate.traces import read_costs
 
 on_ranks = pytest.mark.mpi(min_size=3)
 
@@ -28,7 +30,8 @@ def slow_half(session, monkeypatch):
     def make(rows_dominate, is_first=True):
         place = session.rank if is_first else session.size - 1 - session.rank
         unequal_nodes.pretend(2.5 if place < session.size // 2 else 1.0, rows_dominate, monkeypatch.setattr)
-        monkeypatch.setattr(job_ranks(False), "timed_nodes", None)
+        monkeypatch.setattr(job_ranks(False), "timed_nodes", {})
+        monkeypatch.setattr(job_ranks(False), "n_tries_of_timing", 0)
 
     return make
 
@@ -87,6 +90,7 @@ def test_a_run_resumes_on_nodes_of_other_speeds(session, table, tmp_path, slow_h
     slow_half(rows_dominate=False)
     assert not train(experiment | {"rounds": 3}, out=out).success
     before = session.from_root(lambda: pieces_in(out))
+    assert session.from_root(lambda: np.isfinite(read_costs(read_run(out)).cost.traces[0]).all())  # for goco plan
     slow_half(rows_dominate=True, is_first=False)
     np.testing.assert_array_equal(train(experiment, out=out, resume=True).x, expected)
     after = session.from_root(lambda: pieces_in(out))
@@ -102,6 +106,20 @@ def test_a_rank_may_stop_in_the_timing(session, table, tmp_path, slow_half, entr
     slow_half(rows_dominate=True)
     with stuck(session, tmp_path, rank, node_speeds, "_timings"):
         np.testing.assert_array_equal(ENTRIES[entry](experiment, session.comm.bcast(tmp_path) / "out"), expected)
+
+
+@on_ranks
+@pytest.mark.medium
+def test_a_rank_that_has_missed_the_timing_gets_another_one(session, tmp_path, monkeypatch, slow_half):
+    x = np.random.default_rng(0).standard_normal((100, 3))
+    slow_half(rows_dominate=True)
+    with stuck(session, tmp_path, 0, node_speeds, "_timings"):
+        goco_mpi.Ridge().fit(x, x[:, 0])
+    assert 0 not in job_ranks(False).holders.slowness
+    goco_mpi.Ridge().fit(x, x[:, 0])
+    monkeypatch.delattr(node_speeds, "_timings")
+    goco_mpi.Ridge().fit(x, x[:, 0])
+    assert job_ranks(False).holders.slowness[0] == 2.5
 
 
 @pytest.mark.medium

@@ -45,7 +45,13 @@ def test_features_and_cores_decide_who_is_a_spare():
 def test_full_nodes_own_more_pieces_and_hold_fewer_copies():
     holders = deal([1] * 8 + [3] * 8, LARGE, n_bytes=LARGE.n_bytes / 16)
     assert min(n_owned(holders)[:8]) >= 10
-    assert max(len(holders.held(rank)) for rank in range(16)) <= 14 + 1
+    assert max(len(holders.held(rank)) for rank in range(16)) == 14
+
+
+def test_the_last_copies_find_room_on_full_nodes():
+    holders = deal(np.linspace(1, 3, 8).tolist(), LARGE, n_bytes=1.0)
+    assert holders.moved
+    assert [len(holders.held(rank)) for rank in range(8)] == [14] * 8
 
 
 def test_fast_nodes_with_little_memory_get_no_more_than_fits():
