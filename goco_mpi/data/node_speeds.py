@@ -20,7 +20,7 @@ from goco_mpi.pieces.deal import JobSize, Node, dealt, levelled
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.memory import rank_bytes
-from goco_mpi.record.slow_ranks import middle
+from goco_mpi.record.slow_ranks import MIN_SLOWNESS_BY_CHANCE
 
 Nodes = Mapping[int, Node]
 
@@ -28,8 +28,8 @@ MIN_TIMED_BYTES, MIN_TIMED_ARRAY_BYTES = 4 << 20, 32 << 20
 """Size of a rank's part of the files, or of an array, from which its node is timed."""
 MIN_TIMING_S, MAX_TIMING_S, TIMING_S_PER_BYTE = 0.01, 0.25, 1e-10
 """Duration of one timing: less than a hundredth of the loading."""
-N_TIMINGS = 5
-"""Timings of nodes that differ in the first one. The median counts, as a healthy node may stall."""
+MIN_TIMINGS, MILD_TIMING_S = 5, 0.35
+"""Timings that must confirm a difference, and their duration for a mild one."""
 MAX_TRIES = 3
 """Fits of arrays that wait for a rank which has missed the timing."""
 READ_BYTES = 4 << 20
@@ -116,17 +116,19 @@ def _unless_unreadable(estimate: Callable[[], JobSize]) -> JobSize | None:
 
 
 def _times_of_all(ranks: Ranks, duration_s: float) -> tuple[list[float], list[float]] | None:
-    """Return the levelled times of the ranks with one thread and with all; None if one is not timed. Collective."""
-    timings: list[tuple[float, float]] = []
-    for n_timings in (1, N_TIMINGS):
-        timings += _timings(ranks, duration_s, n_timings - len(timings))
-        of_ranks = ranks.gather([middle(times) for times in zip(*timings, strict=True)])
-        if not all(of_ranks):
-            return None
+    """Return the levelled times of the ranks with one thread and with all; None if one is not timed. Collective.
+
+    The best timing counts, as a healthy node may be disturbed. The timings go on until a difference has lasted.
+    """
+    timings = _timings(ranks, duration_s, 1)
+    while all(of_ranks := ranks.gather([min(times) for times in zip(*timings, strict=True)])):
         alone_s, together_s = map(levelled, zip(*of_ranks, strict=True))
-        if len(set(together_s)) == 1:
-            break
-    return alone_s, together_s
+        slower = {own / min(together_s) for own in together_s} - {1.0}
+        may_be_chance = min(slower, default=1.0) < MIN_SLOWNESS_BY_CHANCE and len(timings) * duration_s < MILD_TIMING_S
+        if not slower or (len(timings) >= MIN_TIMINGS and not may_be_chance):
+            return alone_s, together_s
+        timings += _timings(ranks, duration_s, MIN_TIMINGS - 1)
+    return None
 
 
 def _timings(ranks: Ranks, duration_s: float, n_timings: int) -> list[tuple[float, float]]:

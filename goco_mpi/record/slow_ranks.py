@@ -14,8 +14,8 @@ from goco_mpi.core.survivors import ranks_text
 
 MIN_SLOWNESS = 1.3
 """Equal processors differ by up to a fifth."""
-MIN_SLOWNESS_ON_SHARED_CORES = 2.5
-"""The system may give one of these ranks twice the time of another one."""
+MIN_SLOWNESS_BY_CHANCE, CHANCE_S = 2.5, 2.0
+"""The system may give a rank half the time of another one: on shared cores, or for so many seconds of pieces."""
 MIN_COST_S = 0.1
 """A rank is not named if waiting for it would have taken less."""
 MIN_TIMED, MIN_TIMED_AFTER_LOADING = 3, 10
@@ -72,15 +72,18 @@ def find_slow(
         The slowness of late readers; NaN if their files differ.
     timed : mapping of int to float
         The slowness in the timing for a deal. No messages disturb it, so it counts unless the rounds were far slower.
+        They must confirm a mild one, except that of a spare.
     """
     taken_over: Counter[int] = Counter()
     for pace in paces:
         taken_over.update(pace.computed_for)
-    slow = {rank: (slowness, False) for rank, slowness in timed.items() if slowness >= MIN_SLOWNESS}
-    with_rows = [pace for pace in paces if pace.size[0]]
-    for rank, (slowness, is_bound) in _in_rounds(with_rows, in_loading, taken_over).items():
-        if rank not in slow or MAX_DISTURBANCE * timed[rank] < slowness < math.inf:
-            slow[rank] = slowness, is_bound
+    with_rows = {pace.rank: pace for pace in paces if pace.size[0]}
+    slow = _in_rounds(list(with_rows.values()), in_loading, taken_over)
+    for rank, slowness in timed.items():
+        is_sure = slowness >= MIN_SLOWNESS_BY_CHANCE or rank in slow or rank not in with_rows
+        has_become_slower = rank in slow and MAX_DISTURBANCE * slowness < slow[rank][0] < math.inf
+        if slowness >= MIN_SLOWNESS and is_sure and not has_become_slower:
+            slow[rank] = slowness, False
     return [
         {
             "rank": pace.rank,
@@ -104,7 +107,7 @@ def _in_rounds(
     times = np.array([_relative_time(pace, usual_s, pace.rank in in_loading) for pace in paces])
     sizes = np.array([pace.size for pace in paces]).clip(1.0)
     work_s = middle(_work_s(pace) for pace in paces if pace.n_steps > n_steps / 2) if n_steps >= MIN_TIMED else 0.0
-    found = {}
+    found, n_equal = {}, math.ceil(sum(pace.n_own for pace in paces) / len(paces))
     for pace, time, size in zip(paces, times, sizes, strict=True):
         # Work takes longer with more data, but at most in proportion.
         larger = np.fmax.reduce(size / sizes, axis=1)
@@ -112,10 +115,12 @@ def _in_rounds(
         most = _upper_quartile(time / times / larger.clip(max=1.0))
         if pace.n_own:
             n_missed = taken_over[pace.rank] - sum(pace.computed_for.values())  # equal ranks help each other
+            n_missed -= max(pace.n_own - n_equal, 0) * pace.n_steps  # a deal may have given it too many
             missed, min_missed = n_missed / max(pace.n_own * n_steps, 1), MIN_TAKEN_OVER
         else:
             missed, min_missed = 1.0 - pace.n_steps / max(n_steps, 1), MIN_UNFINISHED
-        limit = MIN_SLOWNESS_ON_SHARED_CORES if pace.shares_cores else MIN_SLOWNESS
+        is_brief = 0.0 < pace.n_own * sum(usual_s.values()) < CHANCE_S
+        limit = MIN_SLOWNESS_BY_CHANCE if pace.shares_cores or is_brief else MIN_SLOWNESS
         if least >= limit and (least - 1.0) * work_s >= MIN_COST_S:
             found[pace.rank] = least, pace.is_cut or most > EQUAL_SIZES * least
         elif math.isnan(in_loading.get(pace.rank, 0.0)):

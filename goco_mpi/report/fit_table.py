@@ -9,7 +9,7 @@ from statistics import median
 from goco_mpi.record import fit_directory
 from goco_mpi.record.fit_directory import FitRecord, RankWork
 from goco_mpi.record.host_shares import SHARE_TITLES, share_cells
-from goco_mpi.record.slow_ranks import MIN_SLOWNESS
+from goco_mpi.record.slow_ranks import MIN_SLOWNESS_BY_CHANCE
 from goco_mpi.report import coefficients, penalty_path
 from goco_mpi.report.console import print_table, printable
 
@@ -70,7 +70,7 @@ def slow_ranks(fit: FitRecord) -> str:
     """Return the sentences that name the slow ranks and the absent ones; empty if there are none."""
     pieces = {rank: own.own_pieces + own.standby_pieces for rank, own in _by_rank(fit).items()}
     late = {rank for rank, count in pieces.items() if count < SLOW * median(pieces.values())}
-    timed = {rank for rank, own in _by_rank(fit).items() if own.slowness and own.slowness >= MIN_SLOWNESS}
+    timed = {rank for rank, own in _by_rank(fit).items() if own.slowness and own.slowness >= MIN_SLOWNESS_BY_CHANCE}
     slow = ", ".join(f"rank {rank}" for rank in sorted(late | timed))
     absent = ", ".join(f"rank {rank} on {host}" for rank, host in sorted(fit.absent.items()))
     named = f"Slow: {slow}. " * bool(slow) + f"Absent at the end: {absent}. " * bool(absent)

@@ -23,7 +23,9 @@ class BesideSteadyRank(Ranks):
     [
         pytest.param([1.2], 1.0, id="similar, and timed once"),
         pytest.param([9, 1, 9, 1, 1], 1.0, id="two stalls"),
-        pytest.param([3, 9, 3, 1, 3], 3.0, id="slow"),
+        pytest.param([3, 9, 3, 4, 3], 3.0, id="slow"),
+        pytest.param([1.6] * 20 + [1], 1.0, id="a busy neighbour"),
+        pytest.param([1.5] * 40, 1.5, id="mildly slow"),
     ],
 )
 def test_a_difference_must_last(monkeypatch, seconds, slowness):

@@ -28,7 +28,7 @@ def text(ranks, changes=None, in_loading=None, timed=None, **result):
 def test_calm_runs_name_nobody():
     assert text(paces([1] * 300, noise=0.2), {0: {"computed_for": {1: 9}}}) == ""
     assert text(paces(np.linspace(1, 1.2, 8))) == text(paces([1])) == ""
-    assert text(paces([1, 1, 2], piece_s=1e-6)) == ""
+    assert text(paces([1, 1, 2], piece_s=1e-6)) == text(paces([1, 1.4], piece_s=2e-4)) == ""
     assert text([pace._replace(shares_cores=True) for pace in paces([1, 2, 2])]) == ""
     assert text([pace._replace(seconds={}, n_steps=0) for pace in paces([1, 1])]) == ""
 
@@ -46,6 +46,7 @@ def test_a_rank_is_compared_in_its_own_sums():
 
 def test_equal_ranks_that_help_each_other_are_not_named():
     assert text(paces([1, 1]), {0: {"computed_for": {1: 70}}, 1: {"computed_for": {0: 60}}}) == ""
+    assert text(paces([1, 1]), {0: {"n_own": 6}, 1: {"n_own": 2, "computed_for": {0: 125}}}) == ""
 
 
 def test_the_timing_counts_unless_a_node_has_become_slower():
@@ -54,6 +55,11 @@ def test_the_timing_counts_unless_a_node_has_become_slower():
     assert text(paces([1, 1, 1]), spare, timed=timed) == "Slow: rank 0 on n0 (3.0 times as slow)."
     assert text(paces([20, 1, 1]), timed=timed) == "Slow: rank 0 on n0 (20.0 times as slow)."
     assert text(paces([1, 1, 2]), timed=dict.fromkeys(timed, 1.0)) == "Slow: rank 2 on n2 (2.0 times as slow)."
+
+
+def test_the_rounds_must_confirm_a_mild_slowness():
+    assert text(paces([1, 1]), timed={0: 1.5, 1: 1.0}) == ""
+    assert text(paces([1.8, 1]), timed={0: 1.5, 1: 1.0}) == "Slow: rank 0 on n0 (1.5 times as slow)."
 
 
 def test_more_data_do_not_make_a_host_slow():
