@@ -6,7 +6,7 @@ import scipy.sparse as sp
 import sklearn.linear_model
 
 from goco_mpi import Ridge
-from goco_mpi.estimators.same_rows import check_same, fingerprint
+from goco_mpi.estimators.same_rows import check_pieces, check_same, fingerprint
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.ranks import Ranks
@@ -59,9 +59,9 @@ def test_large_data_are_compared_by_the_holders_of_pieces(form, monkeypatch):
 
     def rows_read(rank, x, y):
         rows, read = WeightedRows(x, y, np.ones(len(y))), set()
-        check_same(
-            OneOfEight(rank, first, terms), lambda part: read.update(range(3000)[part]) or rows.part(part), x, 0, 0
-        )
+        given = OneOfEight(rank, first, terms), lambda part: read.update(range(3000)[part]) or rows.part(part), x
+        check_same(*given, 0, 0)
+        check_pieces(*given)
         return read
 
     rows_read(5, FORMS[form](X), Y)
