@@ -13,9 +13,12 @@ from test_catching_up import bits, entered  # noqa: F401  (only three sums are k
 
 from goco_mpi.pieces.deal import JobSize, Node, dealt
 from goco_mpi.pieces.piece_holders import PieceHolders, default_n_pieces
-from goco_mpi.pieces.sums import Computation
+from goco_mpi.pieces.sums import Computation, Share
+from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.standby import standby_sum
 from goco_mpi.protocol.standby.catching_up import CatchingUp
+from goco_mpi.protocol.standby.computations import Computations
+from goco_mpi.protocol.standby.sum_messages import Kind
 
 
 @pytest.fixture(autouse=True)
@@ -119,3 +122,13 @@ def test_each_computation_may_have_another_deal(seed):
     deals = [deal(run.holders, *unequal_nodes.drawn([seed, number], 6)) for number in range(4)]
     run.run().check_results()
     assert run.error is None
+
+
+def test_an_early_share_belongs_to_the_team_of_the_next_deal():
+    """Rank 2 is in the team of rank 0, until the deal."""
+    rules = Computations(0, equal := PieceHolders(16, 4), lambda: 0.0, 1e-4)
+    rules.receive(2, Message(Kind.SHARE, standby_sum.SERIES_LENGTH, 0, np.array([2.0])))
+    rules.use(deal(equal, [1, 3, 1, 3]))
+    with pytest.raises(StopIteration) as end:
+        next(rules.shares.share(Share("numbers", np.array([0.0])), label=0, own_s=0.0))
+    assert np.concatenate(end.value.value).tolist() == [0.0, 2.0]
