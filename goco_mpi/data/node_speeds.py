@@ -27,7 +27,7 @@ Nodes = Mapping[int, Node]
 MIN_TIMED_BYTES, MIN_TIMED_ARRAY_BYTES = 4 << 20, 32 << 20
 """Size of a rank's part of the files, or of an array, from which its node is timed."""
 MIN_TIMING_S, MAX_TIMING_S, TIMING_S_PER_BYTE = 0.01, 0.25, 1e-10
-"""Duration of one timing: less than a hundredth of the loading."""
+"""Duration of one timing, which grows with a rank's part of the data."""
 MIN_TIMINGS, MILD_TIMING_S = 5, 0.35
 """Timings that must confirm a difference, and their duration for a mild one."""
 MAX_TRIES = 3

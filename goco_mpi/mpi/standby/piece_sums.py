@@ -43,7 +43,7 @@ POLLS_PER_ANSWER = 30
 LONGEST_WAIT_S = 0.1
 """Time after which a waiting rank checks for silent ranks, and whether a notice is due."""
 MEMORY_FOR_RESERVE, MAX_RESERVE_BYTES = 1 / 16, 1 << 33
-"""Part of a rank's memory for the reserve of `CatchingUp`. It only fills while another rank is frozen."""
+"""Part of a rank's memory for the reserve of `CatchingUp`. It only fills while another rank is far behind."""
 FROZEN = "They are frozen, or much slower than the others."
 
 
