@@ -34,24 +34,20 @@ from __future__ import annotations
 import math
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 
-import numpy as np
-from numpy.typing import NDArray
-
+from goco_mpi.compute.vectors import Array
 from goco_mpi.pieces.piece_holders import PieceHolders
 from goco_mpi.pieces.rank_groups import served_places
-from goco_mpi.pieces.terms import Term, as_term, cut
+from goco_mpi.pieces.terms import Term, as_term
 from goco_mpi.protocol.actions import Call, ComputePiece, Wait
 from goco_mpi.protocol.array_messages import Message
 from goco_mpi.protocol.counters import ExchangeCounts
+from goco_mpi.protocol.standby.kept_totals import KeptTotal
 from goco_mpi.protocol.standby.patience import LATENCY_S, Patience
 from goco_mpi.protocol.standby.round_parts import RoundParts
 from goco_mpi.protocol.standby.stand_in import StandIn
-from goco_mpi.protocol.standby.sum_messages import ALL_PIECES, ANY_PIECE, SLICED, Kind, message_with, n_parts_of
-
-Array = NDArray[np.float64]
+from goco_mpi.protocol.standby.sum_messages import ALL_PIECES, SLICED, Kind
 
 MAX_AHEAD = 64
 """Rounds before which the sums of faster ranks are kept. If they are further ahead, this rank asks for the totals."""
@@ -77,17 +73,6 @@ TIMED_ROUNDS = 256
 """Number of rounds of which a rank keeps the time of its pieces."""
 BYTES_PER_SUM = 1 << 14
 """Memory that a kept sum counts beside its numbers."""
-
-
-@dataclass(eq=False)
-class _Total:
-    """The result of a round. A sliced one has its term, and the ranks that have asked for each piece."""
-
-    value: Array
-    label: int
-    shape: tuple[int, ...]
-    term: Callable[[int], Term] | None
-    asked: set[tuple[int, int]] = field(default_factory=set)
 
 
 def _keep(outbox: deque[Message], is_kept: Callable[[Message], bool]) -> None:
@@ -168,7 +153,7 @@ class StandbySum:
         self._clock = clock
         self._rounds: dict[int, RoundParts] = {}
         self._early: list[Message] = []  # of the next series, which may have another deal
-        self._totals: dict[int, _Total] = {}
+        self._totals: dict[int, KeptTotal] = {}
         self._was_helped = self._has_slices = self._has_begun = False
         self._dropped_before = self._others_dropped_before = self._old_before = 0
         self._series = range(SERIES_LENGTH)
@@ -369,7 +354,8 @@ class StandbySum:
         if kind == Kind.CONFLICT:
             self._conflicts.add(round_)
         if kind == Kind.REQUEST:
-            if self._owes(sender, round_, number):
+            kept = self._totals.get(round_)
+            if kept and self._rank not in self.left and kept.note_request(sender, number):
                 self.owed.append((round_, number, sender))
             else:
                 self.put(sender, self._answer(sender, round_, number)._replace(answers=True))
@@ -499,18 +485,13 @@ class StandbySum:
     def compute_owed(self) -> Iterator[Call]:
         """Compute the pieces that other ranks lack in sliced sums which this one has finished."""
 
-        def compute(total: _Total, round_: int, piece: int, part: int) -> None:
-            assert total.term is not None
-            value = cut(total.term(piece), part, self._holders.n_teams)
-            found.append(
-                message_with(Kind.PIECE, round_, piece, value, self._holders.n_teams, total.shape, total.label)
-            )
+        def compute(total: KeptTotal, rank: int, piece: int) -> None:
+            found.append(total.compute(rank, piece))
 
         while self.owed:
             (round_, piece, rank), found = self.owed[0], list[Message]()
             if round_ in self._totals and self._round_of.get(rank, round_) <= round_:
-                part = self._groups.part_of(rank, self._holders.n_teams)
-                yield Call(partial(compute, self._totals[round_], round_, piece, part))
+                yield Call(partial(compute, self._totals[round_], rank, piece))
             self.owed.popleft()
             self.put(rank, (found[0] if found else Message(Kind.NOT_YET, round_))._replace(answers=True))
 
@@ -532,7 +513,9 @@ class StandbySum:
         self.late = self.stand_in.still_late(now, late, running, self._clock()) | self._spares
         total = now.total()
         del self._rounds[self.round]
-        self._totals[self.round] = _Total(total, now.label or 0, now.shape, sliced_term)
+        self._totals[self.round] = KeptTotal(
+            self._rank, self.round, self._holders, total, now.label or 0, now.shape, sliced_term
+        )
         self._was_helped = self._rank in now.helped or now.has_missed
         if not now.is_sliced:
             self._shorten_outboxes(total)
@@ -697,36 +680,13 @@ class StandbySum:
         self.put(rank, Message(Kind.REQUEST, self.round, piece))
         self._n_unanswered[rank] += 1
 
-    def _owes(self, sender: int, round_: int, piece: int) -> bool:
-        """Return whether to compute a piece of a finished sliced sum. The first request may have crossed it."""
-        total = self._totals.get(round_)
-        if total is None or total.term is None or piece < 0 or self.is_teammate(sender) or self._rank in self.left:
-            return False
-        if self._rank not in self._holders.holders(piece) or self._groups.group_of(sender) != self._group:
-            return False
-        has_asked = (sender, piece) in total.asked
-        total.asked.add((sender, piece))
-        return has_asked
-
     def _answer(self, sender: int, round_: int, piece: int) -> Message:
         """Return the answer to a request."""
         if round_ >= self.round and self._rank in self.left:
             return Message(Kind.NEVER, round_)
         if round_ < self._series.start:
             return Message(Kind.CONFLICT, round_)
-        if round_ not in self._totals:
-            found = self._rounds[round_].answer(sender, piece) if round_ in self._rounds else None
-            return found or Message(Kind.NOT_YET, round_)
-        kept = self._totals[round_]
-        total, label = kept.value, kept.label
-        if kept.term is not None:
-            if not self.is_teammate(sender):
-                return Message(Kind.NOT_YET, round_)
-            n_parts = self._holders.n_teams
-            return message_with(
-                Kind.PART, round_, self._groups.part_of(sender, n_parts), total, n_parts, kept.shape, label
-            )
-        n_parts = 1 if piece == ALL_PIECES else n_parts_of(total, self._holders)
-        part = self._groups.part_of(self._rank if piece == ANY_PIECE else sender, n_parts)
-        kind = Kind.TOTAL if n_parts == 1 else Kind.PART
-        return message_with(kind, round_, part, cut(total, part, n_parts), n_parts, total.shape, label)
+        if round_ in self._totals:
+            return self._totals[round_].answer(sender, piece)
+        found = self._rounds[round_].answer(sender, piece) if round_ in self._rounds else None
+        return found or Message(Kind.NOT_YET, round_)
