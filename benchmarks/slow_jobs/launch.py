@@ -101,7 +101,10 @@ def launch(setup: Setup, case: Case, source: Path) -> Result:
             if case.scenario == FROZEN:  # the wait for the node is as long on any machine
                 phases["end"] = end_s - ends_s[-1]
             seconds, params = sum(phases.values()), read_result_params(Path(folder, "run"))
-            record = read_run(Path(folder, "run")).run["result"]
+            run = read_run(Path(folder, "run"))
+            if case.way != WAITING and run.experiment["placement.replication"] == 1:
+                raise RunError("Two copies of the rows do not fit into this machine. Lower --rows or --ranks.")
+            record = run.run["result"]
     n_standby = sum(own.get("n_standby", 0) for own in notes)
     model = f"{zlib.crc32(params.tobytes()):08x}"
     return Result(seconds, phases, n_standby, record["loss"], model, slow_text(record), saved_s)

@@ -6,8 +6,10 @@ from typing import NamedTuple
 
 import numpy as np
 
+from goco_mpi.config.schema import RunConfig
+from goco_mpi.core.methods import method_class
 from goco_mpi.data.source import Source
-from goco_mpi.linear.objectives.matrix import MIN_TILED_COLUMNS
+from goco_mpi.linear.objectives.matrix import ALWAYS_TILED_COLUMNS, MIN_TILED_COLUMNS
 
 TILED_VALUE_BYTES, TILED_ONE_BYTES = 12, 3
 """Size of an entry in `goco_mpi.linear.objectives.tiles`. A one takes 2 bytes in a frequent column, otherwise 4."""
@@ -56,6 +58,18 @@ class RowSize(NamedTuple):
         """Bytes of the further copy that a rank makes of wide sparse rows when it first computes them, at most."""
         is_tiled = self.form != "dense" and self.n_features >= MIN_TILED_COLUMNS
         return is_tiled * (TILED_VALUE_BYTES * self.n_values + TILED_ONE_BYTES * self.n_ones)
+
+
+def is_kept_compact(config: RunConfig, n_features: int, n_numbers: int, n_categorical: int) -> bool:
+    """Return whether a run keeps a table with so many columns of each kind as `CategoricalRows`.
+
+    Only exact sums take their passes from tiles. Many numbers may be mostly zeros, which CSR rows do not store.
+    """
+    is_exact = method_class(config.method.kind).exchange == "standby"
+    if not (config.switches.keeps_tables_compact and is_exact) or config.data.standardize:
+        return False
+    may_be_narrow = n_numbers < 2 * n_categorical and not config.sets_zeros
+    return n_features >= ALWAYS_TILED_COLUMNS or (may_be_narrow and n_features >= MIN_TILED_COLUMNS)
 
 
 def sampled_size(source: Source) -> RowSize:

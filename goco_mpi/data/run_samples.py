@@ -22,6 +22,7 @@ from goco_mpi.data.labels import Labels
 from goco_mpi.data.lacking_outcomes import examined
 from goco_mpi.data.number_scales import number_scales
 from goco_mpi.data.row_numbers import Rows
+from goco_mpi.data.row_size import is_kept_compact
 from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source, Values
 from goco_mpi.data.split import PARTITIONS_BY_TARGET, Split, split, train_test_by_keys
@@ -30,7 +31,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.linear import objectives
 from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.linear.objectives.base import offset_error
-from goco_mpi.linear.objectives.matrix import ALWAYS_TILED_COLUMNS, MIN_TILED_COLUMNS, with_csr_sums
+from goco_mpi.linear.objectives.matrix import with_csr_sums
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.scores import best_intercept
 from goco_mpi.linear.without_events import is_unbounded, value_counts
@@ -220,7 +221,7 @@ def divide(config: RunConfig, source: Source, group: Ranks) -> RunSamples:
         split=rows,
         has_fold_keys=bool(config.data.held_out_by and config.chosen_penalty),
         intercept=config.data.intercept,
-        is_compact=may_be_compact(config) and _is_wide_table(source, config),
+        is_compact=_is_compact(source, config),
         objective=objective,
         config=config,
         labels=found,
@@ -282,18 +283,9 @@ def _total_weight(source: Source, rows: Split, config: RunConfig, group: Ranks) 
     return group.broadcast(float(_in_order(parts.values()).sum()))
 
 
-def may_be_compact(config: RunConfig) -> bool:
-    """Return whether a wide table is kept as `CategoricalRows`. Only exact sums take their passes from tiles."""
-    is_exact = method_class(config.method.kind).exchange == "standby"
-    return config.switches.keeps_tables_compact and is_exact and not config.data.standardize
-
-
-def _is_wide_table(source: Source, config: RunConfig) -> bool:
-    """Return whether `CategoricalRows` pay. Many numbers may be mostly zeros, which CSR rows do not store."""
-    if (layout := source.layout) is None:
-        return False
-    may_be_narrow = len(layout.means) < 2 * len(layout.starts) and not config.sets_zeros
-    return source.n_features >= ALWAYS_TILED_COLUMNS or (may_be_narrow and source.n_features >= MIN_TILED_COLUMNS)
+def _is_compact(source: Source, config: RunConfig) -> bool:
+    layout = source.layout
+    return layout is not None and is_kept_compact(config, source.n_features, len(layout.means), len(layout.starts))
 
 
 def _encoding_of(source: Source) -> Encoding | None:

@@ -12,7 +12,6 @@ from sklearn.preprocessing import OneHotEncoder
 
 from goco_mpi.compute import kernels
 from goco_mpi.config.reading import parse_config
-from goco_mpi.data import run_samples
 from goco_mpi.data.problem import load_problem
 from goco_mpi.data.tables import arrays
 from goco_mpi.linear import checksums
@@ -97,7 +96,7 @@ def reference(name, n_rows):
 @pytest.mark.parametrize("passes", ["tiles", "blocks", "numpy"])
 @pytest.mark.parametrize("name", MODELS)
 def test_compact_rows_give_the_model_of_scikit_learn(tmp_path, monkeypatch, name, passes):
-    monkeypatch.setattr(run_samples, "ALWAYS_TILED_COLUMNS", 1)
+    monkeypatch.setattr("goco_mpi.data.row_size.ALWAYS_TILED_COLUMNS", 1)
     monkeypatch.setattr(matrix, "ALWAYS_TILED_COLUMNS", 1 if passes == "tiles" else 10**6)
     if passes == "numpy":
         monkeypatch.setattr(kernels, "compiled", None)
@@ -111,7 +110,7 @@ def test_compact_rows_give_the_model_of_scikit_learn(tmp_path, monkeypatch, name
 
 
 def test_equal_columns_get_equal_sums_with_an_l1_penalty(tmp_path, monkeypatch):
-    monkeypatch.setattr(run_samples, "ALWAYS_TILED_COLUMNS", 1)
+    monkeypatch.setattr("goco_mpi.data.row_size.ALWAYS_TILED_COLUMNS", 1)
     monkeypatch.setattr(matrix, "ALWAYS_TILED_COLUMNS", 1)
     TABLE.assign(b=1 * (TABLE.d == "w"), target=SCORE).to_csv(path := tmp_path / "t.csv", index=False)
     model = {"kind": "least_squares", "l1": 0.004}
@@ -131,7 +130,7 @@ def test_a_run_on_a_wide_table_imports_no_scipy(tmp_path):
 
 @pytest.mark.parametrize("keys", [{"edition": 1}, {"method": {"kind": "goco"}}])
 def test_other_experiments_keep_csr_rows(tmp_path, monkeypatch, keys):
-    monkeypatch.setattr(run_samples, "ALWAYS_TILED_COLUMNS", 1)
+    monkeypatch.setattr("goco_mpi.data.row_size.ALWAYS_TILED_COLUMNS", 1)
     TABLE.assign(target=SCORE > 0).to_csv(path := tmp_path / "t.csv", index=False)
     assert (
         load_problem(parse_config({"edition": 2, "data": {"source": str(path)}, **keys})).train.features.format == "csr"

@@ -9,21 +9,21 @@ from benchmarks.peer_programs.job_tables import write_clicks
 from goco_mpi.config.reading import parse_config
 from goco_mpi.data import readers
 from goco_mpi.data.problem import load_problem
-from goco_mpi.data.run_samples import may_be_compact
 from goco_mpi.linear.objectives.features import nbytes
 from goco_mpi.linear.objectives.matrix import Matrix, with_csr_sums
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("edition", [1, 2])
-def test_the_choice_of_copies_knows_the_size_of_rows(tmp_path, monkeypatch, edition):
+@pytest.mark.variants(3)
+@pytest.mark.parametrize(("edition", "keys"), [(1, {}), (2, {}), (2, {"max_categories": 256})])
+def test_the_choice_of_copies_knows_the_size_of_rows(tmp_path, monkeypatch, edition, keys):
     monkeypatch.setattr(readers, "SMALL_BYTES", 0)
     write_clicks(path := tmp_path / "t.csv", 10_000, 0, "target")
-    config = parse_config({"edition": edition, "data": {"source": str(path), "test_fraction": 0.0}})
+    config = parse_config({"edition": edition, "data": {"source": str(path), "test_fraction": 0.0, **keys}})
     rows = load_problem(config).train
     stored = nbytes(rows.features) if edition == 1 else rows.features.numbers.nbytes + rows.features.positions.nbytes
     expected = stored + Matrix(with_csr_sums(rows.features)).tiles.n_bytes  # as with an L1 penalty
-    assert readers.shared_bytes(config.data, 0, may_be_compact(config)) == pytest.approx(expected, rel=0.15)
+    assert readers.shared_bytes(config.data, 0, config) == pytest.approx(expected, rel=0.15)
 
 
 @pytest.mark.medium

@@ -52,7 +52,7 @@ def _small_blocks(monkeypatch):
     monkeypatch.setattr(parquet_files, "MIN_PART_ROWS", 1)
     monkeypatch.setattr(parsed_source, "SENT_BLOCKS", 2)
     monkeypatch.setattr(split, "SPAN_ROWS", 64)
-    monkeypatch.setattr(run_samples, "ALWAYS_TILED_COLUMNS", 1)
+    monkeypatch.setattr("goco_mpi.data.row_size.ALWAYS_TILED_COLUMNS", 1)
 
 
 @pytest.fixture

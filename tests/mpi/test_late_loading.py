@@ -9,7 +9,7 @@ import unequal_nodes
 
 from goco_mpi import LogisticRegression, LogisticRegressionCV, train
 from goco_mpi.cli.main import main
-from goco_mpi.data import load, parsed_source, readers, run_samples, slow_readers
+from goco_mpi.data import load, parsed_source, readers, slow_readers
 from goco_mpi.data.files import text_files
 from goco_mpi.data.readers.tables import TableSource
 from goco_mpi.data.samples import Samples
@@ -182,7 +182,7 @@ def test_a_late_rank_does_not_change_the_result(session, table, tmp_path, monkey
 @pytest.mark.variants("all")
 @pytest.mark.parametrize("form", ["scaled", "compact", "dense"])
 def test_a_rank_that_joins_late_computes_the_same_pieces(session, table, monkeypatch, form):
-    monkeypatch.setattr(run_samples, "ALWAYS_TILED_COLUMNS", 1)
+    monkeypatch.setattr("goco_mpi.data.row_size.ALWAYS_TILED_COLUMNS", 1)
     experiment = table() | {"edition": 2}
     experiment["data"] |= {"standardize": form == "scaled", "ignore": ["kind"] * (form == "dense")}
     expected = train(experiment)

@@ -51,7 +51,7 @@ CASES = {
 @pytest.mark.parametrize("sizes", [(3, 2, 1), (2, 1, 3), (1, 3, 2)], ids=str)
 @pytest.mark.parametrize("case", CASES)
 def test_each_job_may_have_another_number_of_ranks(tmp_path, case, sizes, monkeypatch):
-    monkeypatch.setattr("goco_mpi.data.run_samples.ALWAYS_TILED_COLUMNS", 100)
+    monkeypatch.setattr("goco_mpi.data.row_size.ALWAYS_TILED_COLUMNS", 100)
     (n_words, data, more), folder = CASES[case], WORLD.bcast(tmp_path)
     source, out = folder / "rows.csv", folder / "run"
     write_table(source, n_words)

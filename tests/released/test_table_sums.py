@@ -31,7 +31,7 @@ def test_a_replay_has_the_bits_of_its_run(tmp_path, monkeypatch, n_columns, is_e
     with monkeypatch.context() as patch:
         if is_earlier:  # a stored run would only have these bits on its own kind of processor
             patch.setattr(table_tiles, "supports", lambda *_: False)
-            patch.setattr(run_samples, "may_be_compact", lambda _: n_columns == 12)
+            patch.setattr(run_samples, "is_kept_compact", lambda *_: n_columns == 12)
         train(experiment(tmp_path, n_columns), out=tmp_path / "run")
     run = read_run(tmp_path / "run")
     if is_earlier:

@@ -55,7 +55,7 @@ def expected_coefficients(rng, folder):
 def train(seed: int, n_runs: int, kills: bool) -> None:
     """Load and train several times."""
     import goco_mpi
-    from goco_mpi.data import parsed_source, readers, run_samples, slow_readers, split
+    from goco_mpi.data import parsed_source, readers, row_size, slow_readers, split
     from goco_mpi.data.files import text_files
     from goco_mpi.data.readers.tables import TableSource
     from goco_mpi.data.tables import parquet_files
@@ -64,7 +64,7 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
 
     rng, leave_out_slow = np.random.default_rng(seed), slow_readers.leave_out_slow_readers
     readers.SMALL_BYTES, text_files.BLOCK_BYTES, parsed_source.SENT_BLOCKS, split.SPAN_ROWS = 0, 500, 3, 256
-    parquet_files.PART_CELLS, parquet_files.MIN_PART_ROWS, run_samples.ALWAYS_TILED_COLUMNS = 100, 1, 1
+    parquet_files.PART_CELLS, parquet_files.MIN_PART_ROWS, row_size.ALWAYS_TILED_COLUMNS = 100, 1, 1
     plan = {}
 
     def with_stop(function):

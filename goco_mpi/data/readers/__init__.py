@@ -186,10 +186,10 @@ def open_data(
     )
 
 
-def shared_bytes(config: DataConfig, seed: int, may_be_compact: bool = False, harmless: float = 0.0) -> int | None:
+def shared_bytes(config: DataConfig, seed: int, run: RunConfig | None = None, harmless: float = 0.0) -> int | None:
     """Return the memory for one copy of all features; None if rank 0 alone reads them, as they then fit into one node.
 
-    ``may_be_compact`` says whether a wide table is kept as `CategoricalRows`. For text that surely needs less than
+    The ``run`` decides whether a wide table is kept as `CategoricalRows`. For text that surely needs less than
     ``harmless`` bytes, the result is an upper bound: all ranks would wait while this one parses a sample.
 
     Raises
@@ -204,15 +204,15 @@ def shared_bytes(config: DataConfig, seed: int, may_be_compact: bool = False, ha
     is_plain_text = kind in ("csv", "svmlight") and unpacked_bytes(files) == n_bytes
     if is_plain_text and not files[0].constants and MAX_GROWTH * n_bytes <= harmless:
         return MAX_GROWTH * n_bytes
-    return round(estimated_size(config, seed, location, may_be_compact).n_bytes)
+    return round(estimated_size(config, seed, location, run).n_bytes)
 
 
-def estimated_size(config: DataConfig, seed: int, location: Location, may_be_compact: bool = False) -> JobSize:
+def estimated_size(config: DataConfig, seed: int, location: Location, run: RunConfig | None = None) -> JobSize:
     """Return the size of a source, judged by its first rows; see `shared_bytes`."""
     if location.kind in PARSED:
         from goco_mpi.data.readers.sizes import estimated_rows
 
-        n_rows, row, n_features = estimated_rows(location.kind, config, location.files, may_be_compact)
+        n_rows, row, n_features = estimated_rows(location.kind, config, location.files, run)
     else:
         with open_source(config, seed) as source:
             n_rows, row, n_features = source.n_samples, sampled_size(source), source.n_features

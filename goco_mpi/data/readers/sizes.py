@@ -7,13 +7,12 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from goco_mpi.config.schema import DataConfig
+from goco_mpi.config.schema import DataConfig, RunConfig
 from goco_mpi.data.files.block_files import Block
 from goco_mpi.data.files.listing import DataFile
 from goco_mpi.data.files.text_files import TextFiles
 from goco_mpi.data.readers.formats import open_table
-from goco_mpi.data.row_size import RowSize
-from goco_mpi.linear.objectives.matrix import ALWAYS_TILED_COLUMNS
+from goco_mpi.data.row_size import RowSize, is_kept_compact
 
 SAMPLE_BYTES = 2 << 20
 FIRST_ROWS, MANY_WORDS = 5000, 500
@@ -21,7 +20,7 @@ FIRST_ROWS, MANY_WORDS = 5000, 500
 
 
 def estimated_rows(
-    kind: str, config: DataConfig, files: Sequence[DataFile], may_be_compact: bool
+    kind: str, config: DataConfig, files: Sequence[DataFile], run: RunConfig | None
 ) -> tuple[float, RowSize, float]:
     """Return about the number of rows, the contents of the first ones, and the features of all."""
     value_bytes, by_size = np.dtype(config.dtype).itemsize, sorted(files, key=lambda file: -file.size)
@@ -46,7 +45,7 @@ def estimated_rows(
     width = n_numbers + round(sum(n_words))
     if 2 * width <= 3 * n_columns:  # as in Encoding.sparse
         return n_rows, RowSize(width, value_bytes, width), width
-    form = "compact" if may_be_compact and width >= ALWAYS_TILED_COLUMNS else "csr"
+    form = "compact" if run is not None and is_kept_compact(run, width, n_numbers, len(n_words)) else "csr"
     growth = max(n_rows / FIRST_ROWS, 1.0) ** 0.5
     n_later = sum(min(n * growth, config.most_categories) - n for n in n_words if n >= MANY_WORDS)
     return n_rows, RowSize(width, value_bytes, n_numbers, len(n_words), form), width + n_later

@@ -16,7 +16,7 @@ from goco_mpi.data.load import HeldRows, load_rows, load_without_late
 from goco_mpi.data.node_speeds import deal_for_files
 from goco_mpi.data.problem import local_objective
 from goco_mpi.data.readers import estimated_size, locate, open_data, shared_bytes
-from goco_mpi.data.run_samples import divide, may_be_compact
+from goco_mpi.data.run_samples import divide
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
@@ -31,7 +31,7 @@ UNEQUAL_PARTITIONS = ("dirichlet", "column")
 def copies_in_memory(config: RunConfig, memory: int, wanted: int) -> float:
     """Return how many copies of the data fit into the memory of all ranks, or at least the ``wanted`` ones."""
     try:
-        size = shared_bytes(config.data, config.seed, may_be_compact(config), MEMORY_FOR_DATA * memory / wanted)
+        size = shared_bytes(config.data, config.seed, config, MEMORY_FOR_DATA * memory / wanted)
     except InputError:  # the run raises it again when it loads the data, after the other checks
         return math.inf
     return math.inf if not size else MEMORY_FOR_DATA * memory / size
@@ -120,7 +120,7 @@ def load(
     location = session.from_root(lambda: locate(config.data))
     if has_standby and not (config.record.optimum or config.inject.freezes):  # the set-up of these needs every rank
         if config.data.partition_kind not in UNEQUAL_PARTITIONS:
-            estimate = partial(estimated_size, config.data, config.seed, location, may_be_compact(config))
+            estimate = partial(estimated_size, config.data, config.seed, location, config)
             layout = layout.with_holders(deal_for_files(session, layout.piece_holders, location.n_bytes, estimate))
         rows = load_without_late(session, layout.piece_holders, location, load_on)
     else:
