@@ -55,7 +55,7 @@ alphabet = sorted(set(text))
 windows = torch.tensor([alphabet.index(character) for character in text]).unfold(0, LENGTH + 1, LENGTH)
 n_test = len(windows) // 20
 dataset = TensorDataset(windows[:-n_test])
-loader = DataLoader(dataset, batch_size=16, sampler=goco.Sampler(dataset))
+loader = DataLoader(dataset, batch_size=16, sampler=goco.Sampler(dataset, shards="random"))
 model = GPT(len(alphabet))
 optimizer = torch.optim.AdamW(model.parameters(), lr=0.004)
 n_steps = int(options.epochs * len(loader))

@@ -39,7 +39,7 @@ def images(name: str) -> torch.Tensor:
 
 torch.manual_seed(0)
 dataset = TensorDataset(images("train-images-idx3"), read("train-labels-idx1").long())
-loader = DataLoader(dataset, batch_size=64, sampler=goco.Sampler(dataset))
+loader = DataLoader(dataset, batch_size=64, sampler=goco.Sampler(dataset, shards="random"))
 model = nn.Sequential(
     *(nn.Conv2d(1, 16, 3, padding=1), nn.BatchNorm2d(16), nn.ReLU(), nn.MaxPool2d(2)),
     *(nn.Conv2d(16, 32, 3, padding=1), nn.BatchNorm2d(32), nn.ReLU(), nn.MaxPool2d(2)),

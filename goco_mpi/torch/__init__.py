@@ -13,7 +13,8 @@ except ImportError as error:
         "alone is enough, and much smaller (docs/torch.md)."
     ) from None
 
+from goco_mpi.torch.best_model import BestModel
 from goco_mpi.torch.data_parallel import DataParallel
 from goco_mpi.torch.sampler import Sampler
 
-__all__ = ["DataParallel", "Sampler"]
+__all__ = ["BestModel", "DataParallel", "Sampler"]

@@ -15,6 +15,7 @@ from goco_mpi.compute import threads
 from goco_mpi.errors import InputError
 from goco_mpi.mpi import binding, launcher
 from goco_mpi.mpi.membership import exit_hooks
+from goco_mpi.torch.best_model import BestModel
 from goco_mpi.torch.equal_state import copy_from_root, say
 from goco_mpi.torch.loop_hooks import untraced
 from goco_mpi.torch.parallel_steps import ParallelSteps
@@ -85,6 +86,7 @@ class DataParallel:
         self._comm, self._is_root, self._is_over = comm, self._session.root, False
         followers = tuple(one for one in followers if one is not None)
         samplers = [one for one in followers if isinstance(one, Sampler)]
+        self._names_new_leader = not any(isinstance(one, BestModel) for one in followers)
 
         self._hooks: list[Any] = []
 
@@ -96,7 +98,7 @@ class DataParallel:
                 sampler.attach(self.rank, self.size)
 
         self._session.on_all_ranks(prepare)
-        for notice in compare_samplers(self._session, samplers):
+        for notice in compare_samplers(self._session, samplers, module):
             if self._is_root:
                 say(notice)
         if not wait:
@@ -138,11 +140,19 @@ class DataParallel:
 
         The leader is the lowest rank that was on time in the last step, as a slow rank 0 misses most steps and ends of
         epochs. A step has no leader if that rank stops in the middle of it. After `finish`, the leader is the lowest
-        rank that remains.
+        rank that remains. A new leader lacks the variables of the last one; see `BestModel`.
         """
         if self._is_over:
             return self._is_root
-        return self._means.leader == self.rank and not self.finished
+        leads = self._means.leader == self.rank and not self.finished
+        if self._names_new_leader and self._means.leader != 0:
+            self._names_new_leader = False
+            if leads:
+                say(
+                    f"rank {self.rank} is now the leader, as rank 0 was late. It lacks variables that only the leader "
+                    "sets, such as a best score. To keep the best model, use goco_mpi.torch.BestModel."
+                )
+        return leads
 
     @contextlib.contextmanager
     def no_sync(self) -> Iterator[None]:

@@ -25,6 +25,8 @@ class SampleDivision:
     Parameters
     ----------
     size, n_ranks, replicas, seed : int
+    is_random : bool
+        Whether the samples are numbered in a random order. `index_of` gives their index in the dataset.
 
     Attributes
     ----------
@@ -34,7 +36,10 @@ class SampleDivision:
         A pass, and the samples that earlier divisions have used in it.
     """
 
-    def __init__(self, size: int, n_ranks: int, replicas: int, seed: int) -> None:
+    _is_random = False  # in pickles of earlier releases
+
+    def __init__(self, size: int, n_ranks: int, replicas: int, seed: int, is_random: bool = False) -> None:
+        self._is_random = is_random
         self._size, self._n_ranks, self._n_holders, self._seed = size, n_ranks, min(replicas, n_ranks), seed
         self.places: dict[int, list[Place]] = {}
         self.skipped: tuple[int, NDArray[np.bool_]] | None = None
@@ -42,6 +47,14 @@ class SampleDivision:
     @property
     def _layout(self) -> list[int]:
         return [int(number) for number in (self._size, self._n_ranks, self._n_holders, self._seed)]
+
+    @functools.cached_property
+    def _indices(self) -> NDArray[np.int64]:
+        return np.random.default_rng((self._seed, self._size)).permutation(self._size)  # no shard begins at the size
+
+    def index_of(self, sample: int) -> int:
+        """Return the index of a sample in the dataset."""
+        return int(self._indices[sample]) if self._is_random else sample
 
     def samples_of(self, shard: int) -> range:
         """Return the sample numbers of a shard."""
@@ -85,6 +98,8 @@ class SampleDivision:
         """Return plain numbers and texts for `resume`."""
         places = [[rank, *place[:3]] for rank in sorted(self.places) for place in self.places[rank]]
         state: dict[str, Any] = {"layout": self._layout, "places": places, "ranks": sorted(self.places)}
+        if self._is_random:
+            state["random"] = True
         if self.skipped is not None and (seen // self.lengths).min() <= self.skipped[0]:
             state["skipped"] = [self.skipped[0], base64.b64encode(np.packbits(self.skipped[1]).tobytes()).decode()]
         return state
@@ -93,22 +108,27 @@ class SampleDivision:
         """Continue after the counts and the `state` of any division; return the counts of these shards."""
         if state is None or (state["layout"][:2] != [self._size, len(seen)]):
             state = {"layout": [self._size, len(seen), self._n_holders, self._seed], "places": [], "ranks": []}
-            if len(seen) == self._n_ranks:
+            if len(seen) == self._n_ranks and not self._is_random:
                 return seen.copy()
-        before = SampleDivision(*state["layout"])
+        size, n_ranks, n_holders, seed = state["layout"]
+        before = SampleDivision(size, n_ranks, n_holders, seed, state.get("random", False))
         before.places = {rank: [] for rank in state["ranks"]}
         for rank, *place in state["places"]:
             before.places[rank].append([*place, 0])
         if "skipped" in state:
             bits = np.frombuffer(base64.b64decode(state["skipped"][1]), np.uint8)
             before.skipped = state["skipped"][0], np.unpackbits(bits, count=self._size).astype(bool)
-        if before._layout == self._layout:
+        if (before._layout, before._is_random) == (self._layout, self._is_random):
             self.places, self.skipped = before.places, before.skipped
             return seen.copy()
         n_passes, n_in_pass = divmod(int(seen.sum()), self._size)
         counts = n_passes * self.lengths.astype(np.float64)
         if n_in_pass:
             is_used = before._used_in(n_passes, seen)
+            if before._is_random:
+                is_used[before._indices] = is_used.copy()
+            if self._is_random:
+                is_used = is_used[self._indices]
             self.skipped = n_passes, is_used
             counts += [is_used[one.start : one.stop].sum() for one in map(self.samples_of, range(self._n_ranks))]
             self.places = {rank: [] for rank in range(self._n_ranks)}

@@ -12,7 +12,7 @@ import torch
 from numpy.typing import NDArray
 
 from goco_mpi.data.tasks import notify
-from goco_mpi.errors import InputError, check_range
+from goco_mpi.errors import InputError, check_one_of, check_range
 from goco_mpi.mpi import launcher
 from goco_mpi.pieces.rank_hosts import hosts_notice
 from goco_mpi.torch.dataset_check import DatasetCheck
@@ -66,6 +66,9 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
     seed : int
     comm : MPI.Intracomm, optional
         That of `DataParallel`, so that the length is right from the start. Default: all ranks of the job.
+    shards : {'random', 'in_order'}, optional
+        ``random`` draws each shard from all samples, so that sorted data give mixed batches. Every rank then needs the
+        whole dataset, and the same seed. With ``in_order``, the default, a shard has successive samples.
 
     Attributes
     ----------
@@ -78,9 +81,20 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
     """
 
     _is_between_epochs = False
+    _shards: str | None = None
 
-    def __init__(self, dataset: Sized, replicas: int = 2, seed: int = 0, comm: MPI.Intracomm | None = None) -> None:
+    def __init__(
+        self,
+        dataset: Sized,
+        replicas: int = 2,
+        seed: int = 0,
+        comm: MPI.Intracomm | None = None,
+        shards: str | None = None,
+    ) -> None:
         check_range("replicas", replicas, 1, 2**31)
+        if shards is not None:
+            check_one_of("shards", str(shards), ("random", "in_order"))
+        self._shards = shards
         self._size, self._replicas, self._seed = len(dataset), replicas, seed
         if not self._size:
             raise InputError("dataset must have at least one sample. Got 0.")
@@ -129,7 +143,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
 
     def _continue_from_saved(self) -> None:
         """Continue a run, which may have had another number of ranks."""
-        self._division = SampleDivision(self._size, self._n_ranks, self._replicas, self._seed)
+        self._division = SampleDivision(self._size, self._n_ranks, self._replicas, self._seed, self._shards == "random")
         self.seen = self._division.resume(np.array(self._saved["seen"], dtype=np.float64), self._saved.get("division"))
         self._n_ended = self._saved.get("epochs", 0)
         self._has_prefetched, self._is_between_epochs = False, "epochs" in self._saved
@@ -210,7 +224,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
             if self._is_attached:
                 return
             self._pending[self._rank] += 1
-            yield order.draw(n_seen)
+            yield self._division.index_of(order.draw(n_seen))
 
     def _counted_pass(self) -> Iterator[int]:
         self._drop_unused()
@@ -226,7 +240,7 @@ class Sampler(torch.utils.data.Sampler[int]):  # type: ignore[misc]  # torch may
                 self._pending[shard] += 1
                 this.n_ahead += 1
                 this.queue.add(shard, self._orders[shard].n_passes)
-                yield sample
+                yield self._division.index_of(sample)
             this.is_complete = this.is_open
             self._is_between_epochs |= this.is_used and this.is_complete
         finally:
@@ -378,10 +392,25 @@ class SamplerProgress:
         sampler._continue_in(max(state["epoch"], sampler._epoch))
 
 
-def compare_samplers(session: Session, samplers: Sequence[Sampler]) -> list[str]:
-    """Compare the datasets of attached samplers between the ranks; return notices for the user. Collective."""
+def compare_samplers(session: Session, samplers: Sequence[Sampler], module: torch.nn.Module) -> list[str]:
+    """Compare the datasets of attached samplers between the ranks; return notices for the user. Collective.
+
+    Raises
+    ------
+    InputError
+        If the ranks draw other random shards. Some samples would then be in none.
+    """
     notices = []
+    has_batch_norm = any(isinstance(layer, torch.nn.modules.batchnorm._BatchNorm) for layer in module.modules())
+    if has_batch_norm and any(one._shards is None and one._replicas < one._n_ranks for one in samplers):
+        notices.append(
+            "each rank draws from successive samples, so BatchNorm learns less if the dataset is sorted. Pass "
+            'shards="random" to the Sampler, or shards="in_order" to keep that.'
+        )
     for sampler in samplers:
+        own = (sampler._seed, sampler._size) if sampler._shards == "random" else None
+        if len(set(session.comm.allgather(own))) > 1:
+            raise InputError('Sampler(shards="random") needs the same seed and the same dataset on all ranks.')
         sampler._data.keep_common(session.comm.allgather(sampler._data.state()))
         if sampler._stated_length not in (None, sampler._length):
             notices.append(

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import zlib
+from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from numbers import Number
 from typing import Any
 
 import numpy as np
@@ -95,7 +97,7 @@ class TrainingState:
     def settings(self, with_followers: bool = True) -> bytes:
         """Return everything but the values of the tensors."""
         sizes = self.sizes()
-        optimizers = [(self.trained.groups(one), list(_forms(one))) for one in self.trained.optimizers]
+        optimizers = [(self.trained.groups(one), list(_forms(one)), _named(one)) for one in self.trained.optimizers]
         trainable = [parameter.requires_grad for parameter in self.trained.parameters]
         followers = [follower.state_dict() for follower in self.followers if with_followers]
         buffers = {name: buffer.detach() for name, buffer in self._module.named_buffers()}
@@ -114,7 +116,7 @@ class TrainingState:
         is_ahead = keeps_epoch and any(isinstance(own, SamplerProgress) and own.is_ahead_of(its) for own, its in pairs)
         if not is_ahead:
             self.trained.take_trainable(trainable)
-        for optimizer, (groups, forms) in zip(self.trained.optimizers, optimizers, strict=False):
+        for optimizer, (groups, forms, named) in zip(self.trained.optimizers, optimizers, strict=False):
             if (
                 not is_ahead
                 or len(groups) > len(optimizer.param_groups)
@@ -126,6 +128,9 @@ class TrainingState:
             for parameter, kept in zip(parameters_of(optimizer), forms, strict=False):
                 if kept:
                     optimizer.state[parameter] = _with_forms(old.get(parameter, {}), kept, parameter)
+            for name in _named(optimizer):
+                del optimizer.state[name]
+            optimizer.state.update(named)
         take_buffers(self._module, buffers)
         for follower, state in pairs:
             if not (is_ahead and _lead(follower, state) > 0):
@@ -185,6 +190,20 @@ def _room(n_bytes: int) -> int:
 def _forms(optimizer: torch.optim.Optimizer) -> Iterator[dict[str, Any]]:
     for parameter in parameters_of(optimizer):
         yield {name: TensorForm.of(value) for name, value in optimizer.state.get(parameter, {}).items()}
+
+
+def _named(optimizer: torch.optim.Optimizer) -> dict[str, Any]:
+    """Return what an optimizer keeps under a name, and for no single parameter, such as a count of its steps."""
+    return {name: value for name, value in optimizer.state.items() if isinstance(name, str) and _is_data(value)}
+
+
+def _is_data(value: Any) -> bool:
+    """Return whether a copy of a value can replace it. That of a function or a parameter cannot."""
+    if isinstance(value, dict):
+        return all(isinstance(key, str | int) and _is_data(one) for key, one in value.items())
+    if isinstance(value, list | tuple | deque):
+        return all(map(_is_data, value))
+    return type(value) is torch.Tensor or isinstance(value, Number | str | np.ndarray | None)
 
 
 def _with_forms(state: dict[str, Any], kept: dict[str, Any], parameter: torch.Tensor) -> dict[str, Any]:

@@ -298,3 +298,36 @@ def test_synchronized_batch_norm_is_allowed_while_frozen(session):
     with pytest.raises(InputError, match="no SyncBatchNorm"):
         model.train()(torch.ones(3, 2))
     parallel.finish()
+
+
+def test_batch_norm_gets_a_notice_unless_the_shards_are_named(session, capsys):
+    model = torch.nn.BatchNorm1d(2)
+    for shards in None, "random", "in_order":
+        sampler = Sampler(range(60), shards=shards)
+        DataParallel(model, torch.optim.SGD(model.parameters()), sampler, comm=session.comm.plain).finish()
+        assert printed(session, capsys).count("BatchNorm learns less") == (shards is None)
+
+
+def test_random_shards_of_other_seeds_are_refused(session):
+    with pytest.raises(InputError, match="the same seed"):
+        DataParallel(*linear(), Sampler(range(60), seed=session.rank, shards="random"), comm=session.comm.plain)
+
+
+def test_a_late_rank_receives_what_an_optimizer_keeps_by_name(session, monkeypatch, capsys):
+    monkeypatch.setattr("goco_mpi.protocol.mean.step_times.FLOOR_S", 1.0)
+    model, optimizer = linear()
+    optimizer.state.update(k=torch.zeros(1), nested={"n": 0}, rule=lambda: session.rank)
+    parallel, n_own, n_led = DataParallel(model, optimizer, comm=session.comm.plain), 0, 0
+    while not parallel.finished and (session.rank, n_own) != (0, 4):
+        if (session.rank, n_own) == (0, 1):
+            session.comm.recv(source=1)
+        if (session.rank, n_own) == (1, 6):
+            session.comm.send(None, 0)
+        step(model, optimizer, session.rank)
+        optimizer.state["k"] += 1
+        optimizer.state["nested"]["n"] += 1
+        n_own, n_led = n_own + 1, n_led + parallel.is_leader
+    parallel.finish()
+    assert printed(session, capsys).count("is now the leader") == 1
+    assert optimizer.state["k"] == optimizer.state["nested"]["n"] == parallel.step > 6
+    assert optimizer.state["rule"]() == session.rank

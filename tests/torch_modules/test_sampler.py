@@ -274,3 +274,26 @@ def test_a_host_with_all_replicas_of_a_shard_is_named() -> None:
     assert "the host a or b. All copies" in notice("abbca", 2)
     assert "the host a or b. Even with copies" in notice("ab", 2)
     assert notice("abcabc", 2) == notice("aabbcc", 3) == notice("aabbcc", 1) == ""
+
+
+def test_random_shards_mix_sorted_and_periodic_samples():
+    batches, _ = train(None, 1600, [1] * 8, 100, shards="random")
+    assert sorted(itertools.chain(*batches)) == list(range(1600))
+    for batch in map(np.array, batches):
+        assert set(batch // 200) == set(batch % 8) == set(range(8))
+
+
+def test_an_epoch_continues_with_other_shards_seeds_and_ranks():
+    state, used = None, []
+    for shards, seed, n_ranks in [(None, 0, 3), ("random", 0, 3), ("random", 1, 3), ("random", 1, 4), (None, 1, 4)]:
+        batches, state = train(state, 900, [1] * n_ranks, 7, 3, shards=shards, seed=seed)
+        used += itertools.chain(*batches)
+    assert len(set(used)) == len(used)
+    used += itertools.chain(*train(state, 900, [1] * 3, 7, shards="random")[0])
+    assert set(used) == set(range(900))
+
+
+def test_random_shards_continue_with_the_same_batches():
+    options = {"n_epochs": 2, "shards": "random"}
+    first, state = train(None, 200, [1] * 3, 7, 4, **options)
+    assert first + train(state, 200, [1] * 3, 7, **options)[0] == train(None, 200, [1] * 3, 7, **options)[0]
