@@ -6,7 +6,6 @@ The checked experiment has the numbers themselves. A stored run therefore needs 
 from __future__ import annotations
 
 import os
-import warnings
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.config.matrix_text import parse_matrix
 from goco_mpi.errors import InputError
 
 
@@ -35,17 +35,15 @@ def with_matrix(raw: dict[str, Any]) -> dict[str, Any]:
 
 
 def _read(path: Path) -> Array:
-    """Read a file of numpy, or a text with commas or spaces between the numbers."""
+    """Read a file of numpy, or a text."""
     try:
         if path.suffix == ".npy":
             return np.asarray(np.load(path, allow_pickle=False))
-        lines = path.read_text(encoding="utf-8-sig").replace(",", " ").splitlines()
-        with warnings.catch_warnings(action="ignore"):  # an empty file gets the error about the size
-            return np.loadtxt(lines, ndmin=2)
+        return parse_matrix(path.read_bytes())
     except (OSError, ValueError, EOFError) as error:
-        reason = getattr(error, "strerror", None) or str(error).partition(";")[0].rstrip(".")
+        reason = getattr(error, "strerror", None) or str(error).rstrip(".")
         raise InputError(
-            f"topology.matrix must be a .npy file, or a text with one line of numbers for each rank and no header. "
+            f"topology.matrix must be a .npy file, or a text with one row and one column of numbers for each rank. "
             f"{str(path)!r} cannot be read: {reason}."
         ) from None
 

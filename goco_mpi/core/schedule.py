@@ -30,7 +30,11 @@ Links = dict[tuple[int, int], float]
 """The weights of one round, by (sender, receiver)."""
 
 ROUNDING = 1e-5
-"""Largest error of a sum, and of a symmetry. It allows for weights with six decimals."""
+"""Error of a sum, and of a symmetry, that needs no correction. It allows for weights with six decimals."""
+PRINTED_SUM, PRINTED_WEIGHT = 1e-3, 5e-5
+"""Error of a sum that is corrected, and the further error for each of its weights, which may have four decimals."""
+MAX_CORRECTION = 0.3
+"""Part of a weight by which that may change it."""
 LEAST_GAP = 1e-9
 """Part of the disagreement that a period must remove. Less may be a rounding error."""
 
@@ -207,17 +211,44 @@ def _links(name: str, n_workers: int, entries: Iterable[tuple[int, int, float]])
             raise InputError(f"{name} must have one weight for each link. {got}, and {weights[sender, receiver]:g}.")
         weights[sender, receiver] = weight
     links = {link: weight for link, weight in weights.items() if weight and link[0] != link[1]}
-    sent, received = (np.bincount([link[end] for link in links], [*links.values()], n_workers) for end in (0, 1))
+    sent, received = _flows_of(links, n_workers)
     own = np.array([weights.get((rank, rank), 1.0 - received[rank]) for rank in range(n_workers)])
+    n_sent, n_received = _flows_of(dict.fromkeys(links, 1.0), n_workers)
+    allowed = PRINTED_SUM + PRINTED_WEIGHT * (n_sent + n_received)
     for sums, which in ((own + received, "that rank {} gives"), (own + sent, "that the vector of rank {} gets")):
-        for rank in np.flatnonzero(~(np.abs(sums - 1.0) <= ROUNDING)):
+        for rank in np.flatnonzero(~(np.abs(sums - 1.0) <= allowed)):
             raise InputError(
                 f"{name} must be doubly stochastic. The weights {which.format(rank)}, its own included, add up to "
-                f"{sums[rank]:.7g}. Make that 1, within {ROUNDING:g}."
+                f"{sums[rank]:.7g}. Make that 1, within {PRINTED_SUM:g}."
             )
-    if all(abs(links.get(link[::-1], math.inf) - weight) <= ROUNDING for link, weight in links.items()):
+    is_exact = np.abs(own + np.array([received, sent]) - 1.0).max() <= ROUNDING
+    asymmetry = ROUNDING if is_exact else ROUNDING + 2.0 * PRINTED_WEIGHT
+    if all(abs(links.get(link[::-1], math.inf) - weight) <= asymmetry for link, weight in links.items()):
         return {link: (weight + links[link[::-1]]) / 2.0 for link, weight in links.items()}
-    return links
+    return links if is_exact else _balanced(name, n_workers, links)
+
+
+def _flows_of(links: Links, n_workers: int) -> list[Array]:
+    """Return the weight that each worker sends, and that which it receives."""
+    return [np.asarray(np.bincount([link[end] for link in links], [*links.values()], n_workers)) for end in (0, 1)]
+
+
+def _balanced(name: str, n_workers: int, links: Links) -> Links:
+    """Return the nearest weights with which each worker sends as much as it receives, so that they keep the mean."""
+    sent, received = _flows_of(links, n_workers)
+    sizes = np.abs(Schedule(n_workers, (links,)).flows())
+    sizes = sizes + sizes.T
+    levels = np.linalg.lstsq(np.diag(sizes.sum(axis=1)) - sizes, received - sent, rcond=None)[0]
+    balanced = {}
+    for (sender, receiver), weight in links.items():
+        change = float(levels[sender] - levels[receiver])
+        if abs(change) > MAX_CORRECTION:
+            raise InputError(
+                f"{name} must be doubly stochastic. No other weights make up for the {weight:g} from rank {sender} to "
+                f"rank {receiver}. Remove it, or give more decimals."
+            )
+        balanced[sender, receiver] = weight + abs(weight) * change
+    return balanced
 
 
 def _checked(name: str, n_workers: int, rounds: Sequence[Links]) -> Schedule:

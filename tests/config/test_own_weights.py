@@ -1,5 +1,7 @@
 """Mixing weights from the user: their forms, their published properties, and their refusals."""
 
+import itertools
+
 import networkx as nx
 import numpy as np
 import pandas as pd
@@ -69,6 +71,39 @@ def test_a_stored_experiment_needs_no_file(tmp_path):
     assert parse_config(to_dict(config)) == config
 
 
+def test_matrices_of_spreadsheets_keep_their_numbers(tmp_path):
+    path, both = tmp_path / "w.csv", (False, True)
+    names = [range(4), range(1, 5), ["Köln 1", "b", "c", "d"]]
+    encodings = itertools.cycle(["utf-8", "utf-8-sig", "utf-16", "cp1252", "utf-8"])
+    matrix = 0.125 * np.roll(np.eye(4), 1, 0) + 0.25 * np.roll(np.eye(4), -1, 0) + 0.625 * np.eye(4)
+    for labels, header, index, is_empty, sep, decimal in itertools.product(names, both, both, both, ",;\t", ".,"):
+        frame = pd.DataFrame(np.where(is_empty & (matrix == 0), np.nan, matrix), labels, labels)
+        frame.to_csv(path, sep=sep, decimal=decimal, header=header, index=index, encoding=next(encodings))
+        assert np.array_equal(parse_config({"topology": of_matrix(path)}).topology.matrix, matrix), path.read_bytes()
+
+
+@pytest.mark.parametrize("text", ["0.75,\t0.25 # a; b\n0.25 0.75", ".75\t\t.25\n.25\t.75", "0,75 0,25\n0,25 0,75"])
+def test_untidy_separators_are_read(tmp_path, text):
+    (tmp_path / "w.txt").write_text(text)
+    assert layout(of_matrix(tmp_path / "w.txt"), 2).mixing_matrix.toarray().tolist() == [[0.75, 0.25], [0.25, 0.75]]
+
+
+def test_weights_with_four_decimals_keep_the_mean():
+    rng = np.random.default_rng(0)
+    directed = [sum(part * rng.permutation(np.eye(16)) for part in rng.dirichlet([3] * 5)) for _ in range(10)]
+    for exact in [*directed, *((one + one.T) / 2 for one in directed), np.full((64, 64), 1 / 64)]:
+        found = layout(of_matrix(exact.round(4)), len(exact)).mixing_matrix.toarray()
+        np.testing.assert_allclose([found.sum(axis=0), found.sum(axis=1)], 1.0, atol=1e-12, rtol=0)
+        np.testing.assert_allclose(found, exact, atol=3e-5 * len(exact))
+        assert (found == found.T).all() == (exact == exact.T).all()
+
+
+def test_directed_weights_with_six_decimals_stay_as_given():
+    matrix = np.array(ONE_WAY)
+    matrix[1, 0] = 0.250001
+    assert layout(of_matrix(matrix), 3).mixing_matrix[1, 0] == 0.250001
+
+
 def test_rounded_weights_count_as_symmetric():
     matrix = circulant(3, [1, 2]).round(6)
     matrix[0, 1] += 1e-6
@@ -77,7 +112,15 @@ def test_rounded_weights_count_as_symmetric():
 
 
 @pytest.mark.parametrize(
-    ("content", "reason"), [(None, "No such file"), ("a,b\n1,0\n", "'a'"), ("1 0\n1\n", "columns"), ("", "0 rows")]
+    ("content", "reason"),
+    [
+        (None, "No such file"),
+        ("a,b\n1,0\n", "'a'"),
+        (";a;b\na;0,5;x\nb;;1", "'x'"),
+        (",a,b\nb,.1,.9\na,.9,.1", "another order"),
+        ("1 0\n1\n", "columns"),
+        ("", "0 rows"),
+    ],
 )
 def test_a_bad_file_gets_one_message(tmp_path, content, reason):
     if content is not None:
@@ -87,6 +130,7 @@ def test_a_bad_file_gets_one_message(tmp_path, content, reason):
 
 
 BAD_WEIGHTS = [
+    (of_matrix([[0.5, 0.5, 0], [0.5, 0.5, 0], [0.0005, 0, 1]]), "make up for the 0.0005 from rank 0 to rank 2"),
     (of_matrix(np.eye(4)), "each of the 3 ranks. Got 4 rows"),
     (of_matrix([[1, 0, 0], [0, 1], [0, 0, 1]]), "2 weights in the row of rank 1"),
     (of_matrix([[0.5, 0.5, 0], [0.5, 0.25, 0.25], [0, 0.25, 0.7]]), "that rank 2 gives.* 0.95"),
