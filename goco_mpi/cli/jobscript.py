@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from goco_mpi.cli.experiment_commands import run_directory_of
-from goco_mpi.cli.scaling_series import scaled, series
+from goco_mpi.cli.scaling_series import series
 from goco_mpi.errors import InputError, check_one_of, check_range
 
 if TYPE_CHECKING:
@@ -119,7 +119,7 @@ def _runs(options: argparse.Namespace, out: str) -> tuple[list[Run], list[str]]:
     config = read_config(options.experiment, options.set)
 
     def settings(n_ranks: int) -> tuple[str, ...]:
-        return (*options.set, *scaled(config, options.scaling, n_ranks))
+        return (*options.set, *_scaled_settings(config, options.scaling, n_ranks))
 
     def check(n_ranks: int) -> None:
         lay_out(read_config(options.experiment, settings(n_ranks), quiet=True), n_ranks)
@@ -150,6 +150,11 @@ def _member_runs(options: argparse.Namespace, sweep: Sweep, out: str) -> tuple[l
         raise InputError(
             f"--array needs a sweep with mode = 'mpi'. {options.experiment!r} simulates. Set the mode in it."
         )
+    if sweep.scaling:
+        raise InputError(
+            f"--array chooses the numbers of ranks itself. Remove scaling and grid.ranks from {options.experiment!r}, "
+            f"and use --scaling {sweep.scaling}."
+        )
     most = options.nodes * options.ranks_per_node
     configs: dict[str, RunConfig] = {}
     for number, member in enumerate(sweep.members):
@@ -173,7 +178,7 @@ def _member_runs(options: argparse.Namespace, sweep: Sweep, out: str) -> tuple[l
     sizes, lines = _sizes(options, check)
     first = next(iter(configs.values()))
     for name, config in configs.items():
-        if scaled(config, options.scaling, most) != scaled(first, options.scaling, most):
+        if _scaled_settings(config, options.scaling, most) != _scaled_settings(first, options.scaling, most):
             raise InputError(
                 f"--scaling changes all runs of a sweep in the same way. {name} has other data or another "
                 "inject.work_s than run 0. Write a sweep for each."
@@ -184,7 +189,13 @@ def _member_runs(options: argparse.Namespace, sweep: Sweep, out: str) -> tuple[l
             "one of them."
         )
     lines += {line for config in configs.values() for line in slowness_without_effect(config.inject)}
-    return [Run(size, out, scaled(first, options.scaling, size)) for size in sizes], lines
+    return [Run(size, out, _scaled_settings(first, options.scaling, size)) for size in sizes], lines
+
+
+def _scaled_settings(config: RunConfig, scaling: str | None, n_ranks: int) -> tuple[str, ...]:
+    from goco_mpi.config.scaling import scaled
+
+    return tuple(f"{key}={value:.15g}" for key, value in scaled(config, scaling, n_ranks).items())
 
 
 def _check_scaled(config: RunConfig, scaling: str | None, n_ranks: int) -> None:
@@ -193,7 +204,7 @@ def _check_scaled(config: RunConfig, scaling: str | None, n_ranks: int) -> None:
     from goco_mpi.config.reading import change_keys, parse_config, parse_override
     from goco_mpi.config.schema import to_dict
 
-    settings = scaled(config, scaling, n_ranks)
+    settings = _scaled_settings(config, scaling, n_ranks)
     tables = to_dict(config)
     change_keys(tables, dict(map(parse_override, settings)))
     lay_out(parse_config(tables) if settings else config, n_ranks)

@@ -1,14 +1,10 @@
-"""Choose the numbers of nodes of a scaling study, and the settings of its runs (``goco jobscript --scaling``)."""
+"""Choose the numbers of nodes of a scaling study (``goco jobscript --scaling``)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from goco_mpi.errors import InputError
-
-if TYPE_CHECKING:
-    from goco_mpi.config.schema import RunConfig
 
 MAX_FIRST_NODES = 64
 """Largest number of nodes that is tried as the first of a series, if no power of two fits."""
@@ -64,22 +60,3 @@ def _doubled(first: int, most: int) -> list[int]:
 def _nodes(numbers: list[int]) -> str:
     *others, last = map(str, numbers)
     return f"{', '.join(others)} and {last} nodes" if others else f"{last} node{'s' * (last != '1')}"
-
-
-def scaled(config: RunConfig, scaling: str | None, n_ranks: int) -> tuple[str, ...]:
-    """Return the settings that change an experiment for one rank to one of a scaling study.
-
-    Weak scaling multiplies samples and shards by the number of ranks. Strong scaling divides ``inject.work_s`` by it,
-    as each rank has that part of the data.
-    """
-    from goco_mpi.config.data_source import SYNTHETIC
-
-    if scaling != "weak":
-        return (f"inject.work_s={config.inject.work_s / n_ranks:g}",) if scaling and config.inject.work_s else ()
-    if config.data.source not in SYNTHETIC:
-        raise InputError(
-            f"--scaling weak needs generated data, such as data.source = 'synthetic_regression'. "
-            f"Got {config.data.source!r}."
-        )
-    n_samples = config.data.synthetic.n_samples * n_ranks
-    return (f"data.synthetic.n_samples={n_samples}", f"data.shards={config.data.n_shards * n_ranks}")

@@ -45,7 +45,7 @@ def run(options: argparse.Namespace) -> int:
     else:
         n_failed = run_sweep(sweep, out, jobs, launcher_option.words(options.mpiexec), report)
     report(f"table in {out / RESULTS}; to compare the variants: goco report {shell_word(out)}")
-    if scaling_sizes(out, sweep):
+    if sweep.scaling or scaling_sizes(out, sweep):
         report(f"to compare the numbers of nodes: goco report {shell_word(out)} --scaling")
     if n_failed:
         raise RunError(f"{n_failed} of {n_runs} runs failed. The reasons are in {out / RESULTS}.")

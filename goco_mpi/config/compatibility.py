@@ -48,7 +48,8 @@ def resolve(config: RunConfig) -> RunConfig:
         config = replace(config, topology=TopologyConfig(kind="star"))
     standby = method.has_standby_holders
     if config.placement.kind == "uncoded" or not (method.coded or standby):
-        config = replace(config, placement=ONE_COPY)
+        kind = "in_order" if config.placement.kind == "in_order" else ONE_COPY.kind
+        config = replace(config, placement=replace(ONE_COPY, kind=kind))
     elif standby:
         config = replace(config, placement=replace(config.placement, kind=PlacementConfig().kind))
     if method.in_step and config.checkpoint.every_s is not None and config.switches.saves_by_rounds_instead:
@@ -134,7 +135,7 @@ def has_effect(name: str, value: Any, kind: str) -> bool:
     if name.startswith("placement."):
         if method.has_standby_holders:
             return name in ("placement.replication", *NODE_KEYS)
-        return method.coded and name not in NODE_KEYS
+        return (method.coded or value == "in_order") and name not in NODE_KEYS
     return True
 
 

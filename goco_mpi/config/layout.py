@@ -221,6 +221,12 @@ class Layout:
             return Mixing(weights, max_age)
         return Mixing(weights, max_age, Timetable(schedule, worker, self.topology.neighbors(worker), max_age))
 
+    def listed_holders(self) -> list[list[int]] | None:
+        """Return the ranks that hold each shard; None if the result does not depend on them."""
+        if self.method.has_standby_holders:
+            return None
+        return [self.placement.holders(shard) for shard in range(self.placement.n_shards)]
+
     def decoded(self, worker: int, local: LocalObjective) -> LocalObjective:
         """Return a worker's local objective with weights that add up to the same for each shard.
 

@@ -46,7 +46,14 @@ def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]
 
 
 def graph_notices(config: RunConfig, n_ranks: int, table: object = None) -> list[str]:
-    """Return a sentence if the graph is not what it seems. ``table`` is ``[topology]`` as a program has given it."""
+    """Return sentences if the graph is not what it seems. ``table`` is ``[topology]`` as a program has given it."""
+    found = _shape_notices(config, n_ranks, table)
+    if config.topology.kind in ("edges", "matrix", "schedule") and config.placement.kind != "in_order":
+        found.append("The shards lie on random ranks of your graph. For their order, set placement.kind = 'in_order'.")
+    return found
+
+
+def _shape_notices(config: RunConfig, n_ranks: int, table: object) -> list[str]:
     if config.topology.kind in ("torus", "grid") and n_ranks > 2 and all(n_ranks % k for k in range(2, n_ranks)):
         shape = "ring" if config.topology.kind == "torus" else "line"
         return [f"A {config.topology.kind} of {n_ranks} ranks is a {shape}. Use a number of ranks that is not prime."]

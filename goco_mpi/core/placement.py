@@ -185,10 +185,26 @@ def cyclic(n_workers: int, n_shards: int, replication: int, seed: int) -> Placem
     Tandon, Lei, Dimakis & Karampatziakis, "Gradient coding", arXiv 1612.03301.
     """
     _check_replication(replication, n_workers)
-    order, block_of = cyclic_order(n_workers, n_shards, seed)
-    held = np.zeros((n_workers, n_shards), dtype=bool)
+    return _on_successive(*cyclic_order(n_workers, n_shards, seed), replication)
+
+
+def in_order(n_workers: int, n_shards: int, replication: int, seed: int) -> Placement:
+    """Place block b of the shards on the workers b, b+1, ..., b+d-1 (mod n), for graphs whose nodes have own data.
+
+    Examples
+    --------
+    >>> [in_order(3, 3, 2, seed=0).holders(shard) for shard in range(3)]
+    [[0, 1], [1, 2], [0, 2]]
+    """
+    _check_replication(replication, n_workers)
+    _, block_of = cyclic_order(n_workers, n_shards, seed)
+    return _on_successive(np.arange(n_workers), block_of, replication)
+
+
+def _on_successive(order: NDArray[np.int64], block_of: NDArray[np.int64], replication: int) -> Placement:
+    held = np.zeros((len(order), len(block_of)), dtype=bool)
     for step in range(replication):
-        held[order[(block_of + step) % n_workers], np.arange(n_shards)] = True
+        held[order[(block_of + step) % len(order)], np.arange(len(block_of))] = True
     return Placement(held)
 
 
@@ -242,6 +258,7 @@ KINDS: dict[str, Callable[[int, int, int, int], Placement]] = {
     "cyclic": cyclic,
     "bernoulli": bernoulli,
     "uncoded": uncoded,
+    "in_order": in_order,
 }
 
 

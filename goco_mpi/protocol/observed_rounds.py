@@ -91,6 +91,8 @@ class Rounds(ABC):
         Whether all ranks have the same parameters after each round.
     set_up_bytes : int
         Bytes that this rank has sent for the set-up of its method, outside of the exchange.
+    set_up_s : float
+        Duration of that set-up in this job.
     losses : dict of int to float
         F after so many rounds of exact sums, so that the history needs no further pass; NaN if it is unknown.
     local_loss : callable (ndarray of shape (n_params,)) -> float
@@ -123,6 +125,7 @@ class Rounds(ABC):
         self.stop_reason: str | None = None
         self.diverged = self.is_idle = False
         self.set_up_bytes = 0
+        self.set_up_s = 0.0
         self.losses: dict[int, float] = {}
         self.local_loss = context.local.loss
         self.run_callback: Callable[..., Any] = operator.call

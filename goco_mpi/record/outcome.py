@@ -132,6 +132,10 @@ class Outcome:
         The slow ranks (`goco_mpi.record.slow_ranks`); None if the ranks were not compared.
     deal : sequence of dict, optional
         The speed and the pieces of each rank (`goco_mpi.record.host_shares`); None if the nodes were not timed.
+    holders : list of list of int, optional
+        The ranks that hold each shard, if ``placement.kind`` chooses them.
+    set_up_s : float, optional
+        The part of ``wall_s`` that the median rank took for the preconditioner of gossip.
     """
 
     history: TableRows
@@ -169,6 +173,8 @@ class Outcome:
     refit: dict[str, Any] | None = None
     model: LinearLoss | None = None
     test_log_loss: dict[str, float] | None = None
+    holders: list[list[int]] | None = None
+    set_up_s: float | None = None
 
     @property
     def test_score(self) -> float | None:

@@ -45,6 +45,18 @@ START = "start"
 EQUAL_ROWS = ("lbfgs", "goco_exact")
 """The methods for which all rows of ``params.npy`` are equal."""
 
+OPTIONAL_RESULTS = (
+    "test_baseline",
+    "test_log_loss",
+    "refit",
+    "penalty",
+    "path",
+    "overfitting",
+    "deal",
+    "holders",
+    "set_up_s",
+)
+"""The attributes of an outcome that ``run.json`` has unless they are None."""
 HISTORY = (
     "round",
     "wall_s",
@@ -199,7 +211,7 @@ def write_run(
         result["left_out"] = list(outcome.left_out)
     if outcome.is_biased:
         result["biased"] = True
-    for name in ("test_baseline", "test_log_loss", "refit", "penalty", "path", "overfitting", "deal"):
+    for name in OPTIONAL_RESULTS:
         if (value := getattr(outcome, name)) is not None:
             result[name] = value
     if outcome.warning:

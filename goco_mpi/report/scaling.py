@@ -17,6 +17,7 @@ from goco_mpi.config.reading import recorded_config
 from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import ASKED_TO_STOP, RunRecord, read_run
 from goco_mpi.report.curves import cost_to, measure, resolution
+from goco_mpi.report.scaling_notes import StudyRun, long_set_ups, undivided_times, unequal_threads
 
 N_SAMPLES = "data.synthetic.n_samples"
 PROBLEM = ("data.", "model.")
@@ -128,11 +129,14 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
             raise InputError(f"{str(run.path)!r} was simulated without time. Simulate it with --time.")
     weak = _is_weak(runs)
     known = measure(run.history for run in runs) == "suboptimality"
+    timed = [
+        StudyRun(run, label, _n_ranks(run), _is_simulated(run), _time_s(run, gap if known else None))
+        for run, label in zip(runs, _method_labels(runs), strict=True)
+    ]
     times: dict[tuple[str, str], dict[tuple[int, bool], list[float]]] = {}
-    for run, label in zip(runs, _method_labels(runs), strict=True):
-        place = (_n_ranks(run), bool(run.run["environment"].get("simulated")))
-        line = times.setdefault((label, slowness_of(run.run["config"]["inject"])), {})
-        line.setdefault(place, []).append(_time_s(run, gap if known else None))
+    for one in timed:
+        line = times.setdefault((one.method, slowness_of(one.record.run["config"]["inject"])), {})
+        line.setdefault((one.n_ranks, one.is_simulated), []).append(one.time_s)
     medians = {line: {place: median(each) for place, each in times[line].items()} for line in sorted(times)}
     lines = [
         Line(label, slowness, _points(own, medians.get((label, ""), own), weak))
@@ -141,6 +145,11 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
     shared = any(max(run.run["environment"].get("ranks_on_node", [1])) > 1 for run in runs)
     if known and (note := resolution(run.history for run in runs)):
         notes.append(note)
+    if not weak:
+        notes += undivided_times(timed)
+    if shared:
+        notes += unequal_threads(timed)
+    notes += long_set_ups(timed)
     notes += [f"{run.path}. {run.bias}" for run in runs if run.bias]
     return Study(weak, gap if known else None, "ranks" if shared else "nodes", lines, tuple(notes))
 
@@ -157,6 +166,10 @@ def _run_directories(paths: Sequence[Path]) -> list[Path]:
 
 def _n_ranks(run: RunRecord) -> int:
     return int(run.run["environment"]["n_ranks"])
+
+
+def _is_simulated(run: RunRecord) -> bool:
+    return bool(run.run["environment"].get("simulated"))
 
 
 def _is_weak(runs: Sequence[RunRecord]) -> bool:

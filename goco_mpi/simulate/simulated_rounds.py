@@ -336,6 +336,7 @@ def simulate_experiment(
         preparation=simulation.problem.preparation,
         test_baseline=simulation.problem.objective.test_baseline,
         warning=simulation.warning,
+        holders=simulation.layout.listed_holders(),
         first_params=simulation.start if simulation.start.any() else None,
     )
     return simulation.judged(with_bias(simulation.layout, outcome, of_script(simulation.layout, last_round)))

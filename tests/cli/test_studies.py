@@ -8,6 +8,7 @@ from sklearn.datasets import dump_svmlight_file
 
 from goco_mpi.cli.main import main
 from goco_mpi.record.run_directory import read_run
+from goco_mpi.report.scaling import read_study
 
 SIMULATE = ["simulate", "e.toml", "--ranks", "7", "--out", "out"]
 
@@ -80,3 +81,80 @@ def test_a_sweep_in_simulated_time_freezes_ranks(capsys):
     main(["sweep", "s.toml", "--jobs", "1"])
     assert capsys.readouterr().out.count("is a ring") == 1
     assert sorted(read_run(run).ranks[1]["gradients"] for run in Path("runs/s/runs").iterdir()) == [0, 6]
+
+
+@pytest.mark.parametrize("method", ["dgd", "goco"])
+def test_shards_in_order_give_the_steps_of_numpy(capsys, method):
+    features = np.random.default_rng(0).normal(size=(70, 2))
+    targets, ring = features @ [1, 2] + np.arange(70) // 10, sum(np.roll(np.eye(7), k, 0) for k in (-1, 0, 1)) / 3
+    np.savez("d.npz", features=features, targets=targets)
+    Path("e.toml").write_text(f"""
+        rounds = 5
+        data = {{ source = "d.npz", test_fraction = 0.0, partition = "in_order", shards = 7 }}
+        model = {{ kind = "least_squares", l2 = 0.0 }}
+        method = {{ kind = "{method}", learning_rate = 0.1 }}
+        placement.replication = 1
+        topology = {{ kind = "matrix", matrix = {ring.tolist()} }}
+    """)
+    assert simulate() == 0
+    assert "placement.kind = 'in_order'" in "".join(capsys.readouterr())
+    assert simulate("placement.kind=in_order", options=["--force"]) == 0
+    assert "placement.kind" not in "".join(capsys.readouterr())
+    x, own = np.zeros((7, 3)), np.c_[features, np.ones(70)].reshape(7, 10, 3)
+    for _ in range(5):
+        errors = np.einsum("irc,ic->ir", own, x) - targets.reshape(7, 10)
+        x = ring @ (x - 0.1 * np.einsum("irc,ir->ic", own, errors) / 10)
+    np.testing.assert_allclose(np.load("out/params.npy"), x)
+    assert read_run(Path("out")).run["result"]["holders"] == [[rank] for rank in range(7)]
+
+
+SCALED = """
+grid.ranks = [2, 8]
+[base]
+rounds = 5
+data = { source = "synthetic_regression", synthetic = { n_samples = 320, n_features = 3 } }
+model.kind = "least_squares"
+method.kind = "goco"
+simulate.gradient_s = 1.0
+"""
+
+
+@pytest.mark.medium
+@pytest.mark.variants(3)
+@pytest.mark.parametrize(("scaling", "speed_up"), [("strong", 4.0), ("weak", 1.0), (None, 1.0)])
+def test_a_sweep_scales_or_its_report_names_the_time(scaling, speed_up):
+    Path("s.toml").write_text('mode = "time"\n' + (f'scaling = "{scaling}"' if scaling else "") + SCALED)
+    assert main(["sweep", "s.toml", "--jobs", "1", "--out", "out"]) == 0
+    study = read_study([Path("out")], 0.01)
+    assert study.weak == (scaling == "weak")
+    assert [point.speed_up for point in study.lines[0].points] == pytest.approx([1.0, speed_up], rel=0.02)
+    assert ("simulate.gradient_s was not divided" in "".join(study.notes)) == (scaling is None)
+
+
+@pytest.mark.parametrize(
+    ("command", "text", "message"),
+    [
+        ("sweep", 'mode = "time"\nscaling = true' + SCALED, "scaling must be one of"),
+        ("sweep", 'scaling = "weak"' + SCALED, "needs mode"),
+        ("sweep", 'mode = "time"\nscaling = "strong"', "needs the numbers of ranks"),
+        (
+            "jobscript slurm --array --nodes 4 --scaling weak",
+            'mode = "mpi"\nscaling = "weak"' + SCALED,
+            "Remove scaling",
+        ),
+    ],
+    ids=["value", "mode", "ranks", "twice"],
+)
+def test_a_wrong_scaling_is_refused(capsys, command, text, message):
+    Path("s.toml").write_text(text)
+    words = command.split()
+    assert main([*words[:2], "s.toml", *words[2:]]) == 2
+    assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("rounds", [1, 40])
+def test_the_report_names_a_set_up_that_outweighs_the_rounds(rounds):
+    Path("e.toml").write_text(SCALED.partition("[base]")[2] + "method.preconditioned = true")
+    for n_ranks in "23":
+        assert simulate(f"rounds={rounds}", options=["--time", "--ranks", n_ranks, "--out", f"out/{n_ranks}"]) == 0
+    assert ("the set-up of the preconditioner" in "".join(read_study([Path("out")], 0.01).notes)) == (rounds == 1)

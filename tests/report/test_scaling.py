@@ -190,3 +190,11 @@ def test_a_fixed_number_of_copies_is_one_line(tmp_path: Path) -> None:
     for n_ranks in (32, 64, 128, 256):
         write(tmp_path / str(n_ranks), n_ranks, 1.0, method={"kind": "lbfgs"}, placement={"replication": 2})
     assert values(read_study([tmp_path], 0.01), "n_ranks") == {"lbfgs": [32, 64, 128, 256]}
+
+
+@pytest.mark.parametrize("threads", [(4, 2), (1, 1)])
+def test_ranks_that_divide_the_same_cores_get_a_note(tmp_path, threads):
+    for n_ranks, own in zip((1, 2), threads, strict=True):
+        write(tmp_path / str(n_ranks), n_ranks, 1.0, environment={"ranks_on_node": [n_ranks]})
+        (tmp_path / str(n_ranks) / "ranks.csv").write_text(f"rank,threads\n0,{own}\n")
+    assert ("OMP_NUM_THREADS" in "".join(read_study([tmp_path], 0.01).notes)) == (threads[0] == 4)

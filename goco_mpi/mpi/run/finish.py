@@ -35,7 +35,7 @@ from goco_mpi.record.checkpoint_files import STOPPED_EARLY
 from goco_mpi.record.host_shares import deal_rows
 from goco_mpi.record.memory import peak_mib
 from goco_mpi.record.outcome import SOLVER_ENDS, Outcome, RankFailure, stores_one_row, strength_of
-from goco_mpi.record.slow_ranks import find_slow
+from goco_mpi.record.slow_ranks import find_slow, middle
 
 Array = NDArray[np.float64]
 
@@ -117,7 +117,8 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
     )
     stacked_params = stack(session, rank.result, equal, scratch, stores_one_row(config))
     failures = recorders.failures.noticed if recorders.failures else {}
-    gathered = session.comm.gather((rank_counts(session, run), failures, rank.given(last_round), pace_of(session, run)))
+    own = rank_counts(session, run), failures, rank.given(last_round), pace_of(session, run), rank.set_up_s
+    gathered = session.comm.gather(own)
     loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(problem.start))
     events = [] if recorders.events is None else list(one_by_one(session.comm, recorders.events.table()))
     found = overfits = log_loss = None
@@ -138,7 +139,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         times = list(one_by_one(session.comm, recorders.timeline.table(rank.exchange.degree, run.clock_offset_s)))
     if stacked_params is None or gathered is None:
         return None
-    ranks, noticed, given, paces = map(list, zip(*gathered, strict=True))
+    ranks, noticed, given, paces, set_ups_s = map(list, zip(*gathered, strict=True))
     outcome = Outcome(
         history=history,
         ranks=ranks,
@@ -162,6 +163,8 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
         absent=session.absent,
         slow=find_slow(paces, problem.loading.late, layout.piece_holders.slowness),
         deal=deal_rows(layout.piece_holders, session.hosts),
+        holders=layout.listed_holders(),
+        set_up_s=middle(set_ups_s) or None,
         unscored={"ranks": failed, "rows": n_unscored, "of": sum(n_test_rows)} if n_unscored else None,
         overfitting=overfits,
         test_log_loss=log_loss,

@@ -59,6 +59,7 @@ class PreconditionerSetUp(Observer):
 
     def start(self, rank: Rounds) -> None:
         """Compute the preconditioner and the learning rates."""
+        began_s = time.perf_counter()
         layout, holders, problem = self._layout, self._holders, replace(rank.context).terms
         assert isinstance(problem, Problem)  # a copy, whose memory is freed again; custom objectives are refused before
         assert isinstance(rank, RankRounds)  # only gossip has a preconditioner
@@ -80,6 +81,7 @@ class PreconditionerSetUp(Observer):
                 rank.restart()
         finally:
             self._driver.stop_answering()
+        rank.set_up_s = time.perf_counter() - began_s
         self._all_have_result = self._driver.transport.barrier()
         self._counting = None if rank.set_up_bytes else rank
         self._count()

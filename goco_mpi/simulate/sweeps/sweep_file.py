@@ -39,13 +39,14 @@ from goco_mpi.config.reading import (
     refuse_unknown_keys,
     resolve_paths,
 )
+from goco_mpi.config.scaling import SCALINGS, scaled
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.errors import InputError, check_one_of, check_range
 from goco_mpi.simulate.sweeps.sweep_identity import identities
 
 MODES = ("simulate", "mpi", "time")
-KEYS = ("base", "ranks", "mode", "variant", "grid")
+KEYS = ("base", "ranks", "mode", "scaling", "variant", "grid")
 RESULTS = "results.csv"
 """File name of the table of a sweep."""
 OWN_COLUMNS = ("ranks", "seed")
@@ -102,11 +103,14 @@ class Sweep:
     keys : tuple of str
         The grid's keys.
     members : tuple of Member
+    scaling : {'strong', 'weak'}, optional
+        How the experiment changes with the ranks; see `goco_mpi.config.scaling`.
     """
 
     mode: str
     keys: tuple[str, ...]
     members: tuple[Member, ...]
+    scaling: str | None = None
 
 
 def read_sweep(path: str | Path) -> Sweep:
@@ -127,6 +131,10 @@ def read_sweep(path: str | Path) -> Sweep:
     if not isinstance(mode, str):
         raise InputError(f"mode must be one of {', '.join(MODES)}. Got {mode!r}.")
     check_one_of("mode", mode, MODES)
+    if (scaling := raw.get("scaling")) is not None:
+        check_one_of("scaling", text(scaling), SCALINGS)
+        if mode == "simulate":
+            raise InputError("scaling compares seconds, and needs mode = 'mpi' or 'time'. Set the mode.")
     base = _base(raw.get("base", {}), path.parent)
     if RANKS in raw:
         base[RANKS] = raw[RANKS]
@@ -135,11 +143,13 @@ def read_sweep(path: str | Path) -> Sweep:
         for key in changes.keys() & grid.keys():
             raise InputError(f"A key may change by variant or by grid. {key} does both, in variant {name!r}.")
     members = [
-        _member(base, name, changes, dict(zip(grid, values, strict=True)), mode, path.parent)
+        _member(base, name, changes, dict(zip(grid, values, strict=True)), mode, scaling, path.parent)
         for name, changes in variants
         for values in itertools.product(*grid.values())
     ]
-    return Sweep(mode, tuple(grid), tuple(members))
+    if scaling and not any(RANKS in changes for _, changes in [*variants, ("", grid)]):
+        raise InputError("scaling needs the numbers of ranks, such as grid.ranks = [1, 2, 4]. Got none.")
+    return Sweep(mode, tuple(grid), tuple(members), scaling)
 
 
 def text(value: Any) -> str:
@@ -208,7 +218,13 @@ def _check_known(settings: dict[str, Any], where: str, base: dict[str, Any]) -> 
 
 
 def _member(
-    base: dict[str, Any], variant: str, changes: dict[str, Any], settings: dict[str, Any], mode: str, directory: Path
+    base: dict[str, Any],
+    variant: str,
+    changes: dict[str, Any],
+    settings: dict[str, Any],
+    mode: str,
+    scaling: str | None,
+    directory: Path,
 ) -> Member:
     raw, changed = copy.deepcopy(base), {**changes, **settings}
     workers = changed.pop(RANKS, raw.pop(RANKS, 8))
@@ -218,6 +234,8 @@ def _member(
     try:
         change_keys(raw, changed)
         resolve_paths(raw, directory)
+        if scaling:
+            change_keys(raw, scaled(parse_config(raw), scaling, workers, is_simulated=mode == "time"))
         config = with_one_fit(parse_config(raw))  # members are compared by their training loss
     except InputError as error:
         return Member(variant, settings, workers, None, str(error), "")

@@ -1,0 +1,60 @@
+"""Say why the times of a scaling study may not show the gain of more ranks."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from goco_mpi.config.scaling import times_per_rank
+from goco_mpi.record.run_directory import RunRecord
+from goco_mpi.report.curves import percent
+
+
+class StudyRun(NamedTuple):
+    """A run, with the label of its method and the time that counts in the study."""
+
+    record: RunRecord
+    method: str
+    n_ranks: int
+    is_simulated: bool
+    time_s: float
+
+
+def undivided_times(runs: Sequence[StudyRun]) -> Iterator[str]:
+    """Yield a sentence for each given time of a gradient that stays the same while a rank's rows become fewer."""
+    sizes = defaultdict(set)
+    for run in runs:
+        keys = run.record.experiment
+        for key in times_per_rank(run.is_simulated and not keys.get("simulate.trace")):
+            if keys.get(key):
+                sizes[key, keys[key], run.method].add(run.n_ranks)
+    for key in sorted({key for (key, _, _), numbers in sizes.items() if len(numbers) > 1}):
+        yield (
+            f"{key} was not divided by the number of ranks, so a gradient over fewer rows took as long. "
+            'Set scaling = "strong" in the sweep file, and choose another --out.'
+        )
+
+
+def long_set_ups(runs: Sequence[StudyRun]) -> Iterator[str]:
+    """Yield a sentence for each method whose set-up took longer than its rounds."""
+    parts = defaultdict(list)
+    for run in runs:
+        set_up_s = run.record.run["result"].get("set_up_s", 0.0)
+        if 0.0 < run.time_s < 2.0 * set_up_s:
+            parts[run.method].append(min(set_up_s / run.time_s, 1.0))
+    for method, own in parts.items():
+        yield (
+            f"{method}: the set-up of the preconditioner took up to {percent(max(own))} of the time. To compare the "
+            "rounds, lower --gap or raise rounds."
+        )
+
+
+def unequal_threads(runs: Sequence[StudyRun]) -> Iterator[str]:
+    """Yield a sentence if more ranks have only divided the same cores."""
+    threads = {row["threads"] for run in runs for row in run.record.ranks[:1] if "threads" in row}
+    if len(threads) > 1:
+        yield (
+            f"A rank had {min(threads):g} to {max(threads):g} threads, so the cores did not grow with the ranks. "
+            "Set OMP_NUM_THREADS to one number for all runs."
+        )
