@@ -54,14 +54,17 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
     import goco_mpi
     from goco_mpi.linear.solvers import hessian_plan
     from goco_mpi.mpi import broadcast_transport
+    from goco_mpi.mpi.run import loading
     from goco_mpi.mpi.session import Session
     from goco_mpi.pieces import slices
+    from goco_mpi.pieces.deal import JobSize
     from goco_mpi.protocol.observer import Observer
     from goco_mpi.protocol.standby import sum_messages
 
     rng = np.random.default_rng(seed)
     limits = [(sum_messages.MAX_WHOLE_SIZE, broadcast_transport.MAX_SHORT_BYTES), (8, 16)]
     slices.MIN_SLICED, hessian_plan.MIN_HEAD, hessian_plan.HEAD_ROUNDS = 1000, 64, 0.0
+    loading.estimated_size = lambda *_: JobSize(2e4, 1e3, 2e5)  # or each fast rank would import scikit-learn for it
     n_bytes = broadcast_transport.n_bytes  # it is called after each send
     with Session() as session:
         for run in range(n_runs):

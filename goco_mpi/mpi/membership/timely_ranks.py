@@ -17,6 +17,7 @@ from goco_mpi.errors import DiskError, GocoError, hosts_text
 from goco_mpi.mpi.membership.mailbox import Label, Mailbox
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import answers, attend, lock
+from goco_mpi.mpi.membership.waiting import LONG_PAUSE_S
 from goco_mpi.mpi.polling import MAX_PAUSE_S, MIN_PAUSE_S, pause
 from goco_mpi.mpi.shared_tasks import share_tasks
 from goco_mpi.pieces.ranks import Failure, Ranks, tried
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+PAUSE_PER_WAIT = 0.2
+"""Part of a wait by which sleeping may prolong it."""
 _NEWS = Attempt(sys.maxsize)
 """Stands in the label of the messages of `Attempts`, which no new attempt throws away."""
 
@@ -294,7 +297,11 @@ class TimelyRanks(SomeRanks):
                 if self._mail.is_moving and not (waited_s > SUSPECT_S and self._presence.rules.silent(SUSPECT_S)):
                     pause(n_tests, self._session.poll_s)
                 else:
-                    time.sleep(pause_s := min(1.5 * pause_s, MAX_PAUSE_S))
+                    time.sleep(pause_s := min(1.5 * pause_s, self._longest_pause_s(waited_s)))
+
+    def _longest_pause_s(self, waited_s: float) -> float:
+        """Return the most that this rank sleeps between two tests. On shared cores they slow the awaited rank."""
+        return max(MAX_PAUSE_S, min(PAUSE_PER_WAIT * waited_s, LONG_PAUSE_S)) if self.share_cores else MAX_PAUSE_S
 
     def _transfer(self) -> None:
         with answers.turn(False):
