@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -12,6 +13,7 @@ import torch
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.protocol.mean.step_orders import Waiting
 from goco_mpi.torch import assigned_gradients, loop_pattern, step_notes, tensor_bytes
+from goco_mpi.torch.best_model import BestModel, share_best
 from goco_mpi.torch.common_settings import CommonSettings
 from goco_mpi.torch.equal_state import make_equal, say, say_repaired
 from goco_mpi.torch.logged_means import LoggedMeans
@@ -66,6 +68,7 @@ class ParallelSteps:
         self._gradients = ModuleGradients(module, self._trained)
         self._pattern = loop_pattern.LoopPattern(self._trained, state.followers)
         state.followers += [self._gradients, self._pattern]
+        self._best = [one for one in state.followers if isinstance(one, BestModel)]
         self._settings = CommonSettings(self._trained.optimizers)
         self._buffers, self._statistics, self.logged = ChangedBuffers(module), RunningStatistics(module), LoggedMeans()
         self._assigned = assigned_gradients.AssignedGradients()
@@ -213,6 +216,7 @@ class ParallelSteps:
             buffers=tensor_bytes.dumps(buffers) if buffers else b"",
             values=self.logged.values(),
             samples=[sampler.take_report() for sampler in self._samplers],
+            best=[(one.loss, one.epoch) for one in self._best],
         )
 
     def _review(self, encoded: Mapping[int, bytes]) -> list[int] | None:
@@ -239,6 +243,8 @@ class ParallelSteps:
         for number, sampler in enumerate(self._samplers):
             for rank in self._protocol.counted:
                 sampler.count(rank, notes[rank].samples[number])
+        for number, best in enumerate(self._best):
+            best.loss, best.epoch = min([(best.loss, best.epoch), *(note.best[number] for note in notes.values())])
         for rank, note in current.items():
             if note.buffers and rank != self._session.rank:
                 take_buffers(self._module, tensor_bytes.loads(note.buffers, self._trained.parameters[0].device))
@@ -329,6 +335,8 @@ class ParallelSteps:
         self._settle(has_ended_loop=True)
         if self._any_went_on:  # undo what these ranks have changed since
             self.means.together(lambda: make_equal(self._session, self._state, (not went_on,)))
+        for best in self._best:
+            self.means.together(partial(share_best, self._session, best))
         self.n_void = 0
         for sampler in self._samplers:
             sampler.detach()

@@ -32,6 +32,8 @@ class StepNote(NamedTuple):
         Numbers for `DataParallel.mean`.
     samples : list of SamplerReport
         One for each sampler.
+    best : list of (float, int)
+        The loss and the epoch of each `BestModel`.
     """
 
     fingerprint: int | None
@@ -43,6 +45,7 @@ class StepNote(NamedTuple):
     buffers: bytes
     values: list[float]
     samples: list[SamplerReport]
+    best: list[tuple[float, int]]
 
 
 def decode(notes: Mapping[int, bytes]) -> dict[int, StepNote]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from numbers import Number
@@ -199,9 +199,9 @@ def _named(optimizer: torch.optim.Optimizer) -> dict[str, Any]:
 
 def _is_data(value: Any) -> bool:
     """Return whether a copy of a value can replace it. That of a function or a parameter cannot."""
-    if isinstance(value, dict):
+    if type(value) in (dict, OrderedDict):
         return all(isinstance(key, str | int) and _is_data(one) for key, one in value.items())
-    if isinstance(value, list | tuple | deque):
+    if type(value) in (list, tuple, deque):
         return all(map(_is_data, value))
     return type(value) is torch.Tensor or isinstance(value, Number | str | np.ndarray | None)
 

@@ -9,7 +9,7 @@ import pytest
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
 from goco_mpi.errors import RunError  # noqa: E402
-from goco_mpi.torch import BestModel  # noqa: E402
+from goco_mpi.torch import BestModel, DataParallel  # noqa: E402
 
 LOOP = re.search(r"# loop\.py\n(.*?)```", (Path(__file__).parents[2] / "docs/torch.md").read_text(), re.DOTALL)[1]
 
@@ -50,10 +50,25 @@ def test_the_loop_of_the_manual_survives_a_new_leader(session, tmp_path, monkeyp
     for _ in "first job", "next job":
         names = {"scripted_loss": scripted_loss}
         exec(program, names)
-        session.comm.Barrier()
+        session.barrier()
         validated, has_led = session.comm.bcast((weights, any(led)), root=1)
         assert has_led
         assert max(validated) == 6
         assert torch.load("best.pt")["0.weight"].tolist() == validated[1]
         assert names["optimizer"].param_groups[0]["lr"] == pytest.approx(1e-4)  # lowered after the epochs 3 and 5
     assert "leader" not in capsys.readouterr().err
+
+
+@pytest.mark.mpi(min_size=3)
+def test_ranks_with_other_losses_end_with_the_best_of_all(session):
+    model = torch.nn.BatchNorm1d(1)
+    best, known = BestModel(model), []
+    parallel = DataParallel(model, torch.optim.SGD(model.parameters()), best, wait=True, comm=session.comm.plain)
+    for epoch in range(3):
+        model(torch.randn(4, 1)).sum().backward()
+        known.append(best.epoch)
+        model.running_mean.fill_(10 * session.rank + epoch)
+        best.update(1.0 if (session.rank, epoch) == (2, 1) else 2.0, epoch)
+    parallel.finish()
+    best.restore()
+    assert (known, best.loss, model.running_mean.item()) == ([-1, 0, 1], 1.0, 21.0)

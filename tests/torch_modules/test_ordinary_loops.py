@@ -1,6 +1,7 @@
 """Ordinary loops give all ranks the same model, and a difference is repaired with a message."""
 
 import copy
+from collections import defaultdict
 
 import pytest
 
@@ -316,7 +317,7 @@ def test_random_shards_of_other_seeds_are_refused(session):
 def test_a_late_rank_receives_what_an_optimizer_keeps_by_name(session, monkeypatch, capsys):
     monkeypatch.setattr("goco_mpi.protocol.mean.step_times.FLOOR_S", 1.0)
     model, optimizer = linear()
-    optimizer.state.update(k=torch.zeros(1), nested={"n": 0}, rule=lambda: session.rank)
+    optimizer.state.update(k=torch.zeros(1), nested={"n": 0}, rule=defaultdict(lambda: session.rank))
     parallel, n_own, n_led = DataParallel(model, optimizer, comm=session.comm.plain), 0, 0
     while not parallel.finished and (session.rank, n_own) != (0, 4):
         if (session.rank, n_own) == (0, 1):
@@ -330,4 +331,4 @@ def test_a_late_rank_receives_what_an_optimizer_keeps_by_name(session, monkeypat
     parallel.finish()
     assert printed(session, capsys).count("is now the leader") == 1
     assert optimizer.state["k"] == optimizer.state["nested"]["n"] == parallel.step > 6
-    assert optimizer.state["rule"]() == session.rank
+    assert optimizer.state["rule"][0] == session.rank
