@@ -62,7 +62,7 @@ def _without_headers(cells: Cells) -> Cells:
     """Return the square of a table that may have names above it, at its left, or both; nothing if there is none."""
     if len(cells) < 2 or len(cells[0]) < 2:
         return []
-    top, left = list(cells[0]), [row[0] for row in cells]
+    top, left = [cell.casefold() for cell in cells[0]], [row[0].casefold() for row in cells]
     if len(left) == len(top) + 1 and _are_names(top):
         return cells[1:]
     if len(top) == len(left) + 1 and _are_names(left):
@@ -79,7 +79,11 @@ def _without_headers(cells: Cells) -> Cells:
 def _are_names(cells: Sequence[str]) -> bool:
     """Return whether cells are words, or rising whole numbers."""
     if all(cell.isdecimal() for cell in cells):
-        return all(int(one) < int(later) for one, later in itertools.pairwise(cells))
+        numbers = list(map(int, cells))
+        are_distinct = len(set(numbers)) == len(numbers)
+        if are_distinct and len(numbers) > 2 and numbers != sorted(numbers):
+            raise ValueError("the numbers in its headers do not rise, so that their ranks are unclear")
+        return are_distinct and numbers == sorted(numbers)
     return all(cell and not _is_number(cell) for cell in cells)
 
 

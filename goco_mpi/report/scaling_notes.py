@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
 from goco_mpi.config.scaling import times_per_rank
@@ -23,13 +24,17 @@ class StudyRun(NamedTuple):
 
 def undivided_times(runs: Sequence[StudyRun]) -> Iterator[str]:
     """Yield a sentence for each given time of a gradient that stays the same while a rank's rows become fewer."""
-    sizes = defaultdict(set)
+    values, traces = defaultdict(set), defaultdict(set)
     for run in runs:
         keys = run.record.experiment
-        for key in times_per_rank(run.is_simulated and not keys.get("simulate.trace")):
-            if keys.get(key):
-                sizes[key, keys[key], run.method].add(run.n_ranks)
-    for key in sorted({key for (key, _, _), numbers in sizes.items() if len(numbers) > 1}):
+        if run.is_simulated and keys.get("simulate.trace"):
+            traces[keys["simulate.trace"]].add(run.n_ranks)
+        for key in filter(keys.get, times_per_rank(run.is_simulated and not keys.get("simulate.trace"))):
+            values[key, run.method, run.n_ranks].add(keys[key])
+    if any(len(sizes) > 1 and not Path(trace).is_dir() for trace, sizes in traces.items()):
+        yield "The seconds in a file for simulate.trace are not divided. Give a run directory, or simulate.gradient_s."
+    n_sizes = Counter((key, method, frozenset(own)) for (key, method, _), own in values.items())
+    for key in sorted({key for (key, _, _), n in n_sizes.items() if n > 1}):
         yield (
             f"{key} was not divided by the number of ranks, so a gradient over fewer rows took as long. "
             'Set scaling = "strong" in the sweep file, and choose another --out.'

@@ -198,3 +198,13 @@ def test_ranks_that_divide_the_same_cores_get_a_note(tmp_path, threads):
         write(tmp_path / str(n_ranks), n_ranks, 1.0, environment={"ranks_on_node": [n_ranks]})
         (tmp_path / str(n_ranks) / "ranks.csv").write_text(f"rank,threads\n0,{own}\n")
     assert ("OMP_NUM_THREADS" in "".join(read_study([tmp_path], 0.01).notes)) == (threads[0] == 4)
+
+
+def test_a_trace_is_named_but_not_times_that_meet_by_chance(tmp_path):
+    for n_ranks in 2, 4:
+        write(tmp_path / f"a/{n_ranks}", n_ranks, 1.0, simulated=True, simulate={"trace": "times.txt"})
+        for seconds in 1, 2:
+            keys = {"gradient_s": seconds / n_ranks}
+            write(tmp_path / f"b/{n_ranks}-{seconds}", n_ranks, 1.0, simulated=True, simulate=keys)
+    assert "simulate.trace are not divided" in read_study([tmp_path / "a"], 0.01).notes[0]
+    assert not read_study([tmp_path / "b"], 0.01).notes

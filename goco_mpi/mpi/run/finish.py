@@ -117,8 +117,8 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
     )
     stacked_params = stack(session, rank.result, equal, scratch, stores_one_row(config))
     failures = recorders.failures.noticed if recorders.failures else {}
-    own = rank_counts(session, run), failures, rank.given(last_round), pace_of(session, run), rank.set_up_s
-    gathered = session.comm.gather(own)
+    of_rank = rank_counts(session, run), failures, rank.given(last_round), pace_of(session, run), rank.set_up_s
+    gathered = session.comm.gather(of_rank)
     loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(problem.start))
     events = [] if recorders.events is None else list(one_by_one(session.comm, recorders.events.table()))
     found = overfits = log_loss = None
