@@ -354,8 +354,7 @@ class StandbySum:
         if kind == Kind.CONFLICT:
             self._conflicts.add(round_)
         if kind == Kind.REQUEST:
-            kept = self._totals.get(round_)
-            if kept and self._rank not in self.left and kept.note_request(sender, number):
+            if self._owes(sender, round_, number):
                 self.owed.append((round_, number, sender))
             else:
                 self.put(sender, self._answer(sender, round_, number)._replace(answers=True))
@@ -679,6 +678,11 @@ class StandbySum:
     def _request(self, rank: int, piece: int) -> None:
         self.put(rank, Message(Kind.REQUEST, self.round, piece))
         self._n_unanswered[rank] += 1
+
+    def _owes(self, sender: int, round_: int, piece: int) -> bool:
+        """Return whether to compute a piece of a finished sliced sum."""
+        kept = self._totals.get(round_)
+        return kept is not None and self._rank not in self.left and kept.note_request(sender, piece)
 
     def _answer(self, sender: int, round_: int, piece: int) -> Message:
         """Return the answer to a request."""
