@@ -94,7 +94,7 @@ def test_the_page_on_studies_leads_to_both_figures(large_cluster: Slurm, place: 
     # To save time, the site's protocol is the right one, and no job prints the versions. Other tests cover both.
     jobs.change(place / "site.sh", ("export PYTHONPATH", "export SLURM_MPI_TYPE=pmi2 PYTHONPATH"))
     jobs.change(place.parent / "bin" / "goco", ("exec ", '[ "$1" = info ] || exec '))
-    page = (jobs.REPOSITORY / "docs" / "studies.md").read_text().partition("## More nodes")[0]
+    page = (jobs.REPOSITORY / "docs" / "studies.md").read_text().partition("## Scaling without")[0]
     tables = []
     for language, text in re.findall(r"^```(\w+)[^\n]*\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
         if language == "toml":
