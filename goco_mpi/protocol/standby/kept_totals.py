@@ -1,6 +1,7 @@
 """The totals of finished rounds, from which a rank answers the requests of ranks that are behind it.
 
-Only a team has the total of a sliced sum. A rank of another team gets the pieces that it lacks, computed anew.
+In a sliced sum, each team keeps only its own slice of the total. To answer a rank of another team, this rank therefore
+computes the requested piece again.
 """
 
 from __future__ import annotations
@@ -41,7 +42,10 @@ class KeptTotal:
         return message_with(kind, self.round, part, value, n_parts, self.value.shape, self.label)
 
     def note_request(self, sender: int, piece: int) -> bool:
-        """Return whether to compute a piece anew. That needs a second request, as the first may have crossed it."""
+        """Record a request, and return whether this rank must compute the piece again.
+
+        It only does so for a repeated request: at the first one, the piece may still be on its way to the sender.
+        """
         if self.term is None or piece < 0 or self._slice_of(sender) == self._slice_of(self.rank):
             return False
         groups = self.holders.groups
