@@ -1,4 +1,4 @@
-"""Models of real size on two ranks, without sleep: goco's DataParallel against DistributedDataParallel (gloo).
+"""Models of real size on two cores, without sleep: goco's DataParallel against DistributedDataParallel (gloo).
 
 It needs PyTorch in this environment, Linux, and 8 GB of memory.
 """
@@ -14,16 +14,22 @@ from goco_mpi.errors import InputError
 
 
 def measure(setup: Setup) -> Iterator[Row]:
-    """Yield the time of a step and the peak memory of each model."""
+    """Yield the time of a step and the peak memory of each model, and the speed beside a slow rank."""
     if find_spec("torch") is None:
         raise InputError("This benchmark needs PyTorch in the environment of this Python: pip install torch.")
-    from benchmarks.network_timing import MODELS, peak_memory, step_times
+    from benchmarks.network_timing import MODELS, batches_per_second, peak_memory, step_times
 
     setup = dataclasses.replace(setup, n_ranks=2)
     for model in MODELS:
         times = setup.call(step_times, model=model, n_steps=3 * setup.repeats)
-        ratios = [ours / ddp for ours, ddp in zip(times["goco"], times["ddp"], strict=True)]
-        yield figure(f"{model}: time of a step, DDP", times["ddp"], "s")
-        yield figure(f"{model}: time of a step, goco / DDP", ratios, at_most=1.0)
+        yield figure(f"{model}: processor time of a step, DDP", times["ddp"], "s")
+        for method in ("goco", "bfloat16"):
+            ratios = [ours / ddp for ours, ddp in zip(times[method], times["ddp"], strict=True)]
+            yield figure(f"{model}: processor time of a step, {method} / DDP", ratios, at_most=1.0)
         ours, ddp = (setup.call(peak_memory, model=model, method=method) for method in ("goco", "ddp"))
         yield figure(f"{model}: peak memory, goco - DDP", [ours - ddp], "copies of the parameters", at_most=1.0)
+    setup = dataclasses.replace(setup, n_ranks=3)
+    for slowness in (1, 5):
+        for method in ("goco", "ddp"):
+            rate = setup.call(batches_per_second, model=MODELS[0], method=method, slowness=slowness, seconds=30.0)
+            yield figure(f"one of three ranks with a slowness of {slowness}: batches per second, {method}", [rate])

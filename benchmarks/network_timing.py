@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import resource
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -12,6 +15,7 @@ from typing import TYPE_CHECKING
 import torch
 from torch import nn
 
+from benchmarks.network_training import is_over
 from goco_mpi.torch import DataParallel
 
 if TYPE_CHECKING:
@@ -63,38 +67,57 @@ def _task(model: str) -> tuple[nn.Module, torch.optim.Optimizer, torch.Tensor, t
 
 
 @contextlib.contextmanager
-def _training(session: Session, model: str, method: str) -> Iterator[tuple[nn.Module, Callable[[], None]]]:
-    """Yield a module, and the function that makes one step."""
+def _training(session: Session, model: str, method: str) -> Iterator[tuple[nn.Module, Callable[[], bool]]]:
+    """Yield a module, and the function that makes one step and returns whether it has counted."""
     torch.manual_seed(session.rank)
     module, optimizer, inputs, labels = _task(model)
-    if method == "goco":
-        forward, end = module, DataParallel(module, optimizer, comm=session.comm.plain).finish
+    if method != "ddp":
+        parallel = DataParallel(module, optimizer, comm=session.comm.plain, bfloat16=method == "bfloat16")
+        forward, end = module, parallel.finish
     else:
         file = session.from_root(lambda: tempfile.mktemp(prefix="goco-ddp-"))
         torch.distributed.init_process_group("gloo", f"file://{file}", rank=session.rank, world_size=session.size)
         forward, end = nn.parallel.DistributedDataParallel(module), torch.distributed.destroy_process_group
 
-    def step() -> None:
+    def step() -> bool:
         optimizer.zero_grad()
         nn.functional.cross_entropy(forward(inputs), labels).backward()
         optimizer.step()
+        return method == "ddp" or not parallel.finished
 
     yield module, step
     end()
 
 
 def step_times(session: Session, model: str, n_steps: int) -> dict[str, list[float]]:
-    """Return the seconds of each step of both methods, which take turns. Check that they end with equal parameters."""
-    times: dict[str, list[float]] = {"goco": [], "ddp": []}
-    with _training(session, model, "goco") as ours, _training(session, model, "ddp") as ddp:
+    """Return a rank's processor time in each step of the methods, which take turns. Compare their parameters."""
+    times: dict[str, list[float]] = {"goco": [], "bfloat16": [], "ddp": []}
+    with contextlib.ExitStack() as stack:
+        loops = {method: stack.enter_context(_training(session, model, method)) for method in times}
         for _ in range(N_WARM_UP + n_steps):
-            for found, (_, step) in zip(times.values(), (ours, ddp), strict=True):
-                begin = time.perf_counter()
+            for method, (_, step) in loops.items():
+                begin = time.process_time()
                 step()
-                session.comm.plain.Barrier()
-                found.append(time.perf_counter() - begin)
-    torch.testing.assert_close(list(ours[0].parameters()), list(ddp[0].parameters()))
+                times[method].append(session.comm.allreduce(time.process_time() - begin) / session.size)
+    torch.testing.assert_close(*(list(loops[method][0].parameters()) for method in ("goco", "ddp")))
     return {method: found[N_WARM_UP:] for method, found in times.items()}
+
+
+def batches_per_second(session: Session, model: str, method: str, slowness: int, seconds: float) -> float:
+    """Return the batches that three ranks get through. Two share a core, and busy programs slow down the last."""
+    is_last = session.rank == 2
+    os.sched_setaffinity(0, [sorted(os.sched_getaffinity(0))[1 if is_last else 0]])
+    busy = [sys.executable, "-c", f"import os\nwhile os.getppid() == {os.getpid()}: pass"]
+    with _training(session, model, method) as (_, step), contextlib.ExitStack() as stack:
+        for _ in range(2 * slowness - 1 if is_last else 0):
+            stack.callback(subprocess.Popen(busy).kill)
+        ends: list[float] = []
+        while len(ends) <= N_WARM_UP or not is_over(ends[-1] - ends[N_WARM_UP - 1] > seconds, method):
+            if not step():
+                break
+            ends.append(time.perf_counter())
+    timed = ends[N_WARM_UP - 1 :]
+    return float(session.comm.allreduce((len(timed) - 1) / (timed[-1] - timed[0]) if len(timed) > 1 else 0.0))
 
 
 def peak_memory(session: Session, model: str, method: str) -> float:

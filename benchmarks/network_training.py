@@ -82,7 +82,7 @@ def train(
     loop = LOOPS[method](session, chosen, optimizer, scheduler, seed, n_steps, task == "sorted")
     for inputs, labels in loop:
         step_begin = time.perf_counter()
-        if seconds is not None and _is_over(step_begin - begin > seconds, method):
+        if seconds is not None and is_over(step_begin - begin > seconds, method):
             break
         loss = chosen.loss(inputs, labels)
         _wait(session.rank, who, begin, step_begin, step_s)
@@ -126,7 +126,7 @@ def _end_now(session: Session, file: Path, result: dict[str, Any]) -> None:
     time.sleep(60.0)
 
 
-def _is_over(own: bool, method: str) -> bool:
+def is_over(own: bool, method: str) -> bool:
     """Return whether the time has passed. With DistributedDataParallel all ranks must end in the same step."""
     if method.startswith("ddp"):
         flag = torch.tensor([own], dtype=torch.int32)

@@ -94,6 +94,8 @@ class BroadcastTransport:
         Sleep between two tests of the requests, in seconds.
     looked : callable (bool) -> None
         Called after each look for messages, with whether one or a part of one has arrived.
+    room_for : callable (Message) -> ndarray or None
+        Called with the header of a long message. Returns the memory for its value, or None for new memory.
     """
 
     def __init__(
@@ -102,8 +104,9 @@ class BroadcastTransport:
         protocol: BroadcastRules,
         poll_s: float,
         looked: Callable[[bool], None] = lambda found: None,
+        room_for: Callable[[Message], NDArray[Any] | None] = lambda message: None,
     ) -> None:
-        self._looked = looked
+        self._looked, self._room_for = looked, room_for
         self._missing: set[int] = set()
         self._comm = comm
         self._protocol = protocol
@@ -215,6 +218,8 @@ class BroadcastTransport:
             one.message = decode(one.numbers)
             if (value := one.message.value) is None or value.nbytes <= MAX_SHORT_BYTES:
                 return one.message
+            if (room := self._room_for(one.message)) is not None:
+                one.message, value = one.message._replace(value=room), room
             one.requests.extend(self._comm.Irecv(block, one.sender, BLOCK_TAG) for block in _blocks(value))
         return one.message if all(map(MPI.Request.Test, one.requests)) else None
 

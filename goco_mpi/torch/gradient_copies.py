@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import bisect
 import itertools
+import weakref
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from goco_mpi.protocol.mean.step_sum import ALIGNMENT
 from goco_mpi.torch.tensor_bytes import is_dense
 
 MIN_IN_PLACE = 2**12
@@ -55,6 +56,22 @@ def _real(tensor: torch.Tensor) -> torch.Tensor:
     return torch.view_as_real(tensor.detach()) if tensor.is_complex() else tensor.detach()
 
 
+def _is_new(gradient: torch.Tensor) -> bool:
+    """Return whether a gradient has real numbers, and was never added to. A loop may have views of any other one."""
+    return gradient._version == 0 and gradient._base is None and not (gradient.is_complex() or gradient.requires_grad)
+
+
+def _starts(sizes: Sequence[int]) -> list[int]:
+    """Return where each gradient begins in the vector, and the end of the last one. Large ones are aligned."""
+    starts, end = [], 0
+    for size in sizes:
+        if size >= MIN_IN_PLACE:
+            end += -end % (ALIGNMENT // torch.float32.itemsize)
+        starts.append(end)
+        end += size
+    return [*starts, end]
+
+
 class GradientCopies:
     """The gradients of all parameters, one after another, in the order in which a backward pass finishes them.
 
@@ -83,12 +100,21 @@ class GradientCopies:
         self._start = start
         self._parameters = list(reversed(parameters))
         sizes = [_real(parameter).numel() for parameter in self._parameters]
-        self._starts = [0, *itertools.accumulate(sizes)]
+        self._starts = _starts(sizes)
         is_pinned = any(one.is_cuda for one in parameters)
-        self.vector = torch.empty(sum(sizes) + n_more, dtype=dtype or number_type(parameters), pin_memory=is_pinned)
-        self.vector[sum(sizes) :] = 0.0
+        self.vector = torch.empty(
+            self._starts[-1] + n_more, dtype=dtype or number_type(parameters), pin_memory=is_pinned
+        )
         self._numbers = self.vector.numpy()
-        self._places = dict(zip(self._parameters, self.vector[: sum(sizes)].split(sizes), strict=True))
+        self._numbers[self._starts[-1] :] = 0.0
+        self._places = {}
+        for parameter, size, (first, end) in zip(
+            self._parameters, sizes, itertools.pairwise(self._starts), strict=True
+        ):
+            self._places[parameter] = self.vector[first : first + size]
+            self._numbers[first + size : end] = 0.0
+        self._views: list[weakref.ref[NDArray[Any]]] = []
+        self._takes_views = True
         self._copies: dict[torch.nn.Parameter, Callable[[], bool]] = {}
         self._in_place: dict[torch.nn.Parameter, NDArray[Any]] = {}
         self._n_complete = 0
@@ -118,15 +144,27 @@ class GradientCopies:
         else:
             self._copies[parameter] = self._start(gradient.reshape(-1), place)
 
-    def read(self, part: slice) -> NDArray[Any]:
-        """Return a part of the gradients, without a copy if possible."""
-        pieces = [piece for piece in self._pieces(part) if len(piece)] or [self._numbers[:0]]
-        return pieces[0] if len(pieces) == 1 else np.concatenate(pieces)
+    def read(self, part: slice) -> list[NDArray[Any]]:
+        """Return the pieces of a part of the gradients, without a copy."""
+        return [piece for piece in self._pieces(part) if len(piece)] or [self._numbers[:0]]
 
-    def write(self, part: slice, values: NDArray[Any]) -> None:
-        """Overwrite a part of the gradients. `write_back` completes that."""
-        for piece in self._pieces(part):
-            piece[:], values = values[: len(piece)], values[len(piece) :]
+    def write(self, values: NDArray[Any]) -> None:
+        """Overwrite the gradients. `write_back` completes that.
+
+        Those that the backward pass has just made become views of writeable values. That ends if the loop keeps one
+        for a further step, as each view keeps all values in memory.
+        """
+        self._takes_views &= all(view() is None for view in self._views)
+        self._views = []
+        for (parameter, place), first in zip(self._places.items(), self._starts, strict=False):
+            own = values[first : first + len(place)]
+            if parameter not in self._in_place:
+                self._numbers[first : first + len(own)] = own
+            elif self._takes_views and own.flags.writeable and _is_new(parameter.grad):
+                parameter.grad.data = torch.from_numpy(own).as_strided(parameter.shape, parameter.grad.stride())
+                self._views.append(weakref.ref(own))
+            else:
+                self._in_place[parameter][:] = own
 
     def _pieces(self, part: slice) -> Iterator[NDArray[Any]]:
         done = part.start

@@ -39,11 +39,11 @@ class ModuleGradients:
     def __len__(self) -> int:
         return len(self.copies.vector)
 
-    def __getitem__(self, part: slice) -> NDArray[Any]:
+    def __getitem__(self, part: slice) -> list[NDArray[Any]]:
         return self.copies.read(part)
 
     def __setitem__(self, part: slice, values: NDArray[Any]) -> None:
-        self.copies.write(part, values)
+        self.copies.write(values)  # a step sets all numbers at once
 
     def dense(self) -> int:
         """Return the parameters that have a dense gradient."""

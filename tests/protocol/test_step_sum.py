@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from goco_mpi.protocol.array_messages import Message, decode, encode
 from goco_mpi.protocol.mean import step_sum
 from goco_mpi.protocol.mean.step_orders import Kind
-from goco_mpi.protocol.mean.step_sum import StepSum
+from goco_mpi.protocol.mean.step_sum import MeanRoom, StepSum
 
 
 def members(n_ranks: int, n_numbers: int, dtype: str, halves: bool = False) -> list[StepSum]:
@@ -30,9 +30,11 @@ def deliver(sums: list[StepSum]) -> int:
         (rank, other, box.popleft()) for rank, one in enumerate(sums) for other, box in one._outboxes.items() if box
     ]:
         for _, other, message in pending:
-            kind, _, number, value, *_ = decode(encode(message))
-            assert value is not None
-            sums[other].receive(Kind(kind), number, value)
+            arrived = decode(encode(message))
+            if (room := sums[other].room_for(arrived)) is not None:
+                room[:] = arrived.value
+                arrived = arrived._replace(value=room)
+            sums[other].receive(arrived)
         n_messages += len(pending)
     return n_messages
 
@@ -102,3 +104,62 @@ def test_the_first_bucket_is_added_up_early(monkeypatch: pytest.MonkeyPatch) -> 
         one.begin(np.ones(30), 15)
     assert deliver(sums) == 3 * 2 * 2  # each rank sends a part, and a sum, to two others
     assert all(one.without_sum for one in sums)
+
+
+class Scattered:
+    """A gradient whose tensors lie apart."""
+
+    def __init__(self, numbers, cuts):
+        self.numbers, self.cuts, self.mean = numbers, cuts, None
+
+    def __len__(self):
+        return len(self.numbers)
+
+    def __getitem__(self, part):
+        return np.split(self.numbers[part], [cut - part.start for cut in self.cuts if part.start < cut < part.stop])
+
+    def __setitem__(self, part, values):
+        self.mean = values
+
+
+@pytest.mark.parametrize("halves", [False, True])
+def test_tensors_leave_without_a_copy_and_may_arrive_in_any_order(halves, monkeypatch):
+    for name, value in (("BUCKET_BYTES", 120), ("MIN_PIECE_BYTES", 1), ("N_EXACT", 30)):
+        monkeypatch.setattr(step_sum, name, value)
+    numbers = 3 * np.random.default_rng(0).integers(20, size=(3, 90)).astype(np.float32)
+    sums, gradients = members(3, 90, "float32", halves), list(map(Scattered, numbers, ([4, 13, 15, 44], [14], [])))
+    for one, gradient in zip(sums, gradients, strict=True):
+        one.finish(gradient, 0.5, True, b"")
+    shared = [len(sent.value) for sent in sums[0]._outboxes[1] if np.shares_memory(sent.value, numbers)]
+    assert shared == ([] if halves else [3, 2, 5, 4, 6])
+    sums[0]._outboxes[1].reverse()
+    deliver(sums)
+    for one in sums:
+        np.testing.assert_allclose(one_mean(one, np.empty(90)), numbers.mean(axis=0), rtol=1e-6)
+
+
+def test_a_sum_arrives_in_its_place_which_a_gradient_may_keep_when_all_have_the_mean(monkeypatch):
+    monkeypatch.setattr(step_sum, "BUCKET_BYTES", 120)
+    sums, gradient = members(3, 30, "float64"), Scattered(np.arange(30.0), [])
+    room = sums[0].room_for(Message(Kind.SUM, 1, 4, np.empty(5)))
+    for one in sums:
+        one.finish(gradient, 0.5, True, b"")
+    may_keep = []
+    for one in sums:
+        one.confirm()
+        deliver(sums)
+        sums[0].write_mean(gradient)
+        may_keep.append(gradient.mean.flags.writeable)
+    assert may_keep == [False, False, True]
+    np.testing.assert_allclose(room, [5, 6, 7, 8, 9])
+
+
+def test_the_memory_of_a_mean_is_used_again_only_without_a_view_of_it():
+    room, dtype = MeanRoom(), np.dtype(np.float32)
+    view = room.for_step(100, dtype)[10:][:5].view(np.uint8)
+    second = room.for_step(100, dtype)
+    assert not np.shares_memory(view, second)
+    assert second.ctypes.data % 64 == 0
+    memory = np.asarray(second.base)
+    del second
+    assert np.shares_memory(memory, room.for_step(100, dtype))

@@ -10,6 +10,7 @@ import pytest
 
 torch = pytest.importorskip("torch", reason="torch is not installed")
 
+from goco_mpi.protocol.mean.bfloat16 import pack, unpack  # noqa: E402
 from goco_mpi.torch.gradient_copies import GradientCopies  # noqa: E402
 from goco_mpi.torch.sampler import Sampler, SamplerProgress  # noqa: E402
 from goco_mpi.torch.training_state import TrainingState  # noqa: E402
@@ -119,3 +120,34 @@ def test_a_late_rank_continues_with_the_later_epoch(epochs):
     assert torch.equal(module.weight, donor[0].weight)
     assert (sampler.epoch, schedule.last_epoch, module.weight.requires_grad) == (2, 2, True)
     assert [group["lr"] for group in schedule.optimizer.param_groups] == [0.25, 1.0]
+
+
+@pytest.mark.parametrize(
+    ("loop", "expected"),
+    [("usual", [True] * 3), ("keeps", [True, False, False]), ("own buffer", [False] * 3), ("sending", [False] * 3)],
+)
+def test_gradients_become_views_of_the_mean_unless_that_would_change_a_loop(loop, expected):
+    module, buffer, kept, are_views = torch.nn.Linear(2000, 3), torch.zeros(6000), [], []
+    copies = GradientCopies(list(module.parameters()))
+    for step in range(3):
+        module.weight.grad = buffer.view(3, 2000) if loop == "own buffer" else None
+        module(torch.ones(2, 2000)).sum().backward()
+        copies.add_rest()
+        mean = np.concatenate(copies.read(slice(0, len(copies.vector)))) + step
+        mean.flags.writeable = loop != "sending"
+        right = module.weight.grad + step
+        copies.write(mean)
+        copies.write_back()
+        assert torch.equal(buffer.view(3, 2000) if loop == "own buffer" else module.weight.grad, right)
+        are_views.append(module.weight.grad.data_ptr() == mean.ctypes.data + 64)
+        if loop == "keeps":
+            kept.append(module.weight.grad[0])
+    assert are_views == expected
+
+
+def test_bfloat16_is_rounded_as_by_pytorch():
+    bits = np.random.default_rng(0).integers(2**32, size=100_000, dtype=np.uint32)
+    bits[::2] = bits[::2] & 0xFFFF0000 | 0x8000  # ties
+    numbers = bits.view(np.float32)
+    expected = torch.from_numpy(numbers).bfloat16().float().numpy()
+    np.testing.assert_array_equal(unpack(pack(numbers[:7], numbers[7:])), expected)

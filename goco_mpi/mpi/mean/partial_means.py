@@ -72,7 +72,7 @@ class PartialMeans:
         self._session = session
         self.protocol = PartialMean(session.rank, session.size, state, time.perf_counter, halves)
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport
-        self._transport = connect(session.comm.Dup(), self.protocol, session.poll_s)
+        self._transport = connect(session.comm.Dup(), self.protocol, session.poll_s, room_for=self.protocol.room_for)
         self.siblings: list[PartialMeans] = []
         self._waiting = session.members.waiting(Phase.END)
         self._next_transfer_s = 0.0

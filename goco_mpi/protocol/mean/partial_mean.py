@@ -128,7 +128,7 @@ class PartialMean:
         self._sum: StepSum | None = None
         self._held: tuple[StepSum, StepOutcome] | None = None  # a step that may have ended for other ranks
         self._lacks_mean = False  # of a step that may have ended for other ranks
-        self._early: defaultdict[int, list[tuple[Kind, int, Vector]]] = defaultdict(list)  # for steps not begun here
+        self._early: defaultdict[int, list[Message]] = defaultdict(list)  # for steps not begun here
         self._states: defaultdict[int, dict[int, Vector]] = defaultdict(dict)
         self._wait = Wait()
         self.version = self.step = 0
@@ -248,9 +248,13 @@ class PartialMean:
             if kind == Kind.STATE:
                 self._states[version][number] = value
             elif self._sum is not None and self._sum.version == version:
-                self._sum.receive(Kind(kind), number, value)
+                self._sum.receive(message)
             else:
-                self._early[version].append((Kind(kind), number, value))
+                self._early[version].append(message)
+
+    def room_for(self, message: Message) -> Vector | None:
+        """See `StepSum.room_for`."""
+        return self._sum.room_for(message) if self._sum is not None and self._sum.version == message.round else None
 
     def ranks_failed(self, ranks: Iterable[int]) -> None:
         """Continue without ranks that have failed."""
@@ -354,7 +358,7 @@ class PartialMean:
         # Ending a step that was averaged without this rank would lose its gradient. The members of that step end it.
         averaging = outcome.notes.keys() & set(order.members)
         if not is_confirmed or (is_new and averaging and self._rank not in averaging):
-            self._held, self._room = (step_sum, outcome), MeanRoom()  # the next sum must not overwrite this mean
+            self._held = step_sum, outcome
             return False
         step_sum.write_mean(gradient)
         self.counted, self.behind, self.leader, self.notes, self._counted = outcome
@@ -441,12 +445,12 @@ class PartialMean:
     def _sum_of(self, version: int, members: tuple[int, ...], n_numbers: int, dtype: np.dtype[Any]) -> StepSum:
         """Return the sum of a step, which is begun if it is another one than before."""
         if self._sum is None or self._sum.version != version:
-            mean = self._room.for_step(members, n_numbers, dtype)
+            mean = self._room.for_step(n_numbers, dtype)
             self._sum = StepSum(
                 version, members, self._rank, mean, self.outboxes, lambda: self._agreement.is_asked, self._halves
             )
-            for kind, number, value in self._early.pop(version, ()):
-                self._sum.receive(kind, number, value)
+            for message in self._early.pop(version, ()):
+                self._sum.receive(message)
         return self._sum
 
     @property

@@ -6,8 +6,10 @@
 from __future__ import annotations
 
 import struct
-from collections import deque
+import weakref
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
+from itertools import pairwise
 from typing import Any, Protocol
 
 import numpy as np
@@ -19,9 +21,15 @@ from goco_mpi.protocol.mean.bfloat16 import pack, unpack
 from goco_mpi.protocol.mean.step_orders import Kind
 
 Vector = NDArray[Any]
+Pieces = dict[int, Vector]
+"""The pieces of a vector, by the index at which each begins."""
 
 BUCKET_BYTES = 2**22
 """A gradient is sent in buckets of this size, so that the first ones leave before the last ones are computed."""
+MIN_PIECE_BYTES = 2**17
+"""Pieces that are shorter on average are joined, which takes less time than a message for each."""
+ALIGNMENT = 64
+"""Bytes to which PyTorch aligns its tensors. Libraries may round differently at other addresses."""
 N_EXACT = 2**14
 """Numbers at the end of a gradient that are never sent as bfloat16, as callers may have other data there."""
 TRAILER = struct.Struct("dqqq")
@@ -29,7 +37,10 @@ TRAILER = struct.Struct("dqqq")
 
 
 class Gradient(Protocol):
-    """A one-dimensional array of float32 or float64 numbers, or an object that looks like one."""
+    """A one-dimensional array of float32 or float64 numbers, or an object that looks like one.
+
+    Such an object may return a part as a list of arrays, none of them empty. It may keep values that are writeable.
+    """
 
     @property
     def dtype(self) -> np.dtype[Any]:
@@ -56,15 +67,18 @@ class MeanRoom:
     """Keeps the memory for the mean from step to step, as the first use of new memory is slow."""
 
     def __init__(self) -> None:
-        self._room: Vector = np.empty(0)
-        self._members: set[int] = set()
+        self._memory = np.empty(0, np.uint8)
+        self._last: Callable[[], Vector | None] = lambda: None
 
-    def for_step(self, members: tuple[int, ...], n_numbers: int, dtype: np.dtype[Any]) -> Vector:
-        """Return the memory; new one if a rank has dropped out, as its sums may still be on their way from the old."""
-        if (len(self._room), self._room.dtype) != (n_numbers, dtype) or not self._members.issubset(members):
-            self._room = np.empty(n_numbers, dtype)
-        self._members = set(members)
-        return self._room
+    def for_step(self, n_numbers: int, dtype: np.dtype[Any]) -> Vector:
+        """Return the memory; new one if any view of the last mean is left: in a message, a held step or a gradient."""
+        n_bytes = n_numbers * dtype.itemsize + ALIGNMENT
+        if len(self._memory) != n_bytes or self._last() is not None:
+            self._memory = np.empty(n_bytes, np.uint8)
+        # Its base is no array, so that all its views refer to it.
+        mean = np.frombuffer(self._memory.data, dtype, n_numbers, -self._memory.ctypes.data % ALIGNMENT)
+        self._last = weakref.ref(mean)
+        return mean
 
 
 class StepSum:
@@ -120,7 +134,8 @@ class StepSum:
         self._ends = [(n_numbers - n_exact) * bucket // max(n_buckets, 1) for bucket in range(n_buckets + 1)]
         if n_exact or not n_buckets:
             self._ends.append(n_numbers)
-        self._parts: list[dict[int, Vector]] = [{} for _ in self._ends[1:]]
+        self._parts: list[dict[int, Pieces]] = [{} for _ in self._ends[1:]]
+        self._arriving: defaultdict[tuple[int, int], Pieces] = defaultdict(dict)
         self.is_asked = False
         self._n_sent = 0
         self._n_received = dict.fromkeys(members, 0)
@@ -148,9 +163,14 @@ class StepSum:
         bucket, self._n_sent = self._n_sent, self._n_sent + 1
         for place, member in enumerate(self.members):
             part = gradient[self._part(bucket, place)] if counts else np.empty(0, self._dtype)
+            pieces = part if isinstance(part, list) else [part]
             if end:
-                part = np.concatenate([part, np.frombuffer(end, self._dtype)])
-            self._deliver(member, Kind.PART, bucket, part)
+                pieces = [np.concatenate([*pieces, np.frombuffer(end, self._dtype)])]
+            elif self._halves and member != self._rank:
+                pieces = [pack(*pieces)]
+            elif len(pieces) > max(sum(piece.nbytes for piece in pieces) // MIN_PIECE_BYTES, 1):
+                pieces = [np.concatenate(pieces)]
+            self._deliver(member, Kind.PART, bucket, *pieces)
 
     def pass_on(self, earlier: StepSum, seconds: float, note: bytes) -> None:
         """Send the mean of an earlier sum. If no other gradient counts, this sum has the same bits."""
@@ -161,17 +181,36 @@ class StepSum:
         for member in self.members:
             self._deliver(member, Kind.HELD, len(self._parts) - 1, np.empty(0, self._dtype))
 
-    def receive(self, kind: Kind, number: int, value: Vector) -> None:
-        """Take in a part of a gradient, a sum, or a confirmation.
+    def receive(self, message: Message) -> None:
+        """Take in a piece of a gradient, a sum, or a confirmation.
 
         Raises
         ------
         RunError
             If the gradient of the sender has another length.
         """
-        from_end, place = divmod(number, len(self.members))
-        if (bucket := len(self._parts) - 1 - from_end) >= 0:  # otherwise the last part shows the other length
-            self._take_in(kind, bucket, place, unpack(value) if value.dtype == np.uint16 else value)
+        bucket, place = self._address(message)
+        if bucket < 0 or message.value is None:  # the last part shows the other length
+            return
+        if message.kind == Kind.HELD:
+            self.holders.add(self.members[place])
+        elif message.kind == Kind.SUM:
+            self._take_sum(bucket, place, message.value)
+        else:
+            self._take_piece(bucket, place, message, message.value)
+
+    def room_for(self, message: Message) -> Vector | None:
+        """Return the place in the mean for the value of a message that begins to arrive; None if it has none."""
+        (bucket, place), value = self._address(message), message.value
+        if message.kind != Kind.SUM or value is None or not 0 <= bucket < len(self._parts) - 1:
+            return None
+        room = self._mean[self._part(bucket, place)]
+        return room if (room.shape, room.dtype) == (value.shape, value.dtype) else None
+
+    def _address(self, message: Message) -> tuple[int, int]:
+        """Return the bucket of a message, and the place of its sender."""
+        from_end, place = divmod(message.number, len(self.members))
+        return len(self._parts) - 1 - from_end, place
 
     @property
     def is_begun(self) -> bool:
@@ -197,42 +236,50 @@ class StepSum:
         """Write the mean of the gradients that count."""
         if len(gradient) != self.n_numbers:
             raise other_length(len(gradient), self.n_numbers)
-        gradient[0 : self.n_numbers] = self._mean
+        mean = self._mean.view()
+        mean.flags.writeable = self.holders.issuperset(self.members)  # otherwise messages may still need it
+        gradient[0 : self.n_numbers] = mean
 
     def _part(self, bucket: int, place: int) -> slice:
         """Return the part of a bucket that a member adds up."""
         first, size = self._ends[bucket], self._ends[bucket + 1] - self._ends[bucket]
         return slice(first + size * place // len(self.members), first + size * (place + 1) // len(self.members))
 
-    def _is_halved(self, bucket: int) -> bool:
-        return self._halves and bucket < len(self._parts) - 1
-
-    def _deliver(self, member: int, kind: Kind, bucket: int, value: Vector) -> None:
-        if member == self._rank:
-            self._take_in(kind, bucket, self._place, value)
-        elif member in self._outboxes:
-            number = (len(self._parts) - 1 - bucket) * len(self.members) + self._place
-            sent = pack(value) if self._is_halved(bucket) else value
+    def _deliver(self, member: int, kind: Kind, bucket: int, *pieces: Vector) -> None:
+        """Send a vector, with one message for each piece. Its label is the index at which the piece begins."""
+        number, first = (len(self._parts) - 1 - bucket) * len(self.members) + self._place, 0
+        for piece in pieces:
+            sent = piece.view()
             sent.flags.writeable = False  # the transport then makes no copy
-            self._outboxes[member].append(Message(kind, self.version, number, sent))
+            message = Message(kind, self.version, number, sent, n_parts=len(pieces), label=first)
+            first += len(piece)
+            if member == self._rank:
+                self.receive(message)
+            elif member in self._outboxes:
+                self._outboxes[member].append(message)
 
-    def _take_in(self, kind: Kind, bucket: int, place: int, value: Vector) -> None:
-        if kind == Kind.HELD:
-            self.holders.add(self.members[place])
+    def _take_sum(self, bucket: int, place: int, value: Vector) -> None:
+        if bucket == len(self._parts) - 1:
+            self.is_asked, value = self.is_asked or bool(value[-1]), value[:-1]
+        self._n_sums[self.members[place]] += 1
+        room = self._mean[self._part(bucket, place)]
+        if len(room) != len(value):  # `_read_end` reports that
             return
-        if kind == Kind.SUM:
-            if bucket == len(self._parts) - 1:
-                self.is_asked, value = self.is_asked or bool(value[-1]), value[:-1]
-            room = self._mean[self._part(bucket, place)]
-            if len(room) == len(value) and value.base is not self._mean:  # `_read_end` reports another length
-                room[:] = value
-            self._n_sums[self.members[place]] += 1
-            return
-        parts, member = self._parts[bucket], self.members[place]
-        parts[place] = self._read_end(member, value) if bucket == len(self._parts) - 1 else value
-        self._n_received[member] += 1
-        if len(parts) == len(self.members):
-            self._add_up(bucket)
+        if value.dtype == np.uint16:
+            unpack(value, room)
+        elif not np.may_share_memory(room, value):
+            room[:] = value
+
+    def _take_piece(self, bucket: int, place: int, message: Message, value: Vector) -> None:
+        member, pieces = self.members[place], self._arriving[bucket, place]
+        if bucket == len(self._parts) - 1:
+            value = self._read_end(member, value)
+        pieces[message.label] = unpack(value) if value.dtype == np.uint16 else value
+        if len(pieces) == message.n_parts:
+            self._parts[bucket][place] = self._arriving.pop((bucket, place))
+            self._n_received[member] += 1
+            if len(self._parts[bucket]) == len(self.members):
+                self._add_up(bucket)
 
     def _read_end(self, member: int, value: Vector) -> Vector:
         """Take the note and the trailer from a member's last part; return the numbers before them."""
@@ -247,17 +294,29 @@ class StepSum:
         """Average this rank's part of a bucket, always in the same order, and send the result."""
         total = self._mean[self._part(bucket, self._place)]
         received = (self._parts[bucket].pop(place) for place in range(len(self.members)))
-        parts = [part for part in received if len(part) == len(total)]
-        if len(parts) < 2:
-            total[:] = parts[0] if parts else 0.0
-        else:
-            with np.errstate(over="ignore", invalid="ignore"):  # loss scaling expects infinite gradients
-                np.add(parts[0], parts[1], out=total)
-                for part in parts[2:]:
-                    total += part
-                total *= 1.0 / len(parts)
-        value = np.append(total, self._dtype.type(self._asked())) if bucket == len(self._parts) - 1 else total
-        if self._is_halved(bucket):
-            value = unpack(pack(value))  # as the others get it
+        parts = [part for part in received if sum(map(len, part.values())) == len(total)]
+        for first, end in pairwise(sorted({0, len(total)}.union(*parts))):
+            _average([_between(part, first, end) for part in parts], total[first:end])
+        if bucket == len(self._parts) - 1:
+            total = np.append(total, self._dtype.type(self._asked()))
+        elif self._halves:
+            total = pack(total)  # this rank takes it in as the others do
         for member in self.members:
-            self._deliver(member, Kind.SUM, bucket, value)
+            self._deliver(member, Kind.SUM, bucket, total)
+
+
+def _between(part: Pieces, first: int, end: int) -> Vector:
+    """Return a range of numbers that lies within one piece."""
+    start = max(start for start in part if start <= first)
+    return part[start][first - start : end - start]
+
+
+def _average(vectors: list[Vector], out: Vector) -> None:
+    if len(vectors) < 2:
+        out[:] = vectors[0] if vectors else 0.0
+        return
+    with np.errstate(over="ignore", invalid="ignore"):  # loss scaling expects infinite gradients
+        np.add(vectors[0], vectors[1], out=out)
+        for vector in vectors[2:]:
+            out += vector
+        out *= 1.0 / len(vectors)
