@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     from goco_mpi.cli.progress import Progress
+    from goco_mpi.config.compatibility import with_rates
     from goco_mpi.config.penalty_search import with_one_fit
     from goco_mpi.config.reading import read_config
     from goco_mpi.record import run_directory
@@ -27,7 +28,8 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
     check_range("--ranks", options.ranks, 1, 2**31)
-    config = with_one_fit(given := read_config(options.experiment, options.set, options.quiet))
+    given = read_config(options.experiment, options.set, options.quiet)
+    config = with_rates(with_one_fit(given), options.time)
     if given.model.standard_errors:
         notify("a simulation computes no standard errors. For these, use goco run.")
     out = experiment_commands.run_directory_of(options)

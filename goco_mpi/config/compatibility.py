@@ -21,8 +21,10 @@ from goco_mpi.config.schema import (
     replace,
 )
 from goco_mpi.core import codes
+from goco_mpi.core.attendance import LONG_GAP
 from goco_mpi.core.methods import method_class
-from goco_mpi.core.methods.goco import Goco, momentum_of
+from goco_mpi.core.methods.goco import Goco, GocoOptions, momentum_of
+from goco_mpi.core.methods.options import owner_of
 from goco_mpi.errors import InputError, check_range
 from goco_mpi.pieces.piece_holders import default_n_pieces
 from goco_mpi.pieces.rank_hosts import node_layout
@@ -64,8 +66,8 @@ def resolve(config: RunConfig) -> RunConfig:
     if (config.model.l1 or config.path.penalty) and config.model.l2 is None:
         config = replace(config, model=replace(config.model, l2=0.0))
     changes: dict[str, Any] = {}
-    if options.rates is None:
-        changes["rates"] = _default_rates(config)
+    if options.rates is None and not rates_depend_on_time(config):
+        changes["rates"] = _default_rates(config, has_time=False)
     if method.exchange == "central" and options.gradient_deadline_s == math.inf and config.inject.kind in _LASTING:
         changes["late_gradients"] = "wait"  # no gradient is dropped
     if options.late_messages == "pairwise" or "wait" in (options.late_gradients, changes.get("late_gradients")):
@@ -74,6 +76,36 @@ def resolve(config: RunConfig) -> RunConfig:
         changes["gradient_deadline_s"] = math.inf
     known = options.__struct_fields__
     return replace(config, method=replace(options, **{name: value for name, value in changes.items() if name in known}))
+
+
+def with_age_limit(config: RunConfig, has_max_age: bool) -> RunConfig:
+    """Fill in ``method.age_grows``.
+
+    Only runs in which copies can take over get the growing limit by default. Lost messages need a high one. A record
+    has all keys, so that its ``max_age`` holds if an earlier release has written it, or if a user has changed it.
+    """
+    options = config.method
+    if not isinstance(options, GocoOptions) or owner_of(options, "age_grows") is not GocoOptions:
+        return config
+    grows = options.age_grows
+    if options.max_age != LONG_GAP or options.late_messages != "use_older":
+        grows = False
+    elif grows is None:
+        takes_over = _can_take_over(config) and options.rates != "stated"
+        grows = takes_over and not (has_max_age or np.any(config.inject.message_loss))
+    return replace(config, method=replace(options, age_grows=grows))
+
+
+def with_rates(config: RunConfig, has_time: bool = True) -> RunConfig:
+    """Fill in ``method.rates``, if it depends on whether real or simulated time passes."""
+    if config.method.rates is not None:
+        return config
+    return replace(config, method=replace(config.method, rates=_default_rates(config, has_time)))
+
+
+def rates_depend_on_time(config: RunConfig) -> bool:
+    """Return whether the default rates do. Slowness in seconds only states the true rates of rounds in lockstep."""
+    return _default_rates(config, has_time=True) != _default_rates(config, has_time=False)
 
 
 def with_hosts(config: RunConfig, hosts: Sequence[str]) -> RunConfig:
@@ -164,9 +196,17 @@ def has_own_steps(config: RunConfig) -> bool:
     return "learning_rate" not in config.method.__struct_fields__ or config.method.solver == "lbfgs"
 
 
-def _default_rates(config: RunConfig) -> str:
-    options = config.method
-    if options.weights == "equal" or options.late_gradients == "wait" or config.inject.makes_late:
+def _can_take_over(config: RunConfig) -> bool:
+    """Return whether this is a built-in method whose copies can replace a rank that is slow or silent."""
+    return config.method.kind in ("goco", "qg_momentum") and config.placement.replication != 1
+
+
+def _default_rates(config: RunConfig, has_time: bool) -> str:
+    options, inject = config.method, config.inject
+    is_uneven = inject.ranks or inject.freezes or isinstance(inject.probability, tuple)  # equal rates bias nothing
+    observes_seconds = has_time and inject.kind in _LASTING and is_uneven and _can_take_over(config)
+    is_scripted = inject.makes_late and not observes_seconds
+    if options.weights == "equal" or options.late_gradients == "wait" or is_scripted:
         return "stated"
     return "live" if options.late_gradients == "reuse" else "recent"
 

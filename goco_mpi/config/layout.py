@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.compatibility import has_own_steps, with_ranks
+from goco_mpi.config.compatibility import has_own_steps, with_ranks, with_rates
 from goco_mpi.config.given_weights import check_method
 from goco_mpi.config.late_ranks import check_freezes, injection, with_deadlines
 from goco_mpi.config.schema import FITS_OF_SEARCH, FOLDS_OF_SEARCH, RunConfig
@@ -21,10 +21,12 @@ from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.core.methods import Method, WorkerContext, method_class
 from goco_mpi.core.methods.base import unwrapped
+from goco_mpi.core.methods.goco import age_grows
 from goco_mpi.core.methods.lbfgs import Lbfgs
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE, common_option
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.placement import Placement, of_pieces
+from goco_mpi.core.silence import Silence
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.core.stragglers import RATES_VERSION, StragglerModel
 from goco_mpi.core.survivors import Survivors, survivors
@@ -218,7 +220,7 @@ class Layout:
         weights = mixing_matrix.weights_of(options.mixing_matrix, self.topology, worker)
         max_age = mixing.age_limit(options.late_messages, options.max_age)
         if (schedule := self.topology.changing) is None:
-            return Mixing(weights, max_age)
+            return Mixing(weights, max_age, age_grows=age_grows(options))
         return Mixing(weights, max_age, Timetable(schedule, worker, self.topology.neighbors(worker), max_age))
 
     def listed_holders(self) -> list[list[int]] | None:
@@ -259,7 +261,7 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
     InputError
         If the config does not fit that number of workers.
     """
-    config = with_ranks(config, n_workers)
+    config = with_rates(with_ranks(config, n_workers))
     options, method = config.method, method_class(config.method.kind)
     grid = _grid(config, n_workers) if method.has_standby_holders and method.exchange == "gossip" else None
     if grid is not None:
@@ -285,15 +287,7 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
     if config.chosen_penalty is not None or config.refits or config.model.standard_errors:
         chosen = Lbfgs(cast("float", options.tolerance), _path_plan(config), _refit_plan(config), _error_plan(config))
     if options.rates != "stated":
-        from goco_mpi.core.methods.adaptive_weights import AdaptiveWeights
-
-        limits = _max_growth(config), _max_first_growth(config) if rates_version > 1 else None
-        takes_over = rates_version > 2 and options.rates == "recent"
-        mixes_again = graph.changing is None and mixing.age_limit(options.late_messages, options.max_age) > 0
-        lasts = rates_version > 3 and (chosen.restarts or mixes_again)
-        chosen = AdaptiveWeights(
-            chosen, options.weights, str(options.rates), n_workers, *limits, takes_over, lasts, graph.news_rounds
-        )
+        chosen = _with_observed_rates(chosen, config, graph, rates_version)
     if options.preconditioned:
         from goco_mpi.core.methods.preconditioned import RecentParams
 
@@ -307,6 +301,21 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
         encoding.check_all_used(holders, layout.completion_rates)
     check_freezes(config, holders, code)
     return layout
+
+
+def _with_observed_rates(method: Method[Any], config: RunConfig, graph: Topology, rates_version: int) -> Method[Any]:
+    from goco_mpi.core.methods.adaptive_weights import AdaptiveWeights
+
+    options = config.method
+    limits = _max_growth(config), _max_first_growth(config) if rates_version > 1 else None
+    common = method, options.weights, str(options.rates), graph.n_workers, *limits
+    max_age = mixing.age_limit(options.late_messages, options.max_age)
+    if rates_version > 4 and not method.restarts:
+        return AdaptiveWeights(*common, silence=Silence(graph, max_age, age_grows(options)))
+    takes_over = rates_version > 2 and options.rates == "recent"
+    mixes_again = graph.changing is None and max_age > 0
+    lasts = rates_version > 3 and (method.restarts or mixes_again)
+    return AdaptiveWeights(*common, takes_over, lasts, graph.news_rounds)
 
 
 def _takes_over(config: RunConfig, holders: Placement, stragglers: StragglerModel) -> bool:

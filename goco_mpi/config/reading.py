@@ -21,7 +21,7 @@ from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from goco_mpi.config.compatibility import has_effect, resolve
+from goco_mpi.config.compatibility import has_effect, resolve, with_age_limit
 from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.data_source import NO_PATHS, matches, split_source
 from goco_mpi.config.default_method import EXACT, default_method
@@ -157,7 +157,7 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     for name, key in keys_of(options).items():
         if value_of(config, name) != key.default:
             _check_goes_with(name, key, config)
-    return resolve(config)
+    return with_age_limit(resolve(config), "max_age" in given)
 
 
 def parse_override(override: str) -> tuple[str, Any]:

@@ -22,13 +22,21 @@ from goco_mpi.compute.vectors import Array
 MIN_GAP, GAP_PER_ROUND = 5, 0.1
 """A gap counts if it has more than so many rounds, and more than this part of the rounds so far."""
 LONG_GAP = 30
-"""Rounds after which the neighbours no longer use a rank's parameters, by default."""
+"""The default of ``max_age``: rounds after which the neighbours no longer use a rank's parameters."""
 OLD_PART = 1e-6
 """Weight of its old parameters in those of a rank, below which it sends them again after a long gap."""
 
 
+def growing_age(round_: float) -> int:
+    """Return the longest gap that does not count in a round. With ``age_grows``, messages up to this age are mixed.
+
+    An old message holds the model where it was. That harms the first rounds, and protects the last ones.
+    """
+    return max(MIN_GAP, int(GAP_PER_ROUND * round_))
+
+
 def longest_pause(round_: float) -> float:
-    """Return the most rounds that a rank can have skipped by this round without a long gap."""
+    """Return the most rounds that a rank can have skipped by this round without a long gap, if the age is fixed."""
     return max(LONG_GAP, GAP_PER_ROUND * round_)
 
 
@@ -58,7 +66,7 @@ class Attendance(NamedTuple):
     def at(self, round_: int) -> Attendance:
         """Return the attendance of a rank that skips all rounds up to this one."""
         gap, behind_until = round_ - self.reached, self.behind_until
-        if gap > max(MIN_GAP, GAP_PER_ROUND * round_):
+        if gap > growing_age(round_):
             behind_until = max(behind_until, round_ + gap)
         return Attendance(max(self.reached, round_), behind_until, self.outrun_until)
 
@@ -100,13 +108,16 @@ class Comeback:
     ----------
     own_weight : float
         The weight of the rank's own vector in the mixing.
+    age_grows : bool
+        Whether each gap beyond the `growing_age` is long. The rank then listens at most for as long as it was away.
 
     Attributes
     ----------
     attendance : Attendance
     """
 
-    def __init__(self, own_weight: float) -> None:
+    def __init__(self, own_weight: float, age_grows: bool = False) -> None:
+        self._age_grows = age_grows
         self.attendance = Attendance()
         kept = max(abs(own_weight), OLD_PART)
         self._n_steps = math.ceil(math.log(OLD_PART) / math.log(kept)) if kept < 1.0 else 0
@@ -114,7 +125,12 @@ class Comeback:
 
     def step(self, round_: int) -> bool:
         """Count a step in a round, and return whether its message must not be sent."""
-        is_long = round_ - self.attendance.reached > longest_pause(round_)
-        self._n_muted = (0 if self._n_muted else self._n_steps) if is_long else max(self._n_muted - 1, 0)
+        gap = round_ - self.attendance.reached
+        if gap <= (growing_age(round_) if self._age_grows else longest_pause(round_)):
+            self._n_muted = max(self._n_muted - 1, 0)
+        elif self._n_muted:
+            self._n_muted = 0
+        else:
+            self._n_muted = min(self._n_steps, gap) if self._age_grows else self._n_steps
         self.attendance = self.attendance.at(round_)._replace(reached=round_ + 1)
         return self._n_muted > 0

@@ -20,9 +20,8 @@ there is a second rate, per step:
 
 q' limits the worker's own weights (`goco_mpi.core.methods.adaptive_weights`).
 
-Each message carries the newest q of all workers (`goco_mpi.core.latest_values`). If there is no news of a worker for
-`QUIET_ROUNDS`, its q is continued as if it finished nothing. ``live`` is 1 for all workers with news from the last
-`SILENT_ROUNDS` rounds, and 0 for the others.
+Each message carries the newest q of all workers (`goco_mpi.core.latest_values`). With ``live`` it is always 1. The q of
+a silent worker is 0 (`goco_mpi.core.silence`). ``push_sum`` and the replays of earlier releases use `present` instead.
 """
 
 from __future__ import annotations
@@ -104,6 +103,11 @@ class RateEstimate:
         else:
             self._pass(passed)
         return 1.0 if self._always else min(self._finished / self._rounds, 1.0)
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether the gap so far is improbable. A worker that has turned slow may drop all gradients for long."""
+        return self._improbable(0, self._gap)
 
     def _pass(self, rounds: int) -> None:
         """Count rounds without a gradient."""

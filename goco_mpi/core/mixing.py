@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.attendance import growing_age
 from goco_mpi.core.timetable import Timetable
 
 Array = NDArray[np.float64]
@@ -54,16 +55,19 @@ class Mixing:
         Older vectors are ignored; see `age_limit`.
     timetable : Timetable, optional
         With a schedule, ``weights`` are only the means of a period, and `of_step` has those to mix with.
+    age_grows : bool
+        Whether `of_step` replaces ``max_age`` by `goco_mpi.core.attendance.growing_age`.
     """
 
     weights: Array
     max_age: int
     timetable: Timetable | None = None
+    age_grows: bool = False
 
     def of_step(self, round_: int, inbox: Sequence[Received], counted: list[int]) -> Mixing:
         """Return the mixing for a step with these messages. See `Timetable.count` for ``counted``, at first all 0."""
         if self.timetable is None:
-            return self
+            return Mixing(self.weights, growing_age(round_)) if self.age_grows else self
         ages = [None if one.value is None else one.age for one in inbox]
         return Mixing(self.timetable.count(round_, ages, counted), self.max_age)
 

@@ -71,6 +71,8 @@ class Tally:
         Further rounds in which the gradient of a message may count; at most a tenth of the rounds so far.
     planned : ndarray of shape (degree,), optional
         With a schedule: the mean mixing weights of a period. A message then counts once, whatever ``max_age`` is.
+    age_grows : bool
+        Whether a message counts up to the `goco_mpi.core.attendance.growing_age` instead.
 
     Examples
     --------
@@ -81,7 +83,10 @@ class Tally:
     [0.5]
     """
 
-    def __init__(self, n_held: int, degree: int, max_age: float = 0.0, planned: Array | None = None) -> None:
+    def __init__(
+        self, n_held: int, degree: int, max_age: float = 0.0, planned: Array | None = None, age_grows: bool = False
+    ) -> None:
+        self._age_grows = age_grows
         self._max_age, self._planned = max_age if planned is None else 0.0, planned
         self._degree, self._nothing = degree, np.zeros(n_held)
         self._steps: list[tuple[int, Array, Sequence[float]]] = []
@@ -97,12 +102,29 @@ class Tally:
         """
         if self._steps and round_ <= self._steps[-1][0]:
             round_ = max(self._steps[-1][0], newest_round)
+        elif self._age_grows and newest_round > round_ + MIN_GAP:  # the first step after a freeze
+            round_ = newest_round
+        self._drop_late_steps(round_)
         if len(self._steps) >= BATCH:
             self._add_up(round_)
         self._steps.append((round_, self._nothing if weights is None else weights, contact))
 
+    def _drop_late_steps(self, round_: int) -> None:
+        """Before a long gap, drop the few steps without a gradient in which a woken rank did not know the round yet.
+
+        During the gap, its neighbours have mixed the message before them.
+        """
+        if not (self._age_grows and self._steps) or round_ <= self._steps[-1][0] + LONG_GAP:
+            return
+        for _ in range(min(MIN_GAP, len(self._steps) - 1)):
+            if self._steps[-1][1] is self._nothing:
+                self._steps.pop()
+
     def assume(self, n_rounds: int, weights: Array, rate: float = 1.0) -> Tally:
         """Count the first rounds as usual ones, for a rank whose steps are unknown. Return the tally."""
+        if self._age_grows and n_rounds:  # the last message counts again
+            n_rounds -= 1
+            self.add(n_rounds, rate * weights, [0] * self._degree)
         values = np.hstack([rate, rate * weights, np.ones(self._degree + 1)])
         self._round, self._sums = n_rounds, np.outer(-np.expm1(-n_rounds / HORIZONS), values)
         return self
@@ -120,7 +142,7 @@ class Tally:
             ends = np.stack([rounds, rounds + np.clip(gaps, shortest, longest)])
             return np.asarray(np.diff(np.exp((ends - end) / HORIZONS[:, None, None]), axis=1)[:, 0])
 
-        of_gradients = faded(1 + np.minimum(np.floor(GAP_PER_ROUND * rounds), self._max_age))
+        of_gradients = faded(1 + self._n_repeats(rounds))
         presence = faded(np.clip(GAP_PER_ROUND * rounds, MIN_GAP, LONG_GAP)).sum(axis=1, keepdims=True)
         applied = np.column_stack([weights.any(axis=1), weights])
         if self._planned is None:
@@ -130,8 +152,15 @@ class Tally:
         self._sums += np.hstack([of_gradients @ applied, links, presence])
         self._squares = self._squares + np.square(np.diff(weights[gaps > 0], axis=0)).sum(axis=0)
 
+    def _n_repeats(self, rounds: Array) -> Array:
+        """Return in how many further rounds the messages of these rounds count. A growing limit grows meanwhile."""
+        if self._age_grows:
+            return np.maximum(np.floor(GAP_PER_ROUND / (1.0 - GAP_PER_ROUND) * rounds), MIN_GAP)
+        return np.minimum(np.floor(GAP_PER_ROUND * rounds), self._max_age)
+
     def given(self, last_round: int) -> Given:
         """Return the averages at the end of a run. Its ranks may have ended a few rounds apart."""
+        self._drop_late_steps(last_round)
         self._add_up(max(self._reached, last_round - MIN_GAP))
         n_rounds, n_held = max(self._round - self._first, 1), len(self._nothing)
         means = self._sums / -np.expm1(-n_rounds / HORIZONS)[:, None]

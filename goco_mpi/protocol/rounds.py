@@ -105,7 +105,8 @@ class RankRounds(Rounds):
         self._compute_action = Compute()
         self._wait_action = Wait()
         averages = worker.method.exchange == "gossip" and not worker.method.has_standby_holders
-        self._comeback = Comeback(1.0 - float(worker.mixing.weights.sum())) if averages else None
+        own_weight = 1.0 - float(worker.mixing.weights.sum())
+        self._comeback = Comeback(own_weight, worker.mixing.age_grows) if averages else None
         self._remembers = unwrapped(worker.method).remembers
         self._weights: Array | None = None
         self._counted = [0] * exchange.degree
@@ -113,7 +114,9 @@ class RankRounds(Rounds):
             # A method that conserves a sum applies a gradient to all that has arrived since its last step.
             max_age = math.inf if worker.method.restarts else worker.mixing.max_age
             planned = None if worker.mixing.timetable is None else worker.mixing.weights
-            self.tally = Tally(worker.context.local.n_shards, exchange.degree, max_age, planned)
+            self.tally = Tally(
+                worker.context.local.n_shards, exchange.degree, max_age, planned, worker.mixing.age_grows
+            )
 
     @property
     def result(self) -> Array:

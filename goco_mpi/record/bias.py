@@ -53,10 +53,13 @@ def _has_settled(outcome: Outcome) -> bool:
     return bool(earlier[-1] - last["loss"] <= DEFAULT_TOLERANCE**2 * (outcome.first_loss - last["loss"]))
 
 
-def of_silent_rank(layout: Layout, rank: int, heard: int, last_round: int) -> Given:
-    """Return the tally of a rank that has worked as planned up to the round in which it was last ``heard``."""
-    rate = float(layout.completion_rates[rank])
-    return _assumed(layout, rank, layout.weights_of(rank), rate, heard).given(last_round)
+def of_silent_rank(layout: Layout, rank: int, heard: int, last_round: int, has_failed: bool) -> Given:
+    """Return the tally of a rank that has worked as planned up to the round in which it was last ``heard``.
+
+    The neighbours drop the last message of a rank that has failed, and go on mixing that of a frozen one.
+    """
+    rate, is_mixed_on = float(layout.completion_rates[rank]), layout.mixing(rank).age_grows and not has_failed
+    return _assumed(layout, rank, layout.weights_of(rank), rate, heard, is_mixed_on).given(last_round)
 
 
 def of_script(layout: Layout, n_rounds: int) -> list[Given]:
@@ -71,9 +74,10 @@ def of_script(layout: Layout, n_rounds: int) -> list[Given]:
     return [_assumed(layout, rank, weights[rank], rate, n_rounds).given(n_rounds) for rank, rate in enumerate(rates)]
 
 
-def _assumed(layout: Layout, rank: int, row: Array, rate: float, n_rounds: int) -> Tally:
+def _assumed(layout: Layout, rank: int, row: Array, rate: float, n_rounds: int, age_grows: bool = False) -> Tally:
     weights = row[layout.placement.held[rank]] * layout.n_workers / layout.placement.n_shards
-    return Tally(len(weights), len(layout.topology.neighbors(rank))).assume(n_rounds, weights, rate)
+    tally = Tally(len(weights), len(layout.topology.neighbors(rank)), age_grows=age_grows)
+    return tally.assume(n_rounds, weights, rate)
 
 
 def _uneven_text(layout: Layout, ranks: Sequence[Given], horizon: int, weights: Array, n_rounds: int) -> str:

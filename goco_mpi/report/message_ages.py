@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.core.attendance import growing_age
 from goco_mpi.core.schedule import Schedule
 from goco_mpi.record.events import NONE, Events
 
@@ -85,6 +86,15 @@ def _when_counted(rounds: NDArray[np.int32], newest: NDArray[np.int32], due: NDA
     found[due] = UNKNOWN
     found[due[has_counted]] = rounds[steps[has_counted]] - rounds[due[has_counted]]
     return found
+
+
+def within_growing_age(
+    found: Sequence[NDArray[np.int32]], events: Sequence[Events]
+) -> tuple[list[NDArray[np.int32]], int]:
+    """Return the `ages` with `UNKNOWN` for the vectors that were too old in their round, and the highest limit."""
+    limits = [np.array([growing_age(round_) for round_ in table.rounds.tolist()]) for table in events]
+    used = [np.where(own <= limit[:-1, None], own, UNKNOWN) for own, limit in zip(found, limits, strict=True)]
+    return used, int(np.concatenate(limits).max(initial=0))
 
 
 def fractions(found: Sequence[NDArray[np.int32]], limit: int) -> tuple[Array, float]:

@@ -177,6 +177,8 @@ class RunReport:
         if self.ages is None or self.config is None:
             return None
         method = self.config.method
+        if self.events is not None and self.layout is not None and self.layout.mixing(0).age_grows:
+            return message_ages.fractions(*message_ages.within_growing_age(self.ages, self.events))
         return message_ages.fractions(self.ages, mixing.age_limit(method.late_messages, method.max_age))
 
     @cached_property

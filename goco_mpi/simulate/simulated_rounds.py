@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.layout import (
     batch,
     gossip_tolerance,
@@ -22,6 +23,7 @@ from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import encoding, metrics
 from goco_mpi.core.methods import WorkerContext
+from goco_mpi.core.methods.goco import age_grows
 from goco_mpi.core.methods.preconditioned import safe_step
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.placement import Placement
@@ -79,7 +81,7 @@ class Simulation:
     def __init__(self, config: RunConfig, n_workers: int) -> None:
         if config.path.penalty is not None:
             raise InputError("path.penalty needs goco run: a simulation chooses no penalty. Leave out [path].")
-        self.layout = lay_out(with_one_fit(config), n_workers)
+        self.layout = lay_out(with_rates(with_one_fit(config), has_time=False), n_workers)
         self.config = config = self.layout.config
         self.problem = load_problem(config)
         self.start = self.problem.preparation.first_params(self.problem.objective.n_params)
@@ -109,11 +111,11 @@ class Simulation:
             return synchronous_curvature(self.config, mean, objective.n_params, objective.quadratic)
         return float(StackedGradients(self.local_objectives).curvatures(at=start).max())
 
-    def _weigh(self, worker: int, completion_rates: Array, own: float) -> Array:
-        """Return (N/M) a_ik of a worker's shards for these completion rates, and its ``own`` rate over its rounds."""
+    def _weigh(self, worker: int, completion_rates: Array, own: float, heard: float) -> Array:
+        """Return (N/M) a_ik of a worker's shards; see `StackedAdaptiveWeights`."""
         holders, kind = self._co_holders[worker], self.config.method.weights
         weights = np.asarray(encoding.KINDS[kind](holders, np.maximum(completion_rates, 1e-300))[worker])
-        weights = np.minimum(weights, 100.0)
+        weights = heard * np.minimum(weights, 100.0)
         if self.config.method.learning_rate is None and weights.size:
             # An automatic learning rate is stable for the weights without late workers, and little beyond.
             growth = max(2.0 / self.config.method.learning_rate_scale, 1.0) / own
@@ -266,13 +268,14 @@ class Simulation:
         options = self.config.method
         if matrix_form(options.kind) is None or options.preconditioned or options.average or self.start.any():
             return None
-        if self.layout.topology.changing is not None:
+        if self.layout.topology.changing is not None or (age_grows(options) and self.layout.stragglers.lossy):
             return None
         matrix, stragglers = self.layout.mixing_matrix, self.layout.stragglers.scripted()
         method = stacked_method(self.local_objectives, matrix, stragglers, options)
         if options.rates == "stated":
             return method
-        return StackedAdaptiveWeights(method, links_of(matrix, stragglers, options), str(options.rates), self._weigh)
+        links = links_of(matrix, stragglers, options)
+        return StackedAdaptiveWeights(method, links, str(options.rates), self._weigh, self.method.restarts)
 
 
 def simulate_experiment(

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.layout import batch
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.attendance import counted, left_out
@@ -99,7 +100,7 @@ def simulate_in_time(
     RunError
         If the run diverged, or never ends.
     """
-    simulation = Simulation(config, n_workers)
+    simulation = Simulation(with_rates(config), n_workers)
     if simulation.layout.method.exchange == "central":
         raise InputError(
             f"--time does not support methods with a master. Got method.kind = '{config.method.kind}'. Leave out "

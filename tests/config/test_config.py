@@ -71,7 +71,7 @@ def test_values_are_read_into_their_tables():
     assert (config.seed, config.rounds, config.data.source, config.data.shards) == (3, 7, "diabetes", 4)
     assert config.topology.edges == ((0, 1), (1, 2))
     assert config.inject.ranks == (1, 2)
-    assert config.method == GocoOptions(kind="goco", learning_rate=0.5, decay_rounds=10.0, rates="stated")
+    assert config.method == GocoOptions(kind="goco", learning_rate=0.5, decay_rounds=10.0, age_grows=True)
 
 
 # Each: key, value, the rule that the message must state, the value as the message must show it.

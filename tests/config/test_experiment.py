@@ -46,7 +46,7 @@ STRAGGLERS = [
 @pytest.mark.parametrize("placement", PLACEMENTS)
 @pytest.mark.parametrize("stragglers", STRAGGLERS, ids=lambda table: table["kind"])
 def test_coded_gradients_are_an_unbiased_estimate_of_the_full_gradient(placement, stragglers):
-    layout = lay_out(configure(placement, inject=stragglers), N_WORKERS)
+    layout = lay_out(configure(placement, method={"rates": "stated"}, inject=stragglers), N_WORKERS)
     problem = load_problem(layout.config)
     params = np.random.default_rng(0).standard_normal(problem.objective.n_params)
     found = coded_mean(problem, layout, params, layout.stragglers.completion_rates())
@@ -107,7 +107,9 @@ def test_memory_and_waiting_lose_nothing_and_make_up_for_nothing(placement, tabl
 def test_weights_compensate_for_lost_parts_of_each_shard(placement, table):
     # With coverage weights every shard's weights, times how often its holders finish it, add up to 1.
     for late in ("drop", "partial"):
-        layout = lay_out(configure(placement, method={"late_gradients": late}, inject=table), N_WORKERS)
+        layout = lay_out(
+            configure(placement, method={"late_gradients": late, "rates": "stated"}, inject=table), N_WORKERS
+        )
         load = layout.placement.load if late == "partial" else None
         rates = layout.stragglers.completion_rates(load)
         np.testing.assert_allclose(rates @ layout.encoding_weights, 1.0, rtol=1e-14)

@@ -78,12 +78,13 @@ def test_a_rate_estimates_the_probability_to_finish(kind, spread, q):
 def test_the_stacked_arrays_forget_in_the_same_rounds(spells):
     done = np.repeat([part for part, _ in spells], [length for _, length in spells])[:, None]
     links = Links(mixing_matrix.metropolis(topology.ring(1)), StragglerModel(Injection(), 1))
-    twin = StackedAdaptiveWeights(StackedGoco(np.zeros((1, 1)), links), links, "recent", lambda worker, q, own: q)
+    twin = StackedAdaptiveWeights(StackedGoco(np.zeros((1, 1)), links), links, "recent", lambda worker, q, *_: q)
     estimate = completion_rates.RateEstimate("recent")
     for t, part in enumerate(done):
         twin.observe_work(part, t)
         twin.advance(np.zeros((1, 1)), part > 0.0, 0.1, t)
-        assert twin.q[0, 0] == pytest.approx(estimate.update(t, float(part[0])), rel=1e-9)
+        rate = estimate.update(t, float(part[0]))
+        assert twin.q[0, 0] == pytest.approx(0.0 if estimate.has_stopped else rate, rel=1e-9)
 
 
 @pytest.mark.parametrize("usual", [1.0, 0.5, 0.1])

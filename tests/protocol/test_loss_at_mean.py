@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from goco_mpi.linear.remaining_error import LossChecks
-from goco_mpi.protocol.gossip.loss_at_mean import MEAN, PART, LossAtMean
+from goco_mpi.protocol.gossip.loss_at_mean import MEAN, MIN_PATIENCE, PART, STOP_ROUNDS, LossAtMean
 
 TOLERANCE = 0.07
 CALM_END = 358
@@ -104,3 +104,9 @@ def test_slow_ranks_without_copies_only_delay_the_end(slow):
 def test_a_standstill_before_the_take_over_ends_no_run():
     ranks = run(2, 2, lambda rank, _: rank == 1, error=lambda round_: 1.0 if round_ < 35 else 1 / round_)
     assert ranks[0].end > CALM_END / 1.22
+
+
+@pytest.mark.parametrize(("size", "frozen"), [(4, 1), (16, 5), (16, 0)])
+def test_only_the_first_checks_wait_for_a_frozen_rank(size, frozen):
+    rank = run(size, 2, lambda rank, _: rank == frozen)[2]
+    assert rank.end - rank.checks.checks[-1][0] < MIN_PATIENCE + STOP_ROUNDS

@@ -67,7 +67,8 @@ def test_runs_with_deadlines_replay_and_go_on(version, name, tmp_path):
 @pytest.mark.parametrize(
     ("version", "other", "name"),
     [(version, 5 - version, name) for version in (2, 3) for name in write_take_over_states.EXACT]
-    + [(4, 3, name) for name in write_take_over_states.EXPERIMENTS[4]],
+    + [(4, 3, name) for name in write_take_over_states.EXPERIMENTS[4]]
+    + [(5, 4, "frozen_rank")],
 )
 def test_a_run_replays_by_the_rules_of_its_version(version, other, name, tmp_path):
     with tarfile.open(ARCHIVE.with_name(f"files-rates-{version}.tar.xz")) as archive:
@@ -76,3 +77,25 @@ def test_a_run_replays_by_the_rules_of_its_version(version, other, name, tmp_pat
     assert replay(run).agrees
     run.run["environment"]["stated_rates"] = other
     assert not replay(run).agrees
+
+
+@pytest.mark.medium
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.ranks(3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("archive", "rules"), [("frozen-0.4.0", ("stated", False)), ("rates-5", ("recent", True))])
+def test_a_run_with_a_slow_rank_goes_on_with_its_own_defaults(archive, rules, tmp_path):
+    from mpi4py import MPI
+
+    if MPI.COMM_WORLD.rank == 0:
+        with tarfile.open(ARCHIVE.with_name(f"files-{archive}.tar.xz")) as files:
+            files.extractall(tmp_path, filter="data")
+    out = MPI.COMM_WORLD.bcast(tmp_path / "frozen_rank")
+    replayed = replay(read_run(out)).agrees
+    MPI.COMM_WORLD.Barrier()
+    result = train({**write_take_over_states.EXPERIMENTS[5]["frozen_rank"], "rounds": 100}, out=out, resume=True)
+    method = read_run(out).run["config"]["method"]
+    assert (method["rates"], method["age_grows"]) == rules
+    assert result.history[0]["round"] > 70
+    assert replayed
+    assert replay(read_run(out)).agrees

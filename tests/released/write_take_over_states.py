@@ -2,7 +2,9 @@
 
 The archive is named by the version of the completion rates. Release 0.2.0 has written that of version 2::
 
-    mpiexec -n 3 python tests/released/write_take_over_states.py tests/released/files-rates-4.tar.xz
+    mpiexec -n 3 python tests/released/write_take_over_states.py tests/released/files-rates-5.tar.xz
+
+``files-frozen-0.4.0.tar.xz`` has the experiment of version 5, as release 0.4.0 has run it.
 """
 
 import shutil
@@ -42,6 +44,14 @@ EXPERIMENTS = {
             "rounds": 40,
             "method": {"kind": "goco", "learning_rate": 0.05, "rates": "recent"},
             "inject": {"kind": "slow", "ranks": [1], "factor": 3, "work_s": 0.01},
+        },
+    },
+    5: {
+        "frozen_rank": {
+            **COMMON,
+            "rounds": 80,
+            "method": {"kind": "goco", "learning_rate": 0.05, "momentum": 0.3},
+            "inject": {"kind": "slow", "ranks": [1], "factor": 3, "work_s": 0.01, "freezes": [[2, 50, 70]]},
         },
     },
 }

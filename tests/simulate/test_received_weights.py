@@ -5,9 +5,11 @@ import pytest
 
 from benchmarks.received_weights import trial
 from goco_mpi.cli.main import main
+from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.completion_rates import RateEstimate
 from goco_mpi.core.received_weights import HORIZONS, Tally
+from goco_mpi.record.bias import of_silent_rank
 from goco_mpi.record.result import result_of
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
@@ -58,19 +60,73 @@ def test_unequal_shards_are_no_reason_to_wait_for_a_sick_node(experiment, inject
 
 
 @pytest.mark.medium
-def test_a_late_freeze_is_no_success(experiment):
-    result = timed(experiment(GOCO, rounds=600, topology={"kind": "ring"}, inject={"freezes": [[1, 545], [3, 545]]}))
+def test_a_late_freeze_that_cuts_the_ring_is_no_success(experiment):
+    method, inject = {**GOCO, "max_age": 30}, {"freezes": [[1, 545], [3, 545]]}
+    result = timed(experiment(method, rounds=600, topology={"kind": "ring"}, inject=inject))
     assert distance(result.x) > 0.03
     assert not result.success
     assert "ranks 1 and 3" in result.message
 
 
-def test_a_slow_rank_that_keeps_up_is_no_success(experiment):
-    inject = {"kind": "slow", "ranks": [1]}
-    result = timed(experiment(GOCO, inject=inject, simulate={"gradient_s": 1e-5, "latency_s": 0.01}))
+@pytest.mark.medium
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    ("options", "topology", "first"),
+    [
+        ({}, "ring", 460),
+        ({}, "ring", 445),
+        ({"momentum": 0.5, "learning_rate": 0.05}, "ring", 460),
+        ({"max_age": 10}, "complete", 460),
+        ({"late_gradients": "reuse"}, "complete", 400),
+        ({"late_messages": "skip"}, "complete", 460),
+    ],
+)
+def test_copies_make_up_for_a_late_freeze(experiment, options, topology, first):
+    inject = {"freezes": [[1, first]]}
+    result = timed(experiment(GOCO | options, rounds=500, topology={"kind": topology}, inject=inject))
+    assert distance(result.x) < 0.015
+    assert result.success
+
+
+@pytest.mark.medium
+def test_copies_take_over_early_in_a_schedule(experiment):
+    rounds = [
+        [[a, b, 0.5] for pair in pairs for a, b in (pair, pair[::-1])] for pairs in ([(0, 1), (2, 3)], [(0, 3), (1, 2)])
+    ]
+    topology = {"kind": "schedule", "schedule": rounds}
+    result = timed(experiment(GOCO, rounds=500, topology=topology, inject={"freezes": [[1, 450]]}))
+    assert distance(result.x) < 0.025
+
+
+def test_a_slow_rank_that_keeps_up_misleads_only_stated_rates(experiment):
+    tables = {"inject": {"kind": "slow", "ranks": [1]}, "simulate": {"gradient_s": 1e-5, "latency_s": 0.01}}
+    observed, result = (timed(experiment({**GOCO, "rates": rates}, **tables)) for rates in (None, "stated"))
+    assert observed.success
+    assert distance(observed.x) < 0.001
     assert distance(result.x) > 0.03
     assert not result.success
     assert "rank 1 counted in 100 % of the rounds, but the weights assumed 10 %" in result.message
+
+
+def test_rounds_in_lockstep_keep_the_stated_rates(experiment):
+    configs = (
+        experiment({**GOCO, "rates": rates}, inject={"kind": "slow", "ranks": [1]}) for rates in (None, "stated")
+    )
+    np.testing.assert_array_equal(*(simulate_experiment(config, 4).params for config in configs))
+
+
+@pytest.mark.parametrize(("has_failed", "rate"), [(False, 1.0), (True, 0.0)])
+def test_the_last_message_of_a_missing_rank_counts_unless_it_has_failed(experiment, has_failed, rate):
+    given = of_silent_rank(lay_out(experiment(GOCO), 4), 1, 910, 1000, has_failed)
+    assert given.rates[0] == pytest.approx(rate, abs=1e-3)
+
+
+@pytest.mark.parametrize("newest_rounds", [[1000], [910, 912], [910, 1000]])
+def test_the_steps_of_a_woken_rank_do_not_hide_its_last_message(newest_rounds):
+    tally = Tally(1, 0, age_grows=True).assume(910, np.ones(1))
+    for round_, newest in enumerate(newest_rounds, start=910):
+        tally.add(round_, None, [], newest)
+    assert tally.given(1000).rates[0] > 0.9
 
 
 def test_slow_holders_of_one_shard_do_not_give_it_more_weight(experiment):
@@ -123,11 +179,15 @@ def test_a_sweep_and_its_report_name_the_rank(experiment, tmp_path, capsys):
     assert text in (tmp_path / "out" / "results.csv").read_text()
 
 
-@pytest.mark.parametrize("seed", [177, 253, 362])
+@pytest.mark.parametrize("seed", [177, 253])
 def test_a_run_that_has_not_caught_up_is_no_success(seed, tmp_path):
     found = trial(seed, False, tmp_path)
     assert found.is_far
     assert not found.result.success
+
+
+def test_a_short_run_with_copies_catches_up(tmp_path):
+    assert not trial(362, False, tmp_path).is_far
 
 
 def test_a_resumed_tally_has_the_fading_means():

@@ -88,9 +88,10 @@ LARGE_WEIGHTS = {
 
 
 @pytest.mark.parametrize("name", LARGE_WEIGHTS)
-def test_preconditioned_classification_converges_with_few_fast_ranks(name):
+@pytest.mark.parametrize("rates", ["stated", None])
+def test_preconditioned_classification_converges_with_few_fast_ranks(name, rates):
     n_ranks, inject, copies = LARGE_WEIGHTS[name]
-    outcome = simulate_in_time(experiment(inject, copies=copies, preconditioned=True), n_ranks).outcome
+    outcome = simulate_in_time(experiment(inject, copies=copies, preconditioned=True, rates=rates), n_ranks).outcome
     first, last = (outcome.history[row]["loss"] - outcome.loss_optimum for row in (0, -1))
     assert last < 0.12 * first
 
@@ -110,4 +111,4 @@ def test_a_given_learning_rate_holds_for_slow_ranks(preconditioned):
 
 
 def test_earlier_runs_keep_their_rates():
-    assert lay_out(experiment(slow(0)), 1, rates_version=1).completion_rates.tolist() == [0.1]
+    assert lay_out(experiment(slow(0), rates="stated"), 1, rates_version=1).completion_rates.tolist() == [0.1]

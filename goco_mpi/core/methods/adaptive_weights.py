@@ -27,6 +27,7 @@ from goco_mpi.core.attendance import is_silent
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods.base import Array, Encoding, Gradient, Method, State, WorkerContext, Wrapper
 from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.silence import Silence
 from goco_mpi.core.step_limit import StepLimit
 from goco_mpi.errors import InputError
 
@@ -71,6 +72,8 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         message again. Otherwise the shards of workers that are half as fast would get twice their weight.
     news_rounds : int
         Further rounds that the rate of a worker may need to arrive, as a schedule does not use all edges in each round.
+    silence : Silence, optional
+        Replaces the three rules before it, which serve ``push_sum`` and the replays of earlier releases.
 
     Raises
     ------
@@ -89,6 +92,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         takes_over: bool = False,
         lasts: bool = False,
         news_rounds: int = 0,
+        silence: Silence | None = None,
     ) -> None:
         if type(inner).needs_gradient is not Method.needs_gradient:
             raise InputError(
@@ -104,6 +108,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         self._takes_over = takes_over
         self._lasts = lasts
         self._news_rounds = news_rounds
+        self._silence = silence
         self._table_size = 2 * n_workers
 
     def _inner_state(self, state: AdaptiveWeightsState) -> State:
@@ -125,16 +130,14 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
     def encoding(self, state: AdaptiveWeightsState) -> Encoding:
         """Return the weights by the rates known now: the same object as long as they do not change."""
         context, of_steps = state.context, state.estimate.of_steps
-        said, known = state.table.entries[0] + self._news_rounds, state.table.entries[1]
-        present = completion_rates.present(self._kind, known, said, state.round)
-        if self._takes_over:
-            present[is_silent(said, state.round)] = 0.0
+        present, silent = self._rates(state)
         held, me, n_alive = context.held, context.worker, context.n_workers
         if state.alive is not None:
-            held, present = held[state.alive], present[state.alive]
+            held, present, silent = held[state.alive], present[state.alive], silent[state.alive]
             me, n_alive = int(state.alive[:me].sum()), int(state.alive.sum())
         present[me] = max(present[me], of_steps)
         weights = encoding.of_worker(self._weights, held, present, me, completion_rates.LEAST_RATE)
+        weights *= 1.0 - np.count_nonzero(silent) / n_alive  # gossip takes the mean over the others
         growth = weights.sum() / (1.0 / held.sum(axis=0)).sum() if weights.size else 0.0
         if growth > 0.0:
             limit = np.inf if state.limit is None else state.limit.growth(of_steps)
@@ -143,6 +146,23 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         if state.encoding is None or not np.array_equal(weights, state.encoding.weights):
             state.encoding = Encoding(weights)
         return state.encoding
+
+    def _rates(self, state: AdaptiveWeightsState) -> tuple[Array, NDArray[np.bool_]]:
+        """Return the rates of all workers, and which workers have left the mean."""
+        said, known = state.table.entries
+        if self._silence is not None:
+            silent = self._silence.found(state.table, state.context.worker)
+            return np.where(silent, 0.0, known), silent
+        present = completion_rates.present(self._kind, known, said + self._news_rounds, state.round)
+        if self._takes_over:
+            present[is_silent(said + self._news_rounds, state.round)] = 0.0
+        return present, np.zeros(len(present), dtype=bool)
+
+    def _n_repeats(self, round_: int) -> int:
+        """Return in how many skipped rounds a gradient counts again."""
+        if self._silence is not None:
+            return self._silence.n_repeats(round_)
+        return 1 if self._lasts else 0
 
     def lose(self, state: AdaptiveWeightsState, context: WorkerContext, alive: NDArray[np.bool_]) -> None:
         """Make up for failed workers, and let the inner method continue without them."""
@@ -153,10 +173,13 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         self, state: AdaptiveWeightsState, gradient: Gradient | None, step_size: float, round_: int, out: Array
     ) -> None:
         """Append the table to the message of the inner method."""
-        if self._lasts and state.finished and round_ > state.round + 1:
-            state.estimate.update(state.round + 1, state.finished)
+        if state.finished:
+            for skipped in range(state.round + 1, round_)[: self._n_repeats(round_)]:
+                state.estimate.update(skipped, state.finished)
         state.round, state.finished = round_, 0.0 if gradient is None else gradient.part
         rate = state.estimate.update(round_, state.finished)
+        if self._silence is not None and state.estimate.has_stopped:
+            rate = 0.0
         if state.limit is not None:
             state.limit.count_step(step_size, gradient is not None)
         state.table.post(state.context.worker, round_, rate)
@@ -172,6 +195,8 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         for received in inbox:
             if received.value is not None:
                 state.table.merge(received.value[-size:])
+        if self._silence is not None:
+            self._silence.mark(state.table, neighbors, state.round + 1)
         if state.limit is not None:
             state.limit.count_neighbors(mixing.weights, before, state.table.entries[1, neighbors])
         messages = [

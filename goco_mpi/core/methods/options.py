@@ -81,8 +81,12 @@ class NeighborOptions(DescentOptions, frozen=True, kw_only=True):
 
 def common_option(options: MethodOptions, name: str, of_class: type[MethodOptions] = NeighborOptions) -> Any:
     """Return an option of a class; None if the method has none of that name, or one with its own meaning."""
-    owner = next((kind for kind in type(options).__mro__ if name in inspect.get_annotations(kind)), None)
-    return getattr(options, name) if owner is of_class else None
+    return getattr(options, name) if owner_of(options, name) is of_class else None
+
+
+def owner_of(options: MethodOptions, name: str) -> type | None:
+    """Return the class that gives an option its meaning."""
+    return next((kind for kind in type(options).__mro__ if name in inspect.get_annotations(kind)), None)
 
 
 class DeadlineOptions(NeighborOptions, frozen=True):

@@ -189,7 +189,8 @@ def _with_bias(layout: Layout, outcome: Outcome, ends: Sequence[_End], given: Se
     of_ranks = {end.rank: own for end, own in zip(ends, given, strict=True)}
     for missing in outcome.failures:
         heard = 1 + max(end.heard.get(missing.rank, -1) for end in ends)
-        of_ranks[missing.rank] = of_silent_rank(layout, missing.rank, heard, outcome.history[-1]["round"])
+        has_failed = missing.rank not in outcome.absent
+        of_ranks[missing.rank] = of_silent_rank(layout, missing.rank, heard, outcome.history[-1]["round"], has_failed)
     return with_bias(layout, outcome, [of_ranks[rank] for rank in range(layout.n_workers)])
 
 

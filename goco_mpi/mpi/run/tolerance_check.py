@@ -10,7 +10,7 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
-from goco_mpi.core.attendance import LONG_GAP
+from goco_mpi.core.attendance import LONG_GAP, MIN_GAP
 from goco_mpi.core.completion_rates import SILENT_ROUNDS
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.preconditioned import safe_step
@@ -46,14 +46,13 @@ class ToleranceCheck(Observer):
         self._checks = LossChecks(tolerance)
         self._needs_safe_step = layout.checks_gradient(len(start))
         self._first_losses: dict[int, float] = {}
-        self._news_rounds = layout.n_workers + layout.topology.news_rounds
+        self._recovery_rounds = _recovery_rounds(layout)
 
     def start(self, rank: Rounds) -> None:
         """Go on from the checks so far."""
-        context, options, losses = rank.context, self._options, partial(self._losses, cast("RankRounds", rank))
-        recovery = max(options.max_age, SILENT_ROUNDS if options.rates == "live" else LONG_GAP) + self._news_rounds
+        context, losses = rank.context, partial(self._losses, cast("RankRounds", rank))
         self._rules = LossAtMean(
-            context.worker, context.n_workers, context.n_shards, self._link, self._checks, losses, recovery
+            context.worker, context.n_workers, context.n_shards, self._link, self._checks, losses, self._recovery_rounds
         )
 
     def _losses(self, rank: RankRounds, params: Array) -> Array:
@@ -95,6 +94,15 @@ class ToleranceCheck(Observer):
         """Restore what `state_dict` returned. Earlier releases stored no first loss per shard: it is computed again."""
         self._checks.checks, self._first_losses = state.get("checks", []), dict(state.get("first_losses", ()))
         self._checks.was_far = state.get("was_far", False)
+
+
+def _recovery_rounds(layout: Layout) -> int:
+    """Return the rounds in which gossip recovers from a frozen rank. A tenth of the run fits into any window."""
+    options, graph = layout.config.method, layout.topology
+    if layout.mixing(0).age_grows:
+        return MIN_GAP + min(2 * graph.diameter, layout.n_workers)  # the news may have to go around that rank
+    fades_slowly = options.rates == "live" and layout.method.restarts
+    return max(options.max_age, SILENT_ROUNDS if fades_slowly else LONG_GAP) + layout.n_workers + graph.news_rounds
 
 
 def _loss(context: WorkerContext, shard: int, params: Array, gradient: Array | None = None) -> float:

@@ -5,7 +5,7 @@ loss of each shard that it holds, and the leader judges as soon as it has all sh
 
 A rank waits for its children only for some of its own steps. If its parent takes no message for as long, it turns to
 the next rank, and leads if there is none. The ranks need not agree: with two leaders, each has the whole loss at a mean
-of some ranks, or nothing.
+of some ranks, or nothing. After a wait in vain, the next checks do not wait for more ranks, until another one answers.
 """
 
 from __future__ import annotations
@@ -108,6 +108,7 @@ class LossAtMean:
         self._n_steps = self._round = 0
         self._lacks_since = math.inf  # the round from which all means of this leader have lacked a rank
         self._silent_from: dict[int, int] = {}  # a step, unless that rank takes its messages
+        self._n_answered: dict[int | None, float] = {}  # in the last sum for a parent, or as the leader
         self._last_round = self._last_step = math.inf
 
     @property
@@ -136,12 +137,16 @@ class LossAtMean:
         check, link, patience = self._check, self._link, self._patience
         count = 0 if check.total is None else check.total[2]
         parent = next((one for one in self._superiors if not self._is_silent(one)), None)
+        has_usual = count >= self._n_answered.get(parent, math.inf) > 0
         if parent is None:
             has_all = count >= self._n_ranks - len(link.failed)
             # The other ranks need time to find a leader other than rank 0.
-            if check.total is not None and (has_all or check.n_steps > patience * (self._n_levels + bool(self._rank))):
+            is_over = check.n_steps > patience * (self._n_levels + bool(self._rank))
+            if check.total is not None and (has_all or has_usual or is_over):
+                self._n_answered = {parent: count}
                 self._lead(check.total, has_all)
-        elif count >= len(self._branch) or check.n_steps > patience * self._height:
+        elif count >= len(self._branch) or has_usual or check.n_steps > patience * self._height:
+            self._n_answered = {parent: count}
             is_new = parent not in check.receivers
             if is_new or self._n_steps >= self._silent_from[parent]:  # it may have frozen since it took the sum
                 check.receivers.add(parent)
@@ -165,6 +170,8 @@ class LossAtMean:
                 self._mean = message
             self._advance(message)
         elif due < self._check.due:
+            if kind == PART:
+                self._n_answered = {}
             self._inform({sender})
         else:
             self._advance(_message(PING, due))

@@ -28,6 +28,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.reading import (
     change_keys,
@@ -240,4 +241,5 @@ def _member(
     except InputError as error:
         return Member(variant, settings, workers, None, str(error), "")
     identity, *earlier = identities(config, workers, mode)
+    config = with_rates(config, has_time=mode != "simulate")
     return Member(variant, settings, workers, config, "", identity, tuple(earlier))

@@ -9,10 +9,11 @@ import hashlib
 import json
 from typing import Any
 
+from goco_mpi.config.compatibility import rates_depend_on_time, with_age_limit
 from goco_mpi.config.data_keys import TABLE_KEYS
-from goco_mpi.config.schema import RunConfig, to_dict
-from goco_mpi.core.methods.goco import GocoOptions
-from goco_mpi.core.methods.options import common_option
+from goco_mpi.config.schema import RunConfig, replace, to_dict
+from goco_mpi.core.methods.goco import GocoOptions, age_grows
+from goco_mpi.core.methods.options import common_option, owner_of
 
 ADDED_KEYS = (
     (
@@ -41,6 +42,8 @@ def identities(config: RunConfig, n_ranks: int, mode: str) -> list[str]:
     """
     tables, defaults, found = to_dict(config), to_dict(RunConfig()), []
     del tables["check"]
+    if owner_of(config.method, "age_grows") is GocoOptions:
+        _hide_new_defaults(tables["method"], config, mode)
     defaults["method"] = {"average": False, "tolerance": None, "preconditioned": False}
     if common_option(config.method, "momentum", GocoOptions) == 0.0:  # another method has always had a momentum
         defaults["method"]["momentum"] = 0.0
@@ -50,6 +53,18 @@ def identities(config: RunConfig, n_ranks: int, mode: str) -> list[str]:
         document = {"mode": mode, "ranks": n_ranks, "config": tables}
         found.append(hashlib.sha256(json.dumps(document, sort_keys=True).encode()).hexdigest()[:16])
     return found
+
+
+def _hide_new_defaults(method: dict[str, Any], config: RunConfig, mode: str) -> None:
+    """Give the defaults for late ranks the keys that they had in 0.4.0. A member that asks for those gets others."""
+    usual = with_age_limit(replace(config, method=replace(config.method, age_grows=None)), has_max_age=False)
+    is_lockstep = mode == "simulate"
+    if method["age_grows"] == age_grows(usual.method) or (is_lockstep and not method["age_grows"]):
+        del method["age_grows"]
+    if method["rates"] is None:
+        method["rates"] = "stated"
+    elif method["rates"] == "stated" and rates_depend_on_time(config) and not is_lockstep:
+        method["rates"] = "stated, not by default"
 
 
 def _remove_default(tables: dict[str, Any], defaults: dict[str, Any], key: str) -> None:

@@ -8,12 +8,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from goco_mpi.config.compatibility import with_hosts, with_ranks
+from goco_mpi.config.compatibility import with_hosts, with_ranks, with_rates
 from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.default_copies import chooses_copies, default_copies
 from goco_mpi.config.penalty_search import as_recorded
 from goco_mpi.config.schema import PathConfig, RunConfig, replace
 from goco_mpi.config.switches import TABLE_RULES
+from goco_mpi.core.methods.goco import age_grows
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.run.loading import copies_in_memory
 from goco_mpi.record import checkpoint_files
@@ -28,7 +29,7 @@ def experiment_of_job(
         config = _with_recorded_shards(with_recorded_rules(config, resumed), resumed)
         with contextlib.suppress(InputError, OSError):  # `find_resume_point` reports that
             recorded = _recorded_placement(resumed, n_ranks)
-    config = _with_nodes(config, hosts, recorded)
+    config = _with_nodes(with_rates(config), hosts, recorded)
     return with_ranks(_with_copies(config, n_ranks, memory, recorded.get("replication"), verbose), n_ranks)
 
 
@@ -94,10 +95,15 @@ def _with_recorded_shards(config: RunConfig, out: Path) -> RunConfig:
 
 
 def with_recorded_rules(config: RunConfig, out: Path) -> RunConfig:
-    """Return an experiment with the rules for tables and paths of the run in ``out``, unless it names others."""
+    """Return an experiment with the rules and defaults of the run in ``out``, unless it names others."""
     with contextlib.suppress(InputError, OSError):  # `find_resume_point` reports that
         if config.path.penalty and config.path.rules == PathConfig().rules and (paths := _recorded_tables(out, "path")):
             config = replace(config, path=replace(config.path, rules=paths[0].get("rules", 1)))
+        for method in _recorded_tables(out, "method")[:1]:
+            if age_grows(config.method) and "age_grows" not in method:
+                config = replace(config, method=replace(config.method, age_grows=False))
+            if config.method.rates is None and "age_grows" not in method:
+                config = with_rates(config, has_time=False)  # earlier releases took them from [inject]
         if models := _recorded_tables(out, "model"):
             config = as_recorded(config, models[0].get("search", False))
         if config.data.table_rules == TABLE_RULES and (recorded := _recorded_tables(out, "data")):
