@@ -91,7 +91,8 @@ class GocoOptions(GossipOptions, frozen=True):
     slows down the others. It is our addition to the paper's method."""
     age_grows: bool | None = None
     """Use a neighbour's parameters for a tenth of the rounds so far, and at least for 5, in place of the default
-    ``max_age``. Default: if that key is not given, shards have copies, and the ranks observe their rates."""
+    ``max_age``. Default: if that key is not given, shards have copies, and the ranks observe their rates. It has
+    no effect with a schedule."""
 
 
 def age_grows(options: MethodOptions) -> bool:
