@@ -66,7 +66,7 @@ def resolve(config: RunConfig) -> RunConfig:
     if (config.model.l1 or config.path.penalty) and config.model.l2 is None:
         config = replace(config, model=replace(config.model, l2=0.0))
     changes: dict[str, Any] = {}
-    if options.rates is None and not rates_depend_on_time(config):
+    if options.rates is None and not _rates_depend_on_time(config):
         changes["rates"] = _default_rates(config, has_time=False)
     if method.exchange == "central" and options.gradient_deadline_s == math.inf and config.inject.kind in _LASTING:
         changes["late_gradients"] = "wait"  # no gradient is dropped
@@ -103,7 +103,7 @@ def with_rates(config: RunConfig, has_time: bool = True) -> RunConfig:
     return replace(config, method=replace(config.method, rates=_default_rates(config, has_time)))
 
 
-def rates_depend_on_time(config: RunConfig) -> bool:
+def _rates_depend_on_time(config: RunConfig) -> bool:
     """Return whether the default rates do. Slowness in seconds only states the true rates of rounds in lockstep."""
     return _default_rates(config, has_time=True) != _default_rates(config, has_time=False)
 

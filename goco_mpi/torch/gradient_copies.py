@@ -56,9 +56,13 @@ def _real(tensor: torch.Tensor) -> torch.Tensor:
     return torch.view_as_real(tensor.detach()) if tensor.is_complex() else tensor.detach()
 
 
-def _is_new(gradient: torch.Tensor) -> bool:
-    """Return whether a gradient has real numbers, and was never added to. A loop may have views of any other one."""
-    return gradient._version == 0 and gradient._base is None and not (gradient.is_complex() or gradient.requires_grad)
+def _may_move(gradient: torch.Tensor) -> bool:
+    """Return whether a real gradient is new from the backward pass, and no other tensor shares its memory."""
+    n_users = getattr(torch._C, "_storage_Use_Count", None)
+    if n_users is None or gradient._version or gradient.is_complex() or gradient.requires_grad:
+        return False
+    storage = gradient.untyped_storage()
+    return bool(n_users(storage._cdata) <= 3)  # the gradient, its array for MPI, and `storage`
 
 
 def _starts(sizes: Sequence[int]) -> list[int]:
@@ -140,7 +144,7 @@ class GradientCopies:
             and gradient.dtype == place.dtype
             and gradient.is_contiguous()
         ):
-            self._in_place[parameter] = gradient.view(-1).numpy()
+            self._in_place[parameter] = gradient.numpy().reshape(-1)
         else:
             self._copies[parameter] = self._start(gradient.reshape(-1), place)
 
@@ -160,7 +164,7 @@ class GradientCopies:
             own = values[first : first + len(place)]
             if parameter not in self._in_place:
                 self._numbers[first : first + len(own)] = own
-            elif self._takes_views and own.flags.writeable and _is_new(parameter.grad):
+            elif self._takes_views and own.flags.writeable and _may_move(parameter.grad):
                 parameter.grad.data = torch.from_numpy(own).as_strided(parameter.shape, parameter.grad.stride())
                 self._views.append(weakref.ref(own))
             else:

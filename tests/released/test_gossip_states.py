@@ -93,7 +93,8 @@ def test_a_run_with_a_slow_rank_goes_on_with_its_own_defaults(archive, rules, tm
     out = MPI.COMM_WORLD.bcast(tmp_path / "frozen_rank")
     replayed = replay(read_run(out)).agrees
     MPI.COMM_WORLD.Barrier()
-    result = train({**write_take_over_states.EXPERIMENTS[5]["frozen_rank"], "rounds": 100}, out=out, resume=True)
+    for rounds in (90, 100):
+        result = train({**write_take_over_states.EXPERIMENTS[5]["frozen_rank"], "rounds": rounds}, out=out, resume=True)
     method = read_run(out).run["config"]["method"]
     assert (method["rates"], method["age_grows"]) == rules
     assert result.history[0]["round"] > 70

@@ -180,7 +180,8 @@ def test_a_plan_for_gossip_gives_the_time_of_lbfgs(compute_bound: Plan) -> None:
 def test_the_settings_of_a_plan_reproduce_its_simulation(communication_bound, tmp_path):
     best = communication_bound.best
     found = read_costs(read_run(recorded(tmp_path / "run", SORTED, 1e-3, 2e-2, slow=3, factor=50.0)))
-    config = parse_config({**to_dict(found.config), **best.settings(), "rounds": best.rounds, "record": {"every": 1}})
+    rounds = 2 * best.rounds  # as in the plan, the ranks do not end at the target
+    config = parse_config({**to_dict(found.config), **best.settings(), "rounds": rounds, "record": {"every": 1}})
     outcome = simulate_in_time(config, N, cost=found.cost, measured=True).outcome
     problem = load_problem(config)
     start, optimum = outcome.history[0]["loss"], problem.optimum()

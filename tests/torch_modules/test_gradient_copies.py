@@ -124,11 +124,19 @@ def test_a_late_rank_continues_with_the_later_epoch(epochs):
 
 @pytest.mark.parametrize(
     ("loop", "expected"),
-    [("usual", [True] * 3), ("keeps", [True, False, False]), ("own buffer", [False] * 3), ("sending", [False] * 3)],
+    [
+        ("usual", [True] * 3),
+        ("keeps", [True, False, False]),
+        ("own buffer", [False] * 3),
+        ("sending", [False] * 3),
+        ("hook", [False] * 3),
+    ],
 )
 def test_gradients_become_views_of_the_mean_unless_that_would_change_a_loop(loop, expected):
     module, buffer, kept, are_views = torch.nn.Linear(2000, 3), torch.zeros(6000), [], []
     copies = GradientCopies(list(module.parameters()))
+    if loop == "hook":
+        module.weight.register_post_accumulate_grad_hook(lambda weight: kept.append(weight.grad.detach()))
     for step in range(3):
         module.weight.grad = buffer.view(3, 2000) if loop == "own buffer" else None
         module(torch.ones(2, 2000)).sum().backward()

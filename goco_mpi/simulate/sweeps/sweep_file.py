@@ -241,5 +241,6 @@ def _member(
     except InputError as error:
         return Member(variant, settings, workers, None, str(error), "")
     identity, *earlier = identities(config, workers, mode)
-    config = with_rates(config, has_time=mode != "simulate")
+    if mode != "mpi":  # a job may resume a run with other rates
+        config = with_rates(config, has_time=mode == "time")
     return Member(variant, settings, workers, config, "", identity, tuple(earlier))

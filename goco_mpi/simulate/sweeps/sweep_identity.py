@@ -9,9 +9,11 @@ import hashlib
 import json
 from typing import Any
 
-from goco_mpi.config.compatibility import rates_depend_on_time, with_age_limit
+import numpy as np
+
+from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.data_keys import TABLE_KEYS
-from goco_mpi.config.schema import RunConfig, replace, to_dict
+from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core.methods.goco import GocoOptions, age_grows
 from goco_mpi.core.methods.options import common_option, owner_of
 
@@ -40,31 +42,26 @@ def identities(config: RunConfig, n_ranks: int, mode: str) -> list[str]:
 
     An added key only counts if it is set, so that sweeps find the runs that were stored without it.
     """
-    tables, defaults, found = to_dict(config), to_dict(RunConfig()), []
+    tables, defaults, found = to_dict(with_rates(config, has_time=False)), to_dict(RunConfig()), []
     del tables["check"]
-    if owner_of(config.method, "age_grows") is GocoOptions:
-        _hide_new_defaults(tables["method"], config, mode)
     defaults["method"] = {"average": False, "tolerance": None, "preconditioned": False}
     if common_option(config.method, "momentum", GocoOptions) == 0.0:  # another method has always had a momentum
         defaults["method"]["momentum"] = 0.0
+    if has_age_key := owner_of(config.method, "age_grows") is GocoOptions:
+        del tables["method"]["age_grows"]
     for keys in ADDED_KEYS:
         for key in keys:
             _remove_default(tables, defaults, key)
-        document = {"mode": mode, "ranks": n_ranks, "config": tables}
-        found.append(hashlib.sha256(json.dumps(document, sort_keys=True).encode()).hexdigest()[:16])
+        found.append(_checksum({"mode": mode, "ranks": n_ranks, "config": tables}))
+    # Where messages can be old, several members may have been one in 0.4.0. No new run gets that name.
+    if has_age_key and (mode != "simulate" or np.any(config.inject.message_loss)):
+        rules = {"age_grows": age_grows(config.method), "rates": config.method.rates}
+        found.insert(0, _checksum({"member": found[0], **rules}))
     return found
 
 
-def _hide_new_defaults(method: dict[str, Any], config: RunConfig, mode: str) -> None:
-    """Give the defaults for late ranks the keys that they had in 0.4.0. A member that asks for those gets others."""
-    usual = with_age_limit(replace(config, method=replace(config.method, age_grows=None)), has_max_age=False)
-    is_lockstep = mode == "simulate"
-    if method["age_grows"] == age_grows(usual.method) or (is_lockstep and not method["age_grows"]):
-        del method["age_grows"]
-    if method["rates"] is None:
-        method["rates"] = "stated"
-    elif method["rates"] == "stated" and rates_depend_on_time(config) and not is_lockstep:
-        method["rates"] = "stated, not by default"
+def _checksum(document: dict[str, Any]) -> str:
+    return hashlib.sha256(json.dumps(document, sort_keys=True).encode()).hexdigest()[:16]
 
 
 def _remove_default(tables: dict[str, Any], defaults: dict[str, Any], key: str) -> None:

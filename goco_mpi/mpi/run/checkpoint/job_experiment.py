@@ -100,9 +100,9 @@ def with_recorded_rules(config: RunConfig, out: Path) -> RunConfig:
         if config.path.penalty and config.path.rules == PathConfig().rules and (paths := _recorded_tables(out, "path")):
             config = replace(config, path=replace(config.path, rules=paths[0].get("rules", 1)))
         for method in _recorded_tables(out, "method")[:1]:
-            if age_grows(config.method) and "age_grows" not in method:
+            if age_grows(config.method) and not method.get("age_grows"):
                 config = replace(config, method=replace(config.method, age_grows=False))
-            if config.method.rates is None and "age_grows" not in method:
+            if config.method.rates is None and method.get("rates") == "stated":
                 config = with_rates(config, has_time=False)  # earlier releases took them from [inject]
         if models := _recorded_tables(out, "model"):
             config = as_recorded(config, models[0].get("search", False))
