@@ -287,7 +287,7 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
     if config.chosen_penalty is not None or config.refits or config.model.standard_errors:
         chosen = Lbfgs(cast("float", options.tolerance), _path_plan(config), _refit_plan(config), _error_plan(config))
     if options.rates != "stated":
-        chosen = _with_observed_rates(chosen, config, graph, rates_version)
+        chosen = _with_observed_rates(chosen, config, graph, holders, rates_version)
     if options.preconditioned:
         from goco_mpi.core.methods.preconditioned import RecentParams
 
@@ -303,7 +303,9 @@ def lay_out(config: RunConfig, n_workers: int, rates_version: int = RATES_VERSIO
     return layout
 
 
-def _with_observed_rates(method: Method[Any], config: RunConfig, graph: Topology, rates_version: int) -> Method[Any]:
+def _with_observed_rates(
+    method: Method[Any], config: RunConfig, graph: Topology, holders: Placement, rates_version: int
+) -> Method[Any]:
     from goco_mpi.core.methods.adaptive_weights import AdaptiveWeights
 
     options = config.method
@@ -311,7 +313,8 @@ def _with_observed_rates(method: Method[Any], config: RunConfig, graph: Topology
     common = method, options.weights, str(options.rates), graph.n_workers, *limits
     max_age = mixing.age_limit(options.late_messages, options.max_age)
     if rates_version > 4 and not method.restarts:
-        return AdaptiveWeights(*common, silence=Silence(graph, max_age, age_grows(options)))
+        grows = age_grows(options) and graph.changing is None
+        return AdaptiveWeights(*common, silence=Silence(graph, holders.held, max_age, grows))
     takes_over = rates_version > 2 and options.rates == "recent"
     mixes_again = graph.changing is None and max_age > 0
     lasts = rates_version > 3 and (method.restarts or mixes_again)

@@ -23,6 +23,8 @@ MIN_GAP, GAP_PER_ROUND = 5, 0.1
 """A gap counts if it has more than so many rounds, and more than this part of the rounds so far."""
 LONG_GAP = 30
 """The default of ``max_age``: rounds after which the neighbours no longer use a rank's parameters."""
+N_LISTENING = 2
+"""Steps without a message after a short gap. More would harm a run in which all holders of a shard have paused."""
 OLD_PART = 1e-6
 """Weight of its old parameters in those of a rank, below which it sends them again after a long gap."""
 
@@ -109,7 +111,7 @@ class Comeback:
     own_weight : float
         The weight of the rank's own vector in the mixing.
     age_grows : bool
-        Whether each gap beyond the `growing_age` is long. The rank then listens at most for as long as it was away.
+        Whether the rank also listens after a short gap beyond the `growing_age`, for `N_LISTENING` steps.
 
     Attributes
     ----------
@@ -131,6 +133,6 @@ class Comeback:
         elif self._n_muted:
             self._n_muted = 0
         else:
-            self._n_muted = min(self._n_steps, gap) if self._age_grows else self._n_steps
+            self._n_muted = self._n_steps if gap > LONG_GAP else min(self._n_steps, N_LISTENING)
         self.attendance = self.attendance.at(round_)._replace(reached=round_ + 1)
         return self._n_muted > 0

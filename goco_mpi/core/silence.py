@@ -5,6 +5,8 @@
 An earlier take-over would count its shards twice, and a later one would leave them without weight. Only a neighbour
 judges, as news from further away is old in a calm run too. It marks the rank in the table of the completion rates,
 which carries the mark to all others. A rank that can only be reached through silent ones is silent as well.
+
+If a shard would have no holder left, a growing limit is at least `LONG_GAP`: old messages are then better than none.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from functools import lru_cache
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.attendance import MIN_GAP, growing_age
+from goco_mpi.core.attendance import LONG_GAP, MIN_GAP, growing_age
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.topology import Topology
 
@@ -29,21 +31,22 @@ class Silence:
     Parameters
     ----------
     graph : Topology
+    held : ndarray of bool, shape (n_workers, n_shards)
     max_age : int
     age_grows : bool
         As in `goco_mpi.core.mixing.Mixing`.
 
     Examples
     --------
-    >>> silence, table = Silence(Topology(3, ((0, 1), (1, 2))), max_age=10), LatestValues(3)
+    >>> silence, table = Silence(Topology(3, ((0, 1), (1, 2))), np.eye(3, dtype=bool), max_age=10), LatestValues(3)
     >>> table.post(1, round_=20, value=1.0)
     >>> silence.mark(table, neighbors=[1], round_=31)
-    >>> silence.found(table, worker=0).tolist()
+    >>> silence.found(table, worker=0, round_=31).tolist()
     [False, True, True]
     """
 
-    def __init__(self, graph: Topology, max_age: int, age_grows: bool = False) -> None:
-        self._graph, self._max_age, self._age_grows = graph, max_age, age_grows
+    def __init__(self, graph: Topology, held: NDArray[np.bool_], max_age: int, age_grows: bool = False) -> None:
+        self._graph, self._held, self._max_age, self._age_grows = graph, held, max_age, age_grows
         self._unreached = lru_cache(maxsize=2 * graph.n_workers)(self._search)
 
     def n_repeats(self, round_: int) -> int:
@@ -63,13 +66,26 @@ class Silence:
             if round_ - rounds[neighbor] > limit:
                 rounds[neighbor] = np.floor(rounds[neighbor]) + MARK
 
-    def found(self, table: LatestValues, worker: int) -> NDArray[np.bool_]:
-        """Return which ranks are silent for a worker, shape (n_workers,). The result must not be changed."""
-        marked = np.flatnonzero(table.entries[0] % 1.0).tolist()
-        return self._unreached(frozenset(marked) - {worker}, worker)
+    def least_age(self, table: LatestValues, worker: int) -> int:
+        """Return the age up to which a worker mixes messages whatever the limit is; 0 if all shards have a holder."""
+        _, lacks_shard = self._unreached(_marked(table, worker), worker)
+        return LONG_GAP if lacks_shard and self._age_grows else 0
 
-    def _search(self, marked: frozenset[int], worker: int) -> NDArray[np.bool_]:
+    def found(self, table: LatestValues, worker: int, round_: int) -> NDArray[np.bool_]:
+        """Return which ranks are silent for a worker in a round, shape (n_workers,). The result must not be changed."""
+        marked = _marked(table, worker)
+        if marked and (least_age := self.least_age(table, worker)):
+            marked = frozenset(rank for rank in marked if round_ - table.entries[0, rank] > least_age)
+        return self._unreached(marked, worker)[0]
+
+    def _search(self, marked: frozenset[int], worker: int) -> tuple[NDArray[np.bool_], bool]:
+        """Return the ranks that a worker cannot reach without the marked ones, and whether only they hold a shard."""
         unreached = np.full(self._graph.n_workers, bool(marked))
-        if marked:
-            unreached[list(self._graph.without(marked).reachable_from(worker))] = False
-        return unreached
+        if not marked:
+            return unreached, False
+        unreached[list(self._graph.without(marked).reachable_from(worker))] = False
+        return unreached, not self._held[~unreached].any(axis=0).all()
+
+
+def _marked(table: LatestValues, worker: int) -> frozenset[int]:
+    return frozenset(np.flatnonzero(table.entries[0] % 1.0).tolist()) - {worker}

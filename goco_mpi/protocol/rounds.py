@@ -246,6 +246,8 @@ class RankRounds(Rounds):
             if exchange.is_behind(self.round):
                 # Other ranks would mix an old vector of this rank.
                 self.round = exchange.newest_round
+                if self.worker.mixing.age_grows and not self._is_over():  # its own vector is some rounds old, too
+                    yield from self._exchange_and_mix(None, wait=False, sends=False)
                 if not self._is_over():
                     yield from self._exchange_and_mix(gradients.last, wait=False)
             if self._is_over() or (task is not None and task.is_obsolete):
@@ -266,7 +268,9 @@ class RankRounds(Rounds):
     def _current_encoding(self) -> Encoding | None:
         return self.worker.method.encoding(self._state) or self.encoding
 
-    def _exchange_and_mix(self, gradient: FinishedGradient | None, wait: bool = True) -> Iterator[Action]:
+    def _exchange_and_mix(
+        self, gradient: FinishedGradient | None, wait: bool = True, sends: bool = True
+    ) -> Iterator[Action]:
         """Take the local step, send, receive and mix.
 
         Parameters
@@ -276,13 +280,16 @@ class RankRounds(Rounds):
         wait : bool
             Whether to wait for the neighbours, and to advance to the next round afterwards. False in the middle of a
             gradient, as a rank only advances with finished work.
+        sends : bool
+            False if the rank only listens.
         """
         exchange, method, last = self.exchange, self.worker.method, self.last
         self._notify("before_send")
         last.round, last.gradient = self.round, gradient
         last.step_size = step_size = self.worker.step_size(self.round) * self.step_scale
         vector = None if gradient is None else gradient.gradient
-        exchange.is_muted = self._comeback is not None and self._comeback.step(self.round)
+        is_coming_back = self._comeback is not None and self._comeback.step(self.round)
+        exchange.is_muted = is_coming_back or not sends
         exchange.begin_step(self.round)
         method.send(self._state, vector, step_size, self.round, exchange.send_buffer())
         last.sent_s = yield from self._hop(wait)

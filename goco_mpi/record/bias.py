@@ -25,6 +25,8 @@ COPIES = "use goco or push_pull with copies of all shards and more rounds"
 WAIT = "set method.late_gradients = 'wait'"
 PERIODS_TO_JUDGE = 40
 """The links of a schedule are averaged as in a run of at least so many periods. Fewer would show only noise."""
+MAX_DISAGREEMENT = 0.05
+"""Distance of the ranks from their mean, relative to its length, from which a thinned graph may move that mean."""
 
 
 def with_bias(layout: Layout, outcome: Outcome, ranks: Sequence[Given | None]) -> Outcome:
@@ -42,7 +44,7 @@ def with_bias(layout: Layout, outcome: Outcome, ranks: Sequence[Given | None]) -
     else:
         failed = [one.rank for one in outcome.failures if one.rank not in outcome.absent]
         causes = (_broken_graph(layout, known, horizon, failed) for horizon in range(n_horizons(n_rounds)))
-        cause = next(filter(None, causes), None)
+        cause = next(filter(None, causes), None) or _thinned_graph(layout, known, outcome)
     return outcome if cause is None else replace(outcome, is_biased=True, warning=f"The result may be biased: {cause}")
 
 
@@ -167,3 +169,19 @@ def _broken_graph(layout: Layout, ranks: Sequence[Given], horizon: int, failed: 
             "edges, such as 'exponential', and look at the network."
         )
     return None
+
+
+def _thinned_graph(layout: Layout, ranks: Sequence[Given], outcome: Outcome) -> str | None:
+    """Return why the ranks have drifted to their own data after a take-over, as at the ends of a broken ring."""
+    if not layout.mixing(0).age_grows:
+        return None
+    silent = [rank for rank, given in enumerate(ranks) if given.presence[0] < 0.5]
+    is_thinned = 2 * layout.topology.without(silent).degrees <= layout.topology.degrees
+    is_thinned[silent] = False
+    distance, length = outcome.history[-1]["consensus_distance"], float(np.linalg.norm(outcome.params))
+    if not (silent and is_thinned.any() and distance > MAX_DISAGREEMENT * length > 0.0):
+        return None
+    return (
+        f"{ranks_text(silent)} stood still. With the remaining edges, the parameters of the others differ by "
+        f"{100 * distance / length:.0f} %. Use a topology.kind with more edges, or a lower method.learning_rate_scale."
+    )

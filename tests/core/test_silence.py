@@ -54,10 +54,13 @@ def test_a_sweep_tells_the_defaults_from_those_of_earlier_releases():
 def test_news_from_afar_is_no_silence_and_a_mark_travels():
     """On a ring of 40, the ranks 1 to 4 send nothing from round 50 to 99. Their last messages count up to round 54."""
     graph, found = ring(40), {}
-    silence, tables = Silence(graph, 30, age_grows=True), [LatestValues(40) for _ in range(40)]
+    silence, tables = (
+        Silence(graph, np.ones((40, 1), dtype=bool), 30, age_grows=True),
+        [LatestValues(40) for _ in range(40)],
+    )
     for round_ in range(130):
         awake = [rank for rank in range(40) if not (1 <= rank <= 4 and 50 <= round_ < 100)]
-        found[round_] = [np.flatnonzero(silence.found(tables[rank], rank)).tolist() for rank in (0, 20)]
+        found[round_] = [np.flatnonzero(silence.found(tables[rank], rank, round_)).tolist() for rank in (0, 20)]
         for rank in awake:
             tables[rank].post(rank, round_, 1.0)
         sent = {rank: tables[rank].entries.flatten() for rank in awake}
@@ -69,8 +72,8 @@ def test_news_from_afar_is_no_silence_and_a_mark_travels():
     assert [found[round_] for round_ in (55, 70, 75)] == [[[1], []], [[1], [4]], [[1], [1, 2, 3, 4]]]
 
 
-@pytest.mark.parametrize(("gap", "n_muted"), [(5, 0), (6, 6), (40, 20)])
-def test_a_woken_rank_listens_at_most_as_long_as_it_was_away(gap, n_muted):
+@pytest.mark.parametrize(("gap", "n_muted"), [(5, 0), (6, 2), (40, 20)])
+def test_a_woken_rank_listens_if_it_was_away_beyond_the_limit(gap, n_muted):
     comeback = Comeback(0.5, age_grows=True)
     assert sum(comeback.step(round_) for round_ in (0, *range(1 + gap, 99))) == n_muted
 

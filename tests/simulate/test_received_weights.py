@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from benchmarks.received_weights import trial
+from benchmarks.received_weights import trial, trial_with_copies
 from goco_mpi.cli.main import main
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
@@ -204,3 +204,20 @@ def test_a_resumed_tally_has_the_fading_means():
 def test_a_round_may_be_counted_again_after_a_resume():
     estimate = RateEstimate("recent")
     assert all(0.5 < estimate.update(round_, 1.0) <= 1.0 for round_ in (0, 0, 0, 2))
+
+
+def test_a_slow_rank_does_not_hold_a_short_run_back(tmp_path):
+    assert not trial_with_copies(1294, tmp_path).is_far
+
+
+@pytest.mark.medium
+def test_a_broken_ring_whose_ends_drift_apart_is_no_success(tmp_path):
+    found = trial_with_copies(1026, tmp_path)
+    assert found.is_far
+    assert not found.result.success
+    assert "rank 0 stood still. With the remaining edges" in found.result.message
+
+
+def test_old_messages_hold_the_model_while_all_holders_of_a_shard_pause(experiment):
+    freezes = [[rank, 80] for rank in lay_out(experiment(GOCO), 4).placement.holders(0)]
+    assert distance(timed(experiment(GOCO, inject={"freezes": freezes})).x) < 0.02

@@ -151,7 +151,7 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
         """Return the rates of all workers, and which workers have left the mean."""
         said, known = state.table.entries
         if self._silence is not None:
-            silent = self._silence.found(state.table, state.context.worker)
+            silent = self._silence.found(state.table, state.context.worker, state.round + 1)
             return np.where(silent, 0.0, known), silent
         present = completion_rates.present(self._kind, known, said + self._news_rounds, state.round)
         if self._takes_over:
@@ -197,6 +197,8 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
                 state.table.merge(received.value[-size:])
         if self._silence is not None:
             self._silence.mark(state.table, neighbors, state.round + 1)
+            if (least_age := self._silence.least_age(state.table, state.context.worker)) > mixing.max_age:
+                mixing = replace(mixing, max_age=least_age)
         if state.limit is not None:
             state.limit.count_neighbors(mixing.weights, before, state.table.entries[1, neighbors])
         messages = [

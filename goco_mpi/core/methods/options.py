@@ -113,6 +113,6 @@ class GossipOptions(DeadlineOptions, frozen=True):
     ``pairwise``: two ranks average only if both have the other's message. That is for simulations, as it waits for all
     messages."""
     max_age: Annotated[Rounds, msgspec.Meta(ge=0, le=2**31), only_with("method.late_messages", "use_older")] = 30
-    """Rounds after which a neighbour's parameters are no longer used."""
+    """Rounds after which a neighbour's parameters are no longer used. ``age_grows`` may replace the default."""
     mixing_matrix: MixingMatrix = "metropolis"
     """Weights of the neighbours: ``metropolis``, or ``lazy_metropolis`` with half of these."""
