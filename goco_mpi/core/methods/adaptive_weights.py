@@ -23,7 +23,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.core import completion_rates, encoding
-from goco_mpi.core.attendance import is_silent
+from goco_mpi.core.attendance import MIN_GAP, is_silent
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods.base import Array, Encoding, Gradient, Method, State, WorkerContext, Wrapper
 from goco_mpi.core.mixing import Mixing, Received
@@ -197,7 +197,8 @@ class AdaptiveWeights(Wrapper[AdaptiveWeightsState]):
                 state.table.merge(received.value[-size:])
         if self._silence is not None:
             self._silence.mark(state.table, neighbors, state.round + 1)
-            if (least_age := self._silence.least_age(state.table, state.context.worker)) > mixing.max_age:
+            least_age = self._silence.least_age(state.table, state.context.worker)
+            if MIN_GAP <= mixing.max_age < least_age:  # a lower limit is that of `RecentParams`, and stays
                 mixing = replace(mixing, max_age=least_age)
         if state.limit is not None:
             state.limit.count_neighbors(mixing.weights, before, state.table.entries[1, neighbors])
