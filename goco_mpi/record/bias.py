@@ -27,6 +27,8 @@ PERIODS_TO_JUDGE = 40
 """The links of a schedule are averaged as in a run of at least so many periods. Fewer would show only noise."""
 MAX_DISAGREEMENT = 0.05
 """Distance of the ranks from their mean, relative to its length, from which a thinned graph may move that mean."""
+THINNED_PART = 0.2
+"""Part of the ranks that have lost half of their neighbours in such a graph."""
 
 
 def with_bias(layout: Layout, outcome: Outcome, ranks: Sequence[Given | None]) -> Outcome:
@@ -42,8 +44,7 @@ def with_bias(layout: Layout, outcome: Outcome, ranks: Sequence[Given | None]) -
     elif layout.topology.changing is not None:
         cause = _missed_links(layout, layout.topology.changing, known, n_rounds)
     else:
-        failed = [one.rank for one in outcome.failures if one.rank not in outcome.absent]
-        causes = (_broken_graph(layout, known, horizon, failed) for horizon in range(n_horizons(n_rounds)))
+        causes = (_broken_graph(layout, known, horizon, outcome) for horizon in range(n_horizons(n_rounds)))
         cause = next(filter(None, causes), None) or _thinned_graph(layout, known, outcome)
     return outcome if cause is None else replace(outcome, is_biased=True, warning=f"The result may be biased: {cause}")
 
@@ -146,12 +147,13 @@ def _missed_links(layout: Layout, schedule: Schedule, ranks: Sequence[Given], n_
     )
 
 
-def _broken_graph(layout: Layout, ranks: Sequence[Given], horizon: int, failed: Sequence[int]) -> str | None:
+def _broken_graph(layout: Layout, ranks: Sequence[Given], horizon: int, outcome: Outcome) -> str | None:
     """Return why the weights have not reached all working ranks in most rounds of a horizon; None if they have."""
     graph = layout.topology
     working = [rank for rank, given in enumerate(ranks) if given.presence[horizon] >= 0.5]
     if layout.method.exchange != "gossip" or not working:
         return None
+    failed = [one.rank for one in outcome.failures if one.rank not in outcome.absent]
     silent = sorted(set(range(len(ranks))).difference(working, failed))
     stood_still = f"{ranks_text(silent)} stood still, and " if silent else ""
     if silent and layout.method.restarts and not layout.takes_over:
@@ -162,8 +164,9 @@ def _broken_graph(layout: Layout, ranks: Sequence[Given], horizon: int, failed: 
         for other in np.compress(ranks[rank].links[horizon] >= 0.25, graph.neighbors(rank))
     }
     rest = Topology(len(ranks), tuple((a, b) for a, b in graph.edges if {(a, b), (b, a)} <= hears))
-    reached = set(rest.reachable_from(working[0]))
-    if cut_off := min(set(working) - reached, reached, key=len):
+    counted = set(working).difference(outcome.left_out) or set(working)  # a woken rank may still only listen
+    reached = rest.reachable_from(min(counted))
+    if cut_off := min(counted - reached, reached, key=len):
         return (
             f"{stood_still}{ranks_text(sorted(cut_off))} had no contact with the others. Use a topology.kind with more "
             "edges, such as 'exponential', and look at the network."
@@ -179,7 +182,7 @@ def _thinned_graph(layout: Layout, ranks: Sequence[Given], outcome: Outcome) -> 
     is_thinned = 2 * layout.topology.without(silent).degrees <= layout.topology.degrees
     is_thinned[silent] = False
     distance, length = outcome.history[-1]["consensus_distance"], float(np.linalg.norm(outcome.params))
-    if not (silent and is_thinned.any() and distance > MAX_DISAGREEMENT * length > 0.0):
+    if not (silent and is_thinned.mean() >= THINNED_PART and distance > MAX_DISAGREEMENT * length > 0.0):
         return None
     return (
         f"{ranks_text(silent)} stood still. With the remaining edges, the parameters of the others differ by "

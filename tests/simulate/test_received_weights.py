@@ -206,6 +206,13 @@ def test_a_round_may_be_counted_again_after_a_resume():
     assert all(0.5 < estimate.update(round_, 1.0) <= 1.0 for round_ in (0, 0, 0, 2))
 
 
+@pytest.mark.medium
+def test_a_woken_rank_that_still_listens_is_no_bias(tmp_path):
+    found = trial_with_copies(1236, tmp_path)
+    assert found.result.left_out == (0,)
+    assert found.result.success
+
+
 def test_a_slow_rank_does_not_hold_a_short_run_back(tmp_path):
     assert not trial_with_copies(1294, tmp_path).is_far
 
