@@ -105,7 +105,7 @@ def _trouble(rng: np.random.Generator, n_ranks: int, n_rounds: int, has_slow_ran
     return {"freezes": freezes} | (slow if has_slow_rank else {})
 
 
-def measure(setup: Setup, first_seed: int = 1000) -> Iterator[Row]:
+def measure(setup: Setup, first_seed: int = 4000) -> Iterator[Row]:
     """Yield the counts of each kind of run."""
     kinds: dict[str, tuple[int, Callable[..., Trial]]] = {
         "goco, all shards held": (150, trial_with_copies),
