@@ -246,7 +246,8 @@ class RankRounds(Rounds):
             if exchange.is_behind(self.round):
                 # Other ranks would mix an old vector of this rank.
                 self.round = exchange.newest_round
-                if self.worker.mixing.age_grows and not self._is_over():  # its own vector is some rounds old, too
+                # Its own vector is some rounds old, too. With ``reuse``, each step must have a gradient.
+                if self.worker.mixing.age_grows and not (gradients.reuses_last or self._is_over()):
                     yield from self._exchange_and_mix(None, wait=False, sends=False)
                 if not self._is_over():
                     yield from self._exchange_and_mix(gradients.last, wait=False)

@@ -417,9 +417,10 @@ def check_same_experiment(
     if recorded_ranks != n_ranks and not has_one_solver(config):
         ranks = f"{recorded_ranks} rank{'s' * (recorded_ranks != 1)}"
         raise OtherRanksError(f"{name} was written by {ranks}. Got {n_ranks}. Start {ranks}")
+    from goco_mpi.config.compatibility import with_rates
     from goco_mpi.config.reading import flat, recorded_config  # only the rank that resumes a run needs them
 
-    before, now = (flat(to_dict(one)) for one in (recorded_config(recorded["config"]), config))
+    before, now = (flat(to_dict(one)) for one in (recorded_config(recorded["config"]), with_rates(config)))
     free = {*NODE_KEYS, "check.sample", *["placement.replication"] * has_one_solver(config)}
     if data_identity.identity_in(recorded) and config.data.source not in NO_PATHS:  # the rows will be compared instead
         free |= {"data.source", *["data.target"] * os.path.isfile(config.data.target or "")}  # noqa: PTH113

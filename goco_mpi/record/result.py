@@ -104,6 +104,14 @@ class Result:
     absent: dict[int, str] = field(default_factory=dict)
 
 
+def _n_steps(config: RunConfig, outcome: Outcome) -> int:
+    """Return the steps of the fastest rank. A slow rank that listens before it sends can take two in a round."""
+    from goco_mpi.core.methods.goco import age_grows
+
+    most = max(row["rounds"] for row in outcome.ranks)
+    return int(min(most, outcome.history[-1]["round"]) if age_grows(config.method) else most)
+
+
 def result_of(config: RunConfig, outcome: Outcome) -> Result:
     """Return the part of a result that is the same on every rank."""
     from goco_mpi.record.problems import absence_text, has_diverged, is_proven, left_out_text
@@ -134,7 +142,7 @@ def result_of(config: RunConfig, outcome: Outcome) -> Result:
     return Result(
         x=outcome.params,
         fun=loss,
-        nit=int(max(row["rounds"] for row in outcome.ranks)),
+        nit=_n_steps(config, outcome),
         n_rounds=config.rounds,
         success=(reached or not has_goal)
         and outcome.stopped_by not in ASKED_TO_STOP

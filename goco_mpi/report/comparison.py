@@ -17,7 +17,7 @@ from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run
 from goco_mpi.report.curves import History, cost_to, measure, relative
-from goco_mpi.report.scaling import slowness_of
+from goco_mpi.report.scaling import drop_derived_keys, slowness_of
 from goco_mpi.simulate.sweeps.sweep_directory import is_sweep
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, OWN_COLUMNS, RESULTS
 
@@ -126,7 +126,10 @@ def read_variants(paths: Sequence[Path]) -> list[Variant]:
             raise InputError(f"The sweep {str(path)!r} has no {RESULTS} yet. {collect_advice(path)}")
         else:
             runs.append(read_run(path))
-    return variants + _group_runs(runs)
+    variants += _group_runs(runs)
+    known = [variant for variant in variants if variant.method]
+    drop_derived_keys([variant.method for variant in known], [variant.slowness for variant in known])
+    return variants
 
 
 def collect_advice(path: Path) -> str:

@@ -200,6 +200,8 @@ def _method_labels(runs: Sequence[RunRecord]) -> list[str]:
     kinds = [str(run.run["config"]["method"]["kind"]) for run in runs]
     settings = [_settings(run) for run in runs]
     _mark_default_copies([(run, own) for run, own, kind in zip(runs, settings, kinds, strict=True) if kind == "lbfgs"])
+    slowness = [slowness_of(run.run["config"]["inject"]) for run in runs]
+    drop_derived_keys(settings, list(zip(kinds, slowness, strict=True)))
     labels = []
     for kind, own in zip(kinds, settings, strict=True):
         others = [other for other_kind, other in zip(kinds, settings, strict=True) if other_kind == kind]
@@ -215,6 +217,18 @@ def _settings(run: RunRecord) -> dict[str, str]:
         for key, value in run.experiment.items()
         if key == "data.partition" or not key.startswith((*NO_EFFECT, *PROBLEM))
     }
+
+
+def drop_derived_keys(settings: Sequence[dict[str, Any]], cases: Sequence[object]) -> None:
+    """Drop the keys whose defaults follow from others, unless two runs of one case differ in nothing else."""
+    for key in ("method.age_grows", "method.rates"):
+        values: dict[str, set[str]] = {}
+        for own, case in zip(settings, cases, strict=True):
+            rest = case, sorted({**own, key: None}.items())
+            values.setdefault(repr(rest), set()).add(repr(own.get(key)))
+        if all(len(found) == 1 for found in values.values()):
+            for own in settings:
+                own.pop(key, None)
 
 
 def _mark_default_copies(runs: Sequence[tuple[RunRecord, dict[str, str]]]) -> None:

@@ -177,7 +177,7 @@ def test_every_method_can_be_replayed(
 def test_replay_uses_the_stated_rates_of_its_version(
     run_experiment: Runner, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    out = run_experiment("all_slow", f"inject.ranks={list(range(N_RANKS))}", "rounds=5")
+    out = run_experiment("all_slow", f"inject.ranks={list(range(N_RANKS))}", "rounds=5", "method.rates=stated")
     assert_replays(out, capsys)
     # The first version made the same steps from eight times the weights and an eighth of the learning rate.
     document = json.loads((out / "run.json").read_text())

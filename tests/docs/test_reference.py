@@ -55,6 +55,8 @@ def test_defaults_in_the_reference_are_those_of_the_config() -> None:
     for section, _, rows in hooks.sections():
         kind = section if section in method_kinds() else "goco"
         base = {"method": {"kind": kind}, "placement": {"kind": "cyclic"} if kind == "gradient_coding" else {}}
+        if kind in ("goco", "qg_momentum"):
+            base["method"]["age_grows"] = False  # which would replace the default of max_age
         for row in rows:
             if row.default and row.name not in ("method.kind", "placement.kind"):
                 raw = {**base, "placement": dict(base["placement"]), "method": dict(base["method"])}

@@ -214,7 +214,9 @@ def test_a_woken_rank_that_still_listens_is_no_bias(tmp_path):
 
 
 def test_a_slow_rank_does_not_hold_a_short_run_back(tmp_path):
-    assert not trial_with_copies(1294, tmp_path).is_far
+    found = trial_with_copies(1294, tmp_path)
+    assert not found.is_far
+    assert found.result.nit == found.tables["rounds"]
 
 
 @pytest.mark.medium
