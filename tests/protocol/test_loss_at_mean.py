@@ -19,11 +19,11 @@ CALM_ROUNDS = [6, 8, 10, 13, 16, 20, 25, 31, 38, 47, 58, 71, 87, 107, 131, 160, 
 class Rank:
     """Its parameters are 1 / round and its own number. It has the shards from its own number on."""
 
-    def __init__(self, ranks, number, size, copies, error):
+    def __init__(self, ranks, number, size, copies, error, recovery=(30,)):
         self.ranks, self.number, self.size, self.error, self.failed = ranks, number, size, error, set()
         self.shards = [(number + k) % size for k in range(copies)]
         self.inbox, self.checks, self.points, self.n_vectors, self.end = {}, LossChecks(TOLERANCE), [], 0, None
-        self.rules = LossAtMean(number, size, size, self, self.checks, self.losses, 30)
+        self.rules = LossAtMean(number, size, size, self, self.checks, self.losses, *recovery)
 
     def losses(self, params):
         self.points.append(params.copy())
@@ -45,9 +45,11 @@ class Rank:
         self.end = round_ if self.rules.has_settled else None
 
 
-def run(size, copies=2, is_frozen=lambda rank, round_: False, rounds=700, error=lambda round_: 1 / round_):
+def run(
+    size, copies=2, is_frozen=lambda rank, round_: False, rounds=700, error=lambda round_: 1 / round_, recovery=(30,)
+):
     ranks, order = [], random.Random(size)
-    ranks += [Rank(ranks, number, size, copies, error) for number in range(size)]
+    ranks += [Rank(ranks, number, size, copies, error, recovery) for number in range(size)]
     for round_ in range(1, rounds):
         for rank in order.sample(ranks, size):
             if rank.end is None and not is_frozen(rank.number, round_):
@@ -110,3 +112,9 @@ def test_a_standstill_before_the_take_over_ends_no_run():
 def test_only_the_first_checks_wait_for_a_frozen_rank(size, frozen):
     rank = run(size, 2, lambda rank, _: rank == frozen)[2]
     assert rank.end - rank.checks.checks[-1][0] < MIN_PATIENCE + STOP_ROUNDS
+
+
+@pytest.mark.parametrize(("size", "frozen"), [(4, {1}), (4, {1, 3}), (8, {0, 4}), (8, {2, 5, 7})])
+def test_a_standstill_ends_a_run_early_only_beside_one_frozen_rank(size, frozen):
+    ranks = run(size, 2, lambda rank, _: rank in frozen, error=lambda _: 1.0, recovery=(30, 9))
+    assert all((rank.end < 90) == (len(frozen) == 1) for rank in ranks if rank.number not in frozen)

@@ -46,13 +46,13 @@ class ToleranceCheck(Observer):
         self._checks = LossChecks(tolerance)
         self._needs_safe_step = layout.checks_gradient(len(start))
         self._first_losses: dict[int, float] = {}
-        self._recovery_rounds = _recovery_rounds(layout)
+        self._recovery = _recovery_rounds(layout)
 
     def start(self, rank: Rounds) -> None:
         """Go on from the checks so far."""
         context, losses = rank.context, partial(self._losses, cast("RankRounds", rank))
         self._rules = LossAtMean(
-            context.worker, context.n_workers, context.n_shards, self._link, self._checks, losses, self._recovery_rounds
+            context.worker, context.n_workers, context.n_shards, self._link, self._checks, losses, *self._recovery
         )
 
     def _losses(self, rank: RankRounds, params: Array) -> Array:
@@ -96,13 +96,18 @@ class ToleranceCheck(Observer):
         self._checks.was_far = state.get("was_far", False)
 
 
-def _recovery_rounds(layout: Layout) -> int:
-    """Return the rounds in which gossip recovers from a frozen rank. A tenth of the run fits into any window."""
+def _recovery_rounds(layout: Layout) -> tuple[int, int | None]:
+    """Return the rounds in which gossip recovers from frozen ranks, and those for a single one if they are fewer.
+
+    A tenth of the run fits into any window. Ranks that cut the graph may hold the model still for `LONG_GAP` rounds.
+    """
     options, graph = layout.config.method, layout.topology
-    if layout.mixing(0).age_grows:
-        return MIN_GAP + min(2 * graph.diameter, layout.n_workers)  # the news may have to go around that rank
     fades_slowly = options.rates == "live" and layout.method.restarts
-    return max(options.max_age, SILENT_ROUNDS if fades_slowly else LONG_GAP) + layout.n_workers + graph.news_rounds
+    usual = max(options.max_age, SILENT_ROUNDS if fades_slowly else LONG_GAP) + layout.n_workers + graph.news_rounds
+    spares_any_rank = layout.config.topology.kind in ("ring", "torus", "exponential", "complete")
+    if spares_any_rank and layout.mixing(0).age_grows:
+        return usual, MIN_GAP + min(2 * graph.diameter, layout.n_workers)  # the news may have to go around that rank
+    return usual, None
 
 
 def _loss(context: WorkerContext, shard: int, params: Array, gradient: Array | None = None) -> float:

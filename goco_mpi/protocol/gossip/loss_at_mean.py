@@ -80,6 +80,8 @@ class LossAtMean:
         The rows of LOSSES. The loss at the start is NaN after a warm start.
     recovery_rounds : int
         Rounds in which gossip recovers from a frozen rank. The loss may stand still for so long, far from its minimum.
+    recovery_from_one : int, optional
+        Replaces these rounds for a mean that lacks only one rank.
     """
 
     def __init__(
@@ -91,7 +93,9 @@ class LossAtMean:
         checks: LossChecks,
         losses: Callable[[Array], Array],
         recovery_rounds: int,
+        recovery_from_one: int | None = None,
     ) -> None:
+        self._recovery_from_one = recovery_from_one
         self._rank, self._n_ranks, self._n_shards, self._link = rank, n_ranks, n_shards, link
         self._checks, self._losses, self._recovery_rounds = checks, losses, recovery_rounds
         self._n_levels = next(level for level in range(n_ranks) if RADIX**level >= n_ranks)
@@ -193,7 +197,9 @@ class LossAtMean:
         round_ = float(mean[3])
         mean[:3] = MEAN, (due := next_check(round_)), self._rank
         self._lacks_since = math.inf if has_all else min(self._lacks_since, round_)
-        self._led[due] = mean, has_all or round_ - round_ / WINDOW > self._recovery_rounds, {}
+        lacks_one = total[2] >= self._n_ranks - 1
+        recovery_rounds = self._recovery_from_one if lacks_one and self._recovery_from_one else self._recovery_rounds
+        self._led[due] = mean, has_all or round_ - round_ / WINDOW > recovery_rounds, {}
         self.receive(self._rank, mean)
         self._inform(set(self._superiors))  # one of them may be slow, and the only holder of a shard
 
