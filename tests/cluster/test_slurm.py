@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import json
 import os
@@ -209,9 +210,12 @@ def test_a_chain_of_jobs_continues_after_failures(cluster: Slurm, place: Path) -
     jobs.change(place / "experiments" / "resume_chain.toml", ("rounds = 100000", f"rounds = {n_rounds}"))
     first = cluster.ranks("run")[0]
     cluster.fail_node(3)
-    os.kill(first, signal.SIGKILL)  # MPI aborts after a broken connection, but these ranks use shared memory
-    cluster.wait_for(lambda: not is_running(3), "the failed node was not noticed")
-    cluster.start_node(3)
+    try:
+        with contextlib.suppress(ProcessLookupError):  # Slurm may have ended the step already
+            os.kill(first, signal.SIGKILL)  # MPI aborts after a broken connection, but these ranks use shared memory
+        cluster.wait_for(lambda: not is_running(3), "the failed node was not noticed")
+    finally:
+        cluster.start_node(3)  # later tests need it too
     assert set(cluster.wait(job, hurries=True).values()) == {"COMPLETED"}
     record = jobs.check(out)
     assert record.history["round"][-1] == n_rounds
