@@ -30,6 +30,8 @@ from goco_mpi.record.memory import node_bytes
 POLL_S = 50e-6
 """Sleep between two checks for messages where up to ``USUAL_RANKS_PER_CORE`` ranks share a core."""
 USUAL_RANKS_PER_CORE = 4
+CHECK_S = 200e-6
+"""Further sleep for each further rank of a core. A check takes about half of that if other ranks ran before it."""
 
 CLOCK_TRIALS = 5
 """Number of times that a rank requests the time of rank 0; the quickest answer counts."""
@@ -95,6 +97,7 @@ class Session(Ranks):
         self.fault_tolerant = process_failures.is_fault_tolerant()
         self.rank, self.size = private.Get_rank(), private.Get_size()
         self.hosts, self.ranks_on_node = places.result(private)
+        self._node_cores = launcher.node_cores()  # reads files, which is too slow for each check for messages
         self.members = Members(private, self.hosts, self.poll_s)
         try:
             self.members.presence.limits = limits.of_program(limit_of_environment(), answers.are_possible)
@@ -129,7 +132,7 @@ class Session(Ranks):
     @property
     def share_cores(self) -> bool:
         """See `Ranks`."""
-        return self.ranks_on_node > launcher.node_cores()
+        return self.ranks_on_node > self._node_cores
 
     @property
     def poll_s(self) -> float:
@@ -137,8 +140,8 @@ class Session(Ranks):
 
         If many ranks share a core, they sleep longer, as their checks alone would take all of its time.
         """
-        ranks_per_core = self.ranks_on_node / launcher.node_cores()
-        return POLL_S * max(1.0, ranks_per_core / USUAL_RANKS_PER_CORE) ** 2 if self.share_cores else 0.0
+        further_ranks = max(0.0, self.ranks_on_node / self._node_cores - USUAL_RANKS_PER_CORE)
+        return POLL_S + further_ranks * CHECK_S if self.share_cores else 0.0
 
     def __enter__(self) -> Session:
         return self

@@ -297,7 +297,8 @@ class TimelyRanks(SomeRanks):
                 if self._mail.is_moving and not (waited_s > SUSPECT_S and self._presence.rules.silent(SUSPECT_S)):
                     pause(n_tests, self._session.poll_s)
                 else:
-                    time.sleep(pause_s := min(1.5 * pause_s, self._longest_pause_s(waited_s)))
+                    pause_s = min(1.5 * pause_s, self._longest_pause_s(waited_s))
+                    time.sleep(max(pause_s, self._session.poll_s))
 
     def _longest_pause_s(self, waited_s: float) -> float:
         """Return the most that this rank sleeps between two tests. On shared cores they slow the awaited rank."""
