@@ -41,7 +41,7 @@ def leave_out_idle_ranks(ranks: Ranks) -> None:
     elif holders.keeps_majority(set(on_time) - holders.spares):
         idle = [place for place, rank in enumerate(on_time) if rank in holders.spares]
     if idle and ranks.can_spare(idle):
-        ranks.leave_out({place: slowness[place] for place in idle})
+        ranks.bypass({place: slowness[place] for place in idle})
 
 
 def leave_out_slow_readers(ranks: Ranks, source: Source) -> None:
@@ -49,7 +49,7 @@ def leave_out_slow_readers(ranks: Ranks, source: Source) -> None:
     if not source.on_root and any(ranks.can_spare([rank]) for rank in range(ranks.size)):
         seconds = source.reading_s or ranks.gather_or_raise(lambda: _probe(source, ranks))
         if slow := slow_ranks(seconds, ranks.can_spare, SLOW_READING, MIN_DELAY_S):
-            ranks.leave_out(slow)
+            ranks.bypass(slow)
 
 
 def slow_ranks(

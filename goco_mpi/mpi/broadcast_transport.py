@@ -125,7 +125,7 @@ class BroadcastTransport:
         return arrived
 
     def close(self, members: Members, phase: Phase = Phase.END) -> None:
-        """Answer the other ranks until all have ended, or are left out. Collective; see `Members.meet`."""
+        """Answer the other ranks until all have ended, or are excluded. Collective; see `Members.meet`."""
 
         def is_idle() -> bool:
             if not members.is_together:  # whose action has its own numbers of the ranks
@@ -147,7 +147,7 @@ class BroadcastTransport:
             self._comm.Free()
 
     def drop(self, ranks: Iterable[int]) -> bool:
-        """Continue without ranks that have failed or were left out; return whether any of them is new."""
+        """Continue without ranks that have failed or were excluded; return whether any of them is new."""
         if not (new := sorted(set(ranks) - self._missing)):
             return False
         self._missing.update(new)

@@ -105,12 +105,12 @@ class OutputDirectory:
 
     def _save(self, write: Callable[[Path, Check], None], name: str) -> str | None:
         if self._ranks.absent:
-            self.claim.leave_out(self._ranks.absent)
+            self.claim.exclude(self._ranks.absent)
         with contextlib.suppress(InputError):
             self.claim.check()
             write(self.path, self.claim.check)
             return None
-        self._ranks.stop_if_left_out()
+        self._ranks.stop_if_excluded()
         spare = atomic_files.spare_name(self.path)
         write(spare, lambda: None)
         changed = f"{self._option} {str(self.path)!r} has changed during the run"

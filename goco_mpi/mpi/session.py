@@ -20,7 +20,7 @@ from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.membership.presence import absent, answers, hosts_of, job_ranks_of
 from goco_mpi.mpi.membership.timely_ranks import TimelyRanks, Work
-from goco_mpi.mpi.membership.waiting import left_out_error, limit_of_environment
+from goco_mpi.mpi.membership.waiting import exclusion_error, limit_of_environment
 from goco_mpi.mpi.rank_places import RankPlaces
 from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
 from goco_mpi.pieces.ranks import Ranks
@@ -88,7 +88,7 @@ class Session(Ranks):
             check_job_size(parent.Get_size(), expected_ranks)
         exit_hooks.register()
         if absent and (needed := absent.intersection(job_ranks_of(parent))):
-            last_meeting.fail(left_out_error(hosts_of(needed)))
+            last_meeting.fail(exclusion_error(hosts_of(needed)))
         if parent == MPI.COMM_WORLD and not is_hurried:
             exit_hooks.needs_all_ranks(waits=True)
         places = RankPlaces(parent)  # at the same time as the next call
@@ -192,7 +192,7 @@ class Session(Ranks):
         """See `Ranks`."""
         self.members.give_way(error)
 
-    def stop_if_left_out(self) -> None:
+    def stop_if_excluded(self) -> None:
         """See `Ranks`."""
         self.members.presence.look()
 

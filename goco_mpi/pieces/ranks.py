@@ -60,7 +60,7 @@ class Ranks:
         Those of the ranks in the last timing for a deal.
     n_tries_of_timing : int
     late : mapping of int to float
-        The ranks of a larger group that `without_late` has left out, with their times relative to the median rank, or
+        The ranks of a larger group that `without_late` has bypassed, with their times relative to the median rank, or
         infinity. They make the same calls, and get their results, but add nothing. Their own ``rank`` is -1.
 
     Examples
@@ -183,7 +183,7 @@ class Ranks:
         """Return whether this is an action of `without_late` that can go on without some ranks."""
         return False
 
-    def leave_out(self, slowness: Mapping[int, float]) -> None:
+    def bypass(self, slowness: Mapping[int, float]) -> None:
         """Make spare ranks `late`. Their action ends here, and the others get new numbers. Collective."""
 
     def to_late(self, part: Callable[[int], T], senders: Iterable[int]) -> list[T]:
@@ -238,13 +238,13 @@ class Ranks:
 
     @property
     def absent(self) -> dict[int, str]:
-        """The hosts of the ranks that `together` has left out for their silence."""
+        """The hosts of the ranks that `together` has excluded for their silence."""
         return {}
 
     def give_way(self, error: BaseException) -> None:
         """Never return if an error comes from the disk of this node alone, and the other ranks can go on."""
 
-    def stop_if_left_out(self) -> None:
+    def stop_if_excluded(self) -> None:
         """Never return if the other ranks have gone on without this one."""
 
     def agreed(self, error: GocoError) -> GocoError:

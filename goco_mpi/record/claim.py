@@ -62,7 +62,7 @@ class Owner(msgspec.Struct, frozen=True):
         Whether the job may go on without that process.
     job, n_restarts
         The number of the batch job, if there is one, and how often Slurm has requeued it.
-    left_out : frozenset of int
+    excluded : frozenset of int
         The ranks of the job that must not write any more.
     """
 
@@ -74,7 +74,7 @@ class Owner(msgspec.Struct, frozen=True):
     is_fault_tolerant: bool = False
     job: str = ""
     n_restarts: int = 0
-    left_out: frozenset[int] = frozenset()
+    excluded: frozenset[int] = msgspec.field(default=frozenset(), name="left_out")
 
     def __str__(self) -> str:
         job = f"job {self.job}" if self.job else "another job"
@@ -209,7 +209,7 @@ class Claim:
         """Return where a rank writes in the second line. One that has replaced the owner comes last."""
         return TOKEN_BYTES * [*self._renewing, rank].index(rank)
 
-    def leave_out(self, ranks: Iterable[int]) -> None:
+    def exclude(self, ranks: Iterable[int]) -> None:
         """Take the claim from some ranks of this job, and become its owner. The root calls this before it writes.
 
         All files that are being written in the directory are cancelled.
@@ -217,10 +217,10 @@ class Claim:
         if self._ticket is None or self.is_lost():
             return
         file, owner = self._ticket
-        left_out = owner.left_out.union(map(int, ranks))
-        if left_out == owner.left_out:
+        excluded = owner.excluded.union(map(int, ranks))
+        if excluded == owner.excluded:
             return
-        owner = msgspec.structs.replace(_this_process(owner.is_fault_tolerant, owner.token), left_out=left_out)
+        owner = msgspec.structs.replace(_this_process(owner.is_fault_tolerant, owner.token), excluded=excluded)
         atomic_files.cancel_files(file.parent)
         with contextlib.suppress(OSError, ArgumentError):
             with atomic_files.atomic_file(file, durable=False) as opened:
@@ -246,12 +246,12 @@ class Claim:
                         opened.write(new_token().encode())
 
     def _is_shared(self, found: Owner | None, owner: Owner) -> bool:
-        return found is not None and found.token == owner.token and self._rank not in found.left_out
+        return found is not None and found.token == owner.token and self._rank not in found.excluded
 
     def is_lost(self) -> bool:
         """Return whether this rank must not write.
 
-        Another job has taken the directory, even if it has ended since. Or this job has ended, or left the rank out.
+        Another job has taken the directory, even if it has ended since. Or this job has ended, or excluded the rank.
         """
         if (ticket := self._ticket) is None or self.was_lost:
             return self.was_lost
@@ -290,7 +290,7 @@ class Claim:
         if not (self._has_taken or is_root) and not self._created:
             return
         if not self._has_taken:
-            self.leave_out(range(self._rank))
+            self.exclude(range(self._rank))
         if self._kept_until_s is not None:
             time.sleep(max(self._kept_until_s - time.monotonic(), 0.0))
         with contextlib.suppress(OSError):
@@ -299,7 +299,7 @@ class Claim:
                 for path in needless:
                     shutil.rmtree(path, ignore_errors=True)
                 (file, owner), self._ticket = self._ticket, None
-                if owner.left_out:  # their threads may have written since the status was deleted
+                if owner.excluded:  # their threads may have written since the status was deleted
                     status_files.end(file.parent)
                 file.unlink()
                 file.parent.rmdir()

@@ -19,7 +19,7 @@ MIN_COUNTED, MIN_JUDGED_STEPS = 0.5, 20
 """A rank has hardly counted if it has done so in less than this part of the steps, of at least so many."""
 OWN_DATA_ADVICE = (
     "If other ranks do not draw the same data, its data have too little weight in the result. Then let several ranks "
-    "draw each sample, give all ranks equal work, or leave out a slow node."
+    "draw each sample, give all ranks equal work, or do without a slow node."
 )
 
 

@@ -152,10 +152,10 @@ def _usual_seconds(paces: Sequence[Pace]) -> dict[float, float]:
     return {work: sorted(times)[(len(times) - 1) // 4] for work, times in samples.items() if len(times) > n_timed / 2}
 
 
-def _relative_time(pace: Pace, usual_s: Mapping[float, float], was_left_out: bool) -> float:
+def _relative_time(pace: Pace, usual_s: Mapping[float, float], was_bypassed: bool) -> float:
     """Return the median of a rank's times over the usual ones; NaN if it has too few."""
     ratios = [seconds / usual_s[work] for work, seconds in pace.seconds.items() if seconds and usual_s.get(work)]
-    n_needed = MIN_TIMED_AFTER_LOADING if was_left_out else MIN_TIMED if pace.n_own else 1
+    n_needed = MIN_TIMED_AFTER_LOADING if was_bypassed else MIN_TIMED if pace.n_own else 1
     return middle(ratios) if len(ratios) >= n_needed else math.nan
 
 

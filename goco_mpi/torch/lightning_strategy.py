@@ -99,7 +99,7 @@ class LightningStrategy(ParallelStrategy):  # type: ignore[misc]  # lightning ma
 
     @property
     def is_global_zero(self) -> bool:
-        """Whether this rank writes the checkpoints: rank 0, unless the job has left it out."""
+        """Whether this rank writes the checkpoints: rank 0, unless the job has excluded it."""
         return self._ranks.is_first
 
     @property

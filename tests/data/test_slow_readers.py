@@ -22,7 +22,7 @@ class Dealt(Ranks):
     def can_spare(self, ranks):
         return not any(set(self.holders.holders(piece)) <= set(ranks) for piece in range(self.holders.n_pieces))
 
-    def leave_out(self, slowness):
+    def bypass(self, slowness):
         self.late = slowness
 
 

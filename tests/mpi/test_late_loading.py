@@ -212,7 +212,7 @@ def test_the_others_parse_the_blocks_of_a_slow_reader_again(session, table, monk
 
 def test_the_only_holder_of_a_shard_is_never_late(session, table, monkeypatch):
     slow_processor(monkeypatch, session, 1)
-    monkeypatch.setattr(TimelyRanks, "leave_out", None)
+    monkeypatch.setattr(TimelyRanks, "bypass", None)
     assert train(table() | {"placement": {"replication": 1}}).success
 
 

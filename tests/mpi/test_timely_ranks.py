@@ -35,7 +35,7 @@ def test_all_ranks_end_in_one_attempt_whoever_gives_up_on_whom(session, monkeypa
         def action(ranks, slow=slow):
             of_all_kinds(ranks, session.rank)
             if slow < ranks.size and ranks.can_spare([slow]):
-                ranks.leave_out({slow: 2.0})
+                ranks.bypass({slow: 2.0})
             assert ranks.scatter(lambda place: ranks.on_time[place]) == session.rank
             done = ranks.share_tasks([range(ranks.size)] * 3, lambda task: task)
             return sorted(task for tasks in ranks.gather(list(done)) for task in tasks)
@@ -51,7 +51,7 @@ def test_all_ranks_end_in_one_attempt_whoever_gives_up_on_whom(session, monkeypa
 
 
 def test_a_late_rank_gets_the_values_as_they_were_sent(session):
-    ranks, _ = session.without_late(lambda ranks: ranks.leave_out({0: 2.0}), lambda late: True)
+    ranks, _ = session.without_late(lambda ranks: ranks.bypass({0: 2.0}), lambda late: True)
     arrays = [np.full(100_000, float(number)) for number in range(30)]
     if ranks.is_late:
         session.barrier()
@@ -66,7 +66,7 @@ def test_a_late_rank_gets_the_values_as_they_were_sent(session):
 
 def test_an_error_reaches_the_late_rank_and_one_that_is_on_time_prints_it(session):
     def action(ranks):
-        ranks.leave_out({0: 2.0})
+        ranks.bypass({0: 2.0})
         raise InputError("No rows.")
 
     with pytest.raises(InputError, match="No rows") as caught:

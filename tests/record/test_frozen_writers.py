@@ -104,7 +104,7 @@ def test_a_writer_frozen_in_any_line_does_no_harm(kind, wakes, tmp_path):
         first, second = job(out)
         wake = frozen_in_line(line, lambda: writer(out, "first", first.check), lambda: seen.append(texts(out)))
         if wakes != "after the job":
-            second.leave_out([0])
+            second.exclude([0])
         writer(out, "second", wake if wake and wakes == "during the write" else second.check)
         if wake and wakes == "before the release":
             wake()
@@ -156,8 +156,8 @@ def test_a_claim_outlives_rank_zero_and_ends_with_the_job(size, root, tmp_path, 
 
 def test_only_the_ranks_that_are_left_out_lose_the_claim(tmp_path):
     claims = job(tmp_path / "run", 4)
-    claims[1].leave_out([0, 2])
-    claims[0].leave_out([1])
+    claims[1].exclude([0, 2])
+    claims[0].exclude([1])
     assert [one.is_lost() for one in claims] == [True, False, True, False]
     for one in claims:
         one.close()

@@ -182,7 +182,7 @@ class GossipTransport:
         self._graph.Free()
 
     def _drop(self, ranks: list[int]) -> bool:
-        """Close the channels to ranks that have failed or were left out; return whether there are any."""
+        """Close the channels to ranks that have failed or were excluded; return whether there are any."""
         if ranks and self._exchange is not None:
             self._exchange.ranks_failed(ranks)
             for index, neighbor in enumerate(self.neighbors):

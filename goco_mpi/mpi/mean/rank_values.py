@@ -38,7 +38,7 @@ class RankValues:
 
     @property
     def is_first(self) -> bool:
-        """Whether all lower ranks were left out, so that this one writes the files."""
+        """Whether all lower ranks were excluded, so that this one writes the files."""
         return absent.issuperset(self._members.presence.job_ranks[: self.rank])
 
     def gather(self, value: Any) -> list[Any]:

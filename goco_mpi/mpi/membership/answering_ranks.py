@@ -65,7 +65,7 @@ class AnsweringRanks(SomeRanks):
             nonlocal error
             result, error, failure = tried(action, any_error) if ranks.root else (None, None, None)
             result, failure = ranks.gather((result, failure))[0]
-            cast("TimelyRanks", ranks).leave_faulty([failure])
+            cast("TimelyRanks", ranks).bypass_faulty([failure])
             return result, failure
 
         result, failure = self._attempt(on_root, ends_in_gather=True)

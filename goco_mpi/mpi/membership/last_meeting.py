@@ -24,8 +24,8 @@ from goco_mpi.mpi.polling import MAX_PAUSE_S
 from goco_mpi.mpi.start import MPI, REQUESTED_LEVEL
 from goco_mpi.protocol.membership.limits import VARIABLE, Phase
 
-LEFT_OUT_CODE = 75
-"""Exit code of a program that has left ranks out, whose own work may be missing: EX_TEMPFAIL of sysexits.h."""
+EXCLUSION_CODE = 75
+"""Exit code of a program that has excluded ranks, whose own work may be missing: EX_TEMPFAIL of sysexits.h."""
 LAST_REPORTS_S = 2.0
 """Longest wait for the last reports of other ranks. Some MPIs warn of messages that no rank has received."""
 SPARE_S = 4.0
@@ -48,7 +48,7 @@ class Job:
 
 
 def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_others: Callable[[], object]) -> None:
-    """Meet the other ranks for the last time. Abort the job if ranks were left out, and otherwise prepare the finalize.
+    """Meet the other ranks for the last time. Abort the job if ranks were excluded, and otherwise prepare the finalize.
 
     Parameters
     ----------
@@ -70,7 +70,7 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_ot
             await_others()
         _meet(groups, code)
         is_first = all(one.rules.rank < min(one.rules.reports, default=math.inf) for one in groups)
-        _end_without_absent(code or (0 if is_command else LEFT_OUT_CODE), is_first)
+        _end_without_absent(code or (0 if is_command else EXCLUSION_CODE), is_first)
     answers.end()
     for presence in tuple(presences):
         presence.close()
@@ -125,7 +125,7 @@ def watchdog(presence: Presence, phase: Phase) -> Iterator[None]:
             waited_s += WATCH_S
             if waited_s >= presence.limit_s(phase) + SPARE_S:
                 _print(f"goco: a rank froze while MPI made a communicator. The job ends after {waited_s:g} s.")
-                os._exit(LEFT_OUT_CODE)
+                os._exit(EXCLUSION_CODE)
 
     with contextlib.suppress(RuntimeError):  # Python starts no thread at its exit
         threading.Thread(target=watch, name="goco_mpi.watchdog", daemon=True).start()

@@ -15,7 +15,7 @@ from goco_mpi.mpi.membership import last_meeting
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.membership.presence import Presence, answers
-from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, exclude, left_out_error
+from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, exclude, exclusion_error
 from goco_mpi.mpi.polling import MAX_PAUSE_S, pause
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.membership.limits import Phase
@@ -74,7 +74,7 @@ class Members:
 
     @property
     def missing(self) -> Missing:
-        """The ranks that were left out or have failed, as far as this one knows."""
+        """The ranks that were excluded or have failed, as far as this one knows."""
         return self._rules.missing
 
     @property
@@ -237,7 +237,7 @@ class Members:
     def require_all(self) -> None:
         """End the job, or raise the error of MPI, if any rank is missing."""
         if self.missing.absent:
-            last_meeting.fail(left_out_error(self.presence.hosts_of(self.missing.absent)))
+            last_meeting.fail(exclusion_error(self.presence.hosts_of(self.missing.absent)))
         if self.missing.failed and process_failures.FailedRanks(self.presence.comm).update():
             raise MPI.Exception(MPI.ERR_PROC_FAILED)
 

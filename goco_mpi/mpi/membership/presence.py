@@ -37,7 +37,7 @@ presences: list[Presence] = []
 hosts: dict[int, str] = {}
 """The known hosts, by rank in the job."""
 absent: set[int] = set()
-"""The ranks of the job that were left out, in any group."""
+"""The ranks of the job that were excluded, in any group."""
 abandoned: list[object] = []
 """Open requests to missing ranks, with their buffers. MPI uses these if such a rank wakes up."""
 
@@ -101,7 +101,7 @@ class Presence:
         return hosts_of(self.job_ranks[rank] for rank in ranks)
 
     def look(self) -> None:
-        """Receive and send reports, without waiting. A rank that finds itself left out stops here."""
+        """Receive and send reports, without waiting. A rank that finds itself excluded stops here."""
         with lock:
             if self not in presences:
                 return
@@ -263,7 +263,7 @@ def hosts_of(job_ranks: Iterable[int]) -> dict[int, str]:
 
 
 def _stay_out() -> NoReturn:
-    """Stop all threads of a rank that was left out, so that it writes nothing. Without ULFM an exit ends the job."""
+    """Stop all threads of a rank that was excluded, so that it writes nothing. Without ULFM an exit ends the job."""
     while not process_failures.is_fault_tolerant():
         os.kill(os.getpid(), signal.SIGSTOP)
     os._exit(0)

@@ -152,7 +152,7 @@ class TimelyRanks(SomeRanks):
         """See `Ranks`."""
         return self._can_spare({*self.late, *(self._on_time[rank] for rank in ranks)})
 
-    def leave_out(self, slowness: Mapping[int, float]) -> None:
+    def bypass(self, slowness: Mapping[int, float]) -> None:
         """See `Ranks`."""
         self._confirm()
         self._rules.late = {**self.late, **{self._on_time[rank]: factor for rank, factor in slowness.items()}}
@@ -162,10 +162,10 @@ class TimelyRanks(SomeRanks):
 
     def raise_first(self, failures: Sequence[Failure | None], own: Exception | None, any_error: bool) -> None:
         """See `Ranks`."""
-        self.leave_faulty(failures)
+        self.bypass_faulty(failures)
         super().raise_first(failures, own, any_error)
 
-    def leave_faulty(self, failures: Sequence[Failure | None]) -> None:
+    def bypass_faulty(self, failures: Sequence[Failure | None]) -> None:
         """Begin a new attempt without the ranks whose disk has failed, if that is possible."""
         faults = {self._on_time[place]: one[1] for place, one in enumerate(failures) if one and one[0] is DiskError}
         if faults and self._rules.can_give_up(set(faults)):

@@ -146,7 +146,7 @@ class RankWait:
         if self._phase not in (*ENDS, Phase.SHARE):
             notices.note_wait(self.waited_s)
             if excluded and needs(set(excluded)):
-                self._fail(left_out_error(presence.hosts_of(excluded)))
+                self._fail(exclusion_error(presence.hosts_of(excluded)))
         with lock:
             self._look()
             self._rules.ask()
@@ -223,9 +223,9 @@ def exclude(presence: Presence, ranks: list[int], fact: str) -> None:
         presence.look()
 
 
-def left_out_error(hosts: dict[int, str]) -> SilenceError:
+def exclusion_error(hosts: dict[int, str]) -> SilenceError:
     """Return the error of a call that needs ranks which were excluded before."""
-    return SilenceError(f"This call needs {hosts_text(hosts)}, which the job has left out. Start it again.", hosts)
+    return SilenceError(f"This call needs {hosts_text(hosts)}, which the job has excluded. Start it again.", hosts)
 
 
 def _duration(limit: Limit, seconds: float) -> str:

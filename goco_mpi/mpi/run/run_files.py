@@ -164,7 +164,7 @@ class RunDirectory(OutputDirectory):
         from goco_mpi.record.run_directory import write_run
 
         def check_all() -> None:
-            self._session.stop_if_left_out()
+            self._session.stop_if_excluded()
             check()
 
         def write(outcome: Outcome) -> dict[str, Any]:
@@ -173,7 +173,7 @@ class RunDirectory(OutputDirectory):
             replaces = self.force or self.resume or is_begun or self._result_of_job() is not None
             return write_run(path, config, of_job, outcome, replaces, check_all, judge)
 
-        self._session.stop_if_left_out()
+        self._session.stop_if_excluded()
         try:
             return write(outcome)
         except RunError:

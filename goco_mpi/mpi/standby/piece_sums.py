@@ -295,7 +295,7 @@ class PieceSums(SumDriver):
         super().__init__(session, holders, in_program=True)
 
     def end(self, time_limit_s: float | None = None) -> None:
-        """Close the sums, and leave out ranks that are later than a limit, by default that of the sums. Collective."""
+        """Close the sums, and exclude ranks that are later than a limit, by default that of the sums. Collective."""
         if time_limit_s is not None:
             self._session.members.presence.limits = limits.of_sums(limit_of_environment(), time_limit_s)
         self.close()

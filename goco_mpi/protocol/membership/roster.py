@@ -27,7 +27,7 @@ class Standing(enum.Enum):
     SILENT = "did not answer"
     ENDED = "has ended"
     FAILED = "has failed"
-    EXCLUDED = "was left out"
+    EXCLUDED = "was excluded"
 
 
 class Missing(NamedTuple):
