@@ -11,7 +11,7 @@ from goco_mpi.cli.model_pass import ModelPass, run_command
 from goco_mpi.data.tasks import notify
 
 if TYPE_CHECKING:
-    from goco_mpi.estimators.model_scores import Scores
+    from goco_mpi.estimators.block_scores import Scores
     from goco_mpi.pieces.ranks import Ranks
 
 TITLES = {"log_loss": "log loss", "auc": "AUC", "r2": "R2", "d2": "D2"}
@@ -28,7 +28,7 @@ class _Scoring:
 
     def run(self, ranks: Ranks) -> None:
         """Score all rows, and print the result on rank 0. Collective."""
-        from goco_mpi.estimators.model_scores import ClassScores, ClassWins, RegressionScores
+        from goco_mpi.estimators.block_scores import ClassScores, ClassWins, RegressionScores
 
         model, wins = self._pass.model, None
         sums = ClassScores(model) if model.labels else RegressionScores(model)

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.config import error_conditions
+from goco_mpi.config import standard_error_rules
 from goco_mpi.config.data_keys import AUTO_CATEGORIES
 from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.schema import (
@@ -43,8 +43,8 @@ def resolve(config: RunConfig) -> RunConfig:
         If keys do not go together.
     """
     method, options = method_class(config.method.kind), config.method
-    if config.model.standard_errors and (obstacles := error_conditions.of_keys(config)):
-        raise InputError(error_conditions.refusal(error_conditions.KEY, obstacles))
+    if config.model.standard_errors and (obstacles := standard_error_rules.of_keys(config)):
+        raise InputError(standard_error_rules.refusal(standard_error_rules.KEY, obstacles))
     _check_effects(config)
     if method.exchange == "central":
         config = replace(config, topology=TopologyConfig(kind="star"))

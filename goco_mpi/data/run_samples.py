@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute import vectors
-from goco_mpi.config import error_conditions
+from goco_mpi.config import standard_error_rules
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.schema import replace as replace_keys
 from goco_mpi.core.methods import method_class
@@ -300,11 +300,11 @@ def _encoding_of(source: Source) -> Encoding | None:
 def _check_errors(config: RunConfig, source: Source) -> None:
     """Refuse data without standard errors. The keys are checked again, as ``model.kind`` may have been a guess."""
     categorical = encoding.categorical if (encoding := _encoding_of(source)) else ()
-    found = error_conditions.of_keys(config)
-    found |= error_conditions.of_features(source.n_features, [one.name for one in categorical if one.n_hashes])
+    found = standard_error_rules.of_keys(config)
+    found |= standard_error_rules.of_features(source.n_features, [one.name for one in categorical if one.n_hashes])
     is_unstated = source.has_weights and config.path.weights_are_counts is None
-    if found := found | error_conditions.of_weights(is_unstated, error_conditions.COUNTS_KEY):
-        raise InputError(error_conditions.refusal(error_conditions.KEY, found))
+    if found := found | standard_error_rules.of_weights(is_unstated, standard_error_rules.COUNTS_KEY):
+        raise InputError(standard_error_rules.refusal(standard_error_rules.KEY, found))
 
 
 def _check_offsets(objective: Objective, source: Source) -> None:

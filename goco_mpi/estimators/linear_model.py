@@ -23,7 +23,7 @@ from sklearn.utils.validation import check_is_fitted
 from goco_mpi.compute.vectors import Array
 from goco_mpi.data.named_warnings import explained
 from goco_mpi.errors import ArgumentError, InputError, out_of_memory
-from goco_mpi.estimators import fit_errors
+from goco_mpi.estimators import standard_error_fits
 from goco_mpi.estimators.checks import check_positive
 from goco_mpi.estimators.comm_parameter import WithComm
 from goco_mpi.estimators.contrasts import columns_of
@@ -131,7 +131,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         if not isinstance(self.out, str | Path | None) or self.out == "":
             raise ArgumentError(f"out must be the path of a directory, or None. Got {self.out!r}.")
         if self.standard_errors is not None:
-            fit_errors.check_parameters(self, self._without_penalty())
+            standard_error_fits.check_parameters(self, self._without_penalty())
 
     def _without_penalty(self) -> str:
         """Return the change of the parameters that removes the penalty; empty if there is none."""
@@ -151,7 +151,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
         for name in ("_covariance", "covariance_", "standard_errors_", "intercept_error_"):
             self.__dict__.pop(name, None)
         if self.standard_errors is not None:
-            fit_errors.check_rows(self, data, losses)
+            standard_error_fits.check_rows(self, data, losses)
         if self.standardize or data.standardize:
             scales = deviations(data)
             losses = [replace(loss, scales=scales) for loss in losses]
@@ -201,7 +201,7 @@ class LinearModel(WithComm, BaseEstimator):  # type: ignore[misc]  # scikit-lear
             )
             table, prepared = np.hstack([fit.table for fit in found]), data.preparation
             if self.standard_errors is not None and found[0].warning != UNFINISHED.format(max_rounds):
-                prepared = fit_errors.with_covariance(self, data, losses[0], table)
+                prepared = standard_error_fits.with_covariance(self, data, losses[0], table)
                 self._covariance: Any = Covariance.stored(prepared)
             progress.finish(table, doubts(found, prepared), prepared)
         return found

@@ -18,8 +18,8 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import ArgumentError
 from goco_mpi.estimators.checks import check_positive
 from goco_mpi.estimators.comm_parameter import WithComm
-from goco_mpi.estimators.covariance import Covariance, covariance_of
 from goco_mpi.estimators.fit_input import FitInput, fit_input, new_features
+from goco_mpi.estimators.row_covariance import RowCovariance, covariance_of
 from goco_mpi.linear.objectives.gram import row_norms
 from goco_mpi.linear.objectives.matrix import Matrix
 from goco_mpi.pieces.sums import Computation, Sums, agreed
@@ -130,7 +130,7 @@ class PCA(WithComm, sklearn.decomposition.PCA):  # type: ignore[misc]
         n_others = min(self.n_samples_, len(self.mean_)) - self.n_components_
         self.noise_variance_ = self.mean_.dtype.type(max(unexplained, 0.0) / n_others if n_others else 0.0)
 
-    def _decompose(self, covariance: Covariance, is_sparse: bool) -> Sums[tuple[int, Array, Array]]:
+    def _decompose(self, covariance: RowCovariance, is_sparse: bool) -> Sums[tuple[int, Array, Array]]:
         """Return the number of components, and at least as many eigenvalues and vectors."""
 
         def largest(n: int) -> Sums[tuple[Array, Array]]:

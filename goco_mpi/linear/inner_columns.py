@@ -26,16 +26,16 @@ PRIOR_ROWS = 0.5
 """Rows of each outcome that a group gains, so that its effect is finite."""
 
 
-class Members(NamedTuple):
+class GroupFeatures(NamedTuple):
     """Features, each with one of its groups."""
 
     groups: NDArray[np.int32]
     features: NDArray[np.int32]
     n_groups: int
 
-    def chosen(self, index: NDArray[np.bool_]) -> Members:
+    def chosen(self, index: NDArray[np.bool_]) -> GroupFeatures:
         """Return some of them."""
-        return Members(self.groups[index], self.features[index], self.n_groups)
+        return GroupFeatures(self.groups[index], self.features[index], self.n_groups)
 
     def by_group(self, table: Array) -> Array:
         """Return for each group the sum of the rows of its features."""
@@ -90,7 +90,7 @@ def with_effects_outside(table: Array, groups: NDArray[np.int32], known: Categor
     """
     found, n_features = table.copy(), len(table) - 1
     for place in dict.fromkeys(groups[0].tolist()):
-        members = Members(groups[1, groups[0] == place], groups[2, groups[0] == place], int(groups[1].max()) + 1)
+        members = GroupFeatures(groups[1, groups[0] == place], groups[2, groups[0] == place], int(groups[1].max()) + 1)
         is_inner = (known.starts[place] <= members.features) & (members.features < known.starts[place + 1])
         inner, outer = members.chosen(is_inner), members.chosen(~is_inner)
         cells, n_outer = np.unique(inner.features), outer.by_group(np.ones((n_features, 1)))
@@ -112,7 +112,7 @@ def with_effects_outside(table: Array, groups: NDArray[np.int32], known: Categor
     return found
 
 
-def _beside_zeros(table: Array, inner: Members, known: Categories) -> Array:
+def _beside_zeros(table: Array, inner: GroupFeatures, known: Categories) -> Array:
     """Return the numbers that move after an L1 penalty. It has found that the outer effects of an exact 0 are right."""
     weights = known.sizes
     if known.counts is not None:
@@ -123,7 +123,7 @@ def _beside_zeros(table: Array, inner: Members, known: Categories) -> Array:
     )
 
 
-def _effects(totals: Array, inner: Members, cells: NDArray[np.int32], known: Categories) -> tuple[Array, Array]:
+def _effects(totals: Array, inner: GroupFeatures, cells: NDArray[np.int32], known: Categories) -> tuple[Array, Array]:
     """Return a level and an effect of each group, whose sums come close to the total coefficients of the cells."""
     if known.counts is None:
         level = np.average(totals[cells], axis=0, weights=known.sizes[cells])
@@ -152,7 +152,7 @@ def _effects(totals: Array, inner: Members, cells: NDArray[np.int32], known: Cat
     return level - level.mean(), effects - effects.mean(axis=1, keepdims=True)
 
 
-def _pooled_effects(counts: Array, inner: Members, is_regression: bool) -> Array:
+def _pooled_effects(counts: Array, inner: GroupFeatures, is_regression: bool) -> Array:
     """Return the effects with which each group expects its counts, by iterative proportional fitting."""
     observed, effects = inner.by_group(counts) + PRIOR_ROWS, np.zeros((inner.n_groups, counts.shape[1]))
     n_links = np.bincount(inner.features).max()
@@ -165,7 +165,7 @@ def _pooled_effects(counts: Array, inner: Members, is_regression: bool) -> Array
     return rounded_log(np.exp(effects))
 
 
-def _regression(values: Array, inner: Members, weights: Array) -> Array:
+def _regression(values: Array, inner: GroupFeatures, weights: Array) -> Array:
     """Return a column with the smallest numbers for the groups whose sums come closest to the values.
 
     These are conjugate gradients. Those of scipy call BLAS, whose last bits depend on the processor, but all ranks of a

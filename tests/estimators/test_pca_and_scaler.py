@@ -11,7 +11,6 @@ from sklearn import decomposition, preprocessing
 
 from goco_mpi import PCA, StandardScaler
 from goco_mpi.compute import threads
-from goco_mpi.estimators import covariance
 from goco_mpi.mpi import launcher
 
 

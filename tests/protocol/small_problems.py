@@ -44,7 +44,7 @@ SLICED = {
     f"{SOLVERS}hessian_plan.MAX_JOINT": 0,
     **WIDE,
 }
-SEARCH = {"goco_mpi.estimators.covariance.MIN_WIDE": 4}
+SEARCH = {"goco_mpi.estimators.row_covariance.MIN_WIDE": 4}
 
 
 class Linear:

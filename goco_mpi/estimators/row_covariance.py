@@ -25,7 +25,7 @@ MIN_RESOLVED = 1e-11
 """Eigenvalue, relative to the largest one, that products still resolve."""
 
 
-def covariance_of(data: FitInput) -> Sums[Covariance]:
+def covariance_of(data: FitInput) -> Sums[RowCovariance]:
     """Return the covariance, after the sums for its means.
 
     Raises
@@ -38,10 +38,10 @@ def covariance_of(data: FitInput) -> Sums[Covariance]:
     n_rows = round((yield data.sum("rows", lambda rows, _: rows.n_rows))[0])
     if n_rows < 2:
         raise ArgumentError("X must have at least 2 rows for a variance. Got 1 sample.")
-    return Covariance(rows, moments, n_rows)
+    return RowCovariance(rows, moments, n_rows)
 
 
-class Covariance:
+class RowCovariance:
     """The sample covariance.
 
     Attributes
