@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.compatibility import has_own_steps, with_ranks, with_rates
 from goco_mpi.config.given_weights import check_method
 from goco_mpi.config.late_ranks import check_freezes, injection, with_deadlines
@@ -50,7 +50,6 @@ if TYPE_CHECKING:
     from goco_mpi.linear.solvers.fixed_preconditioner import FixedPreconditioner
     from goco_mpi.linear.standard_errors import ErrorPlan
 
-Array = NDArray[np.float64]
 
 MAX_CHECKED_NUMBERS = 1 << 22
 

@@ -23,10 +23,10 @@ from functools import cached_property
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.placement import Placement, cyclic_order
 from goco_mpi.errors import InputError, check_one_of
 
-Array = NDArray[np.float64]
 Mask = NDArray[np.bool_]
 
 KINDS = ("fractional_repetition", "cyclic")

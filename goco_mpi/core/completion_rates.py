@@ -29,9 +29,8 @@ from __future__ import annotations
 from math import exp, lgamma
 
 import numpy as np
-from numpy.typing import NDArray
 
-Array = NDArray[np.float64]
+from goco_mpi.compute.vectors import Array
 
 KINDS = ("stated", "counted", "recent", "live")
 

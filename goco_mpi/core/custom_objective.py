@@ -9,11 +9,10 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.step_size import difference_step
 from goco_mpi.errors import InputError
-
-Array = NDArray[np.float64]
 
 MAX_SAMPLE = 30
 """Items of a container from which its size is estimated."""

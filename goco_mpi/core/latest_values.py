@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 
 import numpy as np
-from numpy.typing import NDArray
 
-Array = NDArray[np.float64]
+from goco_mpi.compute.vectors import Array
 
 
 class LatestValues:

@@ -12,14 +12,13 @@ from typing import Self
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.step_size import difference_step
 from goco_mpi.errors import InputError
 from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.linear.objectives.features import nbytes
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.problem import CustomProblem, Problem
-
-Array = NDArray[np.float64]
 
 
 class LocalObjective(ABC):

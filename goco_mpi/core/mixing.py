@@ -6,12 +6,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import growing_age
 from goco_mpi.core.timetable import Timetable
-
-Array = NDArray[np.float64]
 
 
 @dataclass(frozen=True)

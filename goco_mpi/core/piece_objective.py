@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterator, Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.local_objective import Array, RowObjective
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.linear.objectives import Objective, WeightedRows
 
 

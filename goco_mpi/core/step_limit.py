@@ -14,12 +14,8 @@ While it applies, the shards of late workers have too little weight. It ceases t
 
 from __future__ import annotations
 
-import numpy as np
-from numpy.typing import NDArray
-
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core import completion_rates
-
-Array = NDArray[np.float64]
 
 PRIOR_LATE_WEIGHT = 0.1
 """Added to the observed and the expected weight of late neighbours, so that rho starts at 0."""

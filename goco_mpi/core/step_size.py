@@ -6,11 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 import numpy as np
-from numpy.typing import NDArray
 
 from goco_mpi.compute.random_streams import Purpose, stream
-
-Array = NDArray[np.float64]
+from goco_mpi.compute.vectors import Array
 
 STABLE = 2.0
 """Largest step size times curvature with which gradient descent on a quadratic does not diverge."""

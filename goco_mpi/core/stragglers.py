@@ -16,6 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.random_streams import Purpose, edge_uniforms, stream, uniform, uniforms
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core import table
 from goco_mpi.core.table import FINITE, NOT_NEGATIVE, Number, Probability, Seconds, Table, one_of, only_with
 from goco_mpi.errors import InputError, check_range
@@ -29,8 +30,6 @@ preconditioned classification ignored the weights, and there was no `StepLimit`.
 over from a silent rank only slowly, and in ``push_pull`` never, and exact GOCO had a `Reach` that was plain. In version
 3 observed rates ignored that a slow rank's message is mixed twice, and a wrapper hid that its method ``remembers``.
 In version 4 there was no `Silence`. A replay needs its run's version."""
-
-Array = NDArray[np.float64]
 
 
 class Injection(Table, frozen=True):

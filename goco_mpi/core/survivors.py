@@ -17,12 +17,11 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core import encoding
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.schedule import unreached
 from goco_mpi.core.topology import Topology
-
-Array = NDArray[np.float64]
 
 LOST_SHARD = "lost_shard"
 DISCONNECTED = "disconnected"

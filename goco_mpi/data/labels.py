@@ -8,10 +8,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError
 from goco_mpi.pieces.ranks import Ranks
-
-Array = NDArray[np.float64]
 
 MAX_CLASSES = 1 << 16
 

@@ -13,6 +13,7 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.files.block_files import Block, BlockFiles
 from goco_mpi.data.files.text_files import TextFiles
@@ -23,7 +24,6 @@ from goco_mpi.data.readers.formats import TABLES, find_files, open_table
 from goco_mpi.data.readers.svmlight import parse_lines
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import take, texts
-from goco_mpi.data.tables.cells import Array
 from goco_mpi.data.tables.columns import ROLES, Column, Plan, listed
 from goco_mpi.data.tables.encoding import Encoding, other_spellings, reading_keys
 from goco_mpi.data.tables.new_rows import with_decimal, with_keys

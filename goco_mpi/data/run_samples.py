@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute import vectors
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config import standard_error_rules
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.config.schema import replace as replace_keys
@@ -41,7 +42,6 @@ from goco_mpi.record import hardware, memory
 if TYPE_CHECKING:
     from goco_mpi.data.tables.encoding import Encoding
 
-Array = NDArray[np.float64]
 
 MAX_PARAMS = 2**31
 

@@ -13,12 +13,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.data.row_numbers import Rows, count
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.objectives.features import entries_of
 from goco_mpi.pieces.ranks import Ranks, equal_part
-
-Array = NDArray[np.float64]
 
 BLOCK_BYTES = 1 << 18
 """Size of the float64 blocks that dense features are processed in: they fit into the processor's cache."""

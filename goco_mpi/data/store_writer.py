@@ -13,6 +13,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.config.store_manifest import MANIFEST, SCHEMA_VERSION, Manifest, write_manifest
 from goco_mpi.data import store_format
@@ -24,7 +25,6 @@ from goco_mpi.errors import RunError
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.atomic_files import atomic_directory, check_output
 
-Array = NDArray[np.float64]
 Progress = Callable[[str, int, int], None]
 
 BLOCK_BYTES = 32 << 20

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-Array = NDArray[np.float64]
+from goco_mpi.compute.vectors import Array
 
 MAX_QUANTILES, MAX_POINTS = 1 << 17, 1 << 20
 """Scores that one level of a summary keeps of each class, and of all classes."""

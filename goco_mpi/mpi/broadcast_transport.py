@@ -13,6 +13,7 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.membership.presence import EMPTY_TESTS, abandoned, attend
 from goco_mpi.mpi.polling import pause
@@ -21,8 +22,6 @@ from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.array_messages import Message, decode, encode, header, n_bytes
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.membership.limits import Phase
-
-Array = NDArray[np.float64]
 
 MAX_SHORT_BYTES = 1 << 16
 """Longer values follow their header in messages of their own. They need no copy if they are read-only."""

@@ -7,13 +7,11 @@ from collections.abc import Callable
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.mixing import Received
 from goco_mpi.protocol.counters import ExchangeCounts
 from goco_mpi.protocol.exchange import VectorExchange
-
-Array = NDArray[np.float64]
 
 N_STATUS_NUMBERS = 3
 """Numbers that are summed behind the vector: the loss, ranks that leave the run, ranks that ask for a checkpoint."""

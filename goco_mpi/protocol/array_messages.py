@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-Array = NDArray[np.float64]
+from goco_mpi.compute.vectors import Array
 
 N_FIXED_FIELDS = 7
 """Fields of a message before the shape of its value: kind with label, round, number, answers, number of parts, bytes

@@ -7,14 +7,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import numpy as np
-from numpy.typing import NDArray
-
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.mixing import Received
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.counters import ExchangeCounts
-
-Array = NDArray[np.float64]
 
 MAX_ROUNDS_BEHIND = 1
 """Rounds that a rank may be behind its neighbours. If it is further behind, it exchanges vectors in the middle of its

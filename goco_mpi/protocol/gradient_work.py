@@ -7,8 +7,8 @@ from dataclasses import astuple, dataclass, field
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import Encoding, Gradient
 from goco_mpi.core.methods.base import Task
@@ -17,8 +17,6 @@ from goco_mpi.protocol.counters import GradientCounts
 
 if TYPE_CHECKING:
     from goco_mpi.core.minibatches import Batch
-
-Array = NDArray[np.float64]
 
 
 @dataclass(slots=True)

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.core.received_weights import Given, Tally
 from goco_mpi.protocol.counters import CumulativeCost, GradientCounts, RunCounts
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from goco_mpi.protocol.exchange import Exchange
     from goco_mpi.protocol.gradient_work import FinishedGradient
 
-Array = NDArray[np.float64]
 
 HOOKS = ("poll", "before_round", "before_send", "before_mix", "after_round")
 DIVERGED_SQUARED_NORM = 1e200

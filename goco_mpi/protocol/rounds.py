@@ -20,6 +20,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import Attendance, Comeback
 from goco_mpi.core.methods import Encoding, Method, State, WorkerContext
 from goco_mpi.core.methods.base import skips_shards, unwrapped
@@ -31,8 +32,6 @@ from goco_mpi.protocol.exchange import VectorExchange
 from goco_mpi.protocol.gradient_work import FinishedGradient, GradientWork
 from goco_mpi.protocol.observed_rounds import Rounds, has_diverged
 from goco_mpi.protocol.observer import Observer
-
-Array = NDArray[np.float64]
 
 TIMED_GRADIENTS = 256
 

@@ -5,13 +5,12 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.protocol.counters import CumulativeCost
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.events import NONE, EventLog
-
-Array = NDArray[np.float64]
 
 SNAPSHOT_BYTES = 64 << 20
 """Memory for snapshots; with more of them, every other one is dropped."""

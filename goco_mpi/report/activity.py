@@ -9,11 +9,10 @@ from enum import IntEnum
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.record.events import NONE, Events
 from goco_mpi.report.message_ages import NOT_DUE
 from goco_mpi.report.timeline import MIXED, OFFERED, WAITED
-
-Array = NDArray[np.float64]
 
 SLOW_GRADIENT_RATIO = 2.0
 """A gradient is slow if it takes this many times as long as the median gradient."""

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 import numpy as np
-from numpy.typing import NDArray
 
-Array = NDArray[np.float64]
+from goco_mpi.compute.vectors import Array
+
 History = Mapping[str, Array]
 """Columns of ``history.csv``, and ``passes`` (`goco_mpi.report.comparison.history_of`)."""
 

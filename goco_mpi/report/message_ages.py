@@ -7,11 +7,10 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import growing_age
 from goco_mpi.core.schedule import Schedule
 from goco_mpi.record.events import NONE, Events
-
-Array = NDArray[np.float64]
 
 UNKNOWN = np.iinfo(np.int32).max
 """Age of a vector that never arrived, or that was sent before the recorded events."""

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import is_regression
 from goco_mpi.record import fit_directory
 from goco_mpi.record.run_directory import read_run
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
     from goco_mpi.report.sections import PageFigure
 
-Array = NDArray[np.float64]
 
 MAX_ROWS, BAR = 25, 20
 MAX_LABELLED_VALUES = 6

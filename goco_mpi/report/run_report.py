@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.default_method import EXACT
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.reading import flat, parse_config
@@ -28,8 +29,6 @@ from goco_mpi.report import activity, message_ages, standby_work
 from goco_mpi.report.activity import SLOW_GRADIENT_RATIO, Activity
 from goco_mpi.report.curves import measure
 from goco_mpi.report.findings import RunFacts
-
-Array = NDArray[np.float64]
 
 N_INTERVALS = 240
 """Number of intervals for the activity of the ranks, the columns of the activity map."""

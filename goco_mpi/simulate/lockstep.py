@@ -13,8 +13,8 @@ from itertools import repeat
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.master import MASTER, write_message
 from goco_mpi.core.minibatches import Batch
@@ -25,7 +25,6 @@ from goco_mpi.protocol.gradient_work import GradientWork
 from goco_mpi.protocol.observed_rounds import has_diverged
 from goco_mpi.simulate.matrix_rounds import Count, Observe
 
-Array = NDArray[np.float64]
 Deliver = Callable[[Sequence[Array], int], Iterable[list[Received]]]
 """(messages of all workers, round) -> inbox of each worker"""
 

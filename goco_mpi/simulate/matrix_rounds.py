@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.stragglers import StragglerModel
@@ -18,7 +18,6 @@ from goco_mpi.errors import divergence
 from goco_mpi.simulate.matrix.base import StackedMethod
 from goco_mpi.simulate.matrix.matrix_gradients import StackedGradients
 
-Array = NDArray[np.float64]
 Observe = Callable[[int, Array], bool]
 Count = Callable[[int], object]
 

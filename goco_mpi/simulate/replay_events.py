@@ -15,6 +15,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods import Gradient, Method, State, WorkerContext
 from goco_mpi.core.minibatches import Batch
 from goco_mpi.core.mixing import Mixing, Received
@@ -23,7 +24,6 @@ from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.protocol.gradient_work import FinishedGradient
 from goco_mpi.record.events import NONE, EventLog, Events
 
-Array = NDArray[np.float64]
 _Sent = tuple[int, int, int]
 """A message, as (sender, step of the sender, hop)"""
 

@@ -23,6 +23,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import batch, step_schedule
 from goco_mpi.config.reading import recorded_config
 from goco_mpi.config.schema import RunConfig
@@ -53,8 +54,6 @@ from goco_mpi.record.run_directory import (
 )
 from goco_mpi.simulate.preconditioner_set_up import PreconditionerSetUp
 from goco_mpi.simulate.replay_events import Start, replay_allreduce, replay_gossip, replay_sums
-
-Array = NDArray[np.float64]
 
 TOLERANCE = 1e-12
 """Largest allowed difference from the recorded parameters, relative to their largest element."""

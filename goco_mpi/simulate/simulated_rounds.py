@@ -8,8 +8,8 @@ from dataclasses import replace
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.layout import (
     batch,
@@ -47,8 +47,6 @@ from goco_mpi.simulate.matrix.matrix_adaptive_weights import StackedAdaptiveWeig
 from goco_mpi.simulate.matrix.matrix_gradients import StackedGradients
 from goco_mpi.simulate.matrix_rounds import Count, Observe, simulate
 from goco_mpi.simulate.preconditioner_set_up import PreconditionerSetUp
-
-Array = NDArray[np.float64]
 
 
 class Simulation:

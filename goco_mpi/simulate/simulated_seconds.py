@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.layout import batch
 from goco_mpi.config.schema import RunConfig
@@ -23,8 +23,6 @@ from goco_mpi.record.outcome import Outcome
 from goco_mpi.simulate.simulated_rounds import Simulation
 from goco_mpi.simulate.timed import Network, Pacing
 from goco_mpi.simulate.traces import read_traces
-
-Array = NDArray[np.float64]
 
 
 def cost_model(config: RunConfig, rows_each: float) -> CostModel:

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.reading import parse_config
 from goco_mpi.config.schema import RunConfig
@@ -26,8 +26,6 @@ from goco_mpi.record.events import NONE, Events
 from goco_mpi.record.gradient_seconds import mean_gradient_s
 from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.run_directory import RunRecord, read_params, read_run, read_tables
-
-Array = NDArray[np.float64]
 
 MIN_GRADIENT_S = 1e-9
 LATENCY_PERCENTILE = 25.0

@@ -14,11 +14,12 @@ import numpy as np
 import scipy.sparse as sp
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.mixing import age_limit
 from goco_mpi.core.stragglers import StragglerModel
 from goco_mpi.simulate.matrix import matrix_form
-from goco_mpi.simulate.matrix.base import Array, Finished, Links, StackedMethod
+from goco_mpi.simulate.matrix.base import Finished, Links, StackedMethod
 from goco_mpi.simulate.matrix.matrix_exact_diffusion import StackedExactDiffusion
 from goco_mpi.simulate.matrix.matrix_gradients import StackedGradients
 from goco_mpi.simulate.matrix.matrix_push_pull import StackedPushPull

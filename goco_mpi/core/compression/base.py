@@ -9,8 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.random_streams import Purpose, stream
-
-Array = NDArray[np.float64]
+from goco_mpi.compute.vectors import Array
 
 
 @dataclass

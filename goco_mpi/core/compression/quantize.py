@@ -8,7 +8,8 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.compression.base import Array, Codec, Copy
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.compression.base import Codec, Copy
 
 BITS = (2, 4, 8, 16)
 SLICES = 7

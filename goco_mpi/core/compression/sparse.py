@@ -7,7 +7,8 @@ import math
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.compression.base import Array, Codec, Copy
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.compression.base import Codec, Copy
 
 REFRESHED = 4
 """top_k: one in so many of the k coordinates is drawn at random, so that lost coordinates are sent again."""

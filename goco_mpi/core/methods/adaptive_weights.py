@@ -22,10 +22,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core import completion_rates, encoding
 from goco_mpi.core.attendance import MIN_GAP, is_silent
 from goco_mpi.core.latest_values import LatestValues
-from goco_mpi.core.methods.base import Array, Encoding, Gradient, Method, State, WorkerContext, Wrapper
+from goco_mpi.core.methods.base import Encoding, Gradient, Method, State, WorkerContext, Wrapper
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.silence import Silence
 from goco_mpi.core.step_limit import StepLimit

@@ -37,7 +37,8 @@ from typing import Annotated, Any, TypeVar
 import numpy as np
 
 from goco_mpi.compute import vectors
-from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import DescentOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.table import POSITIVE, Number, one_of, only_with, unit

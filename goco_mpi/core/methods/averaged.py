@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from goco_mpi.core.methods.base import Array, Gradient, State, WorkerContext, Wrapper
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.methods.base import Gradient, State, WorkerContext, Wrapper
 from goco_mpi.core.mixing import Mixing, Received
 
 POWER = 6

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.codes import Code
 from goco_mpi.core.local_objective import LocalObjective, problem_of_shards
 from goco_mpi.core.methods.options import GossipOptions, MethodOptions
@@ -23,8 +24,6 @@ from goco_mpi.pieces.sums import Computation
 
 if TYPE_CHECKING:
     from goco_mpi.core.share_models.grid import Grid
-
-Array = NDArray[np.float64]
 
 
 @dataclass

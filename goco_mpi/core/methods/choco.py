@@ -24,9 +24,10 @@ from typing import Annotated, Literal
 import msgspec
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core import mixing_matrix
 from goco_mpi.core.compression import KINDS, Codec, Compression, Copy
-from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
+from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import DeadlineOptions, MixingMatrix
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.table import FRACTION, Number, Rounds, one_of, only_with, unit

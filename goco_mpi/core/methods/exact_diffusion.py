@@ -24,7 +24,8 @@ from typing import Annotated
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import DeadlineOptions, MixingMatrix
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.table import one_of

@@ -41,8 +41,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import msgspec
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core import mixing_matrix
-from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
+from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import GossipOptions, MethodOptions, Rates, Weights, common_option
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.table import Number

@@ -34,7 +34,8 @@ import msgspec
 import numpy as np
 
 from goco_mpi.compute import threads
-from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.share_models.held_shares import HeldShares, Turn

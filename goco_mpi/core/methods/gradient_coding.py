@@ -17,8 +17,9 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods.allreduce import AllreduceLbfgs
-from goco_mpi.core.methods.base import Array, WorkerContext
+from goco_mpi.core.methods.base import WorkerContext
 from goco_mpi.core.methods.master import MasterMethod
 from goco_mpi.core.methods.options import MethodOptions
 

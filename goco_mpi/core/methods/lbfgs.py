@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, cast
 
-from goco_mpi.core.methods.base import Array, Method, State, WorkerContext
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.methods.base import Method, State, WorkerContext
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.table import POSITIVE, Number
 from goco_mpi.core.topology import Topology

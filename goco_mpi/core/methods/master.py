@@ -21,8 +21,9 @@ from typing import Any, ClassVar
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods.allreduce import Allreduce
-from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
+from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.mixing import Mixing, Received
 
 MASTER = 0

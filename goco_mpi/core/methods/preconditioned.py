@@ -13,9 +13,10 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.compute import vectors
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core import step_size
 from goco_mpi.core.methods import method_class
-from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext, Wrapper
+from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext, Wrapper
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.placement import Placement

@@ -37,8 +37,9 @@ from typing import Annotated
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import is_silent, longest_pause
-from goco_mpi.core.methods.base import Array, Encoding, Gradient, Method, State, WorkerContext
+from goco_mpi.core.methods.base import Encoding, Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import GossipOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.table import one_of

@@ -28,7 +28,8 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import DeadlineOptions, Rates, Weights
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.errors import InputError

@@ -23,7 +23,8 @@ from typing import Annotated
 import msgspec
 import numpy as np
 
-from goco_mpi.core.methods.base import Array, Gradient, Method, State, WorkerContext
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.mixing import Mixing, Received
 from goco_mpi.core.table import Number

@@ -18,8 +18,9 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods.allreduce import GradientDescent
-from goco_mpi.core.methods.base import Array, WorkerContext
+from goco_mpi.core.methods.base import WorkerContext
 from goco_mpi.core.methods.master import MasterMethod
 from goco_mpi.core.methods.options import DescentOptions
 from goco_mpi.core.table import Seconds, one_of

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import numpy as np
-from numpy.typing import NDArray
 
 from goco_mpi.compute.random_streams import Purpose, stream
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.readers.array_source import ArraySource
-
-Array = NDArray[np.float64]
 
 
 def make_synthetic(config: DataConfig, seed: int) -> ArraySource:

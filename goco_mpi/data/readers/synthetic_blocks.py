@@ -9,12 +9,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.random_streams import Purpose, stream
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.schema import DataConfig
 from goco_mpi.data.block_source import BlockSource
 from goco_mpi.data.split import Split
 from goco_mpi.errors import InputError
-
-Array = NDArray[np.float64]
 
 BLOCK_BYTES = 1 << 20
 """Features that are generated at a time. Another value gives other samples for the same seed."""

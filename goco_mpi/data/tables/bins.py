@@ -14,7 +14,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.data.tables.cells import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.data.tables.columns import Column
 
 MAX_VALUES = 1 << 14

@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.data.compiled_text import compiled
 from goco_mpi.data.tables.arrays import (
     WordIndex,
@@ -26,8 +27,6 @@ from goco_mpi.data.tables.arrays import (
     to_numpy,
     whole,
 )
-
-Array = NDArray[np.float64]
 
 NO_LABEL = (
     *("", "NA", "N/A", "n/a", "#N/A", "#N/A N/A", "#NA", "<NA>", "NULL", "null", "\\N", "NaN", "nan", "-NaN", "-nan"),

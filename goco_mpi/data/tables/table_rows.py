@@ -11,12 +11,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
-from goco_mpi.compute.vectors import returnable
+from goco_mpi.compute.vectors import Array, returnable
 from goco_mpi.data.parsed_source import CellError, Parsed
 from goco_mpi.data.row_numbers import Rows, count
 from goco_mpi.data.tables import cells
 from goco_mpi.data.tables.arrays import hashes, is_bytes, storage, take, texts, to_numpy, whole
-from goco_mpi.data.tables.cells import Array, Words
+from goco_mpi.data.tables.cells import Words
 from goco_mpi.data.tables.columns import Column, Plan
 from goco_mpi.data.tables.evidence import Findings
 from goco_mpi.data.tables.times import read_dates, read_durations

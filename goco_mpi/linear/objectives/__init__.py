@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import InputError, check_one_of
 from goco_mpi.linear.objectives.base import Objective
 from goco_mpi.linear.objectives.curvature import curvature, extreme_curvatures
@@ -19,7 +20,7 @@ from goco_mpi.linear.objectives.logistic import Logistic
 from goco_mpi.linear.objectives.penalties import Penalty
 from goco_mpi.linear.objectives.softmax import Softmax
 from goco_mpi.linear.objectives.tweedie import Gamma, Poisson, Tweedie
-from goco_mpi.linear.objectives.weighted_rows import BLOCK_BYTES, Array, WeightedRows
+from goco_mpi.linear.objectives.weighted_rows import BLOCK_BYTES, WeightedRows
 
 __all__ = [
     "BLOCK_BYTES",

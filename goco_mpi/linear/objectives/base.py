@@ -25,7 +25,8 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from goco_mpi.compute import threads
-from goco_mpi.linear.objectives.features import BLOCK_BYTES, Array, Buffers, Features
+from goco_mpi.compute.vectors import Array
+from goco_mpi.linear.objectives.features import BLOCK_BYTES, Buffers, Features
 from goco_mpi.linear.objectives.passes import GradientPass, class_groups
 from goco_mpi.linear.objectives.penalties import Penalty
 from goco_mpi.linear.objectives.weighted_rows import WeightedRows

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from goco_mpi.linear.objectives.features import Array
+from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives.weighted_rows import WeightedRows
 
 if TYPE_CHECKING:

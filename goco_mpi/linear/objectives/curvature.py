@@ -7,7 +7,7 @@ from collections.abc import Callable
 import numpy as np
 
 from goco_mpi.compute.random_streams import Purpose, stream
-from goco_mpi.linear.objectives.weighted_rows import Array
+from goco_mpi.compute.vectors import Array
 
 MAX_LANCZOS_STEPS = 100
 """Largest number of Hessian products in the Lanczos method. It never needs more than there are parameters."""

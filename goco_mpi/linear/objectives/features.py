@@ -13,7 +13,6 @@ from numpy.typing import NDArray
 
 from goco_mpi.linear.objectives.categorical import CategoricalRows
 
-Array = NDArray[np.float64]
 Features = Any  # an ndarray, a csr_array or CategoricalRows, float64 or float32, shape (n_rows, n_features)
 
 BLOCK_BYTES = 1 << 20

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives.base import Objective
-from goco_mpi.linear.objectives.weighted_rows import Array
 
 
 class LeastSquares(Objective):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives.base import Objective
-from goco_mpi.linear.objectives.weighted_rows import Array
 
 MAX_EXPONENT = 700.0
 """Exponents are limited to this value, for which exp does not overflow yet."""

@@ -13,9 +13,10 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute import kernels, threads, vectors
 from goco_mpi.compute.abandoning import optional
+from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import table_tiles
 from goco_mpi.linear.objectives.categorical import CategoricalRows
-from goco_mpi.linear.objectives.features import Array, Buffers, Features, nbytes, view_of, with_readable_parts
+from goco_mpi.linear.objectives.features import Buffers, Features, nbytes, view_of, with_readable_parts
 from goco_mpi.linear.objectives.tiles import CsrTiles, Stored, Tiles
 
 CACHED_BYTES = 3 << 17

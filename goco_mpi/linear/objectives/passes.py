@@ -18,8 +18,9 @@ import numpy as np
 
 from goco_mpi.compute import kernels, threads
 from goco_mpi.compute.abandoning import optional
+from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives import loss_kernels
-from goco_mpi.linear.objectives.features import Array, Buffers, nbytes
+from goco_mpi.linear.objectives.features import Buffers, nbytes
 from goco_mpi.linear.objectives.matrix import CACHED_BYTES
 from goco_mpi.linear.objectives.weighted_rows import WeightedRows
 

@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute import vectors
-from goco_mpi.linear.objectives.features import Array
+from goco_mpi.compute.vectors import Array
 
 
 @dataclass(frozen=True, eq=False)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives.base import Objective
-from goco_mpi.linear.objectives.weighted_rows import Array
 
 
 class Softmax(Objective):

@@ -15,8 +15,8 @@ from numpy.lib.stride_tricks import as_strided
 from numpy.typing import NDArray
 
 from goco_mpi.compute import kernels, threads, vectors
+from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives.categorical import CategoricalRows, position_type
-from goco_mpi.linear.objectives.features import Array
 from goco_mpi.linear.objectives.tiles import SIDE, Tiles, Wave
 
 

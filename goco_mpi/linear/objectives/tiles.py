@@ -27,7 +27,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute import kernels, threads
-from goco_mpi.linear.objectives.features import Array, Features, sample_of
+from goco_mpi.compute.vectors import Array
+from goco_mpi.linear.objectives.features import Features, sample_of
 
 Wave = list[Callable[[], object]]
 """Tasks that may run at the same time."""

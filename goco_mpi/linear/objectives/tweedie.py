@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.errors import check_one_of
 from goco_mpi.linear.objectives.base import Objective
-from goco_mpi.linear.objectives.features import Array
 from goco_mpi.linear.objectives.logistic import MAX_EXPONENT
 
 

@@ -10,9 +10,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute import threads
+from goco_mpi.compute.vectors import Array
 from goco_mpi.linear.objectives.features import (
     BLOCK_BYTES,
-    Array,
     Features,
     copy_of,
     nbytes,

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-import numpy as np
-from numpy.typing import NDArray
-
+from goco_mpi.compute.vectors import Array
 from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.polling import waitsome_until
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.allreduce_exchange import AllreduceExchange
-
-Array = NDArray[np.float64]
 
 
 class AllreduceTransport:

@@ -7,9 +7,7 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Protocol
 
-import numpy as np
-from numpy.typing import NDArray
-
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods import Encoding
 from goco_mpi.core.methods.base import Task
 from goco_mpi.mpi.membership.members import Members
@@ -21,7 +19,6 @@ from goco_mpi.protocol.rounds import RankRounds
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.progress_thread import ProgressThread
-Array = NDArray[np.float64]
 SLEEP_S = 5e-4
 """Longest sleep between two checks for messages."""
 

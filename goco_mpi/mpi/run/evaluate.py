@@ -8,14 +8,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core import attendance, metrics
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.mpi.large_messages import broadcast
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
 from goco_mpi.record.recorders import Snapshots
-
-Array = NDArray[np.float64]
 
 CHUNK_BYTES = 16 << 20
 """Size of the parameters that are averaged at a time."""

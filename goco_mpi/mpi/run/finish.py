@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any, NamedTuple, cast
 
 import numpy as np
-from numpy.typing import NDArray
 
 from goco_mpi.compute import threads
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.compatibility import has_own_steps
 from goco_mpi.config.layout import Layout, gossip_tolerance
 from goco_mpi.core import attendance
@@ -36,8 +36,6 @@ from goco_mpi.record.host_shares import deal_rows
 from goco_mpi.record.memory import peak_mib
 from goco_mpi.record.outcome import SOLVER_ENDS, Outcome, RankFailure, stores_one_row, strength_of
 from goco_mpi.record.slow_ranks import find_slow, middle
-
-Array = NDArray[np.float64]
 
 
 class _End(NamedTuple):

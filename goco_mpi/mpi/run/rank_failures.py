@@ -11,7 +11,6 @@ import sys
 from collections.abc import Sequence
 
 import numpy as np
-from numpy.typing import NDArray
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.local_objective import LocalObjective
@@ -20,8 +19,6 @@ from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, Survivors, ranks_t
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds
-
-Array = NDArray[np.float64]
 
 
 class RankFailureHandler(Observer):

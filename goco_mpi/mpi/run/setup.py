@@ -11,9 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
-from numpy.typing import NDArray
 
 from goco_mpi.compute import kernel_check
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import (
     Layout,
     batch,
@@ -55,8 +55,6 @@ from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.recorders import EventRecorder, Snapshots, TimelineRecorder
-
-Array = NDArray[np.float64]
 
 if TYPE_CHECKING:
     from goco_mpi.mpi.run.rank_failures import RankFailureHandler

@@ -7,13 +7,11 @@ import os
 from pathlib import Path
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.mpi.large_messages import one_by_one
 from goco_mpi.mpi.session import Session
 from goco_mpi.record.outcome import STACKED_BYTES
-
-Array = NDArray[np.float64]
 
 
 def stack(session: Session, params: Array, equal: bool, directory: Path | None, one_row: bool = False) -> Array | None:

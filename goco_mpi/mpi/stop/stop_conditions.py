@@ -12,14 +12,12 @@ import math
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.schema import StopConfig
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-
-Array = NDArray[np.float64]
 
 _STORED = ("_next_loss_round", "_distance", "_window_start", "_last_round", "_n_gradients", "_n_small", "_origin")
 

@@ -10,12 +10,8 @@ import math
 from collections.abc import Callable
 from typing import Any
 
-import numpy as np
-from numpy.typing import NDArray
-
+from goco_mpi.compute.vectors import Array
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE, N_TIMING_FIELDS, RUNNING, SendBuffer, SenderStatus
-
-Array = NDArray[np.float64]
 
 
 class SendChannel:

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import MIN_GAP
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.mixing import Received
@@ -23,8 +23,6 @@ from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 from goco_mpi.protocol.gossip.grace import Grace, Unevenness
 from goco_mpi.protocol.gossip.messages import RUNNING, SendBufferPool, SenderStatus
 from goco_mpi.protocol.gossip.wait_policy import WaitPolicy
-
-Array = NDArray[np.float64]
 
 MIN_PAUSE_S, MAX_PAUSE_S, PAUSE_GROWTH = 0.02, 4.0, 2.0
 """A rank without work or news sends its message again after a pause. The pauses grow, so that few rounds pass."""

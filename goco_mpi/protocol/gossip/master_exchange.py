@@ -14,13 +14,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods.master import MASTER, has_gradient, write_message
 from goco_mpi.core.mixing import Received
 from goco_mpi.protocol.deadline import Deadline
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions, Neighbor
 
-Array = NDArray[np.float64]
 IsEnough = Callable[[NDArray[np.bool_]], bool]
 """(which ranks have finished their gradients) -> whether the master needs no further ones."""
 

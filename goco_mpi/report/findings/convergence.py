@@ -7,9 +7,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.metrics import sampled_dissimilarity
-from goco_mpi.report.curves import Array, percent
+from goco_mpi.report.curves import percent
 from goco_mpi.report.findings.facts import MIN_LATE_FRACTION, Finding, RunFacts
 
 MIN_ROWS = 4

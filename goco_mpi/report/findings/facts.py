@@ -7,9 +7,8 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 import numpy as np
-from numpy.typing import NDArray
 
-Array = NDArray[np.float64]
+from goco_mpi.compute.vectors import Array
 
 MIN_LATE_FRACTION = 0.01
 """Fraction of late gradients from which a finding mentions them."""

@@ -12,13 +12,14 @@ from collections.abc import Sequence
 import numpy as np
 import scipy.sparse as sp
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods import class_name, method_class
 from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.mixing import age_limit
 from goco_mpi.core.stragglers import StragglerModel
-from goco_mpi.simulate.matrix.base import Array, Links, StackedMethod
+from goco_mpi.simulate.matrix.base import Links, StackedMethod
 
 
 def matrix_form(kind: str) -> type[StackedMethod] | None:

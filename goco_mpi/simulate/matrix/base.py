@@ -9,9 +9,9 @@ import numpy as np
 import scipy.sparse as sp
 from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.stragglers import StragglerModel
 
-Array = NDArray[np.float64]
 Finished = NDArray[np.bool_]
 
 

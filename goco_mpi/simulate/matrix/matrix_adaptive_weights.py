@@ -11,8 +11,9 @@ import numpy as np
 from scipy.sparse.csgraph import connected_components
 from scipy.special import betaln
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import is_silent
-from goco_mpi.simulate.matrix.base import Array, Finished, Links, StackedMethod
+from goco_mpi.simulate.matrix.base import Finished, Links, StackedMethod
 
 Weigh = Callable[[int, Array, float, float], Array]
 """(worker, completion rates, own rate, part of the workers that it hears) -> weights of the worker's shards"""

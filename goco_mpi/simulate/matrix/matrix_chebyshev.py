@@ -6,9 +6,10 @@ import math
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods.chebyshev import ChebyshevOptions
 from goco_mpi.core.mixing_matrix import spectral_gap
-from goco_mpi.simulate.matrix.base import Array, Finished, Links, StackedMethod
+from goco_mpi.simulate.matrix.base import Finished, Links, StackedMethod
 
 
 class StackedChebyshev(StackedMethod):

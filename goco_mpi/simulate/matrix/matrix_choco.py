@@ -11,10 +11,11 @@ import math
 import numpy as np
 
 from goco_mpi.compute.random_streams import Purpose, stream
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.compression import Compression
 from goco_mpi.core.methods.choco import ChocoOptions, compression_of
 from goco_mpi.core.mixing_matrix import laplacian_norm
-from goco_mpi.simulate.matrix.base import Array, Finished, Links, StackedMethod
+from goco_mpi.simulate.matrix.base import Finished, Links, StackedMethod
 
 
 class StackedChoco(StackedMethod):

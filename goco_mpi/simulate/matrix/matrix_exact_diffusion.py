@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from goco_mpi.simulate.matrix.base import Array, Finished, Links, StackedMethod
+from goco_mpi.compute.vectors import Array
+from goco_mpi.simulate.matrix.base import Finished, Links, StackedMethod
 
 
 class StackedExactDiffusion(StackedMethod):

@@ -6,8 +6,9 @@ from typing import Any
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods.goco import momentum_of, stable_momentum
-from goco_mpi.simulate.matrix.base import Array, Finished, Links, StackedMethod
+from goco_mpi.simulate.matrix.base import Finished, Links, StackedMethod
 
 
 class StackedGoco(StackedMethod):

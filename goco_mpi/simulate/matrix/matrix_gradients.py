@@ -17,10 +17,9 @@ import scipy.sparse as sp
 from numpy.typing import NDArray
 
 from goco_mpi.compute.random_streams import Purpose, stream
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.local_objective import LocalObjective, ModelObjective
 from goco_mpi.linear import objectives
-
-Array = NDArray[np.float64]
 
 MAX_STACKED_BYTES = objectives.BLOCK_BYTES // 4
 """Workers with more bytes of features are computed one by one, which saves a copy of their data."""

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import numpy as np
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods.qg_momentum import QgMomentumOptions
-from goco_mpi.simulate.matrix.base import Array, Finished, Links, StackedMethod
+from goco_mpi.simulate.matrix.base import Finished, Links, StackedMethod
 
 
 class StackedQgMomentum(StackedMethod):

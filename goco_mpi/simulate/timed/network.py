@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import Attendance, counted
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.methods import Method, WorkerContext
@@ -41,7 +41,6 @@ from goco_mpi.simulate.timed.event_queue import Kind, Queue, rare_garbage_collec
 from goco_mpi.simulate.timed.timed_exchange import TimedAllreduceExchange, TimedGossipExchange, TimedSumTransport
 from goco_mpi.simulate.timed.timed_rank import SimulatedGradientWork, TimedRank
 
-Array = NDArray[np.float64]
 Observe = Callable[[int, float, Array, CumulativeCost], bool]
 """(round, seconds, stacked parameters, mean costs of the workers) -> whether to continue."""
 

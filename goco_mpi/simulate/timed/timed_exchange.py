@@ -7,16 +7,14 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 import numpy as np
-from numpy.typing import NDArray
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.core.mixing import Received
 from goco_mpi.protocol.allreduce_exchange import AllreduceExchange
 from goco_mpi.protocol.array_messages import Message, n_bytes
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions, Neighbor
 from goco_mpi.protocol.standby.standby_sum import StandbySum
 from goco_mpi.protocol.standby.sum_messages import Kind
-
-Array = NDArray[np.float64]
 
 
 class TimedExchange(Protocol):

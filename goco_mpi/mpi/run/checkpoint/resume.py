@@ -9,9 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import numpy as np
-from numpy.typing import NDArray
-
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import InputError, shell_word
@@ -28,8 +26,6 @@ from goco_mpi.record.checkpoint_files import (
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity, identity_in
 from goco_mpi.record.outcome import ALL_ROWS, SOLVER_ENDS
-
-Array = NDArray[np.float64]
 
 
 @dataclass(frozen=True)
