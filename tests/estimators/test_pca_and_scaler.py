@@ -11,6 +11,7 @@ from sklearn import decomposition, preprocessing
 
 from goco_mpi import PCA, StandardScaler
 from goco_mpi.compute import threads
+from goco_mpi.estimators import row_covariance
 from goco_mpi.mpi import launcher
 
 
@@ -37,7 +38,7 @@ def check_attributes(found, wanted):
 def test_components_are_those_of_a_full_decomposition(monkeypatch, form, d, n_components):
     x, whiten = rows(120, d), n_components == 0.7
     if d > 1000:
-        monkeypatch.delattr(covariance, "gram")
+        monkeypatch.delattr(row_covariance, "gram")
     found = PCA(n_components, whiten=whiten).fit(form(x))
     wanted = decomposition.PCA(n_components, whiten=whiten, svd_solver="full").fit(x)
     check_attributes(found, wanted)

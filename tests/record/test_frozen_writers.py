@@ -154,7 +154,7 @@ def test_a_claim_outlives_rank_zero_and_ends_with_the_job(size, root, tmp_path, 
         assert entries(tmp_path) == {"run.status", "claim"}
 
 
-def test_only_the_ranks_that_are_left_out_lose_the_claim(tmp_path):
+def test_only_the_excluded_ranks_lose_the_claim(tmp_path):
     claims = job(tmp_path / "run", 4)
     claims[1].exclude([0, 2])
     claims[0].exclude([1])

@@ -16,11 +16,8 @@ from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.preconditioned import safe_step
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.remaining_error import LossChecks
-from goco_mpi.mpi import process_failures
-from goco_mpi.mpi.membership.polled_comm import PolledComm
-from goco_mpi.mpi.process_failures import FailedRanks
+from goco_mpi.mpi.membership.mailbox import Mailbox
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.gossip.loss_at_mean import LossAtMean
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
@@ -80,7 +77,7 @@ class ToleranceCheck(Observer):
     def close(self, session: Session) -> None:
         """Complete the messages that are on their way. Collective, unless ranks are missing. It may be repeated."""
         if session.comm.Get_size() == session.size:
-            self._link.close(session.comm)
+            self._link.close()
 
     def state_dict(self) -> dict[str, Any]:
         """Return the checks so far."""
@@ -120,72 +117,50 @@ def _loss(context: WorkerContext, shard: int, params: Array, gradient: Array | N
 
 
 class NewestMessages:
-    """The `Link` on MPI. Of each kind, one message is on its way to a rank, and the newest other one waits. Collective.
-
-    Sends are synchronous, so that a frozen rank takes few of MPI's buffers.
-    """
+    """The `Link` on MPI. Of each kind, one message is on its way to a rank, and the newest other waits. Collective."""
 
     def __init__(self, session: Session) -> None:
         self._comm = session.comm.Dup()
-        self._failed_ranks = FailedRanks(self._comm) if session.fault_tolerant else None
-        self.failed: set[int] = set()
-        self._sends: dict[tuple[int, float], MPI.Request] = {}
-        self._unsent: dict[tuple[int, float], Array] = {}
-        self._arriving: list[tuple[int, MPI.Request, Array]] = []
-        self._n_sent, self._n_received, self._longest = [0] * session.size, [0] * session.size, [0] * session.size
-        self._status = MPI.Status()
+        self._members = session.members
+        self._mail = Mailbox(self._comm)
+        self._next: dict[tuple[int, float], Array | None] = {}  # for each receiver and kind with a message on its way
         _open_links.add(self)
+
+    @property
+    def failed(self) -> frozenset[int]:
+        """See `Link`."""
+        return self._members.missing.failed
 
     def send(self, receiver: int, message: Array) -> None:
         """See `Link`."""
-        if (key := (receiver, message[0])) in self._sends:
-            self._unsent[key] = message
-        elif receiver not in self.failed:
-            with process_failures.ignored():
-                self._sends[key] = self._comm.Issend(message, receiver)
-                self._n_sent[receiver] += 1
-                self._longest[receiver] = max(self._longest[receiver], len(message))
+        if (key := (receiver, message[0])) in self._next:
+            self._next[key] = message
+            return
+        self._next[key] = None
+        self._mail.send([receiver], self._mail.first_label, message)
+        self._mail.transfer(self._members.missing)
 
     def has_taken_all(self, receiver: int) -> bool:
         """See `Link`."""
-        return all(rank != receiver for rank, _ in self._sends)
+        return receiver not in self._mail.receivers()
 
     def transfer(self) -> list[tuple[int, Array]]:
         """Complete and start transfers; return the messages that have arrived, with their senders."""
-        if self._failed_ranks is not None and (failed := self._failed_ranks.update()):
-            self.failed.update(failed)
-            self._comm.Ack_failed()  # otherwise each probe for any source would fail
-        with process_failures.ignored():
-            while self._comm.Iprobe(status=self._status):
-                self._receive(self._status.Get_source(), self._status.Get_count(MPI.DOUBLE))
-        for key, request in list(self._sends.items()):
-            with process_failures.ignored():
-                if key[0] not in self.failed and request.Test():
-                    del self._sends[key]
-                    if key in self._unsent:
-                        self.send(key[0], self._unsent.pop(key))
-        arrived = []
-        arriving, self._arriving = self._arriving, []
-        for sender, request, message in arriving:
-            with process_failures.ignored():  # a broken message is dropped
-                if request.Test():
-                    arrived.append((sender, message))
-                else:
-                    self._arriving.append((sender, request, message))
-        return arrived
+        self._mail.transfer(self._members.missing)
+        busy = self._mail.receivers()
+        for receiver, kind in list(self._next):
+            if receiver not in busy and (message := self._next.pop((receiver, kind))) is not None:
+                self.send(receiver, message)
+        return self._mail.take(self._mail.first_label)
 
-    def _receive(self, sender: int, length: int) -> None:
-        message = np.empty(length)
-        self._arriving.append((sender, self._comm.Irecv(message, sender), message))
-        self._n_received[sender] += 1
-
-    def close(self, comm: PolledComm) -> None:
-        """Receive all messages that have left, and free the communicator. Collective."""
-        for sender, (n_sent, longest) in enumerate(comm.alltoall(list(zip(self._n_sent, self._longest, strict=True)))):
-            while self._n_received[sender] < n_sent:
-                self._receive(sender, longest)
-        requests = [*self._sends.values(), *(request for _, request, _ in self._arriving)]
+    def close(self) -> None:
+        """Receive all messages, and free the communicator. Collective."""
         if self in _open_links:
-            comm.complete(requests)
+            self._members.meet(self._is_idle)
+            self._members.wait(self._is_idle)  # a send is complete when its receive has only begun
             _open_links.remove(self)
             self._comm.Free()
+
+    def _is_idle(self) -> bool:
+        self._mail.transfer(self._members.missing)
+        return not self._mail.receivers() and not self._mail.is_moving
