@@ -24,33 +24,19 @@ BENCHMARKS = (
     "sums",
     "rank_groups",
     "planning",
-    "peers",
-    "networks",
-    "network_accuracy",
 )
 ON_REQUEST = (
     "file_to_model",
     "workloads",
     "cores",
-    "bound_fit",
     "scaling",
     "slow_nodes",
-    "data_check",
     "gossip",
     "momentum",
     "one_peer",
     "exact_goco",
-    "exact_goco_calm",
-    "exact_goco_late",
-    "error_estimates",
-    "verdicts",
     "received_weights",
-    "first_gossip",
-    "real_tables",
     "network_sizes",
-    "sparse_models",
-    "penalty_paths",
-    "agreement",
     "pairs_and_errors",
     "paper",
     "regimes",
@@ -66,8 +52,22 @@ REPLACED = {
     "whole_job": "slow_nodes",
     "training": "slow_nodes",
     "simulated_training": "slow_nodes",
+    "agreement": "workloads",
+    "bound_fit": "cores",
+    "data_check": "load",
+    "error_estimates": "received_weights",
+    "exact_goco_calm": "exact_goco",
+    "exact_goco_late": "exact_goco",
+    "first_gossip": "momentum",
+    "network_accuracy": "network_sizes",
+    "networks": "network_sizes",
+    "peers": "exchange",
+    "penalty_paths": "workloads",
+    "real_tables": "file_to_model",
+    "sparse_models": "workloads",
+    "verdicts": "received_weights",
 }
-"""Names of earlier releases."""
+"""Benchmarks of earlier releases, and the nearest present ones."""
 
 
 def main() -> int:
@@ -93,6 +93,8 @@ def main() -> int:
     job.add_argument("--target", default=Setup.target, metavar="NAME", help="its column of two classes (default label)")
     _add_slow_nodes(parser)
     options = parser.parse_args()
+    for name in sorted(REPLACED.keys() & options.names):
+        print(f"benchmarks: {name} was removed. The nearest one runs instead: {REPLACED[name]}.", file=sys.stderr)
     names = list(dict.fromkeys(REPLACED.get(name, name) for name in options.names))
     if unknown := set(names) - {*BENCHMARKS, *ON_REQUEST}:
         parser.error(f"there is no benchmark {min(unknown)!r}. Known: {known}")
@@ -129,7 +131,7 @@ def _add_slow_nodes(parser: argparse.ArgumentParser) -> None:
     add("--seeds", nargs="+", type=int, default=(), metavar="N", help="default: 0 to 4; 4 slows rank 0 of 8")
     add("--folder", type=_absolute, metavar="DIR", help="keeps the data (default: in ~/.cache)")
     add("--results", type=_absolute, default=Setup.results, metavar="FILE", help="keeps the runs (default %(default)s)")
-    add("--figure", type=_absolute, metavar="FILE", help="default: an .svg file beside the results")
+    add("--figure", type=_absolute, metavar="FILE", help="also for paper; default: an .svg file beside the results")
     add("--no-runs", action="store_true", help="only make the tables and the figure from the results")
 
 

@@ -165,7 +165,7 @@ def _label(text: str) -> float | str:
 def measure(setup: Setup) -> Iterator[Row]:
     """Yield a row for each table and tool, and then the ratios that have aims."""
     _check(setup)
-    python = peers.environment(setup.peers_dir or Path.home() / ".cache" / "goco_mpi" / "job_peers", PACKAGES, ())
+    python = peers.environment(setup.peers_dir or Path.home() / ".cache" / "goco_mpi" / "job_peers", PACKAGES)
     setup, ratios = replace(setup, limit_s=LIMIT_S), list[Row]()
     tables = {"clicks": ["clicks", str(setup.n_rows)], "flights": ["flights"]}
     for name, table in (tables if setup.table is None else {setup.table.name: ["given", str(setup.table)]}).items():

@@ -67,7 +67,7 @@ class Setup:
     table: Path | None = None
     target: str = "label"
     jobs: tuple[str, ...] = ("run",)
-    scenarios: tuple[str, ...] = ("calm", "one:1.5", "one:3", "one:10", "half:1.5", "stalls:0.05", "frozen")
+    scenarios: tuple[str, ...] = ("calm", "one:1.5", "one:3", "one:10", "half:3", "stalls:0.05", "frozen")
     seeds: tuple[int, ...] = ()
     folder: Path | None = None
     results: Path = Path("runs/slow_nodes.jsonl")

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 import torch
 from torch import nn
 
-from benchmarks.network_training import is_over
 from goco_mpi.torch import DataParallel
 
 if TYPE_CHECKING:
@@ -112,7 +111,7 @@ def batches_per_second(session: Session, model: str, method: str, slowness: int,
         for _ in range(2 * slowness - 1 if is_last else 0):
             stack.callback(subprocess.Popen(busy).kill)
         ends: list[float] = []
-        while len(ends) <= N_WARM_UP or not is_over(ends[-1] - ends[N_WARM_UP - 1] > seconds, method):
+        while len(ends) <= N_WARM_UP or not _is_over(ends[-1] - ends[N_WARM_UP - 1] > seconds, method):
             if not step():
                 break
             ends.append(time.perf_counter())
@@ -127,3 +126,12 @@ def peak_memory(session: Session, model: str, method: str) -> float:
             step()
     peak = max(session.comm.allgather(1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss))
     return float(peak / sum(parameter.nbytes for parameter in module.parameters()))
+
+
+def _is_over(own: bool, method: str) -> bool:
+    """Return whether the time has passed. With DistributedDataParallel all ranks must end in the same step."""
+    if method.startswith("ddp"):
+        flag = torch.tensor([own], dtype=torch.int32)
+        torch.distributed.all_reduce(flag, torch.distributed.ReduceOp.MAX)
+        return bool(flag)
+    return own

@@ -55,7 +55,7 @@ class Tool(NamedTuple):
 
 def measure(setup: Setup) -> Iterator[Row]:
     """Yield the rows of each workload in one process, and with all peers single fits of the distributed tools."""
-    python = [str(peers.environment(setup.peers_dir or FOLDER.with_name("linear_peers"), PACKAGES, ()))]
+    python = [str(peers.environment(setup.peers_dir or FOLDER.with_name("linear_peers"), PACKAGES))]
     alone, on_two = Tool("goco", "", [sys.executable]), Tool("goco", "", [*setup.mpiexec, "-n", "2", sys.executable])
     for name in LOWEST:
         others = [Tool(*peer, python) for peer in PEERS[name][: None if setup.all_peers else 1]]

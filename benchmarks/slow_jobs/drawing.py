@@ -44,7 +44,7 @@ def _ratios(axes: Any, place: int, results: Results, cases: Sequence[Case]) -> N
 
 
 def _phases(axes: Any, place: int, results: Results, cases: Sequence[Case]) -> None:
-    for way, middle in ((GOCO, place - 0.2), (WAITING, place + 0.2)):
+    for way, label, middle in ((GOCO, "with copies", place - 0.2), (WAITING, "waiting", place + 0.2)):
         runs, end_s = [results[case._replace(way=way)] for case in cases], 0.0
         if cases[0].job != "fit":
             parts = {name: median(run.phases[name] for run in runs) for name in PHASES}
@@ -53,4 +53,4 @@ def _phases(axes: Any, place: int, results: Results, cases: Sequence[Case]) -> N
         for color, (name, seconds) in zip(COLORS, parts.items(), strict=False):
             axes.barh(middle, seconds, height=0.36, left=end_s, color=color, label=name)
             end_s += seconds
-        axes.text(end_s, middle, f" {way}", verticalalignment="center", fontsize="small")
+        axes.text(end_s, middle, f" {label}", verticalalignment="center", fontsize="small")
