@@ -69,6 +69,19 @@ def test_a_job_trains_on_four_nodes(cluster: Slurm, place: Path) -> None:
     assert (place / "runs" / "train" / "run.json").read_bytes() == before
 
 
+def test_an_own_program_runs_on_all_nodes_with_a_limit(cluster, place):
+    (place / "my fit.py").write_text(
+        "import os, sys\nfrom mpi4py import MPI\n"
+        "limits = MPI.COMM_WORLD.allgather(os.environ['GOCO_SHUTDOWN_S'])\n"
+        "print(f'{sys.argv[1:]} {limits}')\n"
+    )
+    with (place / "site.sh").open("a") as site:
+        site.write("export SLURM_MPI_TYPE=pmi2\n")
+    job = cluster.submit("own_program.sh", "my fit.py", "a b", cwd=place)
+    assert cluster.wait(job) == {job: "COMPLETED"}, output(place, "program", job)
+    assert output(place, "program", job).count("['a b'] ['600', '600', '600', '600']") == 4
+
+
 def test_an_array_runs_the_members_of_a_sweep(cluster: Slurm, place: Path) -> None:
     jobs.change(place / "experiments" / "straggler_study.toml", ("rounds = 250", "rounds = 40"))
     job = cluster.submit("--array=0,5", "slurm/straggler_study.sh", cwd=place)
