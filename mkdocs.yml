@@ -65,7 +65,7 @@ nav:
           - Install: installing.md
           - Which entry and method?: which-method.md
           - Troubleshooting: troubleshooting.md
-          - Examples: gallery.md
+          - Examples: examples.md
       - Data:
           - Your data: data.md
           - Tables: tables.md
@@ -107,7 +107,6 @@ nav:
       - What still waits: waiting.md
       - Guarantees: guarantees.md
       - Limits: limits.md
-      - How this was tested: testing.md
   - Project:
       - contributing.md
       - Architecture: architecture.md

@@ -18,7 +18,7 @@ from benchmarks.peer_programs.logistic_fit import GAPS, N_CORES
 from benchmarks.workload_data import FOLDER, load
 from goco_mpi.estimators.linear_model import TOLERANCE
 
-PACKAGES = ("scikit-learn", "scikit-learn-intelex", "glum", "skglm", "snapml", "pyspark", "dask-ml", "pyarrow")
+PACKAGES = ("scikit-learn", "scikit-learn-intelex", "glum", "snapml", "pyspark", "dask-ml", "pyarrow")
 LOWEST = {
     "dense": 0.27480359321,
     "flights": 0.44249913729,

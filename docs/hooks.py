@@ -40,6 +40,7 @@ MOVED = {
     "README.md": "index.md",
     "CONTRIBUTING.md": "contributing.md",
     "CHANGELOG.md": "changelog.md",
+    "examples/README.md": "examples.md",
     "jobscripts/README.md": "jobscripts.md",
     "tests/README.md": "tests.md",
     KEYS_PAGE: "reference/experiment-file.md",

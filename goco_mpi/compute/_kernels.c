@@ -2,7 +2,11 @@
  *
  * A few rows at a time stay in the first-level cache while their outputs, residuals and part of the gradient are
  * computed. Features are float64 or float32; parameters, products and sums are float64. The equations and a reference
- * in numpy are in goco_mpi.linear.objectives. docs/adr/0023 gives the reasons for compiled code.
+ * in numpy are in goco_mpi.linear.objectives. C is faster than numpy in blocks, and numba would be a large import.
+ *
+ * The limited API lets one wheel serve all versions of Python. Vectors have the width of a register, as GCC keeps wider
+ * ones in memory, and plain loads are faster than gathers. BLAS copies the rows first, which only pays for a softmax of
+ * over 32 classes. Fast math is off, as the exponential rounds by adding and subtracting a constant.
  *
  * Every call checks the lengths of its arrays. check_csr checks the indices of a CSR matrix, once per matrix.
  * The order of additions depends only on the shape, so that the same input always gives the same result.

@@ -14,6 +14,7 @@ PAGES = sorted(
     for path in [
         ROOT / "README.md",
         ROOT / "CONTRIBUTING.md",
+        ROOT / "examples/README.md",
         ROOT / "jobscripts/README.md",
         ROOT / "tests/README.md",
         *ROOT.glob("docs/**/*.md"),

@@ -87,7 +87,7 @@ def test_folders_in_the_navigation_are_replaced_by_their_pages() -> None:
     assert start == {"Start": ["index.md"]}
     assert methods["Methods"][0] == "methods/README.md"
     assert {f"methods/{kind}.md" for kind in method_kinds()} == set(methods["Methods"][1:])
-    assert "adr/0001-libraries.md" in more["More"][0]["Decisions"]
+    assert "adr/0018-checkpoints.md" in more["More"][0]["Decisions"]
 
 
 def test_every_command_is_in_the_reference_with_its_purpose() -> None:

@@ -1,7 +1,7 @@
 """Call the compiled gradient kernels, if the package was built with them and they agree with numpy.
 
 They compute the same as the numpy code in `goco_mpi.linear.objectives.base`, which is used without them
-(docs/adr/0023-compiled-kernels.md).
+(goco_mpi/compute/_kernels.c).
 """
 
 from __future__ import annotations
