@@ -50,7 +50,7 @@ $(INSTALLED): setup.cfg setup.py pyproject.toml $(shell find goco_mpi -name '*.[
 	@$(PYTHON) -m venv $(VENV)
 	@$(PIP) --editable '.[$(extras)]'
 # Precompile the imports of a run, so that its ranks need not.
-	@$(BIN)/python -m compileall -q goco_mpi
+	@$(BIN)/python -m compileall -q goco_mpi $(VENV)/lib/*/site-packages/mpi4py/util
 	@PYTHONDONTWRITEBYTECODE= $(BIN)/python -c 'import mpi4py, numpy.ma, goco_mpi.config.layout, goco_mpi.record.run_directory, goco_mpi.cli.progress, networkx, rich.progress, scipy.sparse.linalg, sklearn.datasets'
 	@touch $@
 

@@ -27,6 +27,7 @@ try:
     mpi4py.rc.initialize = False
     mpi4py.rc.finalize = not launcher.requests_fault_tolerance()
     from mpi4py import MPI as MPI
+    from mpi4py.util import pkl5 as pkl5
 except (ImportError, RuntimeError) as error:
     reason = str(error).splitlines()[0]
     raise InputError(

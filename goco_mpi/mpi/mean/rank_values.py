@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from typing import Any
 
 from goco_mpi.mpi.membership import exit_hooks
-from goco_mpi.mpi.membership.mailbox import Mailbox
-from goco_mpi.mpi.membership.presence import absent
+from goco_mpi.mpi.membership.presence import abandoned, absent
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.start import MPI
+from goco_mpi.mpi.start import MPI, pkl5
 from goco_mpi.protocol.membership.limits import Phase
+
+TAG = 0
 
 
 class RankValues:
     """An allgather without the ranks that have ended or are missing: one rank may test or save alone. Collective.
+
+    It uses no `Mailbox`, whose sends would wait for a rank that has frozen after it gave its value.
 
     Attributes
     ----------
@@ -30,11 +32,10 @@ class RankValues:
         hosts = session.hosts
         self.local_rank = hosts[: self.rank].count(session.host)
         self.node_rank = list(dict.fromkeys(hosts)).index(session.host)
+        self._comm = pkl5.Intracomm(session.comm.plain)
         self._members = session.members
-        presence = session.members.presence
-        self._mail = presence.mailbox = Mailbox(presence.comm)
-        self._unread = {rank: deque[Any]() for rank in range(self.size) if rank != self.rank}
-        self._running = set(self._unread)
+        self._others = set(range(self.size)) - {self.rank}
+        self._running = set(self._others)
         exit_hooks.at_end(self._end)
 
     @property
@@ -44,30 +45,39 @@ class RankValues:
 
     def gather(self, value: Any) -> list[Any]:
         """Return the values in the order of the ranks."""
-        self._mail.send(self._running, self._mail.first_label, [value])
-        self._wait_for(lambda: {rank for rank in self._running if not self._unread[rank]})
-        found = {rank: unread.popleft() for rank, unread in self._unread.items() if unread}
-        found[self.rank] = value
-        return [found[rank] for rank in sorted(found.keys() - self._members.missing.ranks)]
+        sends = self._send([value], self._running)
+        found = {self.rank: [value]} | {rank: self._receive(rank) for rank in sorted(self._running)}
+        self._complete(sends)
+        return [one for rank in sorted(found) for one in found[rank]]
 
     def _end(self) -> None:
-        """Send the last letter, which is empty, and wait for that of the others."""
-        self._mail.send(self._unread, self._mail.first_label, [])
-        self._wait_for(lambda: self._running)
+        sends = self._send([], self._others)
+        while self._running:
+            for rank in sorted(self._running):
+                self._receive(rank)
+        self._complete(sends)
 
-    def _wait_for(self, senders: Callable[[], set[int]]) -> None:
-        """Transfer letters until only missing ranks are awaited as senders or receivers."""
-
-        def is_done() -> bool:
-            self._mail.transfer(self._members.missing)
-            for rank, letter in self._mail.take(self._mail.first_label):
-                self._unread[rank].extend(letter)
-                if not letter:
-                    self._running.remove(rank)
-            return senders() | self._mail.receivers() <= self._members.missing.ranks
-
+    def _send(self, message: list[Any], ranks: set[int]) -> dict[int, pkl5.Request]:
         self._members.presence.look()
-        self._members.waiting(Phase.END).until(is_done)
+        return {rank: self._comm.isend(message, rank, TAG) for rank in ranks - self._members.missing.ranks}
+
+    def _complete(self, sends: dict[int, pkl5.Request]) -> None:
+        for rank, send in sends.items():
+            if not self._wait_for(rank, lambda send=send: send.test()[0]):  # type: ignore[misc]
+                abandoned.append(send)
+
+    def _wait_for(self, rank: int, condition: Callable[[], bool]) -> bool:
+        """Wait for a condition that needs a rank; return False if that rank is missing."""
+        members = self._members
+        members.waiting(Phase.END).until(lambda: rank in members.missing.ranks or condition())
+        return rank not in members.missing.ranks
+
+    def _receive(self, rank: int) -> list[Any]:
+        has_sent = self._wait_for(rank, lambda: self._comm.iprobe(rank, TAG))
+        message: list[Any] = self._comm.recv(source=rank, tag=TAG) if has_sent else []
+        if not message:
+            self._running.remove(rank)
+        return message
 
 
 _known: list[tuple[MPI.Intracomm | None, RankValues]] = []
