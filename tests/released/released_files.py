@@ -44,6 +44,7 @@ WITH_PATHS = Release("0.2.0", ["stopped", "resumed", "warm"])
 UNFINISHED = [f"{run}-unfinished" for run in ("default", "first_edition", "search", "exact", "goco")]
 WITH_EDITIONS = Release("0.3.0", ["stopped", "resumed", "warm", *UNFINISHED])
 WITH_REFIT = Release("0.4.0", ["stopped", "resumed", "warm", *UNFINISHED])
+WITH_DEALS = Release("0.5.0", ["stopped", "resumed", "warm", "dealt", *UNFINISHED])
 
 
 def check_predictions(release, run, capsys):

@@ -17,6 +17,7 @@ from calls_0_4_0 import DIRECTORIES, FITS
 from goco_command import goco
 from released_files import (
     UNFINISHED,
+    WITH_DEALS,
     WITH_EDITIONS,
     WITH_PATHS,
     WITH_REFIT,
@@ -33,7 +34,7 @@ from goco_mpi import load_model, train
 
 pytestmark = pytest.mark.filterwarnings("ignore:The best", "ignore::sklearn.exceptions.InconsistentVersionWarning")
 
-RELEASES = {release.name: release for release in (WITH_PATHS, WITH_EDITIONS, WITH_REFIT)}
+RELEASES = {release.name: release for release in (WITH_PATHS, WITH_EDITIONS, WITH_REFIT, WITH_DEALS)}
 of_all_releases = pytest.mark.parametrize("release", RELEASES, indirect=True)
 from_0_3_0_on = pytest.mark.parametrize("release", list(RELEASES)[1:], indirect=True)
 
@@ -207,7 +208,7 @@ def test_a_fit_of_three_ranks_continues_in_one_process(release: Release, name: s
     check_continued(release, name)
 
 
-@pytest.mark.parametrize("release", [WITH_REFIT.name], indirect=True)
+@pytest.mark.parametrize("release", [WITH_REFIT.name, WITH_DEALS.name], indirect=True)
 def test_a_stored_run_keeps_its_standard_errors(release: Release) -> None:
     errors = load_model("errors").coef_table()["standard_error"]
     np.testing.assert_allclose(errors, release.expected["standard errors"], rtol=1e-9)

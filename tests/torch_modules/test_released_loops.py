@@ -1,5 +1,6 @@
 """The files of a loop that the releases wrote (released/**/loop.py.txt) are reported and continued."""
 
+import itertools
 import json
 import pickle
 from pathlib import Path
@@ -11,13 +12,13 @@ from goco_mpi import InputError
 from goco_mpi.cli.main import main
 
 FILES = Path(__file__).with_name("released")
-LATER = [FILES / "0.2.0", FILES / "0.3.0", FILES / "0.4.0"]
+LATER = [FILES / "0.2.0", FILES / "0.3.0", FILES / "0.4.0", FILES / "0.5.0"]
 RELEASES = ["0.1.0", *(files.name for files in LATER)]
 of_later_releases = pytest.mark.parametrize("files", LATER, ids=lambda files: files.name)
 
 
 @pytest.mark.parametrize(
-    ("files", "seconds"), list(zip([FILES, *LATER], [0.652, 0.482, 0.235, 0.186], strict=True)), ids=RELEASES
+    ("files", "seconds"), list(zip([FILES, *LATER], [0.652, 0.482, 0.235, 0.186, 0.377], strict=True)), ids=RELEASES
 )
 def test_a_released_loop_directory_is_reported(capsys, files, seconds):
     assert main(["report", str(files / "record")]) == 0
@@ -119,3 +120,19 @@ def test_a_released_pickle_of_a_sampler_continues(release):
     sampler.attach(0, 1)
     assert (next(sampler.epochs(5)), sampler.state_dict()["seen"]) == (2, [24])
     assert len(set(sampler)) > 5
+
+
+def test_a_best_model_and_random_shards_continue():
+    torch = pytest.importorskip("torch")
+    from goco_mpi.torch import BestModel, Sampler
+
+    saved = torch.load(FILES / "0.5.0" / "additions.pt")
+    layer = torch.nn.Linear(1, 1)
+    best = BestModel(layer)
+    best.load_state_dict(saved["best"])
+    best.restore()
+    assert (best.loss, best.epoch, layer.weight.item()) == (0.25, 4, 3.0)
+    sampler = Sampler(range(24), shards="random")
+    sampler.attach(1, 3)
+    sampler.load_state_dict(saved["sampler"])
+    assert list(itertools.islice(sampler, 8)) == saved["drawn"]
