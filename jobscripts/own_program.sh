@@ -8,6 +8,7 @@
 #SBATCH --mem=0
 #SBATCH --time=01:00:00
 #SBATCH --output=%x-%j.out
+#SBATCH --open-mode=append
 # The job outlives a frozen node. If that node runs this script, the job stays until its time limit or scancel.
 #SBATCH --no-kill
 
@@ -24,4 +25,5 @@ export GOCO_SHUTDOWN_S="${GOCO_SHUTDOWN_S:-600}"
 # shellcheck source=/dev/null
 . ./site.sh
 
+# Without --kill-on-bad-exit, the other ranks would wait for one that was killed.
 srun --ntasks-per-node=1 --cpus-per-task="$cores" --no-kill --kill-on-bad-exit=1 python "${program[@]}"

@@ -115,8 +115,8 @@ def replay(run: RunRecord) -> Replay:
     failed = [failure["rank"] for failure in run.run["result"].get("failed_ranks", [])]
     if failed:
         raise InputError(
-            f"{str(run.path)!r} cannot be replayed: {ranks_text(failed)} failed in that run, and their events are "
-            "missing. Choose a run in which no rank failed."
+            f"{str(run.path)!r} cannot be replayed: the events of {ranks_text(failed)} are missing. Choose a run in "
+            "which no rank failed or was excluded."
         )
     tables = read_tables(run.path, "events")
     if events_checksum(tables) != run.run["result"]["events_sha256"]:

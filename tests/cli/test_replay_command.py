@@ -103,7 +103,7 @@ def test_run_with_failed_ranks_is_refused(copy: Path, capsys: pytest.CaptureFixt
     document = json.loads((copy / "run.json").read_text())
     document["result"]["failed_ranks"] = [{"rank": rank, "round": 7, "noticed": {"0": 7}} for rank in (1, 2)]
     (copy / "run.json").write_text(json.dumps(document))
-    assert "cannot be replayed: ranks 1 and 2 failed in that run" in refusal(copy, 2, capsys)
+    assert "cannot be replayed: the events of ranks 1 and 2 are missing" in refusal(copy, 2, capsys)
 
 
 @pytest.mark.parametrize("warm", [False, True])

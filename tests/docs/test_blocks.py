@@ -65,7 +65,6 @@ FILES = {
     "held_out.csv": "age,size,answer\n" + "".join(f"{age},{size},{answer}\n" for age, size, answer in TABLE[::7]),
     "new.csv": "size,age\n" + "".join(f"{size},{age}\n" for age, size, _ in TABLE[:5]),
     "experiment.toml": EXPERIMENT,
-    "other.toml": f"seed = 5\n{EXPERIMENT}",
     "sweep.toml": SWEEP,
     "site.sh": "true\n",
     "goco.tar": "\0" * 10240,  # an archive without files
