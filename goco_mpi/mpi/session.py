@@ -31,7 +31,7 @@ POLL_S = 50e-6
 """Sleep between two checks for messages where up to ``USUAL_RANKS_PER_CORE`` ranks share a core."""
 USUAL_RANKS_PER_CORE = 4
 CHECK_S = 200e-6
-"""Further sleep for each further rank of a core. A check takes about half of that if other ranks ran before it."""
+"""Further sleep for each further rank of a core. Their checks then leave time for the work."""
 
 CLOCK_TRIALS = 5
 """Number of times that a rank requests the time of rank 0; the quickest answer counts."""

@@ -294,3 +294,13 @@ def test_mpi_counts_a_node_unless_names_and_launcher_agree(monkeypatch, n_report
     with Session() as session:
         agree = n_reported == (1 if has_own_name else "all")
         assert (session.hosts, session.ranks_on_node) == (names, n_local if agree else n_by_mpi)
+
+
+@pytest.mark.mpi(min_size=1)
+def test_polling_does_not_count_the_cores_again(monkeypatch):
+    looks = []
+    monkeypatch.setattr("goco_mpi.mpi.launcher.node_cores", lambda: looks.append("cores") or 1)
+    with Session() as session:
+        looks.clear()
+        assert (session.poll_s > 0.0) == session.share_cores == (session.ranks_on_node > 1)
+        assert not looks

@@ -159,6 +159,7 @@ def test_only_the_excluded_ranks_lose_the_claim(tmp_path):
     claims[1].exclude([0, 2])
     claims[0].exclude([1])
     assert [one.is_lost() for one in claims] == [True, False, True, False]
+    assert b'"left_out"' in (tmp_path / "run.status" / "claim").read_bytes()  # the key that 0.4.0 reads and writes
     for one in claims:
         one.close()
     assert not entries(tmp_path)
