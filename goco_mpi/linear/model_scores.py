@@ -110,7 +110,8 @@ def scores_of(objective: Objective, rows_of: Callable[[int], WeightedRows], para
 
     n_rows, *sums = (yield Sum("test scores", comparison, 0.5)).tolist()
     loss, cautious_loss, constant_loss, squares, right, right_by_constant, variance = (one / weight for one in sums)
-    error = math.sqrt(max(squares / weight - (loss - cautious_loss) ** 2 / n_rows, 0.0))
+    gain = loss - cautious_loss
+    error = math.sqrt(max(squares / weight - gain * gain / n_rows, 0.0))  # a power would raise an OverflowError
     score: float | None
     baseline: float | None
     if not objective.is_regression:

@@ -282,7 +282,9 @@ def score_number(config: Mapping[str, Any], score: float | None) -> str | None:
     """Return a test score or its baseline as in `score_text`, without its name."""
     if score is None:
         return None
-    return f"{score:.3f}" if is_regression(config["model"]["kind"]) else f"{100 * score:.1f} %"
+    if not is_regression(config["model"]["kind"]):
+        return f"{100 * score:.1f} %"
+    return f"{score:.3f}" if abs(score) < 1e6 else f"{score:.3g}"
 
 
 def log_loss_text(result: Mapping[str, Any], name: str = "log loss ") -> str:

@@ -204,6 +204,24 @@ def test_run_shows_weighted_test_score_and_baseline(goco, kind, key):
     assert f"on the test data (baseline of {text})" in printed
 
 
+def test_a_far_test_row_spoils_only_the_test_score(goco):
+    frame = table(400, 0, "poisson").assign(x=lambda rows: rows.x + 1e-5 * rows.index)[["x", "y"]]
+    frame.to_csv("train.csv", index=False)
+    data = 'source = "train.csv"\ntarget = "y"\nstandardize = false'
+    Path("e.toml").write_text(f'[data]\n{data}\n[model]\nkind = "poisson"\n')
+    held_out = load_problem(read_config("e.toml", [], quiet=True)).test.features[:, 0]
+    test_rows = [(frame.x - x).abs().idxmin() for x in held_out]
+    frame.loc[test_rows[0], "x"] = 1000.0
+    frame.to_csv("train.csv", index=False)
+
+    printed = goco("simulate e.toml --ranks 2")
+    test = frame.loc[test_rows]
+    expected = metrics.d2_tweedie_score(test.y, load_model("runs/e").predict(test[["x"]]), power=1)
+    assert -np.inf < expected < -1e160  # its square overflows
+    assert read_result(Path("runs/e")).test_score == pytest.approx(expected)
+    assert f"D2 {expected:.3g} on the test data" in printed
+
+
 SCORES = {
     "normal": lambda z: z,
     "ties": np.round,
