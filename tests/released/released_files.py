@@ -12,12 +12,27 @@ from goco_mpi import load_model
 from goco_mpi.cli.main import main
 
 
+def contents_of(archive):
+    with tarfile.open(archive) as packed:
+        return {entry.name: packed.extractfile(entry).read() for entry in packed}
+
+
+def write(contents, directory):
+    for name, content in contents.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(content)
+
+
+def unpack(archive, directory):
+    """Unpack with any Python. ``extractall`` takes no filter before 3.11.4, and warns without one in 3.12."""
+    write(contents_of(archive), directory)
+
+
 class Release:
     def __init__(self, name, other_runs, later_states=()):
         self.name, self.contents = name, {}
         for part in (name, *later_states):
-            with tarfile.open(Path(__file__).with_name(f"files-{part}.tar.xz")) as archive:
-                self.contents |= {entry.name: archive.extractfile(entry).read() for entry in archive}
+            self.contents |= contents_of(Path(__file__).with_name(f"files-{part}.tar.xz"))
         self.expected = json.loads(self.contents["expected.json"])
         self.runs = [*self.expected["runs"], *other_runs]
         self.checkpoints = sorted(
@@ -32,9 +47,7 @@ class Release:
         return json.loads(self.contents[f"{run}/run.json"])["result"]
 
     def unpack(self, directory):
-        for name, content in self.contents.items():
-            (directory / name).parent.mkdir(parents=True, exist_ok=True)
-            (directory / name).write_bytes(content)
+        write(self.contents, directory)
         return directory
 
 

@@ -1,10 +1,9 @@
 """The stored states of exact GOCO and of averaged GOCO go on: to scikit-learn's optimum, and with the same steps."""
 
-import tarfile
-
 import numpy as np
 import pytest
 import write_take_over_states
+from released_files import unpack
 from sklearn.datasets import load_diabetes
 from sklearn.linear_model import PoissonRegressor, Ridge
 from sklearn.preprocessing import scale
@@ -27,8 +26,7 @@ def test_stored_gossip_states_go_on_to_their_results(tmp_path):
     if world.size != 3:
         pytest.skip("3 ranks wrote the checkpoints")
     if world.rank == 0:
-        with tarfile.open(ARCHIVE) as archive:
-            archive.extractall(tmp_path, filter="data")
+        unpack(ARCHIVE, tmp_path)
     folder, model = world.bcast(tmp_path), PoissonRegressor(alpha=0.1, solver="newton-cholesky", tol=1e-12)
     model.fit(*load_diabetes(return_X_y=True))
     method = {**EXPERIMENTS["averaged"]["method"], "tolerance": None}  # no check ends within one round
@@ -51,8 +49,7 @@ def test_runs_with_deadlines_replay_and_go_on(version, name, tmp_path):
 
     world = MPI.COMM_WORLD
     if world.rank == 0:
-        with tarfile.open(ARCHIVE.with_name(f"files-rates-{version}.tar.xz")) as archive:
-            archive.extractall(tmp_path, filter="data")
+        unpack(ARCHIVE.with_name(f"files-rates-{version}.tar.xz"), tmp_path)
     out, (features, targets) = world.bcast(tmp_path / name), load_diabetes(return_X_y=True)
     replayed = replay(read_run(out)).agrees
     world.Barrier()
@@ -71,8 +68,7 @@ def test_runs_with_deadlines_replay_and_go_on(version, name, tmp_path):
     + [(5, 4, "frozen_rank")],
 )
 def test_a_run_replays_by_the_rules_of_its_version(version, other, name, tmp_path):
-    with tarfile.open(ARCHIVE.with_name(f"files-rates-{version}.tar.xz")) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(ARCHIVE.with_name(f"files-rates-{version}.tar.xz"), tmp_path)
     run = read_run(tmp_path / name)
     assert replay(run).agrees
     run.run["environment"]["stated_rates"] = other
@@ -88,8 +84,7 @@ def test_a_run_with_a_slow_rank_goes_on_with_its_own_defaults(archive, rules, tm
     from mpi4py import MPI
 
     if MPI.COMM_WORLD.rank == 0:
-        with tarfile.open(ARCHIVE.with_name(f"files-{archive}.tar.xz")) as files:
-            files.extractall(tmp_path, filter="data")
+        unpack(ARCHIVE.with_name(f"files-{archive}.tar.xz"), tmp_path)
     out = MPI.COMM_WORLD.bcast(tmp_path / "frozen_rank")
     replayed = replay(read_run(out)).agrees
     MPI.COMM_WORLD.Barrier()

@@ -1,9 +1,8 @@
 """The stored states of paths go on to the choice and the model of scikit-learn."""
 
-import tarfile
-
 import numpy as np
 import pytest
+from released_files import unpack
 from sklearn.datasets import load_diabetes
 from sklearn.linear_model import LassoCV, Ridge, RidgeCV
 from sklearn.preprocessing import scale
@@ -30,8 +29,7 @@ from goco_mpi.record.run_directory import read_run
 @pytest.mark.filterwarnings("ignore:The best alpha")
 @pytest.mark.parametrize("rules", [1, 2])
 def test_stored_paths_go_on_to_their_results(tmp_path, rules):
-    with tarfile.open(ARCHIVE.with_name(f"files-path-{rules}.tar.xz")) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(ARCHIVE.with_name(f"files-path-{rules}.tar.xz"), tmp_path)
     x, y = load_diabetes(return_X_y=True)
     spread = [tuple(map(np.flatnonzero, SpreadFolds(2).counts(fold, range(len(y))))) for fold in range(2)]
     of_fit, of_run = (LassoCV(alphas=ALPHAS, cv=cv, tol=1e-12, max_iter=10**5).fit(x, y) for cv in (2, spread))
@@ -48,8 +46,7 @@ def test_stored_paths_go_on_to_their_results(tmp_path, rules):
 
 
 def test_stored_search_goes_on_to_its_result(tmp_path):
-    with tarfile.open(SEARCH_ARCHIVE) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(SEARCH_ARCHIVE, tmp_path)
     result, (x, y) = train(SEARCH, out=tmp_path / "run", resume=True), load_diabetes(return_X_y=True)
     split = tuple(map(np.flatnonzero, SpreadFolds(1).counts(0, range(len(y)))))
     best = RidgeCV(np.multiply(result.path["values"][0], len(split[0])), cv=[split]).fit(x, y).alpha_ / len(split[0])
@@ -59,8 +56,7 @@ def test_stored_search_goes_on_to_its_result(tmp_path):
 
 @pytest.mark.parametrize("name", [*REFIT_ROUNDS, "finished"])
 def test_stored_refit_goes_on_to_its_result(tmp_path, name):
-    with tarfile.open(REFIT_ARCHIVE) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(REFIT_ARCHIVE, tmp_path)
     stored, (x, y) = read_run(tmp_path / "finished").run["result"], load_diabetes(return_X_y=True)
     result = train(REFIT, out=tmp_path / name, resume=True)
     assert (result.history[0]["round"] > 0) == (name != "finished")

@@ -2,13 +2,13 @@
 
 import json
 import subprocess
-import tarfile
 from pathlib import Path
 
 import numpy as np
 import pytest
 from frozen_jobs import ERRORS, optimum
 from goco_command import goco
+from released_files import unpack
 
 from goco_mpi import load_model, train
 from goco_mpi.cluster.batch_script.supervise import SUPERVISE
@@ -17,8 +17,7 @@ from goco_mpi.linear.objectives import table_tiles
 
 @pytest.fixture
 def jobs(tmp_path):
-    with tarfile.open(Path(__file__).with_name("files-endings-0.4.0.tar.xz")) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(Path(__file__).with_name("files-endings-0.4.0.tar.xz"), tmp_path)
     return tmp_path
 
 
