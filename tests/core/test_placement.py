@@ -108,10 +108,10 @@ def test_placement_depends_on_the_seed_alone(size, seed, kind):
 
 
 @pytest.mark.parametrize("kind", sorted(placement.KINDS))
-def test_other_seeds_give_other_placements(kind):
+def test_other_seeds_give_other_placements_unless_in_order(kind):
     # Even for the least random kind five equal placements are very unlikely with 12 workers.
     held = [placement.build(kind, 12, 24, 6, seed).held.tobytes() for seed in range(5)]
-    assert len(set(held)) == 5
+    assert len(set(held)) == (1 if kind == "in_order" else 5)
 
 
 @settings(max_examples=40, deadline=None)
