@@ -20,6 +20,7 @@ import numpy as np
 from goco_mpi.core.placement import Placement, of_pieces
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data import slow_readers, standardize
+from goco_mpi.data.node_speeds import is_worth_timing
 from goco_mpi.data.readers import Location
 from goco_mpi.data.row_numbers import Rows, as_slice, listed
 from goco_mpi.data.samples import Samples
@@ -65,7 +66,8 @@ def load_without_late(
         if not location.by_all and 0 in readers.late and not readers.from_root(location.is_visible):
             raise _OnFirstNodeError
         readers.use(holders)
-        slow_readers.leave_out_idle_ranks(readers)
+        if is_worth_timing(location.n_bytes, ranks.size):  # otherwise any times are those of an earlier fit
+            slow_readers.leave_out_idle_ranks(readers)
         return load(readers)
 
     try:

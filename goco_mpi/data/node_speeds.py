@@ -45,9 +45,14 @@ MAX_ESTIMATING_SLOWNESS = 2.0
 _TEXT = str([number**3 for number in range(1200)]).encode()
 
 
+def is_worth_timing(n_bytes: int, n_ranks: int) -> bool:
+    """Return whether files are so large that the speeds of the nodes matter."""
+    return n_bytes >= MIN_TIMED_BYTES * n_ranks
+
+
 def deal_for_files(ranks: Ranks, equal: PieceHolders, n_bytes: int, estimate: Callable[[], JobSize]) -> PieceHolders:
     """Return the holders for files of this size. Collective; it goes on without ranks that hold it up."""
-    if not equal.can_be_dealt or n_bytes < MIN_TIMED_BYTES * ranks.size:
+    if not equal.can_be_dealt or not is_worth_timing(n_bytes, ranks.size):
         return equal
     nodes, job = _time_nodes(ranks, equal, n_bytes, estimate)
     return _holders(equal, nodes, job)

@@ -27,17 +27,19 @@ def leave_out_idle_ranks(ranks: Ranks) -> None:
     """Go on without the spares before a source is opened, if the others can still lose a node. Collective.
 
     They would hold up the imports and the vocabularies. Two or three ranks never keep such a majority. They go on
-    without a rank that has at most one piece, if that gains much.
+    without a rank that has at most one piece, if that gains much. Two ranks also do so without a deal: they have no
+    spare, and so keep equal parts if the fixed work dominates.
     """
     holders, on_time = ranks.holders, ranks.on_time
-    if holders.deal is None:
+    if not holders.slowness:
         return
     slowest = max(holders.slowness.values())
     slowness = [holders.slowness.get(rank, slowest) for rank in on_time]
     idle = []
     if holders.n_ranks <= 3:
         slow = slow_ranks(slowness, ranks.can_spare, SIMILAR)
-        idle = [place for place in slow if len(holders.own(on_time[place])) <= 1]
+        is_undealt_pair = holders.n_ranks == 2 and holders.deal is None
+        idle = [place for place in slow if is_undealt_pair or len(holders.own(on_time[place])) <= 1]
     elif holders.keeps_majority(set(on_time) - holders.spares):
         idle = [place for place, rank in enumerate(on_time) if rank in holders.spares]
     if idle and ranks.can_spare(idle):

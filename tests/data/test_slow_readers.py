@@ -33,6 +33,8 @@ class Dealt(Ranks):
         pytest.param([1] * 8, 1e6, {}, id="equal"),
         pytest.param([1.5] + [1] * 7, 1e6, {0: 1.5}, id="one of eight"),
         pytest.param([1, 3], 1e6, {1: 3}, id="one of two"),
+        pytest.param([1, 3], 1e3, {1: 3}, id="one of two without a deal"),
+        pytest.param([1, 1.5], 1e3, {}, id="one would take longer"),
         pytest.param([1] * 6 + [3, 4], 1e6, {6: 3, 7: 4}, id="two"),
         pytest.param([3, 1] * 3, 1e6, {0: 3, 2: 3, 4: 3}, id="half"),
         pytest.param([3, 1] * 2, 1e6, {}, id="two ranks cannot lose one"),

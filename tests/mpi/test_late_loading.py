@@ -104,6 +104,17 @@ def test_training_ends_without_a_slow_rank_which_parses_nothing(session, table, 
         np.testing.assert_array_equal(ENTRIES[entry](experiment, out), expected)
 
 
+@pytest.mark.medium
+def test_a_rank_that_was_slow_in_an_earlier_fit_loads_a_small_table(session, table, monkeypatch):
+    experiment, tries = table(), []
+    with monkeypatch.context() as patch:
+        slow_processor(patch, session, 1)
+        expected = ENTRIES["fit"](experiment, None)
+    monkeypatch.setattr(slow_readers, "leave_out_idle_ranks", tries.append)
+    np.testing.assert_array_equal(ENTRIES["fit"](experiment, None), expected)
+    assert not tries
+
+
 MOMENTS = {
     "import": (readers, "_reader"),
     "parsing": (TableSource, "parse"),
