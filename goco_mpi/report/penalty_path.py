@@ -55,7 +55,9 @@ class PenaltyPath:
             table = self._table("losses") * loss_measure(self.kind)[1]
         if self.record["best"] is not None:  # a fold without a finite score then has an infinite loss
             table = table[~np.isnan(table).all(axis=(1, 2)) | np.isnan(table).all()]
-            return table.mean(axis=0), table.std(axis=0) / np.sqrt(len(table) - 1 or np.nan)
+            means = table.mean(axis=0)
+            norms = np.hypot.reduce(table - means)  # the square of a huge loss would overflow
+            return means, norms / np.sqrt(len(table) * (len(table) - 1) or np.nan)
         n_scored = np.isfinite(table).sum(axis=(1, 2))  # only folds with the same fits can be averaged
         return table[n_scored == n_scored.max()].mean(axis=0), np.full(table.shape[1:], np.nan)
 
