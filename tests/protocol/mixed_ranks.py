@@ -7,6 +7,7 @@ import contextlib
 import pickle
 import sys
 from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
@@ -160,14 +161,18 @@ def judge(seed, names, max_ranks=40):
     return run.check().ranks[0].rules.is_mixed
 
 
+def outcome(seed):
+    """Return how the schedule of a seed has ended, and print its error."""
+    names = [list(PROBLEMS)[number % len(PROBLEMS)] for number in (seed, seed // len(PROBLEMS))]
+    try:
+        return "right, as mixed ranks" if judge(seed, names) else "right, as equal ranks"
+    except Exception as error:
+        print(seed, names, repr(error)[:300], flush=True)
+        return "wrong"
+
+
 if __name__ == "__main__":
-    counts = Counter()
-    for seed in range(int(sys.argv[1]), int(sys.argv[2])):
-        names = [list(PROBLEMS)[number % len(PROBLEMS)] for number in (seed, seed // len(PROBLEMS))]
-        try:
-            counts["right, as mixed ranks" if judge(seed, names) else "right, as equal ranks"] += 1
-        except Exception as error:
-            counts["wrong"] += 1
-            print(seed, names, repr(error)[:300], flush=True)
+    with ProcessPoolExecutor() as pool:
+        counts = Counter(pool.map(outcome, range(int(sys.argv[1]), int(sys.argv[2]))))
     print(dict(counts))
     sys.exit(counts["wrong"] > 0)
