@@ -1,6 +1,6 @@
 """Ranks that run computations in simulated time, each with rounding errors of its own, and late or frozen at random.
 
-``python tests/protocol/mixed_ranks.py 0 5000`` judges that many seeded schedules.
+``make soak SOAK=schedules RUNS=5000`` judges that many seeded schedules.
 """
 
 import contextlib
