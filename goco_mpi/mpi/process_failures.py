@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.membership.mpi_abort import exit_delay_s, exit_if_aborted
@@ -75,6 +75,15 @@ def stagger_abort_messages(comm: MPI.Intracomm) -> bool:
         return True
     time.sleep(ABORT_DELAY_S + exit_delay_s(comm.Get_rank()))
     return not failed
+
+
+def needs_abort(silent: Collection[int]) -> bool:
+    """Return whether the job must end by an abort, given its ``silent`` ranks. Otherwise each rank exits.
+
+    With ULFM, the mpiexec of Open MPI 5.0 counts a rank that aborts as ended, but only takes the codes of exits. So
+    it returns 0 if the last ranks abort. An abort is then only of use beside a frozen rank, which never exits.
+    """
+    return not is_fault_tolerant() or bool(silent and set(silent).difference(FailedRanks(MPI.COMM_WORLD).update()))
 
 
 def failure_message(comm: MPI.Intracomm, error: BaseException, when: str) -> str | None:

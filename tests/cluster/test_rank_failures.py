@@ -595,3 +595,48 @@ def test_a_late_exit_or_error_ends_a_fault_tolerant_job(fault_tolerant_python, e
     done = run_program(fault_tolerant_python, 5, LATE_END, end)
     assert done.returncode != 0
     assert said in done.stderr
+
+
+def test_the_last_rank_of_a_run_gives_the_job_its_exit_code(goco):
+    ended = goco(2, {0: ["setup"]}, "placement.replication=2")
+    assert (ended.code, ended.err.count("Rank 0 failed while the run needed all ranks")) == (1, 1), ended.err
+
+
+LAST_RANK = """
+import os, signal, sys
+from goco_mpi import train
+from goco_mpi.mpi.start import MPI
+
+world, (others, end) = MPI.COMM_WORLD, sys.argv[1:]
+train({"rounds": 2})
+pids = world.allgather(os.getpid())
+if others == "killed" and world.rank:
+    os.kill(os.getpid(), signal.SIGKILL)
+if others in ("frozen", "woken"):
+    def freeze(*_):
+        if world.rank:
+            os.kill(os.getpid(), signal.SIGSTOP)
+
+    experiment = {"rounds": 50, "method": {"kind": "goco"}, "placement": {"replication": 2}}
+    train(experiment | {"stop": {"shutdown_s": 2.0}}, callback=freeze)
+if others == "woken":
+    os.kill(pids[1], signal.SIGCONT)
+while others != "frozen" and world.Get_failed().size < world.size - 1:
+    MPI.COMM_SELF.Iprobe()
+exec(end)
+"""
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    ("others", "end", "code"), [("killed", "1 / 0", 1), ("woken", "", 75), ("frozen", "", 75), ("frozen", "1 / 0", 1)]
+)
+def test_the_last_rank_of_a_program_gives_the_job_its_exit_code(fault_tolerant_python, others, end, code):
+    done = run_program(fault_tolerant_python, 2, LAST_RANK, others, end)
+    assert (done.returncode, "ZeroDivisionError" in done.stderr) == (code, bool(end)), done.stderr
+
+
+def test_ranks_that_all_raise_an_error_do_not_abort(fault_tolerant_python):
+    """On several nodes, aborts that come together would give the exit code 0."""
+    done = run_program(fault_tolerant_python, 3, "from goco_mpi import train; train({'rounds': 2}); 1 / 0")
+    assert (done.returncode, "MPI_ABORT" in done.stderr) == (1, False), done.stderr
