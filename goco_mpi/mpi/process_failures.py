@@ -6,11 +6,10 @@ With any other MPI the failure of a rank ends the job, and nothing here is used.
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Collection, Iterator
 
 from goco_mpi.mpi import launcher
-from goco_mpi.mpi.membership.mpi_abort import exit_delay_s, exit_if_aborted
+from goco_mpi.mpi.membership.mpi_abort import exit_delay_s, exit_if_aborted, pass_on_alarms
 from goco_mpi.mpi.start import MPI
 
 ABORT_DELAY_S = 1.5
@@ -73,7 +72,7 @@ def stagger_abort_messages(comm: MPI.Intracomm) -> bool:
     failed = FailedRanks(comm).update()
     if comm.Get_rank() == next(rank for rank in range(comm.Get_size()) if rank not in failed):
         return True
-    time.sleep(ABORT_DELAY_S + exit_delay_s(comm.Get_rank()))
+    pass_on_alarms(ABORT_DELAY_S + exit_delay_s(comm.Get_rank()))
     return not failed
 
 

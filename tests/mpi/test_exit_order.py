@@ -11,7 +11,7 @@ def test_one_rank_aborts_and_the_others_exit_at_different_times(monkeypatch):
 
     delays, remaining = [], range(1, 16)
     monkeypatch.setattr(process_failures, "FailedRanks", lambda _: SimpleNamespace(update=lambda: {0}))
-    monkeypatch.setattr(process_failures, "time", SimpleNamespace(sleep=delays.append))
+    monkeypatch.setattr(process_failures, "pass_on_alarms", delays.append)
     comms = [SimpleNamespace(Get_rank=lambda rank=rank: rank, Get_size=lambda: 16) for rank in remaining]
     assert [process_failures.stagger_abort_messages(comm) for comm in comms] == [True] + [False] * 14
     assert len(set(delays)) == 14

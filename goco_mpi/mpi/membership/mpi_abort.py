@@ -54,14 +54,21 @@ def abort_job(comm: MPI.Intracomm, code: int = 1, only_exits: bool = False) -> N
 
 def _raise_alarms() -> None:
     """Revoke the `alarms`, and the world for the ranks that have no session yet."""
-    revoked, end = [*alarms, MPI.COMM_WORLD], time.perf_counter() + FLUSH_S
+    revoked = [*alarms, MPI.COMM_WORLD]
     alarms.clear()  # another thread would exit before the abort
     with contextlib.suppress(MPI.Exception, NotImplementedError):
         for comm in revoked:
             comm.Revoke()
-        while time.perf_counter() < end:
-            MPI.COMM_SELF.Iprobe()  # lets MPI send
-            time.sleep(POLL_S)
+        pass_on_alarms(FLUSH_S)
+
+
+def pass_on_alarms(seconds: float) -> None:
+    """Let MPI send and receive for some time. If another rank revokes the `alarms`, this one ends here."""
+    end = time.perf_counter() + seconds
+    while time.perf_counter() < end:
+        MPI.COMM_SELF.Iprobe()
+        exit_if_aborted()
+        time.sleep(POLL_S)
 
 
 def exit_if_aborted() -> None:
