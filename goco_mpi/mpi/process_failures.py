@@ -76,13 +76,17 @@ def stagger_abort_messages(comm: MPI.Intracomm) -> bool:
     return not failed
 
 
-def needs_abort(silent: Collection[int]) -> bool:
-    """Return whether the job must end by an abort, given its ``silent`` ranks. Otherwise each rank exits.
+def needs_abort(code: int, silent: Collection[int]) -> bool:
+    """Return whether a job with this exit code and these silent ranks must end by an abort. Otherwise each rank exits.
 
     With ULFM, the mpiexec of Open MPI 5.0 counts a rank that aborts as ended, but only takes the codes of exits. So
-    it returns 0 if the last ranks abort. An abort is then only of use beside a frozen rank, which never exits.
+    it returns 0 if the last ranks abort. An abort is then only of use beside frozen ranks, which never exit. After an
+    exit with an error, mpiexec does not wait for a single frozen rank either.
     """
-    return not is_fault_tolerant() or bool(silent and set(silent).difference(FailedRanks(MPI.COMM_WORLD).update()))
+    if not is_fault_tolerant():
+        return True
+    frozen = set(silent).difference(FailedRanks(MPI.COMM_WORLD).update())
+    return len(frozen) > (1 if code else 0)
 
 
 def failure_message(comm: MPI.Intracomm, error: BaseException, when: str) -> str | None:

@@ -612,16 +612,16 @@ train({"rounds": 2})
 pids = world.allgather(os.getpid())
 if others == "killed" and world.rank:
     os.kill(os.getpid(), signal.SIGKILL)
-if others in ("frozen", "woken"):
+if others != "killed":
     def freeze(*_):
         if world.rank:
             os.kill(os.getpid(), signal.SIGSTOP)
 
     experiment = {"rounds": 50, "method": {"kind": "goco"}, "placement": {"replication": 2}}
     train(experiment | {"stop": {"shutdown_s": 2.0}}, callback=freeze)
-if others == "woken":
+if others in ("waking", "woken"):
     os.kill(pids[1], signal.SIGCONT)
-while others != "frozen" and world.Get_failed().size < world.size - 1:
+while others in ("killed", "woken") and world.Get_failed().size < world.size - 1:
     MPI.COMM_SELF.Iprobe()
 exec(end)
 """
@@ -629,7 +629,7 @@ exec(end)
 
 @pytest.mark.variants("all")
 @pytest.mark.parametrize(
-    ("others", "end", "code"), [("killed", "1 / 0", 1), ("woken", "", 75), ("frozen", "", 75), ("frozen", "1 / 0", 1)]
+    ("others", "end", "code"), [("killed", "1 / 0", 1), ("woken", "", 75), ("frozen", "", 75), ("waking", "1 / 0", 1)]
 )
 def test_the_last_rank_of_a_program_gives_the_job_its_exit_code(fault_tolerant_python, others, end, code):
     done = run_program(fault_tolerant_python, 2, LAST_RANK, others, end)
@@ -640,3 +640,19 @@ def test_ranks_that_all_raise_an_error_do_not_abort(fault_tolerant_python):
     """On several nodes, aborts that come together would give the exit code 0."""
     done = run_program(fault_tolerant_python, 3, "from goco_mpi import train; train({'rounds': 2}); 1 / 0")
     assert (done.returncode, "MPI_ABORT" in done.stderr) == (1, False), done.stderr
+
+
+OWN_CODE = """
+import os, sys, time
+from goco_mpi import train
+
+train({"rounds": 2})
+if os.environ["PMIX_RANK"] == "1":
+    sys.exit(3)
+time.sleep(600)
+"""
+
+
+def test_the_ranks_that_follow_an_exit_keep_its_code(fault_tolerant_python):
+    done = run_program(fault_tolerant_python, 5, OWN_CODE)
+    assert done.returncode == 3, done.stderr

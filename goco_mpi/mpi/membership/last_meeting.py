@@ -105,7 +105,7 @@ def abort(message: str, code: int = 1, silent: Mapping[int, str] | None = None) 
     may_abort = not process_failures.is_fault_tolerant() or process_failures.stagger_abort_messages(MPI.COMM_WORLD)
     _print(message)
     _write_end_file(code, silent or {})
-    aborts = may_abort and process_failures.needs_abort(absent.union(silent or ()))
+    aborts = may_abort and process_failures.needs_abort(code, absent.union(silent or ()))
     # MPICH asks the launcher to end the job only for the world. For other groups it relies on their ranks.
     abort_job(MPI.COMM_WORLD, code, only_exits=not aborts)
 
@@ -156,10 +156,10 @@ def _meet(groups: list[Presence], code: int) -> int:
 
 
 def _end_without_absent(code: int, is_first: bool) -> NoReturn:
-    """Abort on the first rank. The others stay, as the launcher would take their exit for a failure."""
+    """End the job on the first rank. The others stay, as the launcher would take their exit for a failure."""
     answers.end()
     has_ulfm = process_failures.is_fault_tolerant()  # an abort then ends only its own rank
-    aborts = (is_first or not has_ulfm) and process_failures.needs_abort(absent)
+    aborts = (is_first or not has_ulfm) and process_failures.needs_abort(code, absent)
     if is_first:
         way = "by MPI_Abort " if aborts else ""
         _print(f"goco: the job ends without {hosts_text(hosts_of(absent))}, {way}with the exit code {code}.")

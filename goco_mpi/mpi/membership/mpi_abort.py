@@ -24,6 +24,8 @@ STDERR = 2
 EXIT_GAP_S, N_EXIT_TIMES = 0.05, 32
 """With ULFM, the time between the exits of successive ranks, and the number of ranks after which it repeats. Many
 aborts or exits at a time can make the mpiexec of Open MPI 5.0 hang for ever."""
+CODE_NAME = f"goco_mpi.code.{os.environ.get('PMIX_NAMESPACE')}"
+"""With ULFM, where MPI's name service keeps an exit code other than 1. mpiexec may return the code of any rank."""
 
 alarms: list[MPI.Intracomm] = []
 """With ULFM, a communicator without messages for each session. Open MPI 5.0 then neither ends the job after an abort,
@@ -45,17 +47,20 @@ def abort_job(comm: MPI.Intracomm, code: int = 1, only_exits: bool = False) -> N
         time.sleep((earliest - part) % 1.0)
     try:
         if launcher.requests_fault_tolerance():
-            _raise_alarms()
+            _raise_alarms(code)
         if not only_exits:
             comm.Abort(code)
     finally:
         os._exit(code)  # MPICH may return from an abort (its issue 7716)
 
 
-def _raise_alarms() -> None:
+def _raise_alarms(code: int) -> None:
     """Revoke the `alarms`, and the world for the ranks that have no session yet."""
     revoked = [*alarms, MPI.COMM_WORLD]
     alarms.clear()  # another thread would exit before the abort
+    if code not in (0, 1):
+        with contextlib.suppress(MPI.Exception):
+            MPI.Publish_name(CODE_NAME, str(code))
     with contextlib.suppress(MPI.Exception, NotImplementedError):
         for comm in revoked:
             comm.Revoke()
@@ -63,7 +68,7 @@ def _raise_alarms() -> None:
 
 
 def pass_on_alarms(seconds: float) -> None:
-    """Let MPI send and receive for some time. If another rank revokes the `alarms`, this one ends here."""
+    """Let MPI send and receive for some time. A rank that still watches the `alarms` may end here."""
     end = time.perf_counter() + seconds
     while time.perf_counter() < end:
         MPI.COMM_SELF.Iprobe()
@@ -75,8 +80,11 @@ def exit_if_aborted() -> None:
     """End this rank if another one has revoked the `alarms`. That rank has printed the reason. Local."""
     if alarms and any(comm.Is_revoked() for comm in tuple(alarms)):
         flush_output()
+        code = 1
+        with contextlib.suppress(MPI.Exception):
+            code = int(MPI.Lookup_name(CODE_NAME))
         time.sleep(2 * FLUSH_S + exit_delay_s(MPI.COMM_WORLD.Get_rank()))
-        os._exit(1)
+        os._exit(code)
 
 
 def exit_delay_s(rank: int) -> float:
