@@ -14,6 +14,8 @@ from goco_mpi.mpi.start import MPI
 
 ABORT_DELAY_S = 1.5
 """Time that the first remaining rank has to print its message and end the job, before others do the same."""
+NOTICE_LIMIT_S = 10.0
+"""Longest time from an error of MPI to its report of the failed rank. After that, the error has another cause."""
 IN_RUN = (
     "while the run needed all ranks: during its setup, or because method.kind does not support failed ranks. Start it "
     "again. method.kind = 'push_pull' or 'goco' continues when ranks fail."
@@ -50,8 +52,15 @@ def finalize_without_barrier() -> None:
 
 
 def is_process_failure(error: MPI.Exception) -> bool:
-    """Return whether an error reports that a rank has failed, or that another rank has noticed a failure."""
-    return error.Get_error_class() in (MPI.ERR_PROC_FAILED, MPI.ERR_PROC_FAILED_PENDING, MPI.ERR_REVOKED)
+    """Return whether an error reports that a rank has failed, or that another rank has noticed a failure.
+
+    Over TCP, Open MPI gives only a general error for a send whose connection is closed. That counts once a rank
+    has failed.
+    """
+    kind = error.Get_error_class()
+    if kind in (MPI.ERR_INTERN, MPI.ERR_OTHER, MPI.ERR_IN_STATUS):
+        return is_fault_tolerant() and bool(FailedRanks(MPI.COMM_WORLD).update())
+    return kind in (MPI.ERR_PROC_FAILED, MPI.ERR_PROC_FAILED_PENDING, MPI.ERR_REVOKED)
 
 
 @contextlib.contextmanager

@@ -277,7 +277,11 @@ def test_another_rank_saves_the_result_if_the_first_fails(goco: Goco) -> None:
     assert ended.failed == [0]
 
 
-def test_failures_at_every_stage_of_the_shutdown_are_tolerated(goco: Goco) -> None:
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("transport", ["sm", "tcp"])
+def test_failures_at_every_stage_of_the_shutdown_are_tolerated(goco: Goco, monkeypatch, transport) -> None:
+    for name, value in {"pml": "ob1", "btl": f"{transport},self", "btl_tcp_if_include": "127.0.0.0/8"}.items():
+        monkeypatch.setenv(f"OMPI_MCA_{name}", value)
     failures = {0: ["gather"], 1: ["last message"], 2: ["evaluation"]}
     ended = goco(6, failures, "rounds=600")
     assert_optimal(ended)
@@ -656,3 +660,32 @@ time.sleep(600)
 def test_the_ranks_that_follow_an_exit_keep_its_code(fault_tolerant_python):
     done = run_program(fault_tolerant_python, 5, OWN_CODE)
     assert done.returncode == 3, done.stderr
+
+
+GENERAL_ERROR = """
+import os, sys
+from goco_mpi.mpi import process_failures
+from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import MPI
+
+process_failures.NOTICE_LIMIT_S = 1.0
+
+def action():
+    if MPI.COMM_WORLD.rank == 0:
+        os.kill(os.getpid(), 9)
+    while not MPI.COMM_WORLD.Get_failed().size:
+        MPI.COMM_SELF.Iprobe()
+    if session.comm.plain.size == 2 or sys.argv[1] == "always":
+        raise MPI.Exception(MPI.ERR_OTHER)
+
+with Session() as session:
+    MPI.COMM_WORLD.gather(None, root=0)
+    session.together(action)
+"""
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("when", "code"), [("once", 0), ("always", 1)])
+def test_a_failure_excuses_one_general_error_of_mpi(fault_tolerant_python, when, code):
+    done = run_program(fault_tolerant_python, 2, GENERAL_ERROR, when)
+    assert done.returncode == code, done.stderr

@@ -156,7 +156,8 @@ class Members:
             except (_RanksMissing, MPI.Exception) as error:
                 if isinstance(error, MPI.Exception) and not process_failures.is_process_failure(error):
                     raise
-                self.waiting().until(lambda: self.missing != self._rules.agreed)
+                if not self._await_loss():
+                    raise
             finally:
                 self.is_together = False
             if not self.meet(phase=self._last_phase):
@@ -264,6 +265,12 @@ class Members:
                 stack.enter_context(last_meeting.watchdog(self.presence, Phase.SET_UP))
             yield
 
+    def _await_loss(self) -> bool:
+        """Wait for the news of a rank whose loss has caused an error; return whether it has come."""
+        waiting = self.waiting()
+        waiting.until(lambda: self.missing != self._rules.agreed or waiting.waited_s > process_failures.NOTICE_LIMIT_S)
+        return self.missing != self._rules.agreed
+
     def _shrink(self, missing: Missing) -> None:
         """Make a communicator of the remaining ranks. Only they take part in that, also without ULFM."""
         whole = self.presence.comm
@@ -271,8 +278,8 @@ class Members:
             if missing.absent:
                 self._use(whole.Create_group(whole.Get_group().Excl(sorted(missing.ranks)), GROUP_TAG))
                 return
-            while True:
-                with process_failures.ignored():
+            for tries_left in reversed(range(self._rules.size)):  # each failure can spoil one try
+                with process_failures.ignored() if tries_left else contextlib.nullcontext():
                     self._use(cast("MPI.Intracomm", whole.Shrink()))
                     return
 
