@@ -15,7 +15,7 @@ from goco_mpi.mpi.start import MPI
 ABORT_DELAY_S = 1.5
 """Time that the first remaining rank has to print its message and end the job, before others do the same."""
 NOTICE_LIMIT_S = 10.0
-"""Longest time from an error of MPI to its report of the failed rank. After that, the error has another cause."""
+"""Longest wait for news of a further failed rank, after an error in a collective call. It then has another cause."""
 IN_RUN = (
     "while the run needed all ranks: during its setup, or because method.kind does not support failed ranks. Start it "
     "again. method.kind = 'push_pull' or 'goco' continues when ranks fail."

@@ -686,6 +686,25 @@ with Session() as session:
 
 @pytest.mark.variants("all")
 @pytest.mark.parametrize(("when", "code"), [("once", 0), ("always", 1)])
-def test_a_failure_excuses_one_general_error_of_mpi(fault_tolerant_python, when, code):
+def test_a_failure_excuses_one_general_error_of_a_collective_action(fault_tolerant_python, when, code):
     done = run_program(fault_tolerant_python, 2, GENERAL_ERROR, when)
     assert done.returncode == code, done.stderr
+
+
+KILLED_AND_FROZEN = """
+import os, signal
+from goco_mpi import train
+
+def fail(*_):
+    if number := {"1": signal.SIGKILL, "3": signal.SIGSTOP}.get(os.environ["PMIX_RANK"]):
+        os.kill(os.getpid(), number)
+
+experiment = {"rounds": 50, "method": {"kind": "goco"}, "placement": {"replication": 3}, "stop": {"shutdown_s": 3.0}}
+os.write(1, f"{train(experiment, callback=fail).fun}\\n".encode())
+"""
+
+
+def test_a_run_outlasts_a_killed_and_a_frozen_rank(fault_tolerant_python):
+    done = run_program(fault_tolerant_python, 5, KILLED_AND_FROZEN)
+    losses = [float(word) for word in done.stdout.split()]
+    assert (done.returncode, len(losses), len(set(losses))) == (75, 3, 1), done.stderr

@@ -276,7 +276,13 @@ class Members:
         whole = self.presence.comm
         with answers.turn(False), last_meeting.watchdog(self.presence, Phase.END):
             if missing.absent:
-                self._use(whole.Create_group(whole.Get_group().Excl(sorted(missing.ranks)), GROUP_TAG))
+                group = whole.Get_group().Excl(sorted(missing.ranks))
+                if not missing.failed:
+                    with process_failures.ignored():  # an excluded rank exits if it wakes up
+                        self._use(whole.Create_group(group, GROUP_TAG))
+                        return
+                # After a failure Open MPI makes no part of the whole. The name tells groups of one job apart.
+                self._use(MPI.Intracomm.Create_from_group(group, f"goco_mpi.{self.presence.job_ranks[0]}"))
                 return
             for tries_left in reversed(range(self._rules.size)):  # each failure can spoil one try
                 with process_failures.ignored() if tries_left else contextlib.nullcontext():
