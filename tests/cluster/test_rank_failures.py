@@ -607,7 +607,7 @@ def test_the_last_rank_of_a_run_gives_the_job_its_exit_code(goco):
 
 
 LAST_RANK = """
-import os, signal, sys
+import itertools, os, signal, sys
 from goco_mpi import train
 from goco_mpi.mpi.start import MPI
 
@@ -617,8 +617,10 @@ pids = world.allgather(os.getpid())
 if others == "killed" and world.rank:
     os.kill(os.getpid(), signal.SIGKILL)
 if others != "killed":
+    calls = itertools.count()
+
     def freeze(*_):
-        if world.rank:
+        if world.rank and next(calls) == 0:  # a woken rank may make more rounds before it learns of its exclusion
             os.kill(os.getpid(), signal.SIGSTOP)
 
     experiment = {"rounds": 50, "method": {"kind": "goco"}, "placement": {"replication": 2}}
