@@ -89,7 +89,7 @@ def draw(maps: dict[str, Map], target: float, path: Path) -> None:
         axes.set_title(title, fontsize=9.5)
     figure.supxlabel("overhead of a round (shard computations)")
     figure.supylabel("heterogeneity of the shards")
-    figure.suptitle(f"Time of uncoded gossip / time of coded gossip, to a suboptimality of {target:g}")
+    figure.suptitle(f"Time of uncoded gossip / time of coded gossip, to a remaining error of {100 * target:g} %")
     path.parent.mkdir(parents=True, exist_ok=True)
     figure.savefig(path, metadata={"Date": None} if path.suffix == ".svg" else None)
 
