@@ -15,7 +15,7 @@ from goco_mpi.mpi.start import MPI
 ABORT_DELAY_S = 1.5
 """Time that the first remaining rank has to print its message and end the job, before others do the same."""
 NOTICE_LIMIT_S = 10.0
-"""Longest wait for news of a further failed rank, after an error in a collective call. It then has another cause."""
+"""Longest wait for news of a failed rank after an error in a collective call. Without any, the error is raised."""
 IN_RUN = (
     "while the run needed all ranks: during its setup, or because method.kind does not support failed ranks. Start it "
     "again. method.kind = 'push_pull' or 'goco' continues when ranks fail."
@@ -51,6 +51,11 @@ def finalize_without_barrier() -> None:
         ctypes.c_bool.in_dll(ctypes.CDLL(MPI.__file__), "ompi_async_mpi_finalize").value = True
 
 
+def failed_in_job() -> list[int]:
+    """Return the ranks of the job that this one knows as failed; none without ULFM."""
+    return FailedRanks(MPI.COMM_WORLD).update() if is_fault_tolerant() else []
+
+
 def is_process_failure(error: MPI.Exception) -> bool:
     """Return whether an error reports that a rank has failed, or that another rank has noticed a failure.
 
@@ -59,7 +64,7 @@ def is_process_failure(error: MPI.Exception) -> bool:
     """
     kind = error.Get_error_class()
     if kind in (MPI.ERR_INTERN, MPI.ERR_OTHER, MPI.ERR_IN_STATUS):
-        return is_fault_tolerant() and bool(FailedRanks(MPI.COMM_WORLD).update())
+        return bool(failed_in_job())
     return kind in (MPI.ERR_PROC_FAILED, MPI.ERR_PROC_FAILED_PENDING, MPI.ERR_REVOKED)
 
 
@@ -76,7 +81,8 @@ def ignored() -> Iterator[None]:
 def stagger_abort_messages(comm: MPI.Intracomm) -> bool:
     """Return at once on the first remaining rank, and later on the others, so that mostly one reports the failure.
 
-    Return whether this rank may abort. After a failure the others only exit, one after another.
+    A later rank exits here if the first one has ended the job. Otherwise return whether this rank may abort. After a
+    failure the others only exit, one after another.
     """
     failed = FailedRanks(comm).update()
     if comm.Get_rank() == next(rank for rank in range(comm.Get_size()) if rank not in failed):
@@ -89,12 +95,12 @@ def needs_abort(code: int, silent: Collection[int]) -> bool:
     """Return whether a job with this exit code and these silent ranks must end by an abort. Otherwise each rank exits.
 
     With ULFM, the mpiexec of Open MPI 5.0 counts a rank that aborts as ended, but only takes the codes of exits. So
-    it returns 0 if the last ranks abort. An abort is then only of use beside frozen ranks, which never exit. After an
-    exit with an error, mpiexec does not wait for a single frozen rank either.
+    it returns 0 if the last ranks abort. An abort is then only of use beside frozen ranks, which never exit. An exit
+    with an error counts twice (errmgr_dvm.c of PRRTE), so that one frozen rank does not hold up the job.
     """
     if not is_fault_tolerant():
         return True
-    frozen = set(silent).difference(FailedRanks(MPI.COMM_WORLD).update())
+    frozen = set(silent).difference(failed_in_job())
     return len(frozen) > (1 if code else 0)
 
 

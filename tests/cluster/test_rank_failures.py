@@ -710,3 +710,22 @@ def test_a_run_outlasts_a_killed_and_a_frozen_rank(fault_tolerant_python):
     done = run_program(fault_tolerant_python, 5, KILLED_AND_FROZEN)
     losses = [float(word) for word in done.stdout.split()]
     assert (done.returncode, len(losses), len(set(losses))) == (75, 3, 1), done.stderr
+
+
+TWO_GROUPS = """
+import os, signal, goco_mpi
+from goco_mpi.mpi.start import MPI
+
+rank = MPI.COMM_WORLD.rank
+with goco_mpi.standby_sum(float, range(4), comm=MPI.COMM_WORLD.Split(rank % 2)) as total:
+    MPI.COMM_WORLD.gather(None, root=3)
+    if number := {2: signal.SIGSTOP, 3: signal.SIGKILL}.get(rank):
+        os.kill(os.getpid(), number)
+    os.write(1, f"total {total():g}\\n".encode())
+"""
+
+
+def test_a_group_that_ends_alone_awaits_no_killed_rank(fault_tolerant_python, monkeypatch):
+    monkeypatch.setenv("GOCO_SHUTDOWN_S", "3")
+    done = run_program(fault_tolerant_python, 4, TWO_GROUPS)
+    assert (done.returncode, done.stdout.count("total 6")) == (75, 2), done.stderr

@@ -235,6 +235,21 @@ else:
 
 
 @pytest.mark.medium
+def test_two_groups_end_although_each_has_a_frozen_rank(start):
+    program = """
+import os, signal, goco_mpi
+from mpi4py import MPI
+rank = MPI.COMM_WORLD.rank
+with goco_mpi.standby_sum(float, range(4), comm=MPI.COMM_WORLD.Split(rank % 2)) as total:
+    if rank > 1:
+        os.kill(os.getpid(), signal.SIGSTOP)
+    os.write(1, f"total {total():g}\\n".encode())
+"""
+    job = start(program, n_ranks=4)
+    assert (job.wait(), job.log.count("total 6")) == (75, 2), job.log
+
+
+@pytest.mark.medium
 @pytest.mark.mpi
 def test_the_result_is_saved_if_the_first_checkpoint_was_deleted(session, tmp_path):
     out, experiment = session.broadcast(tmp_path) / "out", {"checkpoint": {"every_s": 300}}

@@ -1,4 +1,4 @@
-"""End the job: finalize MPI if all ranks are there, and otherwise abort, as a finalize waits for every rank."""
+"""End the job: finalize MPI if all ranks are there, and otherwise abort or exit, as a finalize waits for all."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Job:
 
 
 def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_others: Callable[[], object]) -> None:
-    """Meet the other ranks for the last time. Abort the job if ranks were excluded, and otherwise prepare the finalize.
+    """Meet the other ranks for the last time. End the job if ranks were excluded, and otherwise prepare the finalize.
 
     Parameters
     ----------
@@ -92,7 +92,7 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_ot
     # process ends without it, mpiexec counts it as failed, too, and returns the exit code of the others.
     is_ours = REQUESTED_LEVEL is not None and launcher.requests_fault_tolerance()
     has_failures = any(one.rules.missing.failed for one in groups)
-    if is_ours and not (has_failures or process_failures.FailedRanks(MPI.COMM_WORLD).update()):
+    if is_ours and not (has_failures or process_failures.failed_in_job()):
         MPI.Finalize()
     elif is_ours:
         time.sleep(exit_delay_s(MPI.COMM_WORLD.Get_rank()))

@@ -87,10 +87,17 @@ class RollCall:
             self._have_all_ended(answer, ANSWER_LIMIT_S)
 
     def await_other_groups(self) -> None:
-        """Wait for the end of the ranks that share no group with this one, if the launcher keeps names."""
+        """Wait until the ranks that share no group with this one have ended or failed, if the launcher keeps names.
+
+        Excluded ranks count as ended, as another group may wait for them here.
+        """
+        if not _has_published_end(self._rank):
+            return
+        for rank in absent:
+            _publish_end(rank)
         known = absent.union(*(one.job_ranks for one in presences if one.meets_at_exit))
-        for rank in set(range(self._size)) - known if _has_published_end(self._rank) else ():
-            while not _has_published_end(rank):
+        for rank in set(range(self._size)) - known:
+            while not (_has_published_end(rank) or rank in process_failures.failed_in_job()):
                 time.sleep(max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S))
 
     def _have_all_ended(self, answer: MPI.Request | None, limit_s: float) -> bool:
