@@ -281,7 +281,7 @@ class Members:
                     with process_failures.ignored():  # an excluded rank exits if it wakes up
                         self._use(whole.Create_group(group, GROUP_TAG))
                         return
-                # After a failure Open MPI makes no part of the whole. The name tells groups of one job apart.
+                # Open MPI refuses Create_group once a rank of the whole has failed. The name tells groups apart.
                 self._use(MPI.Intracomm.Create_from_group(group, f"goco_mpi.{self.presence.job_ranks[0]}"))
                 return
             for tries_left in reversed(range(self._rules.size)):  # each failure can spoil one try
