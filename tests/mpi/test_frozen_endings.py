@@ -235,6 +235,36 @@ else:
 
 
 @pytest.mark.medium
+def test_an_abort_awaits_the_exit_functions_of_another_group(start):
+    program = """
+import atexit, os, signal, time, goco_mpi
+from mpi4py import MPI
+rank = MPI.COMM_WORLD.rank
+group = MPI.COMM_WORLD.Split(rank > 1)
+
+def write_late():
+    while not os.path.exists("summed"):
+        time.sleep(0.1)
+    time.sleep(3.0)
+    file.write("done")
+
+if rank > 1:
+    file = open(f"late{rank}", "w")
+    atexit.register(write_late)
+    goco_mpi.Ridge(comm=group).fit([[0.0], [1.0], [2.0], [3.0]], [0.0, 1.0, 2.0, 3.0])
+else:
+    with goco_mpi.standby_sum(float, range(4), comm=group) as total:
+        if rank == 1:
+            os.kill(os.getpid(), signal.SIGSTOP)
+        total()
+    open("summed", "w").close()
+"""
+    job = start(program, n_ranks=4)
+    assert job.wait() == 75, job.log
+    assert [(job.directory / f"late{rank}").read_text() for rank in (2, 3)] == ["done", "done"]
+
+
+@pytest.mark.medium
 def test_two_groups_end_although_each_has_a_frozen_rank(start):
     program = """
 import os, signal, goco_mpi

@@ -188,7 +188,7 @@ def _exit(is_finalizing: bool = False) -> None:
         code, roll_call = _Process.exit_code, _Process.roll_call
         number = code % 256 if isinstance(code, int) else int(bool(code))
         finalize_or_abort(
-            number, is_command(), is_finalizing, roll_call.await_other_groups if roll_call else lambda: None
+            number, is_command(), is_finalizing, roll_call.meet_other_groups if roll_call else lambda: None
         )
 
 

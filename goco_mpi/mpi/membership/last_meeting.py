@@ -47,7 +47,7 @@ class Job:
     end_file: Path | None = None
 
 
-def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_others: Callable[[], object]) -> None:
+def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, meet_others: Callable[[], object]) -> None:
     """Meet the other ranks for the last time. End the job if ranks were excluded, and otherwise prepare the finalize.
 
     Parameters
@@ -58,16 +58,16 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_ot
         Whether this is ``goco run``, whose result is complete without the absent ranks.
     is_finalizing : bool
         Whether the program is in its own call of the finalize.
-    await_others : callable () -> None
-        Waits for the end of the ranks with which this one has no meeting.
+    meet_others : callable () -> None
+        Reports to the ranks that share no group with this one, and waits for them if this group is going to abort.
     """
     groups = [one for one in presences if one.meets_at_exit]
     has_whole_job = any(one.rules.size == MPI.COMM_WORLD.Get_size() > 1 for one in groups)
     code = _meet(groups, code)
+    if not has_whole_job:
+        meet_others()
     if absent:
-        _flush_files()
-        if not has_whole_job:
-            await_others()
+        flush_files()
         _meet(groups, code)
         is_first = all(one.rules.rank < min(one.rules.reports, default=math.inf) for one in groups)
         _end_without_absent(code or (0 if is_command else EXCLUSION_CODE), is_first)
@@ -81,7 +81,7 @@ def finalize_or_abort(code: int, is_command: bool, is_finalizing: bool, await_ot
     if is_finalizing:
         return
     if is_command:  # Python's last collections would take longer than the evaluation, and the job waits for each rank
-        _flush_files()
+        flush_files()
         gc.freeze()
     limit_s = min((one.limit_s(Phase.EXIT) for one in groups), default=math.inf)
     if has_whole_job and limit_s < math.inf:  # no thread of Python runs during the finalize
@@ -169,7 +169,7 @@ def _end_without_absent(code: int, is_first: bool) -> NoReturn:
     abort_job(MPI.COMM_WORLD, code, only_exits=not aborts)
 
 
-def _flush_files() -> None:
+def flush_files() -> None:
     """Write what the program has left in open files. Python would do that later, but an abort does not."""
     kinds = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom
     for one in gc.get_objects():

@@ -24,6 +24,8 @@ ANSWER_LIMIT_S = 30.0
 """Longest wait of a rank that cannot publish its end. A rank that has not imported goco_mpi never answers."""
 LOOKUP_S, MAX_LOOKUPS_PER_S = 1.0, 200
 """Time between two questions to the launcher while the first call waits, and the most questions of all ranks."""
+ENDED, FLUSHED = "ended", "flushed"
+"""The steps that a rank publishes: the end of its calls, and then that of its `atexit` functions and its writing."""
 
 
 class RollCall:
@@ -46,6 +48,7 @@ class RollCall:
         self._rank, self._size = MPI.COMM_WORLD.Get_rank(), MPI.COMM_WORLD.Get_size()
         self._presence: Presence | None = None
         self._ended_rank = array("i", [-1])
+        self._has_published_end = False
         MPI.COMM_SELF.Set_attr(MPI.Comm.Create_keyval(delete_fn=lambda *_: before_finalize()), True)
 
     def abort(self, message: str, code: int = 1) -> NoReturn:
@@ -75,7 +78,9 @@ class RollCall:
             with lock:
                 self._presence.rules.end_calls()
                 self._presence.look()
-        elif code or not _publish_end(self._rank):
+        elif not code and _publish(ENDED, self._rank):
+            self._has_published_end = True
+        else:
             answer = self._answer(self._rank)
         if code and not self._have_all_ended(answer, grace_s):
             self.abort(f"called sys.exit({code!r}), which ends the job.", code if isinstance(code, int) else 1)
@@ -86,18 +91,19 @@ class RollCall:
         if answer is not None and not absent:
             self._have_all_ended(answer, ANSWER_LIMIT_S)
 
-    def await_other_groups(self) -> None:
-        """Wait until the ranks that share no group with this one have ended or failed, if the launcher keeps names.
+    def meet_other_groups(self) -> None:
+        """Publish that an abort can no longer harm this rank or the excluded ones, if the launcher keeps names.
 
-        Excluded ranks count as ended, as another group may wait for them here.
+        If ranks were excluded, wait until the ranks of all other groups have done the same, or have failed.
         """
-        if not _has_published_end(self._rank):
+        if not self._has_published_end:
             return
-        for rank in absent:
-            _publish_end(rank)
+        last_meeting.flush_files()
+        for rank in (self._rank, *absent):
+            _publish(FLUSHED, rank)
         known = absent.union(*(one.job_ranks for one in presences if one.meets_at_exit))
-        for rank in set(range(self._size)) - known:
-            while not (_has_published_end(rank) or rank in process_failures.failed_in_job()):
+        for rank in set(range(self._size)) - known if absent else ():
+            while not (_has_published(FLUSHED, rank) or rank in process_failures.failed_in_job()):
                 time.sleep(max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S))
 
     def _have_all_ended(self, answer: MPI.Request | None, limit_s: float) -> bool:
@@ -127,7 +133,7 @@ class RollCall:
 
     def _meet(self) -> None:
         def check_previous(waited_s: float) -> None:
-            if _has_published_end(previous := (self._rank - 1) % self._size):
+            if _has_published(ENDED, previous := (self._rank - 1) % self._size):
                 self._abort_for(previous, is_first=True)
 
         wait_for_start(self._answer(-1), check_previous, max(LOOKUP_S, self._size / MAX_LOOKUPS_PER_S))
@@ -139,27 +145,27 @@ class RollCall:
             self._presence.limits = limits.of_program(limit_of_environment())
 
 
-def _name_of_end(rank: int) -> str | None:
-    """Return the name under which a rank publishes its end; None unless the launcher keeps names for one job.
+def _name_of(step: str, rank: int) -> str | None:
+    """Return the name under which a rank publishes a step; None unless the launcher keeps names for one job.
 
     That holds for the mpiexec of Open MPI, MPICH and Intel MPI. srun refuses names with PMIx, and with PMI-2 it answers
     the question for an unknown name with random bytes.
     """
     if LAUNCH.launcher == launcher.OPEN_MPI:  # several jobs may share its daemons
-        return f"goco_mpi.ended.{os.environ.get('PMIX_NAMESPACE')}.{rank}"
+        return f"goco_mpi.{step}.{os.environ.get('PMIX_NAMESPACE')}.{rank}"
     may_use_files = MPI.get_vendor()[0] not in ("MPICH", "Intel MPI") or "publisher" in MPI.Get_library_version()
-    return f"goco_mpi.ended.{rank}" if "MPI_LOCALNRANKS" in os.environ and not may_use_files else None
+    return f"goco_mpi.{step}.{rank}" if "MPI_LOCALNRANKS" in os.environ and not may_use_files else None
 
 
-def _publish_end(rank: int) -> bool:
+def _publish(step: str, rank: int) -> bool:
     with contextlib.suppress(MPI.Exception, NotImplementedError):
-        if name := _name_of_end(rank):
+        if name := _name_of(step, rank):
             MPI.Publish_name(name, "yes")
             return True
     return False
 
 
-def _has_published_end(rank: int) -> bool:
+def _has_published(step: str, rank: int) -> bool:
     with contextlib.suppress(MPI.Exception, NotImplementedError):
-        return (name := _name_of_end(rank)) is not None and MPI.Lookup_name(name) == "yes"
+        return (name := _name_of(step, rank)) is not None and MPI.Lookup_name(name) == "yes"
     return False
