@@ -5,13 +5,14 @@ import json
 import pickle
 import re
 import shutil
+import tomllib
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import numpy as np
 import pandas as pd
 import pytest
-from calls_0_2_0 import EXPERIMENT_FILES, rows_of
+from calls_0_2_0 import EXPERIMENT_FILES, TABLE, rows_of
 from calls_0_3_0 import MANY_ROWS, OF_THREE_RANKS
 from calls_0_4_0 import DIRECTORIES, FITS
 from goco_command import goco
@@ -41,12 +42,51 @@ from_0_3_0_on = pytest.mark.parametrize("release", list(RELEASES)[1:], indirect=
 
 def for_each(argument: str, values: Callable[[Release], Iterable[str]]) -> pytest.MarkDecorator:
     """Run a test with each release, and each of its values of an argument."""
-    cases = [
-        pytest.param(name, value, marks=[pytest.mark.medium] * (value == "lasso_cv" and argument == "call"))
-        for name, release in RELEASES.items()
-        for value in values(release)
-    ]
+    cases = [(name, value) for name, release in RELEASES.items() for value in values(release)]
     return pytest.mark.parametrize(("release", argument), cases, indirect=["release"])
+
+
+def for_each_call(
+    argument: str, values: Callable[[Release], Iterable[str]], inputs: Callable[[Release, str], Iterable[str]]
+) -> pytest.MarkDecorator:
+    """Run a test once for all the releases that have made a call on the same input files.
+
+    The test runs among the files of the first one, and gets all of them as ``releases``.
+    """
+    groups: dict[tuple[object, ...], list[Release]] = {}
+    for release in RELEASES.values():
+        for value in values(release):
+            contents = [release.contents[name] for name in inputs(release, value)]
+            groups.setdefault((value, *contents), []).append(release)
+    cases = [
+        pytest.param(
+            releases[0].name,
+            releases,
+            value,
+            id=f"{'+'.join(release.name for release in releases)}-{value}",
+            marks=[pytest.mark.medium] * (value == "lasso_cv"),
+        )
+        for (value, *_), releases in groups.items()
+    ]
+    return pytest.mark.parametrize(("release", "releases", argument), cases, indirect=["release"])
+
+
+def data_files(release: Release, has_store: bool = False) -> list[str]:
+    store = [name for name in release.contents if name.startswith("store/")] if has_store else []
+    return [TABLE, "policies.parquet", "words.svm", *store]
+
+
+def inputs_of_fit(release: Release, call: str) -> list[str]:
+    return data_files(release, FITS[call].source == "store")
+
+
+def inputs_of_run(release: Release, run: str) -> list[str]:
+    source = tomllib.loads(release.contents[f"{run}.toml"].decode())["data"]["source"]
+    return [f"{run}.toml", *data_files(release, source == "store")]
+
+
+def inputs_of_experiment_file(release: Release, name: str) -> list[str]:
+    return [EXPERIMENT_FILES[name].args[0], *data_files(release)]
 
 
 def repeatable(release: Release) -> list[str]:
@@ -154,9 +194,11 @@ def assert_same_fit(fit, model, expected, accuracy):
 
 
 @pytest.mark.variants(10)
-@for_each("call", lambda release: release.expected["estimators"])
-def test_a_fit_gives_the_same_model(release: Release, call: str) -> None:
-    assert_same_fit(FITS[call], FITS[call].fitted(), release.expected["estimators"][call], accuracy_of(call))
+@for_each_call("call", lambda release: release.expected["estimators"], inputs_of_fit)
+def test_a_fit_gives_the_same_model(releases: list[Release], call: str) -> None:
+    model = FITS[call].fitted()
+    for release in releases:
+        assert_same_fit(FITS[call], model, release.expected["estimators"][call], accuracy_of(call))
 
 
 @pytest.mark.variants(4)
@@ -174,17 +216,20 @@ def test_a_stored_fit_continues_to_its_model(
 
 
 @pytest.mark.variants(5)
-@for_each("run", simulable)
-def test_a_simulation_gives_the_model_of_the_stored_run(release: Release, run: str) -> None:
+@for_each_call("run", simulable, inputs_of_run)
+def test_a_simulation_gives_the_model_of_the_stored_run(releases: list[Release], run: str) -> None:
     goco("simulate", f"{run}.toml", "--ranks", "3", "--out", f"{run}-simulated", "--quiet")
-    assert_same_model(release, f"{run}-simulated", run)
+    for release in releases:
+        assert_same_model(release, f"{run}-simulated", run)
 
 
 @pytest.mark.variants(4)
-@for_each("name", lambda release: release.expected["experiment files"])
-def test_files_of_init_and_examples_give_the_same_parameters(release: Release, name: str) -> None:
+@for_each_call("name", lambda release: release.expected["experiment files"], inputs_of_experiment_file)
+def test_files_of_init_and_examples_give_the_same_parameters(releases: list[Release], name: str) -> None:
     is_optimum = name.startswith("init") and name not in ("init_goco", "init_allreduce")
-    assert_same(EXPERIMENT_FILES[name](), release.expected["experiment files"][name], 1e-4 if is_optimum else 1e-7)
+    found = EXPERIMENT_FILES[name]()
+    for release in releases:
+        assert_same(found, release.expected["experiment files"][name], 1e-4 if is_optimum else 1e-7)
 
 
 @pytest.mark.parametrize("name", MANY_ROWS)
@@ -218,12 +263,13 @@ def test_a_stored_run_keeps_its_standard_errors(release: Release) -> None:
 @pytest.mark.ranks(3)  # 3 ranks wrote the checkpoints
 class TestOnThreeRanks:
     @pytest.mark.variants(1)
-    @for_each("run", repeatable)
-    def test_an_experiment_file_gives_the_same_model(self, release: Release, run: str, rank: int) -> None:
+    @for_each_call("run", repeatable, inputs_of_run)
+    def test_an_experiment_file_gives_the_same_model(self, releases: list[Release], run: str, rank: int) -> None:
         result = train(f"{run}.toml", overrides=["checkpoint.every=1000"], out=f"{run}-again")
-        assert result.success != bool(release.result_of(run).get("biased"))
-        if rank == 0:
-            assert_same_model(release, f"{run}-again", run)
+        for release in releases:
+            assert result.success != bool(release.result_of(run).get("biased"))
+            if rank == 0:
+                assert_same_model(release, f"{run}-again", run)
 
     @pytest.mark.medium
     @pytest.mark.variants(3)

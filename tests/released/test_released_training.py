@@ -1,7 +1,4 @@
-"""Training continues from the files of version 0.1.0, and ends where that version ended.
-
-Run with ``make test-mpi ARGS="-k released"``.
-"""
+"""Training continues from the files of version 0.1.0, and ends where that version ended."""
 
 import contextlib
 import json
