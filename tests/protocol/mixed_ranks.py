@@ -1,13 +1,10 @@
 """Ranks that run computations in simulated time, each with rounding errors of its own, and late or frozen at random.
 
-``make soak SOAK=schedules RUNS=5000`` judges that many seeded schedules.
+``make soak SOAK=schedules`` judges many seeded schedules.
 """
 
 import contextlib
 import pickle
-import sys
-from collections import Counter
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
@@ -159,20 +156,3 @@ def judge(seed, names, max_ranks=40):
         schedule = Schedule(n_ranks, tuple(stops), slowness, seed, late_work=float(rng.choice([0.0, 0.0, 0.1])))
         run = Solving(schedule, holders, problems, list(map(int, processors))).run()
     return run.check().ranks[0].rules.is_mixed
-
-
-def outcome(seed):
-    """Return how the schedule of a seed has ended, and print its error."""
-    names = [list(PROBLEMS)[number % len(PROBLEMS)] for number in (seed, seed // len(PROBLEMS))]
-    try:
-        return "right, as mixed ranks" if judge(seed, names) else "right, as equal ranks"
-    except Exception as error:
-        print(seed, names, repr(error)[:300], flush=True)
-        return "wrong"
-
-
-if __name__ == "__main__":
-    with ProcessPoolExecutor() as pool:
-        counts = Counter(pool.map(outcome, range(int(sys.argv[1]), int(sys.argv[2]))))
-    print(dict(counts))
-    sys.exit(counts["wrong"] > 0)

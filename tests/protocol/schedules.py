@@ -28,11 +28,11 @@ SWEPT = {
 SLOWNESS = 3.0
 
 
-def sweep(make_run, n_ranks, slow_ranks, every=1):
+def sweep(make_run, n_ranks, slow_ranks, every=1, first=0):
     """Yield the checked runs in which each rank freezes or fails after each of its sends.
 
     ``slow_ranks`` names the one slow rank of each series of runs; None for a series without one. With ``every`` = n,
-    only each n-th run is made.
+    only each n-th run is made, from the one with the number ``first`` on.
     """
     for slow in slow_ranks:
         calm = Schedule(n_ranks, slowness={} if slow is None else {slow: SLOWNESS})
@@ -42,7 +42,7 @@ def sweep(make_run, n_ranks, slow_ranks, every=1):
             for n_sends in range(1, transport.n_sent + 1)
             for seconds in (LONG_S, FOR_EVER)
         ]
-        for stop in stops[::every]:
+        for stop in stops[first::every]:
             yield make_run(replace(calm, stops=(stop,))).run().check()
 
 
@@ -55,22 +55,22 @@ PAUSED = {
 """Runs that are long enough to show whether a rank counts again after pauses of so many steps in all."""
 
 
-def sweep_pauses(make_run, n_ranks, n_moments, lengths, every=1):
+def sweep_pauses(make_run, n_ranks, n_moments, lengths, every=1, first=0):
     """Yield the checked runs in which ranks pause in their third step: one rank, two ranks, or one rank twice.
 
     A pause begins at one of ``n_moments`` times, or after one of as many sends. Its length is given in steps.
-    With ``every`` = n, only each n-th combination of ranks, moment and length is tried.
+    With ``every`` = n, only each n-th combination of ranks, moment and length is tried, from ``first`` on.
     """
     calm, last = make_run(Schedule(n_ranks), 0).run().check(), n_ranks - 1
     step_s, n_steps = calm.network.now / calm.n_steps, calm.n_steps
     pauses = list(itertools.product([(0,), (last,), (0, 1), (last, last)], range(n_moments), lengths))
-    for ranks, moment, length in pauses[::every]:
+    for ranks, moment, length in pauses[first::every]:
         begin, seconds = 2.0 + (moment + 0.3) / n_moments, length * step_s
         n_sends = round(begin * calm.network.transports[ranks[0]].n_sent / n_steps)
         delay = length + 1.5 if ranks == (last, last) else 0.5 * length
         second = [Stop(rank, seconds, at_s=(begin + delay) * step_s) for rank in ranks[1:]]
-        for first in (Stop(ranks[0], seconds, at_s=begin * step_s), Stop(ranks[0], seconds, n_sends)):
-            yield make_run(Schedule(n_ranks, (first, *second)), round(length + delay * len(second))).run().check()
+        for pause in (Stop(ranks[0], seconds, at_s=begin * step_s), Stop(ranks[0], seconds, n_sends)):
+            yield make_run(Schedule(n_ranks, (pause, *second)), round(length + delay * len(second))).run().check()
 
 
 def random_schedule(rng, n_ranks, n_sends, work_s):

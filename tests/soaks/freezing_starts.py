@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import json
 import os
@@ -12,31 +11,30 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import numpy as np
+from soak_budget import RUN_LIMIT_S, Budget, soak_parser
 
-TIME_LIMIT_S = 120.0
-"""Longest time of one start; most take less than 20."""
 END_LIMIT_S = 20.0
 FREEZE_S = 0.3
 ENDED = "ended after a rank was killed"
 FAILED = "needed all ranks"
 TOO_EARLY = "ended before a rank was killed"
+RUN_ENDED, BUDGET_SPENT = "run-ended", "budget-spent"
+"""Names of the files by which the ranks and their starter inform each other."""
 
 Train = Callable[[int, int, bool], None]
 """Called on each rank with a seed, a number of runs, and whether a rank is to be killed in the last one."""
 
 
-def main(description: str, train: Train, runs_per_start: int, default_runs: int, survives_kill: bool = True) -> None:
+def main(description: str, train: Train, runs_per_start: int, survives_kill: bool = True) -> None:
     """Start a program again and again, as its command line says; on its ranks call ``train``.
 
     Unless it ``survives_kill``, a killed rank must end the job with a message.
     """
-    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--runs", type=int, default=default_runs)
-    parser.add_argument("--seed", type=int, default=0)
+    parser = soak_parser(description)
     parser.add_argument("--mpiexec", type=shlex.split, default=["mpiexec"])
     parser.add_argument("--kills", action="store_true", help="make one run per start, and kill a rank in it (ULFM)")
     parser.add_argument("--batch", type=int, help="train on the ranks of this job; used by the program itself")
@@ -45,14 +43,32 @@ def main(description: str, train: Train, runs_per_start: int, default_runs: int,
     if options.batch:
         train(options.seed, options.batch, options.kills)
         return
-    done = 0
-    while done < options.runs:
-        n_runs = min(1 if options.kills else runs_per_start, options.runs - done)
-        began = time.monotonic()
-        with tempfile.TemporaryDirectory() as folder:
-            n_ranks = _start(options.seed + done, n_runs, options.mpiexec, options.kills, survives_kill, folder)
-        done += n_runs
-        print(f"{done} of {options.runs} runs: {n_ranks} ranks, {time.monotonic() - began:.1f} s", flush=True)
+    with Budget(options) as budget:
+        while n_runs := min(1 if options.kills else runs_per_start, budget.n_left):
+            began = time.monotonic()
+            with tempfile.TemporaryDirectory() as folder:
+                n_ranks = _start(budget, n_runs, options.mpiexec, options.kills, survives_kill, folder)
+                n_ended = 1 if options.kills else _count_ended_runs(folder)
+            seconds = time.monotonic() - began
+            print(f"seed {budget.next_seed}, {n_ranks} ranks: {n_ended} runs in {seconds:.1f} s", flush=True)
+            if not n_ended:
+                sys.exit(f"seed {budget.next_seed}: the ranks have made no run")
+            budget.n_runs += n_ended
+
+
+def runs(comm, n_runs: int) -> Iterator[int]:
+    """Yield the numbers of this start's runs on each rank, until the budget is spent. Each run has its own limit."""
+    folder = Path(os.environ["GOCO_SOAK_FOLDER"])
+    for run in range(n_runs):
+        yield run
+        is_spent = any(comm.allgather((folder / BUDGET_SPENT).exists()))
+        (folder / f"{RUN_ENDED}-{run}").touch()
+        if is_spent:
+            return
+
+
+def _count_ended_runs(folder: str) -> int:
+    return len(list(Path(folder).glob(f"{RUN_ENDED}-*")))
 
 
 def end_after_kill(is_killed: bool, checksums: dict[int, int]) -> None:
@@ -73,8 +89,9 @@ def check_same_bits(checksums_of_ranks: Iterable[dict[int, int]]) -> None:
     assert found, "no rank has finished a round"
 
 
-def _start(seed: int, n_runs: int, mpiexec: list[str], kills: bool, survives_kill: bool, folder: str) -> int:
+def _start(budget: Budget, n_runs: int, mpiexec: list[str], kills: bool, survives_kill: bool, folder: str) -> int:
     """Start the ranks with a folder for temporary files, and freeze one now and then; return their number."""
+    seed = budget.next_seed
     rng = np.random.default_rng(seed)
     n_ranks, marker = int(rng.integers(2, 17)), f"--started-by={os.getpid()}"
     fault_tolerance = ["--with-ft", "ulfm"] if kills else []
@@ -94,11 +111,15 @@ def _start(seed: int, n_runs: int, mpiexec: list[str], kills: bool, survives_kil
         stderr=None if survives_kill else output,
         env=os.environ | {"GOCO_SOAK_FOLDER": folder},
     )
-    end = time.monotonic() + TIME_LIMIT_S
+    n_ended, end = 0, time.monotonic() + RUN_LIMIT_S
     try:
         while process.poll() is None:
+            if (count := _count_ended_runs(folder)) > n_ended:
+                n_ended, end = count, time.monotonic() + RUN_LIMIT_S
             if time.monotonic() > end:
-                sys.exit(f"seed {seed}, {n_ranks} ranks: the runs did not end within {TIME_LIMIT_S:g} s")
+                sys.exit(f"seed {seed}, {n_ranks} ranks: no progress for {RUN_LIMIT_S:g} s after {n_ended} runs")
+            if budget.is_late:
+                Path(folder, BUDGET_SPENT).touch()
             time.sleep(float(rng.uniform(0.0, 0.5)))
             ranks = [pid for pid in _ranks_of(marker) if pid != process.pid]
             if len(ranks) >= n_ranks:

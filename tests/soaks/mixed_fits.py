@@ -3,17 +3,21 @@
 The ranks have the BLAS kernels of different processors, the second one lacks goco's compiled kernels, and a random one
 is late for each fit or slow in it. All ranks must have the same bits, and the model of scikit-learn.
 It needs x86-64 with AVX2, and numpy with OpenBLAS. With --equal the ranks keep their BLAS, which may be another one.
+A run is one start of the ranks, with all its fits.
 """
 
-import argparse
 import os
 import subprocess
 import sys
 import time
 import warnings
 
+from soak_budget import Budget, soak_parser
+
 PROCESSORS = ["Haswell", "Sandybridge", "Nehalem"]
 NEWTON = {"solver": "newton-cholesky", "tol": 1e-11}
+LIMIT_S = 300
+"""Of one run."""
 
 
 def cases(package, seed):
@@ -47,7 +51,7 @@ def cases(package, seed):
     ]
 
 
-def fit_on_this_rank(n_fits, equal):
+def fit_on_this_rank(n_fits, equal, first_seed):
     from types import SimpleNamespace
 
     import numpy as np
@@ -63,11 +67,11 @@ def fit_on_this_rank(n_fits, equal):
         return term(computation, piece)
 
     warnings.simplefilter("error")
-    world, rng, Computation.term = MPI.COMM_WORLD, np.random.default_rng(0), slowly
+    world, rng, Computation.term = MPI.COMM_WORLD, np.random.default_rng(first_seed), slowly
     theirs, found = SimpleNamespace(**vars(decomposition) | vars(linear_model) | vars(preprocessing)), []
     if world.rank == 1 and not equal:
         kernels.compiled = None
-    for seed in range(n_fits):
+    for seed in range(first_seed * n_fits, (first_seed + 1) * n_fits):
         if len(found) == n_fits:
             break
         for place, (model, arguments, attribute) in enumerate(cases(goco_mpi, seed)[: n_fits - len(found)]):
@@ -103,17 +107,25 @@ def command(mpiexec, n_ranks, *words):
     return [*mpiexec, *[word for rank in ranks for word in [":", *rank]][1:]]
 
 
+def start(options, seed):
+    n_ranks = options.ranks[seed % len(options.ranks)]
+    words = ["-m", "mpi4py", __file__, f"--fits={options.fits}", f"--seed={seed}", "--ranks"]
+    limit = ["timeout", "--foreground", "--verbose", "--kill-after=20", str(LIMIT_S)]
+    launch = command(options.mpiexec.split(), n_ranks, *words)
+    if code := subprocess.call([*limit, *launch], env=os.environ | {"OMP_NUM_THREADS": "1"}):
+        sys.exit(f"seed {seed}, {n_ranks} ranks: exit code {code}")
+
+
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--fits", type=int, default=300)
+    parser = soak_parser(__doc__)
+    parser.add_argument("--fits", type=int, default=45, help="in each run")
     parser.add_argument("--ranks", type=int, nargs="*", default=[2, 3, 5], help="none: this process is a rank")
     parser.add_argument("--equal", action="store_true")
     parser.add_argument("--mpiexec", default="mpiexec")
     options = parser.parse_args()
-    if not options.ranks:
-        fit_on_this_rank(options.fits, options.equal)
-    for n_ranks in options.ranks:
-        words = ["-m", "mpi4py", __file__, "--fits", str(options.fits), "--ranks"]
-        subprocess.run(
-            command(options.mpiexec.split(), n_ranks, *words), check=True, env=os.environ | {"OMP_NUM_THREADS": "1"}
-        )
+    if options.ranks:
+        with Budget(options) as budget:
+            for seed in budget.seeds():
+                start(options, seed)
+    else:
+        fit_on_this_rank(options.fits, options.equal, options.seed or 0)

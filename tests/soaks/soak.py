@@ -8,7 +8,6 @@ What run R draws comes from the seed S + R alone: ``--seed S+R --runs 1`` is tha
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import functools
 import io
@@ -30,6 +29,7 @@ from typing import Any
 import numpy as np
 from sklearn.datasets import load_breast_cancer
 from sklearn.linear_model import LogisticRegression
+from soak_budget import Budget, soak_parser
 
 from goco_mpi.config.compatibility import has_effect
 from goco_mpi.config.keys import keys_of, names_in
@@ -452,17 +452,15 @@ def soak(plans: Iterable[Plan], mpiexec: Sequence[str], keep_going: bool = False
 
 def main() -> int:
     """Run the command line; the exit code is 1 if a run failed."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--runs", type=int, default=200)
+    parser = soak_parser(__doc__)
     parser.add_argument("--mpiexec", required=True, metavar="COMMAND", help="launcher, with its arguments")
-    parser.add_argument("--seed", type=int, default=0, help="run R draws from seed + R (default 0)")
     parser.add_argument("--keep-going", action="store_true", help="go on after a failure")
     options = parser.parse_args()
     if not Path("/proc/self/environ").exists():
         parser.error("finds the processes of a run in /proc, and there is none here: it needs Linux")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that what runs is ended, too
-    plans = map(draw, range(options.seed, options.seed + options.runs))
-    _, n_failed = soak(plans, shlex.split(options.mpiexec), options.keep_going)
+    with Budget(options) as budget:
+        _, n_failed = soak(map(draw, budget.seeds()), shlex.split(options.mpiexec), options.keep_going)
     return 1 if n_failed else 0
 
 

@@ -5,17 +5,16 @@ default method that has the bits of a calm run on equal nodes, although most job
 instead tries each entry, two ranks and three moments.
 """
 
-import argparse
 import functools
 import itertools
 import shutil
 import sys
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
+from soak_budget import Budget, soak_parser
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "support"))
 import unequal_nodes
@@ -38,14 +37,15 @@ def drawn(seed, entries):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=100)
-    parser.add_argument("--seed", type=int, default=0)
+    parser = soak_parser(__doc__)
     parser.add_argument("--entries", nargs="+", default=ENTRIES)
     parser.add_argument("--table", action="store_true")
     parser.add_argument("--mpiexec", default="mpiexec")
     options = parser.parse_args()
     mpiexec, scratch = options.mpiexec.split(), Path(tempfile.mkdtemp(prefix="goco-endings-"))
+    table = list(itertools.product(options.entries, [4], [0, 2], ["early", "late", "end"], [0], [0]))
+    if options.table:
+        options.runs = options.runs or len(table)
 
     @functools.cache
     def calm_model(entry, n_ranks):
@@ -53,7 +53,8 @@ def main():
         assert job.wait() == 0, job.log
         return job.model()
 
-    def passes(seed, case):
+    def passes(seed):
+        case = table[seed % len(table)] if options.table else drawn(seed, options.entries)
         entry, n_ranks, rank, *freeze = case
         nodes = unequal_nodes.variable(*unequal_nodes.drawn(seed, n_ranks))
         job = Job(["env", nodes, *mpiexec], Path(tempfile.mkdtemp(dir=scratch)), entry, rank, *freeze, n_ranks=n_ranks)
@@ -68,18 +69,18 @@ def main():
             assert entry not in COMMANDS or "provisional" not in job.result
             assert entry not in EXACT or np.array_equal(job.model(), calm_model(entry, n_ranks)), "other bits"
         except Exception as error:
-            print(f"FAILED {case} with {nodes} in {job.directory}: {type(error).__name__}: {error}", flush=True)
+            print(
+                f"FAILED seed {seed} {case} with {nodes} in {job.directory}: {type(error).__name__}: {error}",
+                flush=True,
+            )
             return False
-        print(f"{case}: code {code}, {seconds:.1f} s after the freeze in {mark.read_text()}", flush=True)
+        print(f"seed {seed} {case}: code {code}, {seconds:.1f} s after the freeze in {mark.read_text()}", flush=True)
         return True
 
-    cases = [drawn(options.seed + run, options.entries) for run in range(options.runs)]
-    if options.table:
-        cases = list(itertools.product(options.entries, [4], [0, 2], ["early", "late", "end"], [0], [0]))
-    with ThreadPoolExecutor(2) as pool:  # the jobs mostly wait
-        n_passed = sum(pool.map(passes, itertools.count(options.seed), cases))
-    print(f"{n_passed} of {len(cases)} jobs passed")
-    if n_passed < len(cases):
+    with Budget(options) as budget:
+        n_passed = sum(budget.in_threads(passes, 2))  # the jobs mostly wait
+    print(f"{n_passed} of {budget.n_runs} jobs passed")
+    if n_passed < budget.n_runs:
         sys.exit(1)
     shutil.rmtree(scratch)
 

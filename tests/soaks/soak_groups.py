@@ -1,16 +1,15 @@
 """Simulate sums over up to 1,024 ranks in groups, of which some are slow, frozen, awake again or have failed.
 
-python tests/soaks/soak_groups.py --runs 300
+make soak SOAK=groups
 """
 
 from __future__ import annotations
 
-import argparse
 import sys
-from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import numpy as np
+from soak_budget import Budget, soak_parser
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "protocol"))
 from sum_runs import random_totals
@@ -19,6 +18,8 @@ from goco_mpi.protocol.standby import sum_messages
 from goco_mpi.simulate.timed.event_queue import rare_garbage_collection
 
 N_ROUNDS = 4
+LIMIT_S = 600
+"""Of one run, which may simulate 1,024 ranks."""
 
 
 @rare_garbage_collection()
@@ -32,16 +33,9 @@ def run(seed: int) -> tuple[int, bool]:
 
 def main() -> None:
     """Run the command line."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--runs", type=int, default=300)
-    parser.add_argument("--seed", type=int, default=0, help="of the first run")
-    options = parser.parse_args()
-    largest, n_lost = 0, 0
-    with ProcessPoolExecutor() as pool:
-        for number, (n_ranks, lost) in enumerate(pool.map(run, range(options.seed, options.seed + options.runs)), 1):
-            largest, n_lost = max(largest, n_ranks), n_lost + lost
-            if number % 25 == 0:
-                print(f"{number} of {options.runs} runs, up to {largest} ranks; {n_lost} lost data", flush=True)
+    with Budget(soak_parser(__doc__).parse_args()) as budget:
+        sizes, losses = zip(*budget.in_processes(run, LIMIT_S), strict=True)
+    print(f"up to {max(sizes)} ranks; {sum(losses)} runs lost data")
 
 
 if __name__ == "__main__":

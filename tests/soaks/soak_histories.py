@@ -8,7 +8,6 @@ In the end the result of every job that finished must be on the disk, no other r
 been refused as a second one unless another one was alive.
 """
 
-import argparse
 import contextlib
 import json
 import os
@@ -19,10 +18,10 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
+from soak_budget import Budget, soak_parser
 
 ROUNDS, RATE, TIME_LIMIT_S = 60, 0.01, 180.0
 JOBS = {"first": (0, 0.1), "other penalty": (0, 1.0), "other rows": (1, 0.1)}
@@ -94,7 +93,11 @@ class Job:
         return sorted(int(path.suffix[1:]) for path in self.pids.parent.glob(f"{self.pids.name}.*"))
 
     def wait_for_ranks(self):
+        end_s = time.monotonic() + TIME_LIMIT_S
         while len(self.ranks()) < 2 and self.process.poll() is None:
+            if time.monotonic() > end_s:
+                self.process.terminate()
+                raise subprocess.TimeoutExpired(self.process.args, TIME_LIMIT_S)
             time.sleep(0.05)
 
     def send(self, number, ranks=slice(None)):
@@ -186,9 +189,7 @@ def check(kind, folder, jobs):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--histories", type=int, default=100)
-    parser.add_argument("--seed", type=int, default=0)
+    parser = soak_parser(__doc__)
     parser.add_argument("--parallel", type=int, default=3, help="histories at once; they mostly sleep")
     parser.add_argument("--mpiexec", type=shlex.split, default=["mpiexec"])
     parser.add_argument("--work", nargs=4, help="be a rank of a job; used by the program itself")
@@ -200,12 +201,12 @@ def main():
         try:
             return history(seed, options.mpiexec)
         except (AssertionError, subprocess.TimeoutExpired) as error:
-            print(f"FAILED {seed}: {error}", flush=True)
+            print(f"FAILED seed {seed}: {error}", flush=True)
             return Counter(failed=1)
 
-    with ThreadPoolExecutor(options.parallel) as pool:
-        events = sum(pool.map(attempt, range(options.seed, options.seed + options.histories)), Counter())
-    print(f"{options.histories} histories, {events['failed']} failed: {dict(events)}")
+    with Budget(options) as budget:
+        events = sum(budget.in_threads(attempt, options.parallel), Counter())
+    print(f"{budget.n_runs} histories, {events['failed']} failed: {dict(events)}")
     return sys.exit(bool(events["failed"]))
 
 

@@ -3,14 +3,13 @@
 Each job must end, leave the model of scikit-learn on disk, and name no other host than the faulty one.
 """
 
-import argparse
 import shutil
 import sys
 import tempfile
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
+from soak_budget import Budget, soak_parser
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "support"))
 from frozen_jobs import HostJob
@@ -36,9 +35,7 @@ def drawn(seed, layouts):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=100)
-    parser.add_argument("--seed", type=int, default=0)
+    parser = soak_parser(__doc__)
     parser.add_argument("--hosts", nargs="+", default=["abc", "abc", "abcd", "abcab"])
     parser.add_argument("--mpiexec", default="mpiexec")
     options = parser.parse_args()
@@ -50,15 +47,15 @@ def main():
         try:
             job.check()
         except Exception as error:
-            print(f"FAILED {case} in {job.directory}: {type(error).__name__}: {error}", flush=True)
+            print(f"FAILED seed {seed} {case} in {job.directory}: {type(error).__name__}: {error}", flush=True)
             return False
-        print(f"{seed} {case}: code {job.process.returncode}", flush=True)
+        print(f"seed {seed} {case}: code {job.process.returncode}", flush=True)
         return True
 
-    with ThreadPoolExecutor(3) as pool:  # the jobs mostly wait
-        n_passed = sum(pool.map(passes, range(options.seed, options.seed + options.runs)))
-    print(f"{n_passed} of {options.runs} jobs passed")
-    if n_passed < options.runs:
+    with Budget(options) as budget:
+        n_passed = sum(budget.in_threads(passes, 3))  # the jobs mostly wait
+    print(f"{n_passed} of {budget.n_runs} jobs passed")
+    if n_passed < budget.n_runs:
         sys.exit(1)
     shutil.rmtree(scratch)
 

@@ -87,7 +87,7 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
     timely_ranks.TimelyRanks._overdue = lambda _, awaited, waited_s, __: awaited if waited_s > plan["wait_s"] else set()
     with Session() as session:
         folder = Path(os.environ["GOCO_SOAK_FOLDER"])
-        for run in range(n_runs):
+        for run in freezing_starts.runs(session.comm, n_runs):
             of_table = np.random.default_rng([seed, run])
             path, expected, strength = session.from_root(lambda: expected_coefficients(of_table, folder))  # noqa: B023
             stopped, slow = rng.choice(session.size, 2, replace=False).tolist()
@@ -113,4 +113,4 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
 
 
 if __name__ == "__main__":
-    freezing_starts.main(str(__doc__), train, runs_per_start=10, default_runs=200, survives_kill=False)
+    freezing_starts.main(str(__doc__), train, runs_per_start=10, survives_kill=False)

@@ -25,7 +25,7 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
 
     rng = np.random.default_rng(seed)
     with Session() as session:
-        for run in range(n_runs):
+        for run in freezing_starts.runs(session.comm, n_runs):
             last, n_steps = kills and run == n_runs - 1, int(rng.integers(15, 40))
             slowness = rng.choice([1.0, 1.0, 1.0, 3.0, 10.0], (2, session.size))
             killed, in_step = int(rng.integers(session.size)), int(rng.integers(1, 15))
@@ -60,4 +60,4 @@ def check(state: np.ndarray, n_computed: int, rank: int) -> None:
 
 
 if __name__ == "__main__":
-    freezing_starts.main(str(__doc__), train, runs_per_start=5, default_runs=200)
+    freezing_starts.main(str(__doc__), train, runs_per_start=5)

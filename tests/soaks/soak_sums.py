@@ -67,7 +67,7 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
     loading.estimated_size = lambda *_: JobSize(2e4, 1e3, 2e5)  # or each fast rank would import scikit-learn for it
     n_bytes = broadcast_transport.n_bytes  # it is called after each send
     with Session() as session:
-        for run in range(n_runs):
+        for run in freezing_starts.runs(session.comm, n_runs):
             sum_messages.MAX_WHOLE_SIZE, broadcast_transport.MAX_SHORT_BYTES = limits[(seed + run) % 2]
             slowness, rows_dominate = unequal_nodes.drawn([seed, run], session.size)
             unequal_nodes.pretend(slowness[session.rank], rows_dominate)
@@ -106,4 +106,4 @@ def train(seed: int, n_runs: int, kills: bool) -> None:
 
 
 if __name__ == "__main__":
-    freezing_starts.main(str(__doc__), train, runs_per_start=25, default_runs=1000)
+    freezing_starts.main(str(__doc__), train, runs_per_start=25)
