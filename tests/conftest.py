@@ -8,10 +8,12 @@ CI runs all tests but those marked ``release``. Of a parametrized test, it runs 
 
 These form the suites of ``--goco-combinations``:
 
-- *short* has the few variants of the tests that are not marked ``medium``;
-- *quick*, that of ``make test``, has one variant of each of these tests, except in `CHEAP_FOLDERS`;
+- *quick*, that of ``make test``, has one variant of each test that is not marked ``medium``, and all its few variants
+  in `CHEAP_FOLDERS`;
 - *ci* has the few variants of all tests, and all variants of ``tests/released``;
 - *medium* is *ci* without *quick*. On another number of ranks than 3, it has the tests that cannot run on 3 instead.
+
+Costly tests take turns in CI: ``--goco-quarter`` leaves out those of the other quarters. `_quarters` has the rule.
 
 With ``--goco-ledger``, a run notes what CI must run, and what has run.
 
@@ -57,6 +59,7 @@ FOLDER_VARIANTS = {"core": 2, "simulate": 2, "protocol": 4}
 CHEAP_FOLDERS = "config", "docs"
 """Their variants are keys or pages, which take milliseconds and cannot stand for each other."""
 USUAL_RANKS = 3
+QUARTERS = 1, 2, 3, 4
 PAUSE_S = 2e-3
 """Between two looks for the others at the beginning of a test."""
 SHORT_EXAMPLES = 10
@@ -89,11 +92,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     parser.addoption("--goco-failures", type=Path, help="note failed tests in this file, and begin after its last")
     parser.addoption("--goco-ledger", type=Path, help="note tests in this directory, for tests/checks/never_run.py")
+    parser.addoption("--goco-quarter", type=int, choices=QUARTERS, help="of the costly tests, run only this quarter")
     parser.addoption("--goco-large", action="store_true", help="run job scripts with all schedulers and MPIs")
     parser.addoption(
         "--goco-combinations",
         default="all",
-        metavar="all|quick|short|medium|ci|K/N",
+        metavar="all|quick|medium|ci|K/N",
         help="all tests, a suite of tests/conftest.py, or part K of N of the tests that CI does not run",
     )
 
@@ -135,11 +139,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Keep the tests that fit the number of ranks and ``--goco-combinations``."""
+    """Keep the tests that fit the number of ranks, ``--goco-combinations`` and ``--goco-quarter``."""
     n_ranks = _world().size if _under_mpi(config) else 0
-    functions = [item for item in items if isinstance(item, pytest.Function)]
-    _note(config, "wanted", {_ledger_name(item) for item in functions if not item.get_closest_marker("release")})
+    wanted = [item for item in items if isinstance(item, pytest.Function) and not item.get_closest_marker("release")]
+    for quarter in QUARTERS:
+        _note(config, f"wanted-{quarter}", {_ledger_name(item) for item in wanted if quarter in _quarters(item)})
     chosen = _choose(items, config.getoption("--goco-combinations"), n_ranks)
+    if quarter := config.getoption("--goco-quarter"):
+        chosen = [item for item in chosen if quarter in _quarters(item)]
     if (failures := config.getoption("--goco-failures")) and (failed := failures.read_text().splitlines()):
         chosen = chosen[[item.nodeid for item in chosen].index(failed[-1]) + 1 :]
     kept = set(chosen)
@@ -150,6 +157,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_collection_finish() -> None:
     """Keep the modules and the collected tests out of later searches for garbage."""
     gc.freeze()
+
+
+def pytest_sessionfinish(session: pytest.Session, exitstatus: int) -> None:
+    """Accept that a step of CI has no test in one of the quarters."""
+    if session.config.getoption("--goco-quarter") and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        session.exitstatus = pytest.ExitCode.OK
 
 
 def _runs_on(item: pytest.Item, n_ranks: int) -> bool:
@@ -172,14 +185,12 @@ def _choose(items: list[pytest.Item], which: str, n_ranks: int) -> list[pytest.I
         if not item.get_closest_marker("release"):
             tests.setdefault(_function_name(item), []).append(item)
     in_ci = set(filter(_is_of_released_files, items))
-    short: set[pytest.Item] = set()
     quick: set[pytest.Item] = set()
     for few in map(_few_variants, tests.values()):
         light = [item for item in few if not item.get_closest_marker("medium")]
         in_ci.update(few)
-        short.update(light)
         quick.update(light if few[0].path.parent.name in CHEAP_FOLDERS else light[:1])
-    suites = {"quick": quick, "short": short, "medium": in_ci - quick, "ci": in_ci}
+    suites = {"quick": quick, "medium": in_ci - quick, "ci": in_ci}
     if which in suites:
         chosen = [item for item in items if item in suites[which]]
         for item in chosen:
@@ -187,6 +198,21 @@ def _choose(items: list[pytest.Item], which: str, n_ranks: int) -> list[pytest.I
         return chosen
     part, n_parts = map(int, which.split("/"))
     return [item for item in items if item not in in_ci and _checksum(item) % n_parts == part % n_parts]
+
+
+def _quarters(item: pytest.Item) -> tuple[int, ...]:
+    """Return the quarters that have a test: one if it is costly, and otherwise all.
+
+    The variants of a test stay together, so that each quarter can check its own ledger. Those of ``tests/released``
+    have their own entries in the ledger.
+    """
+    is_marked = item.get_closest_marker("medium") or item.get_closest_marker("cluster")
+    is_torch_on_ranks = item.path.parent.name == "torch_modules" and item.get_closest_marker("mpi")
+    is_costly = is_marked or is_torch_on_ranks or _is_of_released_files(item)
+    if not is_costly or item.get_closest_marker("every_quarter"):
+        return QUARTERS
+    name = _ledger_name(item).partition("::")[2]
+    return (QUARTERS[zlib.crc32(name.encode()) % len(QUARTERS)],)
 
 
 def _function_name(item: pytest.Item) -> str:
@@ -265,7 +291,7 @@ def _end_all(config: pytest.Config, what: str, trace: str) -> None:
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]):
     report = (yield).get_result()
     if report.when == "call" and (not report.skipped or hasattr(report, "wasxfail")):
-        _note(item.config, "ran", [_ledger_name(item), item.nodeid.partition("::")[0]])
+        _note(item.config, "ran", [_ledger_name(item)])
     if report.failed and _under_mpi(item.config):
         if failures := item.config.getoption("--goco-failures"):
             with failures.open("a") as file:
@@ -276,8 +302,9 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]):
 @pytest.hookimpl(hookwrapper=True)
 def pytest_make_collect_report(collector: pytest.Collector):
     report = (yield).get_result()
-    if report.skipped and collector.path.name.startswith("test_"):
-        _note(collector.config, "wanted", [collector.nodeid])
+    if isinstance(collector, pytest.Module) and collector.path.name.startswith("test_"):
+        # The tests of a skipped module are unknown, so some step must import it.
+        _note(collector.config, "ran" if report.passed else "wanted-always", [collector.nodeid])
     if report.failed and _under_mpi(collector.config):
         _end_all(collector.config, f"import of {collector.nodeid}", str(report.longrepr))
 

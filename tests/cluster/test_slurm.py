@@ -273,6 +273,7 @@ def check_model(cluster: Slurm, place: Path, absent: int) -> None:
     assert (labels == [line.split(",")[0] for line in lines[-len(labels) :]]).mean() > 0.97
 
 
+@pytest.mark.every_quarter
 def test_a_job_completes_although_a_node_never_returns(cluster, place):
     with Slurm(3, timeouts="SlurmdTimeout=8\nMessageTimeout=4") as own:
         job = begin_rounds(own, place)

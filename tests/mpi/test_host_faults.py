@@ -73,6 +73,7 @@ goco_mpi.LogisticRegression(fit_intercept=False, out="out").fit("rows.csv", "y")
 
 
 @pytest.mark.medium
+@pytest.mark.every_quarter
 def test_later_fits_go_on_without_a_frozen_rank(mpiexec, tmp_path):
     program = """
 import pandas as pd

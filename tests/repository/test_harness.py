@@ -160,7 +160,7 @@ def test_release(): ...
 
 
 @pytest.mark.medium
-def test_short_suite_and_parts_run_every_variant_once(tmp_path: Path) -> None:
+def test_suites_and_parts_run_every_variant_once(tmp_path: Path) -> None:
     shutil.copy(CONFTEST, tmp_path)
     (tmp_path / "test_inner.py").write_text(MARKED)
 
@@ -168,15 +168,62 @@ def test_short_suite_and_parts_run_every_variant_once(tmp_path: Path) -> None:
         command = [sys.executable, "-m", "pytest", "-q", "--collect-only", f"--goco-combinations={which}"]
         return re.findall(r"::test_(.*)", subprocess.check_output(command, cwd=tmp_path, text=True, timeout=TIMEOUT_S))
 
-    short = chosen("short")
+    ci = chosen("ci")
     # The first row and the first column of the product have every value.
-    assert Counter(name.partition("[")[0] for name in short) == {"product": 13, "limited": 3, "slow": 1}
-    assert "slow[0]" in short
+    assert Counter(name.partition("[")[0] for name in ci) == {"product": 13, "limited": 3, "slow": 1, "medium": 1}
+    assert "slow[0]" in ci
     quick = chosen("quick")
     assert [name.partition("[")[0] for name in quick] == ["product", "limited", "slow"]
-    assert sorted(quick + chosen("medium")) == sorted(chosen("ci")) == sorted([*short, "medium"])
-    every = [*short, "medium", *chosen("0/2"), *chosen("3/2")]
+    assert sorted(quick + chosen("medium")) == sorted(ci)
+    every = [*ci, *chosen("0/2"), *chosen("3/2")]
     assert len(every) == len(set(every)) == 49 + 7 + 7 + 2
+
+
+COSTLY = """
+from pytest import mark
+
+def test_light(): ...
+
+@mark.medium
+@mark.every_quarter
+def test_kept(): ...
+""" + "".join(
+    f"@mark.{marker}\n@mark.parametrize('a', range(2))\ndef test_{marker}_{number}(a): ...\n"
+    for marker in ("medium", "cluster")
+    for number in range(12)
+)
+
+
+@pytest.mark.medium
+def test_quarters_run_costly_tests_once_and_check_their_ledgers(tmp_path):
+    shutil.copy(CONFTEST, tmp_path)
+    (tmp_path / "test_inner.py").write_text(COSTLY)
+    (tmp_path / "released").mkdir()
+    (tmp_path / "released" / "test_old.py").write_text(
+        "from pytest import mark\n@mark.parametrize('a', range(20))\ndef test_file(a): ..."
+    )
+
+    def passed(ledger, *options):
+        (tmp_path / ledger).mkdir()
+        command = [sys.executable, "-m", "pytest", "-rp", "--goco-combinations=ci", f"--goco-ledger={ledger}", *options]
+        printed = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=TIMEOUT_S)
+        return Counter(re.findall(r"PASSED .*::test_(.*)", printed))
+
+    def is_complete(ledger, *quarter):
+        check = [sys.executable, CONFTEST.parent / "checks" / "never_run.py", tmp_path / ledger, *quarter]
+        return subprocess.run(check, capture_output=True, timeout=TIMEOUT_S).returncode == 0
+
+    quarters = [passed(quarter, f"--goco-quarter={quarter}") for quarter in "1234"]
+    every = passed("all")
+    assert len(every) == 2 + 48 + 20
+    assert sum(quarters, Counter()) == every + Counter(light=3, kept=3)
+    assert all(2 < len(names) < len(every) / 2 for names in quarters)
+    assert all(is_complete(quarter, quarter) for quarter in "1234")
+    assert is_complete("all")
+    assert not is_complete("1", "2")
+    assert not is_complete("1")
+    assert not passed("none", "--goco-quarter=1", "-k", "no_such_test")
+    assert not is_complete("none", "1")
 
 
 @pytest.mark.medium
