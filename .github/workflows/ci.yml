@@ -12,7 +12,11 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        quarter: [1, 2, 3, 4]
     container:
       image: python:3.11-bookworm
       # The cluster tests need root: they install Slurm, make network namespaces and mount file systems.
@@ -20,6 +24,7 @@ jobs:
       options: --privileged --init --shm-size=2g
     env:
       CI: "true"
+      GOCO_QUARTER: ${{ matrix.quarter }}
       PIP_EXTRA_INDEX_URL: https://download.pytorch.org/whl/cpu # PyTorch without the libraries for GPUs
     steps:
       - uses: actions/checkout@v5
