@@ -94,6 +94,7 @@ def _start(budget: Budget, n_runs: int, mpiexec: list[str], kills: bool, survive
     seed = budget.next_seed
     rng = np.random.default_rng(seed)
     n_ranks, marker = int(rng.integers(2, 17)), f"--started-by={os.getpid()}"
+    start = f"--seed={seed} --runs={n_runs}, {n_ranks} ranks"
     fault_tolerance = ["--with-ft", "ulfm"] if kills else []
     program = [
         sys.executable,
@@ -117,7 +118,7 @@ def _start(budget: Budget, n_runs: int, mpiexec: list[str], kills: bool, survive
             if (count := _count_ended_runs(folder)) > n_ended:
                 n_ended, end = count, time.monotonic() + RUN_LIMIT_S
             if time.monotonic() > end:
-                sys.exit(f"seed {seed}, {n_ranks} ranks: no progress for {RUN_LIMIT_S:g} s after {n_ended} runs")
+                sys.exit(f"{start}: no progress for {RUN_LIMIT_S:g} s after {n_ended} runs")
             if budget.is_late:
                 Path(folder, BUDGET_SPENT).touch()
             time.sleep(float(rng.uniform(0.0, 0.5)))
@@ -129,21 +130,24 @@ def _start(budget: Budget, n_runs: int, mpiexec: list[str], kills: bool, survive
         try:
             printed, errors = process.communicate(timeout=END_LIMIT_S)
         except subprocess.TimeoutExpired:  # the launcher itself hangs
+            for pid in _ranks_of(marker):  # they would keep its output open
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
             process.kill()
-            print(process.communicate()[1] or "", file=sys.stderr)
+            print(process.communicate(timeout=END_LIMIT_S)[1] or "", file=sys.stderr)
             raise
     if kills and not survives_kill:
         if not process.returncode or FAILED not in errors or "Traceback" in errors:
-            sys.exit(f"seed {seed}, {n_ranks} ranks: exit code {process.returncode} after a failure, and:\n{errors}")
+            sys.exit(f"{start}: exit code {process.returncode} after a failure, and:\n{errors}")
         return n_ranks
     if kills and printed.count(ENDED) != n_ranks - 1:
-        sys.exit(f"seed {seed}: {printed.count(ENDED)} of {n_ranks - 1} ranks ended well after a failure")
+        sys.exit(f"{start}: {printed.count(ENDED)} of {n_ranks - 1} ranks ended well after a failure")
     if kills:
         check_same_bits(json.loads(line.partition(ENDED)[2]) for line in printed.splitlines() if ENDED in line)
     if TOO_EARLY in (printed or ""):
         print("no rank was killed, as the run ended before", flush=True)
     if process.returncode and not kills:
-        sys.exit(f"seed {seed}, {n_ranks} ranks: exit code {process.returncode}")
+        sys.exit(f"{start}: exit code {process.returncode}")
     return n_ranks
 
 

@@ -12,12 +12,12 @@ import sys
 import time
 import warnings
 
-from soak_budget import Budget, soak_parser
+from soak_budget import RUN_LIMIT_S, Budget, soak_parser
 
 PROCESSORS = ["Haswell", "Sandybridge", "Nehalem"]
 NEWTON = {"solver": "newton-cholesky", "tol": 1e-11}
-LIMIT_S = 300
-"""Of one run."""
+FIT_LIMIT_S = 10
+"""Each fit adds so much to the limit of its run. Most take less than a second."""
 
 
 def cases(package, seed):
@@ -110,7 +110,7 @@ def command(mpiexec, n_ranks, *words):
 def start(options, seed):
     n_ranks = options.ranks[seed % len(options.ranks)]
     words = ["-m", "mpi4py", __file__, f"--fits={options.fits}", f"--seed={seed}", "--ranks"]
-    limit = ["timeout", "--foreground", "--verbose", "--kill-after=20", str(LIMIT_S)]
+    limit = ["timeout", "--foreground", "--verbose", "--kill-after=20", str(RUN_LIMIT_S + FIT_LIMIT_S * options.fits)]
     launch = command(options.mpiexec.split(), n_ranks, *words)
     if code := subprocess.call([*limit, *launch], env=os.environ | {"OMP_NUM_THREADS": "1"}):
         sys.exit(f"seed {seed}, {n_ranks} ranks: exit code {code}")

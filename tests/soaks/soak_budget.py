@@ -1,15 +1,17 @@
 """The seeds of a soak, its budget of time, and the limit of a single run.
 
-A soak begins no run after its budget is spent, and lets those end that have begun. So only a hang fails it, and never
-a slow machine.
+A soak begins no run after its budget is spent, and lets those end that have begun. So a slow machine makes fewer
+runs. The limit of a run is far above its usual time, and only finds hangs.
 """
 
 import argparse
+import faulthandler
 import itertools
 import math
 import os
 import random
 import signal
+import sys
 import time
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, ThreadPoolExecutor, wait
 from functools import partial
@@ -108,6 +110,7 @@ def within_limit(run, seed, limit_s=RUN_LIMIT_S):
 
     signal.signal(signal.SIGALRM, interrupt)
     signal.alarm(limit_s)
+    faulthandler.dump_traceback_later(limit_s + 30, exit=True, file=sys.__stderr__)  # compiled code runs no handler
     try:
         return run(seed)
     except Exception as error:
@@ -115,3 +118,4 @@ def within_limit(run, seed, limit_s=RUN_LIMIT_S):
         raise
     finally:
         signal.alarm(0)
+        faulthandler.cancel_dump_traceback_later()

@@ -129,7 +129,7 @@ freezing_starts._count_ended_runs = count
 """
     ended = soak_on_two_ranks(mpiexec, tmp_path, body, "--runs=5", setting=setting)
     assert ended.returncode == 1
-    assert f"seed {SEED_OF_TWO_RANKS}, 2 ranks: no progress for 1 s after 2 runs" in ended.stderr
+    assert f"--seed={SEED_OF_TWO_RANKS} --runs=5, 2 ranks: no progress for 1 s after 2 runs" in ended.stderr
 
 
 @pytest.mark.medium
