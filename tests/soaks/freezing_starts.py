@@ -135,7 +135,7 @@ def _start(budget: Budget, n_runs: int, mpiexec: list[str], kills: bool, survive
                     os.kill(pid, signal.SIGKILL)
             process.kill()
             print(process.communicate(timeout=END_LIMIT_S)[1] or "", file=sys.stderr)
-            raise
+            sys.exit(f"{start}: the job hung after {n_ended} runs, and did not end within {END_LIMIT_S:g} s of SIGTERM")
     if kills and not survives_kill:
         if not process.returncode or FAILED not in errors or "Traceback" in errors:
             sys.exit(f"{start}: exit code {process.returncode} after a failure, and:\n{errors}")

@@ -28,16 +28,18 @@ class Hang(BaseException):
 def soak_parser(description):
     """Return a parser that has the options of a `Budget`."""
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--minutes", type=_positive(float), help=f"budget; {DEFAULT_MINUTES:g} unless --runs is given")
-    parser.add_argument("--runs", type=_positive(int), help="largest number of runs")
-    parser.add_argument("--seed", type=int, help="of the first run; a new one by default")
+    parser.add_argument("--minutes", type=above(0.0), help=f"budget; {DEFAULT_MINUTES:g} unless --runs is given")
+    parser.add_argument("--runs", type=above(0), help="largest number of runs")
+    parser.add_argument("--seed", type=above(-1), help="of the first run; a new one by default")
     return parser
 
 
-def _positive(kind):
+def above(bound):
+    """Return the type of an option whose values are like ``bound``, and larger."""
+
     def number(text):
-        if not (value := kind(text)) > 0:
-            raise argparse.ArgumentTypeError(f"must be positive, not {text}")
+        if not (value := type(bound)(text)) > bound:
+            raise argparse.ArgumentTypeError(f"must be above {bound}, not {text}")
         return value
 
     return number
@@ -58,7 +60,7 @@ class Budget:
         return self
 
     def __exit__(self, error_type, *_):
-        if error_type is None:
+        if self.n_runs and error_type is not SystemExit:  # the message of an exit names its own seed
             seconds = time.monotonic() - self._began_s
             print(f"{self.n_runs} runs in {seconds:.0f} s: --seed={self.first_seed} --runs={self.n_runs}", flush=True)
 

@@ -10,7 +10,7 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from soak_budget import Budget, soak_parser, within_limit
+from soak_budget import Budget, above, soak_parser, within_limit
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "protocol"))
 from schedules import PAUSED, SAMPLED, SWEPT, sample, sweep, sweep_pauses
@@ -55,7 +55,7 @@ def swept_outcomes(seed, n_parts, task):
 def main():
     parser = soak_parser(__doc__)
     parser.add_argument("--sweep", action="store_true", help="stop each rank after each send, and let ranks pause")
-    parser.add_argument("--every", type=int, default=29, metavar="N", help="number of parts of the sweep")
+    parser.add_argument("--every", type=above(0), default=29, metavar="N", help="number of parts of the sweep")
     options = parser.parse_args()
     counts = Counter()
     with Budget(options) as budget:

@@ -49,7 +49,7 @@ def clock(monkeypatch):
 def test_runs_begin_until_the_budget_is_spent(clock, capsys, words, n_runs):
     seeds = []
     with budget_of("--seed=7", *words.split()) as budget:
-        for seed in budget.seeds():
+        for seed in itertools.islice(budget.seeds(), 100):
             seeds.append(seed)
             clock.now_s += 25.0
     assert seeds == list(range(7, 7 + n_runs))

@@ -109,7 +109,8 @@ class Job:
             has_ended = self.process.poll() is not None
             if condition():
                 return
-            assert not has_ended and time.monotonic() < end_s, self.log
+            assert not has_ended, self.log
+            assert time.monotonic() < end_s, f"the job has hung for {HANG_S} s\n{self.log}"
             time.sleep(0.05)
 
     def wait(self):
