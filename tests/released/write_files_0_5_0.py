@@ -6,7 +6,7 @@ Run it with the Python in which a clone of that release is installed, and never 
     mpiexec -n 3 python tests/released/write_files_0_5_0.py tests/released/files-0.5.0.tar.xz
 
 The archive has all that ``write_files_0_4_0.py`` lists, and the runs of ``FURTHER``. The run ``dealt`` is from nodes of
-unequal speed. The archive is from commit 093995c7, whose formats and results are those of the release, 2eec9965.
+unequal speed. The archive is from commit 093995c7, whose formats are those of the release, 2eec9965.
 """
 
 from unittest import mock
