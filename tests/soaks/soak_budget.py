@@ -95,12 +95,12 @@ class Budget:
             return self._results(pool, os.cpu_count(), partial(within_limit, run, limit_s=limit_s))
 
     def _results(self, pool, n_workers, run):
-        seeds, results, running = self.seeds(), [], set()
-        while running := running | {
-            pool.submit(run, seed) for seed in itertools.islice(seeds, n_workers - len(running))
-        }:
+        seeds, results = self.seeds(), []
+        running = {pool.submit(run, seed) for seed in itertools.islice(seeds, n_workers)}
+        while running:
             ended, running = wait(running, return_when=FIRST_COMPLETED)
             results += [future.result() for future in ended]
+            running |= {pool.submit(run, seed) for seed in itertools.islice(seeds, len(ended))}
         return results
 
 
