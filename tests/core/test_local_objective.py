@@ -130,7 +130,7 @@ def test_scores_are_summed_for_classifiers(case):
         return
     features = local.test.features.toarray() if sp.issparse(local.test.features) else local.test.features
     if case.objective.name == "logistic":
-        answers = np.sign(features @ case.params)  # an output of 0 is never correct
+        answers = np.where(features @ case.params > 0.0, 1.0, -1.0)
     else:
         scores = features @ case.params.reshape(N_FEATURES, -1)
         answers = scores.argmax(axis=1)

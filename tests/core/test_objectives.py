@@ -301,8 +301,8 @@ def test_each_row_has_a_score():
     features = np.array([[1.0], [2.0], [-1.0]])
     logistic = objectives.build("logistic", 1, 0.0, 2)
     assert logistic.scores(np.array([1.0]), features, np.array([1.0, -1.0, -1.0])).tolist() == [1.0, 0.0, 1.0]
-    # An output of 0 is never correct.
-    assert logistic.scores(np.array([0.0]), features, np.array([1.0, -1.0, -1.0])).tolist() == [0.0, 0.0, 0.0]
+    # An output of 0 predicts the first class.
+    assert logistic.scores(np.array([0.0]), features, np.array([1.0, -1.0, -1.0])).tolist() == [0.0, 1.0, 1.0]
     softmax = objectives.build("softmax", 1, 0.0, 3)
     found = softmax.scores(np.array([-1.0, 0.0, 2.0]), features, np.array([2.0, 1.0, 0.0]))
     assert found.tolist() == [1.0, 0.0, 1.0]

@@ -49,4 +49,5 @@ class Logistic(Objective):
         return np.asarray(odds / (1.0 + odds) ** 2)
 
     def _scores(self, outputs: Array, targets: Array) -> Array | None:
-        return np.asarray(targets * outputs > 0.0, dtype=np.float64)  # an output of 0 is never correct
+        is_right = np.where(targets > 0.0, outputs > 0.0, outputs <= 0.0)  # an output of 0 predicts the first class
+        return is_right.astype(np.float64)
