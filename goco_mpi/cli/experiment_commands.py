@@ -38,7 +38,8 @@ def first_lines(options: argparse.Namespace, n_ranks: int) -> list[str]:
 
 def print_result(out: Path) -> None:
     """Print the result in a run directory in one line, and how to go on."""
-    from goco_mpi.record.checkpoint_files import STOPPED_EARLY, directory_of, newest_number
+    from goco_mpi.record.checkpoint_files import directory_of, newest_number
+    from goco_mpi.record.endings import STOPPED_EARLY
     from goco_mpi.record.outcome import needs_more_rounds, strength_of
     from goco_mpi.record.problems import absence_text, left_out_text, refit_text
     from goco_mpi.record.run_directory import absent_ranks, log_loss_text, read_run, score_number, score_text
@@ -94,15 +95,12 @@ def print_result(out: Path) -> None:
 
 def _ending(config: dict[str, Any], result: dict[str, Any], round_: int) -> str:
     """Return how a run ended, with ``{rounds}`` for its rounds and seconds."""
-    from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
+    from goco_mpi.record.endings import UNFINISHED
     from goco_mpi.record.outcome import needs_more_rounds
-    from goco_mpi.record.run_directory import ASKED_TO_STOP
 
     reason = result["stopped_by"]
-    if reason in ASKED_TO_STOP:
-        return f"stopped in round {round_} of {config['rounds']}, {ASKED_TO_STOP[reason]}, after {{rounds}}"
-    if reason in (LOST_SHARD, DISCONNECTED):
-        return f"stopped in round {round_} of {config['rounds']}, because ranks failed, after {{rounds}}"
+    if reason in UNFINISHED and reason != "time_limit_s":
+        return f"stopped in round {round_} of {config['rounds']}, {UNFINISHED[reason]}, after {{rounds}}"
     if reason == "tolerance":
         return "converged after {rounds}"
     is_far = reason == "rounds" and result.get("converged") is False

@@ -98,8 +98,9 @@ class ModelPass:
         from goco_mpi.estimators.trained_model import read_model
 
         self.model = model = read_model(options.run)
-        for doubt in model.doubts:
-            notify(doubt)
+        if launcher.inspect().rank == 0:  # every rank reads the model
+            for doubt in model.doubts:
+                notify(doubt)
         if unlearned := model.unlearned():
             from goco_mpi.data.tables.columns import listed
 

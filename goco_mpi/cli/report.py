@@ -104,7 +104,7 @@ def run(options: argparse.Namespace) -> int:
         print(outcome)
         for one in runs:
             penalty_path.print_path(one.path)
-        coefficients.print_shown(shown)
+        coefficients.print_shown(shown, runs[0].unfinished)
     if options.timeline:
         timeline.write(runs[0], options.timeline)
         print(f"timeline in {options.timeline}: open it with https://ui.perfetto.dev or chrome://tracing")
@@ -141,7 +141,7 @@ def _write_coefficients(options: argparse.Namespace) -> None:
         for part in found.parts():
             write(output.rows(part[columns]))
     print(f"coefficients in {options.coefficients}")
-    for notice in found.notices:
+    for notice in (*found.doubts, *found.notices):
         notify(notice)
     if not has_gap_values and any(name.endswith(" is missing") for name in found.names[~found.is_category]):
         notify("this file lacks the means that fill gaps. To score rows with gaps, add --if-missing.")

@@ -26,6 +26,7 @@ from goco_mpi.linear.objectives.passes import MAX_OUTPUTS
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.record import fit_directory
 from goco_mpi.record.checkpoint_files import has_one_solver
+from goco_mpi.record.endings import UNFINISHED
 from goco_mpi.record.outcome import SOLVER_ENDS, strength_of
 from goco_mpi.record.run_directory import PREPARATION, read_result_params, read_run
 
@@ -52,6 +53,11 @@ def load_model(run: str | Path) -> Model:
     ------
     InputError
         If there is no run directory, or no built-in model in it.
+
+    Warns
+    -----
+    UserWarning
+        If the run is unfinished, as after a signal or a time limit.
     """
     trained = read_model(Path(run))
     for doubt in trained.doubts:
@@ -145,20 +151,22 @@ class TrainedModel:
 
 def read_model(directory: Path) -> TrainedModel:
     """Return the model of a run or fit directory; see `load_model`."""
-    doubts, lacks_latest, has_asked = [], False, False
+    doubts, lacks_latest, has_asked, way = [], False, False, " Continue it with --resume."
     if fit_directory.is_fit(directory):
         fit, params = fit_directory.read(directory), fit_directory.read_table(directory)
         kind, options, intercept = fit.kind, fit.options, fit.intercept
     else:
-        run = read_run(directory).run
+        record = read_run(directory)
+        run = record.run
         if (path := run["result"].get("path")) is not None and strength_of(path) is None:
             raise InputError(
                 f"The run {str(directory)!r} has no model yet: it stopped before it chose its penalty. Continue it "
                 "with --resume."
             )
+        if record.unfinished:
+            doubts, way = [record.unfinished], ""
         if path is not None and path["chosen"] is None:
-            text = "has the best model so far of a search that was stopped. Continue it with --resume."
-            doubts.append(f"The run {str(directory)!r} {text}")
+            doubts.append(f"The run {str(directory)!r} has the best model so far of a search that was stopped.{way}")
         config, params = parse_config(run["config"]), read_result_params(directory)
         if run["result"].get("provisional"):
             doubts.append(f"{str(directory)!r}: {_provisional_warning(run['result'], has_one_solver(config))}")
@@ -167,7 +175,7 @@ def read_model(directory: Path) -> TrainedModel:
         has_asked = config.model.standard_errors is not None
     preparation = read_preparation(directory)
     if has_asked and preparation.covariance is None:
-        doubts.append(f"The run {str(directory)!r} stopped before its standard errors. Continue it with --resume.")
+        doubts.append(f"The run {str(directory)!r} stopped before its standard errors.{way}")
     model: Any = fitted(kind, params, preparation, intercept, **options)
     if preparation.labels is None:
         return TrainedModel(
@@ -209,9 +217,9 @@ def fitted(kind: str, params: NDArray[np.float64], preparation: Preparation, int
 
 
 def _provisional_warning(result: dict[str, Any], has_solver: bool) -> str:
-    """Return the warning of a provisional result, and add if its training was cut short."""
+    """Return the warning of a provisional result, and add if its rounds may not have sufficed."""
     warning: str = result["warning"]
-    if result["stopped_by"] in (*SOLVER_ENDS, "target_loss", "gradient_norm"):
+    if result["stopped_by"] in (*UNFINISHED, *SOLVER_ENDS, "target_loss", "gradient_norm"):
         return warning
     if not has_solver:  # only the evaluation would show it
         return f"{warning} The run may not have converged."

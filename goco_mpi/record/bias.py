@@ -18,7 +18,7 @@ from goco_mpi.core.schedule import Schedule, influences, unreached
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.core.topology import Topology
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
-from goco_mpi.record.checkpoint_files import STOPPED_EARLY
+from goco_mpi.record.endings import STOPPED_EARLY
 from goco_mpi.record.outcome import Outcome
 
 COPIES = "use goco or push_pull with copies of all shards and more rounds"

@@ -50,8 +50,6 @@ MAY_LACK_RANKS = "may_lack_ranks"
 """A key of ``complete.json`` in an accepted checkpoint. Its ``rounds`` are those of the rank that has accepted it."""
 LOOSE = "is_loose"
 """A key in the state of a rank that may not fit those of the others. A resumed run then starts at their mean."""
-STOPPED_EARLY = ("signal", "stop_file", "scheduler", "time_limit_s", "failed_rank")
-"""Values of ``stopped_by`` after which a run is expected to be resumed."""
 MAY_CHANGE = ("rounds", "stop", "checkpoint", "record")
 """Keys and tables of the experiment file that may change when a run is resumed."""
 _DELETED = (errno.ENOENT, errno.ESTALE, errno.EEXIST)

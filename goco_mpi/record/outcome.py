@@ -75,7 +75,7 @@ class Outcome:
         F at the optimum; None unless ``record.optimum`` is set.
     stopped_by : str
         ``rounds``, the key of ``[stop]`` that ended the run, ``callback``, or a key of
-        `goco_mpi.record.run_directory.ASKED_TO_STOP`.
+        `goco_mpi.record.endings.ASKED_TO_STOP`.
     events : sequence of ndarray of int32, optional
         Event table of each rank (`goco_mpi.record.events`).
     timeline : sequence of ndarray, optional

@@ -12,8 +12,9 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, ranks_text
 from goco_mpi.errors import divergence_advice, hosts_text
 from goco_mpi.linear.remaining_error import ROUNDING
+from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import ALL_ROWS
-from goco_mpi.record.run_directory import ASKED_TO_STOP, absent_ranks
+from goco_mpi.record.run_directory import absent_ranks
 
 MAX_RISE = 2.0
 """Factor by which the loss of a preconditioned regression may exceed that of the best constant, at which it begins."""

@@ -114,8 +114,8 @@ def _n_steps(config: RunConfig, outcome: Outcome) -> int:
 
 def result_of(config: RunConfig, outcome: Outcome) -> Result:
     """Return the part of a result that is the same on every rank."""
+    from goco_mpi.record.endings import ASKED_TO_STOP
     from goco_mpi.record.problems import absence_text, has_diverged, is_proven, left_out_text
-    from goco_mpi.record.run_directory import ASKED_TO_STOP
 
     status, message = STATUS[outcome.stopped_by]
     is_converged = is_proven(config, outcome.stopped_by, outcome.converged)

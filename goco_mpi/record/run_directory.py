@@ -33,6 +33,7 @@ from goco_mpi.core import metrics
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.linear.objectives import is_regression, score_name
 from goco_mpi.record import atomic_files, data_identity
+from goco_mpi.record.endings import unfinished_text
 from goco_mpi.record.outcome import STACKED_BYTES, Outcome, TableRows, stores_one_row
 from goco_mpi.record.software import software
 
@@ -68,14 +69,6 @@ HISTORY = (
     "shard_gradients",
 )
 """Columns of ``history.csv``. The last two are cumulative costs per rank: the mean over all ranks."""
-
-ASKED_TO_STOP = {
-    "signal": "by a signal",
-    "stop_file": "by the stop file",
-    "scheduler": "before the time limit of the job",
-    "failed_rank": "by a rank that then failed",
-}
-"""Values of ``stopped_by`` of a run that was or may have been stopped from outside, with the end of "stopped ..."."""
 
 T = TypeVar("T")
 
@@ -126,6 +119,12 @@ class RunRecord:
     def bias(self) -> str:
         """The warning of a run in which some shards have counted too little; empty for other runs."""
         return str(self.run["result"].get("warning", "")) if self.run["result"].get("biased") else ""
+
+    @property
+    def unfinished(self) -> str:
+        """The warning of a run that was stopped before its end; empty for other runs."""
+        stopped_by, round_ = self.run["result"].get("stopped_by", "rounds"), int(self.history["round"][-1])
+        return unfinished_text(self.path, stopped_by, round_, bool(self.run["environment"].get("simulated")))
 
     @property
     def rates_version(self) -> int:

@@ -72,6 +72,8 @@ class Coefficients:
         After `relative_to`, if the model has standard errors; see `goco_mpi.estimators.contrasts.Contrasts`.
     notices : sequence of str
         Those of the same contrasts.
+    doubts : sequence of str
+        The reasons for which the run may not have its final model.
     """
 
     directory: Path
@@ -92,6 +94,7 @@ class Coefficients:
     ratio_title: str = ""
     uncertainty: NDArray[np.float64] | None = None
     notices: Sequence[str] = ()
+    doubts: Sequence[str] = ()
 
     def relative_to(self, bases: Sequence[str]) -> Coefficients:
         """Return the same model, in which these categories, such as ``city=Rome``, have the coefficient 0.
@@ -125,7 +128,8 @@ class Coefficients:
 
     def shown(self) -> Shown:
         """Return all coefficients if they are few, and otherwise those with the largest effects."""
-        table, first, notes = self.table, int(self.has_intercept), [*self.notes, *self._references(), *self.notices]
+        table, first = self.table, int(self.has_intercept)
+        notes = [*self.doubts, *self.notes, *self._references(), *self.notices]
         sizes = self._sizes()
         if table.shape[1] <= MAX_SIDE_BY_SIDE:
             largest = [(row, sizes[row].argmax()) for row in _largest(sizes.max(axis=1))]
@@ -253,7 +257,7 @@ def read(directory: Path) -> Coefficients:
     model, prepared = trained.estimator, trained.preparation
     first = int(trained.has_intercept or np.any(model.intercept_))  # a shift of the features may give it one
     table = np.vstack([np.atleast_1d(model.intercept_)] * first + [np.atleast_2d(model.coef_).T])
-    n_features, notes = len(table) - first, [*trained.doubts, _meaning(trained.labels, trained.loss.has_log_link)]
+    n_features, notes = len(table) - first, [_meaning(trained.labels, trained.loss.has_log_link)]
     if first and (roles := getattr(model, "offsets_", {})):
         neutral = (f"the {role} {int(role == 'exposure')}" for role in roles)
         notes.append(f"The intercept is that of a row with {' and '.join(neutral)}.")
@@ -297,6 +301,7 @@ def read(directory: Path) -> Coefficients:
         has_estimate=has_estimate,
         notes=notes,
         ratio_title="odds ratio" if trained.labels else "factor" if trained.loss.has_log_link else "",
+        doubts=trained.doubts,
     )
 
 

@@ -41,6 +41,8 @@ class Variant:
         The effect of ``[inject]`` as text; empty without one.
     biases : list of str
         The warnings of the runs whose results may be biased.
+    unfinished : list of str
+        The warnings of the runs among ``histories`` that were stopped before their end.
     """
 
     name: str
@@ -51,6 +53,7 @@ class Variant:
     method: dict[str, Any] = field(default_factory=dict)
     slowness: str = ""
     biases: list[str] = field(default_factory=list)
+    unfinished: list[str] = field(default_factory=list)
 
     @property
     def label(self) -> str:
@@ -101,7 +104,9 @@ def _variant(name: str, runs: Sequence[RunRecord]) -> Variant:
     slowness = slowness_of(runs[0].run["config"]["inject"])
     method = {key: value for key, value in _identity(runs[0]).items() if not key.startswith("inject.")}
     biases = [run.bias for run in runs if run.bias]
-    return Variant(name, {}, [history_of(run) for run in runs], method=method, slowness=slowness, biases=biases)
+    unfinished = [run.unfinished for run in runs if run.unfinished]
+    histories = [history_of(run) for run in runs]
+    return Variant(name, {}, histories, method=method, slowness=slowness, biases=biases, unfinished=unfinished)
 
 
 def read_variants(paths: Sequence[Path]) -> list[Variant]:

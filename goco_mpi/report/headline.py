@@ -7,8 +7,9 @@ from collections.abc import Sequence
 
 from goco_mpi.core.survivors import ranks_text
 from goco_mpi.errors import shell_word
+from goco_mpi.record.endings import STOPPED_EARLY
 from goco_mpi.record.problems import absence_text
-from goco_mpi.record.run_directory import ASKED_TO_STOP, absent_ranks
+from goco_mpi.record.run_directory import absent_ranks
 from goco_mpi.report.curves import cost_to, percent
 from goco_mpi.report.findings.convergence import progress
 from goco_mpi.report.findings.overfitting import overfitting, sentence
@@ -24,10 +25,12 @@ def headline(runs: Sequence[RunReport], gap: float) -> str:
     gap : float
         Remaining error, as a fraction of the initial one, to which several runs are compared.
     """
+    unfinished = [run.record.unfinished for run in runs]
     if len(runs) == 1:
-        return _outcome(runs[0])
+        return " ".join(filter(None, [*unfinished, _outcome(runs[0])]))
     biased = ", ".join(run.name for run in runs if run.record.bias)
-    return _fastest(runs, gap) + (biased and f" Some rows counted too little in {biased}.")
+    fastest = _fastest(runs, gap) + (biased and f" Some rows counted too little in {biased}.")
+    return " ".join(filter(None, [*unfinished, fastest]))
 
 
 def _fastest(runs: Sequence[RunReport], gap: float) -> str:
@@ -51,12 +54,15 @@ def _fastest(runs: Sequence[RunReport], gap: float) -> str:
 
 
 def _outcome(run: RunReport) -> str:
-    """Return how a run ended, and what to do next."""
+    """Return how a run ended, and what to do next. Of an unfinished run, it only names the missing ranks."""
     found = progress(run.facts())[0]
     if absent := absent_ranks(run.result):
         return f"{absence_text(absent, run.result.get('unscored_test_rows'))} Look at the logs of these nodes."
     if failed := run.result.get("failed_ranks", []):
-        return f"Rank {failed[0]['rank']} failed, and the others finished the run. Look at the log of its node."
+        others = "" if run.record.unfinished else ", and the others finished the run"
+        return f"Rank {failed[0]['rank']} failed{others}. Look at the log of its node."
+    if run.record.unfinished:
+        return ""
     if overfits := overfitting(run.record.run):
         return sentence(overfits[0])
     if found.kind != "good":
@@ -99,9 +105,8 @@ def _end(run: RunReport) -> str:
         "gradient_norm": "gradient norm reached",
         "tolerance": "converged",
         "no_progress": "ended before the optimum, as the loss no longer fell",
-        "time_limit_s": "stopped by its time limit",
         "callback": "stopped by a callback",
-        **{name: f"stopped {text}" for name, text in ASKED_TO_STOP.items()},
+        **{name: f"stopped {text}" for name, text in STOPPED_EARLY.items()},
     }
     end = texts.get(stopped_by, str(stopped_by).replace("_", " "))
     if left_out := run.result.get("left_out"):

@@ -26,7 +26,7 @@ def print_model(run: RunReport, shown: coefficients.Shown | None, gap: float) ->
         print(f"  {name:<12}{text}")
     for note in model_summary.notes(run.record.run):
         print(note)
-    coefficients.print_shown(shown, run.result.get("warning", ""))
+    coefficients.print_shown(shown, run.result.get("warning", "") + run.record.unfinished)
     penalty_path.print_path(run.path)
     print(f"{description(run)} {progress_text(run, gap)}".rstrip())
     if slow := slow_text(run.result):
@@ -162,8 +162,8 @@ def print_costs(variants: Sequence[Variant], targets: Sequence[float], best_of: 
         if n_runs:
             console.print(f"{n_runs} runs {text}.")
     for variant in variants:
-        if variant.biases:
-            print(f"{variant.label}, {len(variant.biases)} of {len(variant.histories)} runs. {variant.biases[0]}")
+        for warnings in filter(None, (variant.biases, variant.unfinished)):
+            print(f"{variant.label}, {len(warnings)} of {len(variant.histories)} runs. {warnings[0]}")
 
 
 def _cost(cost: str, value: float) -> str:

@@ -15,7 +15,7 @@ import numpy as np
 from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.reading import recorded_config
 from goco_mpi.errors import InputError
-from goco_mpi.record.run_directory import ASKED_TO_STOP, RunRecord, read_run
+from goco_mpi.record.run_directory import RunRecord, read_run
 from goco_mpi.report.curves import cost_to, measure, resolution
 from goco_mpi.report.scaling_notes import StudyRun, long_set_ups, undivided_times, unequal_threads
 
@@ -151,6 +151,7 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
         notes += unequal_threads(timed)
     notes += long_set_ups(timed)
     notes += [f"{run.path}. {run.bias}" for run in runs if run.bias]
+    notes += [run.unfinished for run in runs if run.unfinished]
     return Study(weak, gap if known else None, "ranks" if shared else "nodes", lines, tuple(notes))
 
 
@@ -260,8 +261,7 @@ def slowness_of(inject: Mapping[str, Any]) -> str:
 def _time_s(run: RunRecord, gap: float | None) -> float:
     if gap is not None:
         return cost_to(run.history, "wall_s", gap)
-    result = run.run["result"]
-    return math.inf if result.get("stopped_by") in ASKED_TO_STOP else float(result["wall_s"])
+    return math.inf if run.unfinished else float(run.run["result"]["wall_s"])
 
 
 def _points(

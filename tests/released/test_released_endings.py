@@ -40,9 +40,10 @@ def test_a_provisional_model_says_if_it_has_not_converged(jobs):
     run = json.loads(file.read_text())
     for reason, is_unfinished in (("tolerance", False), ("signal", True), ("rounds", True)):
         file.write_text(json.dumps(run | {"result": run["result"] | {"stopped_by": reason}}))
-        with pytest.warns(UserWarning, match="was not evaluated") as caught:
+        with pytest.warns(UserWarning, match="was not evaluated|is unfinished") as caught:
             load_model(file.parent)
-        assert ("has not converged" in str(caught[0].message)) == is_unfinished
+        assert "was not evaluated" in str(caught[-1].message)
+        assert sum("--resume" in str(one.message) for one in caught) == int(is_unfinished)
 
 
 def test_a_result_without_a_rank_names_its_host(jobs):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import dataclasses
 import os
 import shutil
 import signal
@@ -17,7 +18,7 @@ import pytest
 from goco_mpi.cli.main import main
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError, RunError
-from goco_mpi.record.run_directory import HISTORY, read_run
+from goco_mpi.record.run_directory import HISTORY, read_run, write_run
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.sweeps.sweep_file import Sweep, read_sweep
 from goco_mpi.simulate.sweeps.sweep_runner import run_sweep
@@ -415,6 +416,23 @@ def test_members_on_mpi_agree_with_the_simulation(tmp_path: Path, mpiexec: list[
     lines.clear()
     assert run_sweep(sweep, out, 1, mpiexec, lines.append) == 1  # only the failed member runs again
     assert len(lines) == 2
+
+
+def test_a_signal_to_a_member_ends_the_sweep(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    sweep, out = sweep_of(tmp_path, f'mode = "mpi"\n{SMALL}'), tmp_path / "out"
+    started = []
+
+    def launch(command: list[str]) -> str:
+        started.append(member := sweep.members[len(started)])
+        outcome = simulate_experiment(member.config, member.workers)
+        outcome = dataclasses.replace(outcome, stopped_by="signal" if len(started) == 2 else "rounds")
+        write_run(out / "runs" / member.identity, member.config, {"n_ranks": member.workers}, outcome, force=True)
+        return ""
+
+    monkeypatch.setattr("goco_mpi.simulate.sweeps.sweep_runner._launch", launch)
+    with pytest.raises(RunError, match="A signal has stopped"):
+        run(sweep, out)
+    assert (len(started), len(members(out, "done")), len(members(out, "missing"))) == (2, 1, 3)
 
 
 def test_an_unknown_launcher_is_named(tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ from goco_mpi.mpi.run.stacked_params import stack
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
-from goco_mpi.record.checkpoint_files import STOPPED_EARLY
+from goco_mpi.record.endings import STOPPED_EARLY
 from goco_mpi.record.host_shares import deal_rows
 from goco_mpi.record.memory import peak_mib
 from goco_mpi.record.outcome import SOLVER_ENDS, Outcome, RankFailure, stores_one_row, strength_of

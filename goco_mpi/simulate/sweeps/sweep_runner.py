@@ -25,9 +25,10 @@ import numpy as np
 
 from goco_mpi.errors import GocoError, InputError, RunError, advice_for
 from goco_mpi.record.atomic_files import atomic_file
+from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.problems import find_problem
-from goco_mpi.record.run_directory import ASKED_TO_STOP, HISTORY, RunRecord, read_run, write_run
+from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run, write_run
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 from goco_mpi.simulate.sweeps.sweep_directory import run_directory, scaling_sizes
@@ -67,7 +68,7 @@ def run_sweep(
     InputError
         If ``out`` is not the directory of a sweep.
     RunError
-        If a process of the sweep was killed, or the table cannot be written.
+        If a process of the sweep was killed, a signal has stopped a member, or the table cannot be written.
     """
     if out.exists() and not (out.is_dir() and ((out / "runs").is_dir() or not any(out.iterdir()))):
         raise InputError(f"--out {str(out)!r} is not the directory of a sweep: it has no runs/. Choose another --out.")
@@ -133,16 +134,29 @@ def collect_sweep(sweep: Sweep, out: Path, report: Callable[[str], None] = lambd
     report(f"{len(sweep.members) - len(missing)} of {len(sweep.members)} members are finished{on_ranks} or invalid")
     if missing:
         report(f"missing members: {', '.join(map(str, missing))}. If their jobs have ended, their output says why.")
+    for first, *_ in runs:
+        if first["status"] != FAILED and first["reason"]:
+            report(f"member {first['member']}: {first['reason']}")
     return sum(rows[0]["status"] == FAILED for rows in runs), len(runs)
+
+
+def _stored(out: Path, member: Member, n_ranks: int | None = None) -> RunRecord | None:
+    """Return the record of a member, however its run has ended; None if there is none."""
+    try:
+        return None if member.config is None else read_run(run_directory(out, member, n_ranks))
+    except InputError:
+        return None
 
 
 def _record(out: Path, member: Member, n_ranks: int | None = None) -> RunRecord | None:
     """Return the record of a member, or None if it is missing or the run was stopped from outside."""
-    try:
-        record = read_run(run_directory(out, member, n_ranks))
-    except InputError:
-        return None
-    return None if record.run["result"].get("stopped_by") in ASKED_TO_STOP else record
+    record = _stored(out, member, n_ranks)
+    return None if record is None or record.run["result"].get("stopped_by") in ASKED_TO_STOP else record
+
+
+def _warning(record: RunRecord | None) -> str:
+    """Return why the result of a run is in doubt, or an empty text."""
+    return "" if record is None else f"{record.unfinished} {record.bias}".strip()
 
 
 def _failure(member: Member, record: RunRecord | None) -> str:
@@ -155,10 +169,10 @@ def _failure(member: Member, record: RunRecord | None) -> str:
 def _summary(out: Path, member: Member) -> str:
     record = _record(out, member)
     if record is None:
-        return "no complete run: run the sweep again"
+        return _warning(_stored(out, member)) or "no complete run: run the sweep again"
     result = record.run["result"]
     gap = "" if result["suboptimality"] is None else f", suboptimality {result['suboptimality']:.3g}"
-    return _failure(member, record) or f"loss {result['loss']:.6g}{gap}" + (record.bias and f". {record.bias}")
+    return _failure(member, record) or ". ".join(filter(None, [f"loss {result['loss']:.6g}{gap}", _warning(record)]))
 
 
 def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended, mode: str) -> None:
@@ -242,12 +256,18 @@ def _write(future: Future[Outcome | str], member: Member, out: Path) -> str:
 
 
 def _train_all(members: Sequence[Member], out: Path, mpiexec: Sequence[str], ended: Ended) -> None:
-    """Run one member after the other under mpiexec."""
+    """Run one member after the other under mpiexec, until a signal stops one."""
     for member in members:
         experiment = write_experiment(out, member)
         command = [*mpiexec, "-n", str(member.workers), sys.executable, "-m", "goco_mpi", "run", str(experiment)]
         command += ["--ranks", str(member.workers), "--out", str(run_directory(out, member)), "--force", "--quiet"]
-        ended(member, _launch(command))
+        ended(member, error := _launch(command))
+        record = None if error else _stored(out, member)
+        if record is not None and record.run["result"]["stopped_by"] == "signal" and member is not members[-1]:
+            raise RunError(
+                f"A signal has stopped {member.label}, so no further member starts. Run the same command again: "
+                "finished members are kept."
+            )
 
 
 def _launch(command: Sequence[str]) -> str:
@@ -284,11 +304,12 @@ def _rows(
     row |= {"ranks": member.workers, "seed": seed, "run": member.identity, "status": DONE, "reason": ""}
     if n_ranks is not None:
         row |= {"ranks": n_ranks, "run": member.identity and f"{member.identity}/{n_ranks}"}
-    record = None if member.config is None else _record(out, member, n_ranks)
+    record = _record(out, member, n_ranks)
     reason = member.config_error or reasons.get(member.identity, "") or _failure(member, record)
     if record is None:
-        return [row | {"status": FAILED if reason else MISSING, "reason": reason} | dict.fromkeys(HISTORY)]
-    row |= {"status": FAILED if reason else DONE, "reason": reason or record.bias}
+        row |= {"status": FAILED if reason else MISSING, "reason": reason or _warning(_stored(out, member, n_ranks))}
+        return [row | dict.fromkeys(HISTORY)]
+    row |= {"status": FAILED if reason else DONE, "reason": reason or _warning(record)}
     columns = [record.history[name] for name in HISTORY]
     return [row | dict(zip(HISTORY, map(_cell, values), strict=True)) for values in zip(*columns, strict=True)]
 

@@ -16,15 +16,13 @@ from numpy.typing import NDArray
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core.methods import State
-from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
 from goco_mpi.errors import InputError
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.record.checkpoint_files import STOPPED_EARLY, CheckpointFiles
+from goco_mpi.record.checkpoint_files import CheckpointFiles
+from goco_mpi.record.endings import UNFINISHED
 from goco_mpi.record.outcome import needs_more_rounds
 
-UNFINISHED = (*STOPPED_EARLY, LOST_SHARD, DISCONNECTED)
-"""Values of ``stopped_by`` after which ``--resume`` always continues."""
 REST = 8.0
 """A rank skips fewer checkpoints when its last one began so many times longer ago than writing it took."""
 FREE_SPACE = "Free some space there, or choose another --out next time"

@@ -13,7 +13,6 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.errors import InputError, shell_word
-from goco_mpi.mpi.run.checkpoint.checkpoint_writer import UNFINISHED
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record import checkpoint_files
@@ -25,6 +24,7 @@ from goco_mpi.record.checkpoint_files import (
 )
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity, identity_in
+from goco_mpi.record.endings import UNFINISHED
 from goco_mpi.record.outcome import ALL_ROWS, SOLVER_ENDS
 
 
