@@ -104,6 +104,8 @@ def train(
         If config, data and number of ranks do not fit; on every rank.
     RunError
         If the run diverged, on every rank, or the record cannot be written.
+    SystemExit
+        If a signal without a handler has stopped an earlier call, unless this call resumes that run.
 
     Examples
     --------
@@ -111,7 +113,7 @@ def train(
     >>> result.success, result.nit
     (True, 50)
     """
-    with _run_session(comm, ranks, ends_process) as (session, signals):
+    with _run_session(comm, ranks, ends_process, out, resume) as (session, signals):
         from goco_mpi.config.notices import graph_notices
         from goco_mpi.mpi.membership.own_signs import own
         from goco_mpi.mpi.run.checkpoint.job_experiment import experiment_of_job
@@ -142,14 +144,15 @@ def train(
         warm = None if warm_start is None else Path(warm_start)
         observers = [*observers, *([] if callback is None else [CallAfterRound(callback)])]
         if out is None:
-            shared = _SharedResult(session, resolved)
+            shared = _SharedResult(session, signals, resolved)
             train_experiment(session, resolved, Control(observers, requests, publish=shared.publish), warm)
             return shared.result
         with contextlib.closing(RunDirectory(session, Path(out), force, resume)) as directory:
             resume_point = directory.prepare(resolved, verbose)
             if resume_point.is_finished:
+                signals.share(session)
                 return session.from_root(lambda: replace(read_result(directory.path), absent={}))
-            shared = _SharedResult(session, resolved, directory)
+            shared = _SharedResult(session, signals, resolved, directory)
             save_first = partial(directory.save_first, resolved, verbose)
             with directory.running() as writer:
                 control = Control([*observers, writer], requests, resume_point, save_first, shared.publish)
@@ -200,6 +203,8 @@ def minimize(
         If an argument is invalid; on every rank.
     RunError
         If the run diverged, or ranks have different arguments; on every rank.
+    SystemExit
+        If a signal without a handler has stopped an earlier call.
 
     Notes
     -----
@@ -244,24 +249,30 @@ def minimize(
         session.check_identical("minimize's arguments, or x0,", layout.fingerprint() ^ zlib.crc32(start.tobytes()))
         session.warn_of_hosts(layout.hosts_notice)
         local = session.on_all_ranks(lambda: _custom_objective(objective, start, shards, layout, session.rank))
-        observers, shared = [] if callback is None else [CallAfterRound(callback)], _SharedResult(session, config)
+        observers = [] if callback is None else [CallAfterRound(callback)]
+        shared = _SharedResult(session, signals, config)
         minimize_problem(session, RankInput(layout, local, start), Control(observers, requests, publish=shared.publish))
         return shared.result
 
 
 @contextlib.contextmanager
 def _run_session(
-    comm: MPI.Intracomm | None, ranks: int | None = None, ends_process: bool = False
+    comm: MPI.Intracomm | None,
+    ranks: int | None = None,
+    ends_process: bool = False,
+    out: str | Path | None = None,
+    resume: bool = False,
 ) -> Iterator[tuple[Session, StopSignals]]:
     """Yield the session of a run, in which a thread answers for a busy rank, and the signals that stop it."""
     from goco_mpi.mpi.membership import exit_hooks
     from goco_mpi.mpi.membership.own_signs import own
     from goco_mpi.mpi.membership.presence import answers  # it sets BLAS threads before numpy loads
     from goco_mpi.mpi.session import Session
-    from goco_mpi.mpi.stop.signals import StopSignals
+    from goco_mpi.mpi.stop.signals import StopSignals, exit_after_signal
 
+    exit_after_signal(out if resume else None)
     answers.is_command = exit_hooks.is_command()
-    with StopSignals(ignore_afterwards=ends_process) as signals, Session(comm, expected_ranks=ranks) as session:
+    with StopSignals(ends_process, out) as signals, Session(comm, expected_ranks=ranks) as session:
         session.members.presence.stop_request = lambda: signals.received
         answers.set_turn(True)
         try:
@@ -390,8 +401,10 @@ class _SharedResult:
 
     result: Result
 
-    def __init__(self, session: Session, config: RunConfig, directory: RunDirectory | None = None) -> None:
-        self._session, self._config, self._directory = session, config, directory
+    def __init__(
+        self, session: Session, signals: StopSignals, config: RunConfig, directory: RunDirectory | None = None
+    ) -> None:
+        self._session, self._signals, self._config, self._directory = session, signals, config, directory
         self._first: Result | None = None
 
     def publish(self, outcome: Outcome | None) -> None:
@@ -412,3 +425,4 @@ class _SharedResult:
 
         shared = self._session.from_root(result)
         self._first, self.result = self._first or shared, replace(shared, **of_root)
+        self._signals.share(self._session)

@@ -35,6 +35,7 @@ from goco_mpi.estimators.same_rows import check_pieces, check_same
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.mpi import launcher
+from goco_mpi.mpi.stop.signals import exit_after_signal
 from goco_mpi.pieces.deal import JobSize
 from goco_mpi.pieces.ranks import Ranks, equal_part, tried
 from goco_mpi.pieces.sums import Computation, Sum, Sums
@@ -152,6 +153,7 @@ def fit_input(
         If the input is invalid, or the ranks have different columns or parameters.
     """
     checks.check_switches(model.get_params())
+    exit_after_signal()
     ranks = ranks_of(model)
     launcher.use_cores()
     table_input.note_files(model, ranks, x)

@@ -220,7 +220,8 @@ def test_a_gradient_may_be_returned_instead() -> None:
 
 
 @pytest.mark.mpi(min_size=1)
-def test_a_signal_to_one_rank_stops_all() -> None:
+def test_a_signal_to_one_rank_stops_all(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("goco_mpi.mpi.stop.signals._unhandled", [])  # the next tests must train
     objective = Quadratic()
     world = MPI.COMM_WORLD
     before = [signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGUSR1)]

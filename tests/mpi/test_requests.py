@@ -23,6 +23,11 @@ TIMEOUT_S = 30
 """Time limit for a process."""
 
 
+@pytest.fixture(autouse=True)
+def forget_signals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(signals, "_unhandled", [])
+
+
 def handlers() -> list[object]:
     return [signal.getsignal(number) for number in signals.STOP_SIGNALS]
 

@@ -16,6 +16,7 @@ from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBr
 from goco_mpi.mpi.mean.loop_files import LoopFiles
 from goco_mpi.mpi.membership.presence import LOOK_S, attend
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.stop.signals import exit_after_signal
 from goco_mpi.protocol.actions import Wait
 from goco_mpi.protocol.mean.partial_mean import PartialMean, Review
 from goco_mpi.protocol.mean.state_transfer import State
@@ -69,6 +70,7 @@ class PartialMeans:
         out: str | Path | None = None,
         force: bool = False,
     ) -> None:
+        exit_after_signal()
         self._session = session
         self.protocol = PartialMean(session.rank, session.size, state, time.perf_counter, halves)
         connect = FaultTolerantBroadcast if session.fault_tolerant else BroadcastTransport

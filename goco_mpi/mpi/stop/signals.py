@@ -1,12 +1,23 @@
-"""Record signals that ask a run to stop. The run checks for them between two blocks of work."""
+"""Record signals that ask a run to stop. The run checks for them between two blocks of work.
+
+A signal that the program does not handle is meant to end the process. The call that gets it still returns, so that the
+program can save its result, and the next call that would train exits. Only the stopped run itself may be resumed.
+"""
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 import threading
 import time
+from collections.abc import Mapping
+from pathlib import Path
 from types import FrameType
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from goco_mpi.pieces.ranks import Ranks
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGUSR1)
 """Signals that batch schedulers send some time before the end of a job. A user may also send them to any one rank."""
@@ -14,20 +25,74 @@ MIN_REPEAT_S = 2.0
 """A second SIGTERM within this time does not count, as both launcher and scheduler may pass on the same one."""
 
 
+class _Unhandled(NamedTuple):
+    """A signal that has stopped a call of the process ``pid``, with the run directory of that call."""
+
+    number: signal.Signals
+    out: Path | None
+    pid: int
+    prints: bool
+
+
+_unhandled: list[_Unhandled] = []
+
+
+def stop_signals(environment: Mapping[str, str] = os.environ) -> tuple[signal.Signals, ...]:
+    """Return the signals that stop a run. In a batch job of LSF they include SIGINT, with which ``bkill`` begins."""
+    is_lsf_batch = "LSB_JOBID" in environment and environment.get("LSB_INTERACTIVE") != "Y" and not _has_prompt()
+    return (*STOP_SIGNALS, signal.SIGINT) if is_lsf_batch else STOP_SIGNALS
+
+
+def exit_after_signal(resumed: str | Path | None = None) -> None:
+    """End this process if a signal has stopped an earlier call, unless that run is the ``resumed`` one.
+
+    It calls no MPI, as a fit waits for no rank. If only some ranks exit, `exit_hooks` ends the others.
+    """
+    if not _unhandled or _unhandled[0].pid != os.getpid() or _has_prompt():
+        return
+    number, out, _, prints = _unhandled[0]
+    if resumed is not None and Path(resumed).absolute() == out:
+        _unhandled.clear()
+        return
+    if prints:
+        print(
+            f"goco: the program ends before its next training, as it has received {number.name}. To go on after that "
+            "signal, set a handler with signal.signal.",
+            file=sys.stderr,
+            flush=True,
+        )
+    sys.exit(128 + number)  # as a shell reports a signal; a loop that catches errors does not catch this
+
+
+def _has_prompt() -> bool:
+    """Return whether a person types the calls, as in a notebook."""
+    return hasattr(sys, "ps1")
+
+
+def _is_default(number: signal.Signals, handler: signal._HANDLER) -> bool:
+    """Return whether the program has not chosen this handler. A shell ignores SIGINT for a job in the background."""
+    if number == signal.SIGINT:
+        return handler in (signal.SIG_DFL, signal.SIG_IGN, signal.default_int_handler)
+    return handler == signal.SIG_DFL
+
+
 class StopSignals:
-    """Records SIGTERM and SIGUSR1, so that the run can stop in an orderly way. Use it as a context manager.
+    """Records the `stop_signals`, so that the run can stop in an orderly way. Use it as a context manager.
 
     A second SIGTERM at least `MIN_REPEAT_S` after the first has its usual effect, and ends the process at once. Signal
     handlers that were not set from Python stay in place, as they could not be restored. Outside the main thread Python
     cannot handle signals, and none is recorded.
 
-    At the end, the program's own handler of each recorded signal is called once.
+    At the end, the program's own handler of each recorded signal is called once. If there is none,
+    `exit_after_signal` ends the process later.
 
     Parameters
     ----------
     ignore_afterwards : bool
         Whether to ignore these signals afterwards instead of restoring their handlers, for a process that then ends. A
         signal during the shutdown of its interpreter would make a completed run fail.
+    out : path, optional
+        The run directory of the call.
 
     Attributes
     ----------
@@ -35,8 +100,10 @@ class StopSignals:
         Whether a signal has been received.
     """
 
-    def __init__(self, ignore_afterwards: bool = False) -> None:
-        self._ignore_afterwards = ignore_afterwards
+    def __init__(self, ignore_afterwards: bool = False, out: str | Path | None = None) -> None:
+        self._ignore_afterwards, self._out = ignore_afterwards, out
+        self._of_all_ranks: list[tuple[signal.Signals, bool]] = []
+        self._is_root = True
         self._previous: dict[signal.Signals, signal._HANDLER] = {}
         self._first_term_s: float | None = None
         self._pending: list[signal.Signals] = []
@@ -44,7 +111,7 @@ class StopSignals:
 
     def __enter__(self) -> StopSignals:
         if threading.current_thread() is threading.main_thread():
-            for number in STOP_SIGNALS:
+            for number in stop_signals():
                 previous = signal.getsignal(number)
                 if previous is not None:
                     self._previous[number] = previous
@@ -54,9 +121,23 @@ class StopSignals:
     def __exit__(self, *error: object) -> None:
         for number, previous in self._previous.items():
             signal.signal(number, signal.SIG_IGN if self._ignore_afterwards else previous)
+        received = self._of_all_ranks or self._own()
+        if received and all(is_default for _, is_default in received) and not self._ignore_afterwards:
+            out = None if self._out is None else Path(self._out).absolute()
+            _unhandled[:] = [_Unhandled(received[0][0], out, os.getpid(), self._is_root or not self._of_all_ranks)]
         for number in self._pending:
-            if callable(handler := self._previous[number]):
+            if callable(handler := self._previous[number]) and not _is_default(number, handler):
                 handler(number, sys._getframe(1))
+
+    def share(self, ranks: Ranks) -> None:
+        """Learn the signals of all ranks, so that all exit or none. A handler on one rank counts. Collective."""
+        if not self._ignore_afterwards:
+            self._of_all_ranks = [one for of_rank in ranks.gather(self._own()) for one in of_rank]
+            self._is_root = ranks.root
+
+    def _own(self) -> list[tuple[signal.Signals, bool]]:
+        """Return each signal of this rank, and whether it has the default handler."""
+        return [(number, _is_default(number, self._previous[number])) for number in self._pending]
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
         self.received = True
