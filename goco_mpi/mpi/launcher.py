@@ -6,6 +6,7 @@ This module imports neither numpy nor mpi4py, as BLAS reads its number of thread
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import sys
@@ -160,6 +161,19 @@ def offers_only_pmix(environment: Mapping[str, str] = os.environ) -> bool:
     (True, False)
     """
     return "PMIX_NAMESPACE" in environment and "PMI_SIZE" not in environment
+
+
+@functools.cache
+def warn_of_torchrun() -> None:
+    """Print once per node that the processes of another launcher do not train together. The job has one MPI rank."""
+    n_processes = _leading_int(os.environ.get("WORLD_SIZE", ""), 1)
+    if n_processes > 1 and os.environ.get("LOCAL_RANK", "0") == "0" and not rank_process.is_child():
+        print(
+            f"goco: WORLD_SIZE is {n_processes}, as under torchrun, but MPI has one rank. Each process trains alone, "
+            f"and may overwrite the files of the others. To train together, start with mpiexec -n {n_processes}.",
+            file=sys.stderr,
+            flush=True,
+        )
 
 
 def _leading_int(text: str, default: int) -> int:
