@@ -118,6 +118,28 @@ for part, out in enumerate([None, "out"]):
 
 
 @pytest.mark.medium
+def test_ranks_that_wait_for_a_healthy_one_leave_the_disk_alone(mpiexec, tmp_path):
+    program = """
+from goco_mpi.mpi.membership.own_signs import own
+from goco_mpi.mpi.output import OutputDirectory
+def probe():
+    open(f"probed-{rank}", "w").close()
+    return True
+def save_after_two_probes(*arguments, save=OutputDirectory.save):
+    wanted = own.signs.n_probes + 2
+    with own.in_package():
+        while rank == 0 and own.signs.n_probes < wanted:
+            time.sleep(0.05)
+    return save(*arguments)
+own.disk_works, OutputDirectory.save = probe, save_after_two_probes
+goco_mpi.Ridge(out="out").fit("rows.csv", "y")
+"""
+    job = Job(mpiexec, tmp_path, RANK + program, n_ranks=4, limit_s=None)
+    assert job.wait() == 0, job.log
+    assert 0 < len(list(tmp_path.glob("probed-*"))) < 4  # a busy machine may need a witness
+
+
+@pytest.mark.medium
 def test_a_rank_in_the_program_is_never_stopped(mpiexec, tmp_path):
     program = f"""
 def work(*arguments):

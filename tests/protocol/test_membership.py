@@ -7,8 +7,9 @@ import pytest
 from network import Network, Schedule, Stop, Transport
 
 from goco_mpi.protocol.membership.attempts import Attempts
+from goco_mpi.protocol.membership.disk_probes import Signs
 from goco_mpi.protocol.membership.limits import Limit, Phase
-from goco_mpi.protocol.membership.roster import PROBE_S, RankReport, Roster, Signs, Standing
+from goco_mpi.protocol.membership.roster import RankReport, Roster, Standing
 from goco_mpi.protocol.membership.verdicts import Decision, WaitRules
 
 LIMIT, LOOK_S, LONG_S = Limit(4.0), 0.25, 30.0
@@ -19,25 +20,39 @@ class EndError(Exception):
     """The rank was excluded, has ended the job, or is still waiting at the end of the run."""
 
 
+class Disk:
+    """The mount of a rank. A probe takes ``probe_s``, and one that begins in the ``outage`` ends after that."""
+
+    def __init__(self, probe_s, outage=(0.0, 0.0), works=True):
+        self.probe_s, self.outage, self.works, self.ends_s = probe_s, outage, works, []
+
+    def signs(self, now, wanted_probe):
+        if wanted_probe > len(self.ends_s):
+            self.ends_s.append(self.probe_s + (self.outage[1] if self.outage[0] <= now < self.outage[1] else now))
+        n_probes = sum(end_s <= now for end_s in self.ends_s)
+        return Signs(n_probes=n_probes, disk_works=self.works and n_probes > 0, is_probing=n_probes < len(self.ends_s))
+
+
 class Member(Transport):
     """A rank that works for some time, gathers a value in attempts, and meets the others."""
 
     describe = staticmethod(repr)
 
-    def __init__(self, network, work_s=0.0, is_in_package=True, probe_s=PROBE_S, steps_per_s=None, quiet_s=None):
+    def __init__(self, network, work_s=0.0, is_in_package=True, probe_s=0.0, steps_per_s=None, quiet_s=None, **disk):
         super().__init__(network)
         self.roster = Roster(self.rank, network.schedule.n_ranks)
         self.attempts = Attempts(self.roster, lambda ranks: True, {})
-        self.work_s, self.is_in_package, self.probe_s = work_s, is_in_package, probe_s
+        self.work_s, self.is_in_package = work_s, is_in_package
         self.steps_per_s, self.quiet_s = steps_per_s, quiet_s
         self.parts, self.verdicts, self.decisions = set(), [], set()
+        self.disk, self.decided_s = Disk(probe_s, **disk), 0.0
 
     def is_idle(self):
         return True
 
     def transfer(self):
         roster, now = self.roster, self.network.now
-        roster.signs = Signs(self.is_in_package, int(now / self.probe_s), disk_works=True)
+        roster.signs = self.disk.signs(now, roster.wanted_probe)._replace(is_in_package=self.is_in_package)
         roster.n_steps = None if self.steps_per_s is None or now >= self.work_s else int(now * self.steps_per_s)
         for parcel in (parcels := self.look()[2]):
             if isinstance(parcel.message, RankReport):
@@ -65,6 +80,7 @@ class Member(Transport):
                 self.decisions.add(decision)
                 if decision in (Decision.EXCLUDE, Decision.END_JOB):
                     self.verdicts.append((decision, ranks))
+                    self.decided_s = self.network.now
                     if decision is Decision.END_JOB:
                         raise EndError
                     self.roster.lose(ranks)
@@ -101,10 +117,10 @@ class Member(Transport):
             pass
 
 
-def run(schedule, gathers=False, of_first=None, **of_all):
+def run(schedule, gathers=False, of_first=None, of_rank=lambda rank: {}, **of_all):
     network = Network(schedule)
-    members = [Member(network, **of_all | (of_first or {}))]
-    members += [Member(network, **of_all) for _ in range(schedule.n_ranks - 1)]
+    members = [Member(network, **of_all | (of_first or of_rank(0)))]
+    members += [Member(network, **of_all | of_rank(rank)) for rank in range(1, schedule.n_ranks)]
     network.run([member.program(gathers) for member in members])
     return members
 
@@ -145,11 +161,61 @@ def test_only_a_rank_that_is_stuck_in_the_package_is_excluded(of_first, standing
     assert (Decision.SAVE in members[1].decisions) == bool(of_first)
 
 
-@pytest.mark.parametrize("probe_s", [2 * LIMIT.seconds, math.inf])
-def test_a_disk_that_is_slow_for_all_is_awaited(probe_s):
-    members = run(Schedule(3), of_first={"work_s": LONG_S}, probe_s=probe_s)
-    assert [member.roster.n_passed for member in members] == [1, 1, 1]
+@pytest.mark.parametrize(
+    ("size", "disk"),
+    [
+        (3, {"probe_s": 2 * LIMIT.seconds}),
+        (8, {"probe_s": 1.5 * LIMIT.seconds}),
+        (3, {"probe_s": math.inf}),
+        (8, {"outage": (3.0, 20.0)}),
+    ],
+)
+def test_a_disk_that_is_slow_for_all_is_awaited(size, disk):
+    members = run(Schedule(size), of_first={"work_s": LONG_S}, **disk)
+    assert [member.roster.n_passed for member in members] == [1] * size
     assert not verdicts(members)
+
+
+def n_probes(members):
+    return sum(len(member.disk.ends_s) for member in members)
+
+
+@pytest.mark.parametrize("size", [2, 8])
+@pytest.mark.parametrize("awaited", ["one", "all but one", "fewer and fewer"])
+def test_the_probes_of_a_healthy_job_do_not_grow_with_its_ranks(size, awaited):
+    def of_rank(rank):
+        parts = {"one": 1.0 if rank == 0 else 0.0, "all but one": min(rank, 1.0), "fewer and fewer": rank / (size - 1)}
+        return {"work_s": 15.0 * parts[awaited]}
+
+    assert 0 < n_probes(run(Schedule(size), of_rank=of_rank)) <= 15
+
+
+def test_probes_become_rarer_in_a_long_wait():
+    first, second = (n_probes(run(Schedule(2), of_first={"work_s": work_s})) for work_s in (LONG_S, 2 * LONG_S))
+    assert 0 < second - first <= first / 2
+
+
+@pytest.mark.parametrize(
+    ("of_ranks", "stuck"),
+    [
+        ({}, {0}),
+        ({1: {"probe_s": math.inf}, 2: {"works": False}}, {0}),
+        ({1: {"work_s": LONG_S}, 2: {"work_s": LONG_S}}, {0}),
+        ({3: {"work_s": LONG_S, "probe_s": math.inf}}, {0, 3}),
+    ],
+    ids=["alone", "bad witnesses", "beside busy ranks", "two ranks"],
+)
+def test_a_witness_finds_the_hung_disks_within_twice_the_limit(of_ranks, stuck):
+    hung = {"work_s": LONG_S, "probe_s": math.inf}
+    members = run(Schedule(5), of_first=hung, of_rank=lambda rank: of_ranks.get(rank, {}))
+    assert members[-1].roster.agreed.absent == stuck
+    assert {standing for _, ranks in verdicts(members) for standing in ranks.values()} == {Standing.STUCK_ON_DISK}
+    assert max(member.decided_s for member in members) < 2 * LIMIT.seconds
+
+
+def test_a_disk_that_hangs_late_in_a_wait_is_found():
+    members = run(Schedule(3), of_first={"work_s": 2 * LONG_S, "outage": (LONG_S, math.inf)})
+    assert verdicts(members) == [(Decision.EXCLUDE, {0: Standing.STUCK_ON_DISK})]
 
 
 @pytest.mark.parametrize(

@@ -170,10 +170,12 @@ class Members:
         rules, waiting = self._rules, self.waiting()
         if not rules.can_spare([rules.rank]) or own.disk_works():
             return
+        rules.probes_all = True
         with answers.turn(False), own.in_package():
             while waiting.waited_s < PROBING_S:
                 waiting.check(needs=lambda ranks: False)
                 time.sleep(MAX_PAUSE_S)
+        rules.probes_all = False
         gone = {rules.rank, *rules.suspects(SUSPECT_S)}
         if rules.can_spare(gone) and any(one.signs.disk_works for k, one in rules.reports.items() if k not in gone):
             this = hosts_text(self.presence.hosts_of([rules.rank]))

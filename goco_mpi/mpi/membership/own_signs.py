@@ -1,12 +1,13 @@
 """The signs of life of this process: whose code it runs, and whether its disk answers. This module does not start MPI.
 
 A call of the file system has no time limit, and a large write may rightly take long. So a thread makes a small write
-while ranks wait for each other. It hangs if the mount does.
+when a waiting rank asks for it. It hangs if the mount does.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import threading
 import time
@@ -15,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from goco_mpi.errors import DISK_FAULTS
-from goco_mpi.protocol.membership.roster import PROBE_S, Signs
+from goco_mpi.protocol.membership.disk_probes import PROBE_S, Signs
 
 if TYPE_CHECKING:
     from goco_mpi.record.claim import Claim
@@ -41,6 +42,7 @@ class OwnSigns:
         self.claim: Claim | None = None
         self._blocks: dict[object, bool] = {}
         self._probes = Signs()
+        self._wanted_probe = 0
         self._unreached: frozenset[int] = frozenset()
         self._renewals: list[bytes] = []
         self._quiet_s = 0.0
@@ -50,8 +52,10 @@ class OwnSigns:
     @property
     def signs(self) -> Signs:
         """The signs for the next report."""
-        blocks = list(self._blocks.values())
-        return self._probes._replace(is_in_package=bool(blocks) and blocks[-1])
+        blocks, probes = list(self._blocks.values()), self._probes
+        return probes._replace(
+            is_in_package=bool(blocks) and blocks[-1], is_probing=self._wanted_probe > probes.n_probes
+        )
 
     @contextlib.contextmanager
     def in_package(self, is_inside: bool = True) -> Iterator[None]:
@@ -75,9 +79,11 @@ class OwnSigns:
             with contextlib.suppress(RuntimeError):  # Python starts no thread at its exit
                 self._thread.start()
 
-    def probe_soon(self) -> None:
-        """Let the thread probe the disk."""
-        self._is_due.set()
+    def probe_soon(self, number: int) -> None:
+        """Let the thread make the probe with this number, unless it was asked for that before."""
+        if number > self._wanted_probe:
+            self._wanted_probe = number
+            self._is_due.set()
 
     def quiet_s(self, unreached: Collection[int]) -> float | None:
         """Return for how long some ranks have been seen not to renew the claim; None without one."""
@@ -85,14 +91,12 @@ class OwnSigns:
             self._unreached = frozenset(unreached)
             self._quiet_s = 0.0
         if unreached:
-            self.probe_soon()
+            self._is_due.set()
         return None if self.claim is None else self._quiet_s
 
     def disk_works(self) -> bool:
         """Return whether this node can reach the data, and write beside the directory. The call may hang."""
         import tempfile
-
-        from goco_mpi.record import status_files
 
         for path in filter(None, (self.source, self.out)):
             try:
@@ -103,7 +107,7 @@ class OwnSigns:
         if self.out is None:
             return self.source is not None
         with contextlib.suppress(OSError):
-            folder = next(one for one in status_files.directory_of(self.out).parents if one.is_dir())
+            folder = next(one for one in _status_directory(self.out.absolute()).parents if one.is_dir())
             with tempfile.TemporaryFile(buffering=0, prefix=".goco.", dir=folder) as file:
                 file.write(b"\0")
                 os.fsync(file.fileno())
@@ -114,11 +118,20 @@ class OwnSigns:
         while self._is_due.wait():
             self._is_due.clear()
             claim = self.claim
-            renewals = [] if claim is None else claim.renewals(self._unreached)
+            renewals = [] if claim is None or not self._unreached else claim.renewals(self._unreached)
             self._quiet_s = self._quiet_s + period_s if renewals and renewals == self._renewals else 0.0
             self._renewals = renewals
-            self._probes = Signs(n_probes=self._probes.n_probes + 1, disk_works=self.disk_works())
+            if self.signs.is_probing:
+                self._probes = Signs(n_probes=self._probes.n_probes + 1, disk_works=self.disk_works())
             time.sleep(period_s)
+
+
+@functools.lru_cache(maxsize=1)
+def _status_directory(out: Path) -> Path:
+    """Return the directory of the status. Finding it takes more calls of the file system than a probe."""
+    from goco_mpi.record import status_files
+
+    return status_files.directory_of(out)
 
 
 own = OwnSigns()

@@ -114,9 +114,7 @@ class Presence:
             if rules.rank in rules.missing.absent:
                 self._send()
                 _stay_out()
-            if rules.owes_probe:
-                rules.owes_probe = False
-                own.probe_soon()
+            own.probe_soon(rules.wanted_probe)
             absent.update(self.job_ranks[rank] for rank in rules.missing.absent)
             if absent:
                 rules.lose(rank for rank in rules.reports if self.job_ranks[rank] in absent)

@@ -14,8 +14,7 @@ import enum
 from collections.abc import Collection, Iterable
 from typing import Any, NamedTuple
 
-PROBE_S = 0.5
-"""Time between two probes of a rank's disk."""
+from goco_mpi.protocol.membership.disk_probes import DiskProbes, Signs
 
 
 class Standing(enum.Enum):
@@ -42,16 +41,8 @@ class Missing(NamedTuple):
         return self.absent | self.failed
 
 
-class Signs(NamedTuple):
-    """Whether a process is in the code of the package, the number of probes of its disk, and the result of the last."""
-
-    is_in_package: bool = False
-    n_probes: int = 0
-    disk_works: bool = False
-
-
 class RankReport(NamedTuple):
-    """Attributes of a `Roster`, and whether the sender asks for the receiver's report, and for a probe of its disk."""
+    """Attributes of a `Roster`, whether the sender asks for the receiver's report, and for which probe of its disk."""
 
     notes: dict[str, Any]
     n_arrived: int = 0
@@ -63,7 +54,7 @@ class RankReport(NamedTuple):
     last_call: int | None = None
     is_closed: bool = False
     asks: bool = False
-    asks_for_probe: bool = False
+    wanted_probe: int = 0
 
 
 class Roster:
@@ -88,8 +79,10 @@ class Roster:
         Whether this rank has sent its last report.
     awaits_closed : bool
         Whether it still needs a rank that has done so, which then counts as silent.
-    owes_probe : bool
-        Whether a probe of this rank's disk is due.
+    wanted_probe : int
+        The highest number of a probe of this rank's disk for which any rank has asked.
+    probes_all : bool
+        Whether its waits ask all ranks for probes, as its own disk has failed.
     reports : dict of int to RankReport
         The newest one of each remaining other rank.
     outbox : list of (int, RankReport)
@@ -102,14 +95,14 @@ class Roster:
         self.notes: dict[str, Any] = {}
         self.n_steps: int | None = None
         self.signs = Signs()
-        self.is_closed = self.awaits_closed = self.owes_probe = False
+        self.is_closed = self.awaits_closed = self.probes_all = False
+        self.wanted_probe = 0
         self.reports = {other: RankReport({}) for other in range(size) if other != rank}
         self.outbox: list[tuple[int, RankReport]] = []
         self._last_call: int | None = None
         self._silent_s: dict[int, float] = {}  # of the ranks with an open question
         self._step_s = dict.fromkeys(self.reports, 0.0)
-        self._disk_s = dict.fromkeys(self.reports, 0.0)
-        self._n_counted_probes = 0
+        self._probes = DiskProbes()
         self._since_lower_asked_s = 0.0
 
     # --- states ---
@@ -123,7 +116,7 @@ class Roster:
             return Standing.ENDED
         if self._silent_s.get(rank, 0.0) >= seconds:
             return Standing.SILENT
-        if report.signs.is_in_package and self._disk_s[rank] >= seconds:
+        if report.signs.is_in_package and self._probes.stuck_s[rank] >= seconds:
             return Standing.STUCK_ON_DISK
         if report.signs.is_in_package and self._step_s[rank] >= step_s:
             return Standing.STUCK_IN_ROUNDS
@@ -173,15 +166,12 @@ class Roster:
         """Note that this rank begins to wait."""
         self._since_lower_asked_s = 0.0
 
-    def waited(self, seconds: float, asks_for_probe: bool = False) -> None:
+    def waited(self, seconds: float, on_files_s: float | None = None) -> None:
         """Count time in which this rank has run and waited, and ask for reports. A frozen rank gets one question.
 
-        The own probes are the clock for the disks of the others. So a disk that is slow for all makes no rank stuck.
+        ``on_files_s`` is the time of the wait so far, if the other ranks may be using files. It then asks for probes.
         """
-        has_probed = self.signs.disk_works and self.signs.n_probes > self._n_counted_probes
-        self._n_counted_probes = self.signs.n_probes
         self._since_lower_asked_s += seconds
-        self.owes_probe |= asks_for_probe
         answering = self.reports.keys() - self._silent_s
         for rank in self._silent_s:
             self._silent_s[rank] += seconds
@@ -189,9 +179,18 @@ class Roster:
             self._silent_s[rank] = 0.0
             if self.reports[rank].n_steps is not None:
                 self._step_s[rank] += seconds
-            if has_probed and asks_for_probe:
-                self._disk_s[rank] += PROBE_S
-        self._send(answering, asks=True, asks_for_probe=asks_for_probe)
+        signs = {rank: self.reports[rank].signs for rank in answering} | {self.rank: self.signs}
+        due: list[int] = []
+        if on_files_s is not None:
+            self._probes.note_progress(self.rank)
+            self._probes.count(seconds, signs)
+            due = list(signs) if self.probes_all else self._probes.due(signs, on_files_s)
+        self._send(answering.difference(due), asks=True)
+        for rank in due:
+            if rank == self.rank:
+                self.wanted_probe = self.signs.n_probes + 1
+            else:
+                self._send([rank], asks=True, wanted_probe=signs[rank].n_probes + 1)
 
     def receive(self, sender: int, report: RankReport) -> None:
         """Take in a report. A rank that asks is not stuck: it waits."""
@@ -200,13 +199,14 @@ class Roster:
         self.reports[sender] = report
         self._silent_s.pop(sender, None)
         if report.asks or (report.n_steps, report.signs.is_in_package) != (before.n_steps, before.signs.is_in_package):
-            self._step_s[sender] = self._disk_s[sender] = 0.0
+            self._step_s[sender] = 0.0
+            self._probes.note_progress(sender)
         if report.signs.n_probes != before.signs.n_probes:
-            self._disk_s[sender] = 0.0
+            self._probes.stuck_s[sender] = 0.0
         self.lose(*report.missing)
         if report.asks:
             self._send([sender])
-            self.owes_probe |= report.asks_for_probe
+            self.wanted_probe = max(self.wanted_probe, report.wanted_probe)
             if sender < self.rank:
                 self._since_lower_asked_s = 0.0
 
@@ -251,7 +251,7 @@ class Roster:
             self._send(self.reports)
         return True
 
-    def _send(self, ranks: Iterable[int], **flags: bool) -> None:
+    def _send(self, ranks: Iterable[int], is_closed: bool = False, asks: bool = False, wanted_probe: int = 0) -> None:
         if not self.is_closed:
             report = RankReport(
                 dict(self.notes),
@@ -262,6 +262,8 @@ class Roster:
                 self.n_steps,
                 self.signs,
                 self._last_call,
-                **flags,
+                is_closed,
+                asks,
+                wanted_probe,
             )
             self.outbox += [(rank, report) for rank in ranks]

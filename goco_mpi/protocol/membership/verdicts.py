@@ -81,13 +81,11 @@ class WaitRules:
         return self.waited_s >= self._counted_s + self._period_s
 
     def ask(self) -> None:
-        """Ask the other ranks for their reports. A long wait also probes all disks, if a rank may be using its own."""
+        """Ask the other ranks for their reports. A long wait also asks for probes, if a rank may be using its disk."""
         if not self._counted_s:
             self._roster.begin_wait()
         uses_files = self._phase is Phase.SET_UP or self._phase in ENDS
-        signs = [self._roster.signs, *(one.signs for one in self._roster.reports.values())]
-        probes = uses_files and self.waited_s >= SUSPECT_S / 2 and any(one.is_in_package for one in signs)
-        self._roster.waited(self.waited_s - self._counted_s, probes)
+        self._roster.waited(self.waited_s - self._counted_s, self.waited_s if uses_files else None)
         self._counted_s = self.waited_s
 
     def verdict(self, limit: Limit, is_stopped: bool, needs: Needs, quiet_s: float | None) -> Verdict:
