@@ -91,17 +91,17 @@ def stagger_abort_messages(comm: MPI.Intracomm) -> bool:
     return not failed
 
 
-def needs_abort(code: int, silent: Collection[int]) -> bool:
-    """Return whether a job with this exit code and these silent ranks must end by an abort. Otherwise each rank exits.
+def needs_abort(code: int, staying: Collection[int]) -> bool:
+    """Return whether a job must end by an abort, if the ``staying`` ranks may never exit. Otherwise each rank exits.
 
     With ULFM, the mpiexec of Open MPI 5.0 counts a rank that aborts as ended, but only takes the codes of exits. So
-    it returns 0 if the last ranks abort. An abort is then only of use beside frozen ranks, which never exit. An exit
-    with an error counts twice (errmgr_dvm.c of PRRTE), so that one frozen rank does not hold up the job.
+    it returns 0 if the last ranks abort. An exit with an error ``code`` counts twice (errmgr_dvm.c of PRRTE), so that
+    one rank that stays does not hold up the job.
     """
     if not is_fault_tolerant():
         return True
-    frozen = set(silent).difference(failed_in_job())
-    return len(frozen) > (1 if code else 0)
+    alive = set(staying).difference(failed_in_job())
+    return len(alive) > (1 if code else 0)
 
 
 def failure_message(comm: MPI.Intracomm, error: BaseException, when: str) -> str | None:

@@ -552,6 +552,23 @@ def test_an_error_of_one_rank_ends_a_fault_tolerant_job(fault_tolerant_python, p
     assert done.stderr.count("ValueError: an error of the program") == done.stderr.count("Traceback") == 1, done.stderr
 
 
+ERROR_BESIDE_OWN_WORK = """
+import sys, time, goco_mpi
+from mpi4py import MPI
+
+MPI.COMM_WORLD.Barrier()
+if MPI.COMM_WORLD.rank == int(sys.argv[1]):
+    1 / 0
+time.sleep(600)
+"""
+
+
+@pytest.mark.parametrize(("n_ranks", "rank"), [(3, 0), (3, 1), (2, 1)])
+def test_an_error_ends_the_ranks_that_work_alone(fault_tolerant_python, n_ranks, rank):
+    done = run_program(fault_tolerant_python, n_ranks, ERROR_BESIDE_OWN_WORK, str(rank))
+    assert (done.returncode, "ZeroDivisionError" in done.stderr) == (1, True), done.stderr
+
+
 LAST_STEP = """
 import os, types
 from goco_mpi import train
@@ -642,10 +659,9 @@ def test_the_last_rank_of_a_program_gives_the_job_its_exit_code(fault_tolerant_p
     assert (done.returncode, "ZeroDivisionError" in done.stderr) == (code, bool(end)), done.stderr
 
 
-def test_ranks_that_all_raise_an_error_do_not_abort(fault_tolerant_python):
-    """On several nodes, aborts that come together would give the exit code 0."""
+def test_ranks_that_all_raise_an_error_end_the_job(fault_tolerant_python):
     done = run_program(fault_tolerant_python, 3, "from goco_mpi import train; train({'rounds': 2}); 1 / 0")
-    assert (done.returncode, "MPI_ABORT" in done.stderr) == (1, False), done.stderr
+    assert (done.returncode, "ZeroDivisionError" in done.stderr) == (1, True), done.stderr
 
 
 OWN_CODE = """

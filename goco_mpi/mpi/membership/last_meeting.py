@@ -105,7 +105,8 @@ def abort(message: str, code: int = 1, silent: Mapping[int, str] | None = None) 
     may_abort = not process_failures.is_fault_tolerant() or process_failures.stagger_abort_messages(MPI.COMM_WORLD)
     _print(message)
     _write_end_file(code, silent or {})
-    aborts = may_abort and process_failures.needs_abort(code, absent.union(silent or ()))
+    others = set(range(MPI.COMM_WORLD.Get_size())) - {MPI.COMM_WORLD.Get_rank()}  # each may work alone, for ever
+    aborts = may_abort and process_failures.needs_abort(code, others)
     # MPICH asks the launcher to end the job only for the world. For other groups it relies on their ranks.
     abort_job(MPI.COMM_WORLD, code, only_exits=not aborts)
 
