@@ -13,8 +13,7 @@
 #SBATCH --no-kill
 
 program=("${1:?give the Python program after the script}" "${@:2}")
-cores=$(tr , '\n' <<<"$SLURM_JOB_CPUS_PER_NODE" | cut -d'(' -f1 | sort -n | head -n 1) # of the smallest node
-export OMP_NUM_THREADS="$cores"
+unset OMP_NUM_THREADS # site.sh may set it; otherwise each rank gets the cores of its node
 export MV2_ENABLE_AFFINITY=0 MVP_ENABLE_AFFINITY=0 # MVAPICH would bind each rank to one core, and allow no threads
 
 # Exclude a node after ten minutes of silence. Raise this if one call of yours holds Python's lock for longer.
@@ -25,5 +24,11 @@ export GOCO_SHUTDOWN_S="${GOCO_SHUTDOWN_S:-600}"
 # shellcheck source=/dev/null
 . ./site.sh
 
+export SLURM_EXPORT_ENV=ALL # after sbatch --export=NONE, the ranks would get no variables
+export GOCO_RANKS_PER_NODE=1 # goco reports ranks that are placed otherwise
+unset SLURM_EXACT; export SLURM_WHOLE=1 SLURM_CPU_BIND=none # each rank may use all cores of its node
+
 # Without --kill-on-bad-exit, the other ranks would wait for one that was killed.
-srun --ntasks-per-node=1 --cpus-per-task="$cores" --no-kill --kill-on-bad-exit=1 python "${program[@]}"
+# shellcheck disable=SC2016 # each node expands it
+srun --ntasks-per-node=1 --no-kill --kill-on-bad-exit=1 \
+    sh -c 'OMP_NUM_THREADS=${OMP_NUM_THREADS:-$SLURM_CPUS_ON_NODE} exec python "$@"' sh "${program[@]}"

@@ -6,7 +6,7 @@ import argparse
 import re
 import shlex
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -28,6 +28,7 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.cluster.batch_script.job import Job, job_name, parse_time
     from goco_mpi.cluster.batch_script.kubernetes import KUBERNETES, render_mpi_job
     from goco_mpi.cluster.batch_script.render import SCHEDULERS, render
+    from goco_mpi.config.reading import read_config
     from goco_mpi.simulate.sweeps.sweep_directory import default_directory
     from goco_mpi.simulate.sweeps.sweep_file import read_sweep
 
@@ -39,8 +40,10 @@ def run(options: argparse.Namespace) -> int:
         sweep = read_sweep(options.experiment)
         out = options.out or default_directory(options.experiment, sweep)
         (runs, notices), members = _member_runs(options, sweep, str(out)), len(sweep.members)
+        configs = [member.config for member in sweep.members if member.config is not None]
     else:
-        (runs, notices), members = _runs(options, str(run_directory_of(options))), 0
+        configs = [read_config(options.experiment, options.set)]
+        (runs, notices), members = _runs(options, configs[0], str(run_directory_of(options))), 0
     job = Job(
         command=shlex.join(["goco", "jobscript", *options.words]),
         experiment=options.experiment,
@@ -59,6 +62,7 @@ def run(options: argparse.Namespace) -> int:
         directives=tuple(options.directive),
         memory=_memory(options.memory or ""),
         ranks_per_node=options.ranks_per_node,
+        inputs=tuple(path for config in configs for path in _inputs(config)),
     )
     lines = []
     if on_kubernetes:
@@ -69,6 +73,19 @@ def run(options: argparse.Namespace) -> int:
     for line in lines + notices:
         print(f"goco: {line}", file=sys.stderr)
     return 0
+
+
+def _inputs(config: RunConfig) -> Iterator[str]:
+    """Yield the files and directories with the data of a run. A pattern gives the directory before its wildcards."""
+    from goco_mpi.config.data_source import NO_PATHS, split_source
+
+    if config.data.source not in NO_PATHS:
+        path = split_source(config.data.source)[0]
+        yield path
+        if wildcard := re.search(r"[^/]*[*?[]", path):
+            yield path[: wildcard.start()] or "."
+    if config.data.target and config.data.target.endswith(".npy"):
+        yield config.data.target
 
 
 def _memory(text: str) -> str:
@@ -109,14 +126,12 @@ def _kubernetes_launcher(options: argparse.Namespace) -> tuple[str, str]:
     return MPIEXEC, options.mpi or next(iter(IMPLEMENTATIONS))
 
 
-def _runs(options: argparse.Namespace, out: str) -> tuple[list[Run], list[str]]:
+def _runs(options: argparse.Namespace, config: RunConfig, out: str) -> tuple[list[Run], list[str]]:
     """Return the runs of an experiment and notices, after checking the experiment for each number of ranks."""
     from goco_mpi.cluster.batch_script.job import Run
     from goco_mpi.config.layout import lay_out
     from goco_mpi.config.notices import notices
     from goco_mpi.config.reading import read_config
-
-    config = read_config(options.experiment, options.set)
 
     def settings(n_ranks: int) -> tuple[str, ...]:
         return (*options.set, *_scaled_settings(config, options.scaling, n_ranks))

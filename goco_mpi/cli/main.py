@@ -408,7 +408,11 @@ def _add_jobscript(parser: argparse.ArgumentParser) -> None:
         help="run on those of 1, 2, 4, ... N nodes that fit (weak: the data grow too); with --array for each member",
     )
     parser.add_argument("--chain", type=int, default=1, metavar="K", help="submit K jobs that continue the same run")
-    parser.add_argument("--requeue", action="store_true", help="start again after the failure of a node or a rank")
+    parser.add_argument(
+        "--requeue",
+        action="store_true",
+        help="start again after the time limit, a preemption, or the failure of a node or a rank",
+    )
     parser.add_argument("--container", metavar="IMAGE", help="run goco in this image: of Apptainer, or for Kubernetes")
     parser.add_argument(
         "--volume",

@@ -12,6 +12,8 @@ from pathlib import Path
 
 from goco_mpi.record import cgroups
 
+RANKS_PER_NODE = "GOCO_RANKS_PER_NODE"
+"""Variable with which a batch script states that so many ranks divide each of its nodes."""
 # The processes that start the ranks of a node, as Linux names them.
 _LAUNCHER_NAMES = ("hydra_pmi_proxy", "mpiexec", "mpirun", "orted", "orterun", "prte")
 _BINDING_VARIABLES = ("OMP_PROC_BIND", "OMP_PLACES", "GOMP_CPU_AFFINITY", "KMP_AFFINITY")

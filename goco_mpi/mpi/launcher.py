@@ -16,6 +16,7 @@ from pathlib import Path
 
 from goco_mpi.compute import threads
 from goco_mpi.mpi import rank_process
+from goco_mpi.mpi.cores import RANKS_PER_NODE
 from goco_mpi.mpi.cores import node_cores as node_cores
 from goco_mpi.mpi.cores import openmp_binds as openmp_binds
 from goco_mpi.mpi.cores import usable_cores as usable_cores
@@ -196,14 +197,22 @@ def requests_fault_tolerance(environment: Mapping[str, str] = os.environ) -> boo
 def rank_threads(launch: Launch | None = None) -> int:
     """Return the number of threads that this process should compute with, with or without a launcher.
 
-    It is the number that the user has set for OpenMP or for a BLAS, or else this rank's part of the node's cores.
+    It is the number that the user has chosen, or else this rank's part of the node's cores.
     """
-    for variable in _THREAD_VARIABLES:
-        if chosen := _threads_in(variable):
-            return chosen
+    if chosen := chosen_threads():
+        return chosen
     launch = launch or inspect()
     n_local = _counted_ranks if launch.is_guess and _counted_ranks else launch.n_local
     return max(1, min(usable_cores(), node_cores() // max(1, n_local)))
+
+
+def chosen_threads() -> int:
+    """Return the number of threads that the user has set for OpenMP or for a BLAS, or 0.
+
+    In our batch scripts that of a BLAS does not count, as many sites set it to 1 for all programs.
+    """
+    variables = ("OMP_NUM_THREADS",) if RANKS_PER_NODE in os.environ else _THREAD_VARIABLES
+    return next(filter(None, map(_threads_in, variables)), 0)
 
 
 def _threads_in(variable: str) -> int:

@@ -21,6 +21,7 @@ from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.membership.presence import absent, answers, hosts_of, job_ranks_of
 from goco_mpi.mpi.membership.timely_ranks import TimelyRanks, Work
 from goco_mpi.mpi.membership.waiting import exclusion_error, limit_of_environment
+from goco_mpi.mpi.placement_notice import warn_of_placement
 from goco_mpi.mpi.rank_places import RankPlaces
 from goco_mpi.mpi.start import LAUNCH, MPI, ROOT_ERROR_GRACE_S, check_job_size, library, world_size
 from goco_mpi.pieces.ranks import Ranks
@@ -108,6 +109,8 @@ class Session(Ranks):
         self.host = self.hosts[self.rank]
         if self.size == world_size():
             launcher.count_ranks(LAUNCH, self.ranks_on_node)
+            if self.rank == 0:
+                warn_of_placement(tuple(self.hosts))
         if not is_hurried:
             launcher.limit_loaded_blas()
 

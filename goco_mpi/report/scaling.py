@@ -17,7 +17,7 @@ from goco_mpi.config.reading import recorded_config
 from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import RunRecord, read_run
 from goco_mpi.report.curves import cost_to, measure, resolution
-from goco_mpi.report.scaling_notes import StudyRun, long_set_ups, undivided_times, unequal_threads
+from goco_mpi.report.scaling_notes import StudyRun, long_set_ups, shared_nodes, undivided_times, unequal_threads
 
 N_SAMPLES = "data.synthetic.n_samples"
 PROBLEM = ("data.", "model.")
@@ -142,13 +142,13 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
         Line(label, slowness, _points(own, medians.get((label, ""), own), weak))
         for (label, slowness), own in medians.items()
     ]
-    shared = any(max(run.run["environment"].get("ranks_on_node", [1])) > 1 for run in runs)
+    shared = list(shared_nodes(timed))
     if known and (note := resolution(run.history for run in runs)):
         notes.append(note)
     if not weak:
         notes += undivided_times(timed)
     if shared:
-        notes += unequal_threads(timed)
+        notes += [*shared, *unequal_threads(timed)]
     notes += long_set_ups(timed)
     notes += [f"{run.path}. {run.bias}" for run in runs if run.bias]
     notes += [run.unfinished for run in runs if run.unfinished]

@@ -11,6 +11,8 @@ from goco_mpi.config.scaling import times_per_rank
 from goco_mpi.record.run_directory import RunRecord
 from goco_mpi.report.curves import percent
 
+MAX_NAMES = 10
+
 
 class StudyRun(NamedTuple):
     """A run, with the label of its method and the time that counts in the study."""
@@ -53,6 +55,15 @@ def long_set_ups(runs: Sequence[StudyRun]) -> Iterator[str]:
             f"{method}: the set-up of the preconditioner took up to {percent(max(own))} of the time. To compare the "
             "rounds, lower --gap or raise rounds."
         )
+
+
+def shared_nodes(runs: Sequence[StudyRun]) -> Iterator[str]:
+    """Yield a sentence that names the runs in which ranks shared a node."""
+    most = {run.record.path: max(run.record.run["environment"].get("ranks_on_node", [1])) for run in runs}
+    names = [f"{str(path)!r} (up to {n_ranks} on one)" for path, n_ranks in most.items() if n_ranks > 1]
+    if names:
+        more = f" and {len(names) - MAX_NAMES} more runs" * (len(names) > MAX_NAMES)
+        yield f"Ranks shared a node in {', '.join(names[:MAX_NAMES])}{more}. So the study counts ranks, not nodes."
 
 
 def unequal_threads(runs: Sequence[StudyRun]) -> Iterator[str]:

@@ -29,7 +29,7 @@ spec:
             - -euc
             - |
               tries=30
-              until mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 goco info; do # new pods may not be reachable yet
+              until mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 goco info; do # new pods may not be reachable yet
                   tries=$((tries - 1))
                   [ "$tries" -gt 0 ]
                   sleep 2
@@ -40,11 +40,11 @@ spec:
                       [ "$(cksum <"$out/run.json")" != "$earlier" ] && ! grep -q '"provisional": true' <"$out/run.json"
               }
 
-              out='' stopped='' run='' absent=''
+              out='' stopped='' run='' absent='' unfinished=''
               supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
                   rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
                   earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-                  [ -z "$stopped" ] || return 0
+                  if [ -n "$stopped$unfinished" ]; then unfinished=${unfinished:-signal}; return 0; fi
                   [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
                   "$@" &
                   run=$!
@@ -65,6 +65,8 @@ spec:
                   fi
                   run=''
                   ls -- "$(dirname -- "$out")" "$out" >/dev/null 2>&1 # NFS then shows new files
+                  [ "$(cksum 2>/dev/null <"$out/run.json")" = "$earlier" ] ||
+                      unfinished=$(sed -nE 's/^    "stopped_by": "(signal|stop_file|scheduler)".*/\1/p' <"$out/run.json")
                   if [ -s "$out.ended" ]; then
                       { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
                   elif [ "$code" -gt 2 ] && has_result; then
@@ -75,13 +77,13 @@ spec:
               }
               trap 'stopped=yes; [ -z "$run" ] || kill "$run" || true' TERM # only this shell receives it
               out=runs/weak_scaling/1
-              supervise mpiexec -n 1 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 1 --resume --set data.synthetic.n_samples=10000 --set data.shards=8 || exit
+              supervise mpiexec -n 1 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 1 --resume --set data.synthetic.n_samples=10000 --set data.shards=8 || exit
               [ -z "$stopped" ] || exit 143
               out=runs/weak_scaling/2
-              supervise mpiexec -n 2 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 2 --resume --set data.synthetic.n_samples=20000 --set data.shards=16 || exit
+              supervise mpiexec -n 2 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 2 --resume --set data.synthetic.n_samples=20000 --set data.shards=16 || exit
               [ -z "$stopped" ] || exit 143
               out=runs/weak_scaling/4
-              supervise mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 4 --resume --set data.synthetic.n_samples=40000 --set data.shards=32 || exit
+              supervise mpiexec -n 4 env PATH="$PATH" OMP_NUM_THREADS=8 GOCO_RANKS_PER_NODE=1 GOCO_JOB_END_TIME="$end" goco run experiments/weak_scaling.toml --out "$out" --ranks 4 --resume --set data.synthetic.n_samples=40000 --set data.shards=32 || exit
           volumes:
           - name: work
             persistentVolumeClaim:

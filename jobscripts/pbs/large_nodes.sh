@@ -11,58 +11,73 @@
 cd "${PBS_O_WORKDIR:?}" || exit
 GOCO_JOB_END_TIME=$(($(date +%s) + 1800)) # PBS does not report it
 export GOCO_JOB_END_TIME
-cores=4
-export OMP_NUM_THREADS="$cores" # of each rank
+export OMP_NUM_THREADS=4 # of each rank
 export MV2_ENABLE_AFFINITY=0 MVP_ENABLE_AFFINITY=0 # MVAPICH would bind each rank to one core, and allow no threads
-# Open MPI and Cray's PALS would bind each rank to one core. Other launchers ignore these variables.
-export OMPI_MCA_hwloc_base_binding_policy=none PRTE_MCA_hwloc_default_binding_policy=none
-export PALS_CPU_BIND=none PALS_PPN=2
-# On whole nodes with one rank per NUMA domain, each rank stays in its domain, as it does with Intel MPI.
-domains=$(grep -ls "[0-9]" /sys/devices/system/node/node*/cpulist | wc -l)
-if [ "$domains" -eq 2 ] && [ "$(env -u OMP_NUM_THREADS nproc)" -eq "$(getconf _NPROCESSORS_ONLN)" ]; then
-    export OMPI_MCA_rmaps_base_mapping_policy=numa OMPI_MCA_hwloc_base_binding_policy=numa
-    export PRTE_MCA_rmaps_default_mapping_policy=numa PRTE_MCA_hwloc_default_binding_policy=numa
-    export HYDRA_BINDING=numa PALS_CPU_BIND=numa
-fi
 [ -r ./site.sh ] || { echo ./site.sh "is missing in $PWD (modules and environment)." >&2; exit 2; }
 # shellcheck source=/dev/null
 . ./site.sh
+export GOCO_RANKS_PER_NODE=2 # goco reports ranks that are placed otherwise
 set -u
+
+# The scheduler of another node, or a container, may set a number of threads. Only that of this script counts.
+goco=(env -u OMP_NUM_THREADS ${OMP_NUM_THREADS:+"OMP_NUM_THREADS=$OMP_NUM_THREADS"} goco)
+
+# Open MPI and Intel MPI would fill the first node with ranks. They and Cray's PALS would bind each rank.
+export OMPI_MCA_rmaps_base_mapping_policy=ppr:2:node OMPI_MCA_hwloc_base_binding_policy=none
+export PRTE_MCA_rmaps_default_mapping_policy=ppr:2:node PRTE_MCA_hwloc_default_binding_policy=none
+export I_MPI_PERHOST=2 I_MPI_JOB_RESPECT_PROCESS_PLACEMENT=0 I_MPI_PIN=0
+export PALS_PPN=2 PALS_CPU_BIND=none HYDRA_BINDING=none
+# MPICH starts a rank for each line, and the file of the scheduler may have a line for each core.
+hosts=$(mktemp) || exit
+trap 'rm -f "$hosts"' EXIT
+awk '!seen[$1]++ { for (i = 0; i < 2; i++) print $1 }' "$PBS_NODEFILE" >"$hosts" || exit
+options=(--hostfile "$hosts")
+# Open MPI may start its daemons by ssh, which drops all variables. Version 4 then does not even find them.
+if mpiexec --version 2>&1 | grep -qE 'Open ?(MPI|RTE)|open-mpi'; then
+    while read -r name; do
+        [ -z "$name" ] || options+=(-x "$name")
+    done < <(compgen -e | grep -vxE '_|SHLVL|HOST|HOSTNAME|(OMPI|PMIX|PRTE_MCA|SLURM|SLURMD)_.*'
+        tr ';' '\n' <<<"${OMPI_MCA_mca_base_env_list:-}")
+    unset OMPI_MCA_mca_base_env_list # it excludes -x
+fi
+if orted=$(dirname "$(type -P mpiexec)")/orted && [ -x "$orted" ]; then
+    export OMPI_MCA_orte_launch_agent="$orted" ${LD_LIBRARY_PATH:+"OMPI_MCA_plm_rsh_pass_libpath=$LD_LIBRARY_PATH"}
+fi
+# On whole nodes that all have one rank per NUMA domain, each rank stays in its domain.
+count='grep -ls "[0-9]" /sys/devices/system/node/node*/cpulist | wc -l'
+ask() { # the launcher of Open MPI 5 may hang if a rank ends at once
+    timeout --foreground -k 3 60 mpiexec ${options[@]+"${options[@]}"} -n 8 sh -c "$count; sleep 1" 2>/dev/null
+}
+if [ "$(sh -c "$count")" -eq 2 ] && [ "$(env -u OMP_NUM_THREADS nproc)" -eq "$(getconf _NPROCESSORS_ONLN)" ] &&
+    [ "$(ask | sort -u)" = 2 ]; then
+    export OMPI_MCA_rmaps_base_mapping_policy=ppr:1:numa OMPI_MCA_hwloc_base_binding_policy=numa
+    export PRTE_MCA_rmaps_default_mapping_policy=ppr:1:numa PRTE_MCA_hwloc_default_binding_policy=numa
+    export I_MPI_PIN=1 I_MPI_PIN_DOMAIN=numa PALS_CPU_BIND=numa HYDRA_BINDING=numa
+fi
 
 launch() { # launch RANKS COMMAND...: start the ranks; replaces this shell
     local ranks=$1
     shift
     trap '' USR1 # some schedulers send it to mpiexec too; goco does not ignore it
-    exec mpiexec --hostfile "$PBS_NODEFILE" -n "$ranks" "$@"
+    exec mpiexec ${options[@]+"${options[@]}"} -n "$ranks" "$@"
 }
-
-ask() { # ask CODE: run shell code on each rank. The launcher of Open MPI 5 may hang if a rank ends at once.
-    timeout --foreground -k 3 60 mpiexec --hostfile "$PBS_NODEFILE" -n 8 sh -c "$1; sleep 1" 2>/dev/null
-}
-
-# Ranks are not bound if another node has another number of domains.
-if [ "$domains" -eq 2 ] &&
-    [ "$(ask 'grep -ls "[0-9]" /sys/devices/system/node/node*/cpulist | wc -l' | sort -u)" != "$domains" ]; then
-    export OMPI_MCA_hwloc_base_binding_policy=none PRTE_MCA_hwloc_default_binding_policy=none
-    export HYDRA_BINDING=none PALS_CPU_BIND=none
-fi
 
 echo "date      $(date -u +%Y-%m-%dT%H:%M:%SZ)"
 echo "host      $(hostname)"
 echo "job       $PBS_JOBID"
 echo "revision  $(git describe --always --dirty 2>/dev/null || echo none)"
-echo "threads   $OMP_NUM_THREADS"
+echo "threads   ${OMP_NUM_THREADS:-all cores of each node}"
 
 has_result() { # whether this launch has written its final record
     [ ! -e "$out.status/job" ] && [ ! -e "$out/.status/job" ] && [ -e "$out/run.json" ] &&
         [ "$(cksum <"$out/run.json")" != "$earlier" ] && ! grep -q '"provisional": true' <"$out/run.json"
 }
 
-out='' stopped='' run='' absent=''
+out='' stopped='' run='' absent='' unfinished=''
 supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
     rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
     earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-    [ -z "$stopped" ] || return 0
+    if [ -n "$stopped$unfinished" ]; then unfinished=${unfinished:-signal}; return 0; fi
     [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
     "$@" &
     run=$!
@@ -83,6 +98,8 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
     fi
     run=''
     ls -- "$(dirname -- "$out")" "$out" >/dev/null 2>&1 # NFS then shows new files
+    [ "$(cksum 2>/dev/null <"$out/run.json")" = "$earlier" ] ||
+        unfinished=$(sed -nE 's/^    "stopped_by": "(signal|stop_file|scheduler)".*/\1/p' <"$out/run.json")
     if [ -s "$out.ended" ]; then
         { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
     elif [ "$code" -gt 2 ] && has_result; then
@@ -93,18 +110,25 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
 }
 
 # A signal (before the time limit, or from a user) stops the run, which writes a checkpoint.
-# Not every mpiexec passes it on to its ranks, so they are stopped by a file.
-trap 'stopped=yes; [ -z "$run" ] || echo "$PBS_JOBID" >"$out.stop"' USR1 TERM
+# srun passes it on to all ranks. Not every mpiexec does, so its ranks are stopped by a file.
+# shellcheck disable=SC2317,SC2329 # the traps call it
+stop() {
+    stopped=yes
+    [ -n "$run" ] || return 0
+    echo "$PBS_JOBID" >"$out.stop"
+}
+trap stop USR1
+trap stop TERM INT
 
 train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
     local ranks=$1 experiment=$2
     out=$3
     shift 3
     mkdir -p "$(dirname "$out")"
-    [ ! -s "$out.stop" ] || rm "$out.stop" # left by a job that was killed; the file of a user is empty
-    supervise launch "$ranks" goco run "$experiment" --out "$out" --ranks "$ranks" --resume "$@"
+    [ ! -s "$out.stop" ] || rm "$out.stop" # left by a killed job; the file of a user is empty
+    supervise launch "$ranks" "${goco[@]}" run "$experiment" --out "$out" --ranks "$ranks" --resume "$@"
 }
 
-(launch 8 goco info)
+(launch 8 "${goco[@]}" info)
 
 train 8 experiments/large_nodes.toml runs/large_nodes

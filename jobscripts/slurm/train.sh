@@ -13,15 +13,20 @@
 #SBATCH --requeue
 
 cd "${SLURM_SUBMIT_DIR:?}" || exit
-cores=$(tr , '\n' <<<"$SLURM_JOB_CPUS_PER_NODE" | cut -d'(' -f1 | sort -n | head -n 1)
-export OMP_NUM_THREADS="$cores" # of each rank
+unset OMP_NUM_THREADS # each rank counts the cores of its node
 export MV2_ENABLE_AFFINITY=0 MVP_ENABLE_AFFINITY=0 # MVAPICH would bind each rank to one core, and allow no threads
 [ -r ./site.sh ] || { echo ./site.sh "is missing in $PWD (modules and environment)." >&2; exit 2; }
 # shellcheck source=/dev/null
 . ./site.sh
-# The other ranks go on if a node is marked as down.
-export SLURM_NO_KILL=set
+export GOCO_RANKS_PER_NODE=1 # goco reports ranks that are placed otherwise
+export SLURM_EXPORT_ENV=ALL # after sbatch --export=NONE, the ranks would get no variables
+export SLURM_NO_KILL=set # the other ranks go on if a node is marked as down
+# Restarts after the scheduler has stopped the job do not count as failures.
+failures=$((${SLURM_RESTART_COUNT:-0} - $(cat -- runs/train.restarts 2>/dev/null | grep -cx "$SLURM_JOB_ID")))
 set -u
+
+# The scheduler of another node, or a container, may set a number of threads. Only that of this script counts.
+goco=(env -u OMP_NUM_THREADS ${OMP_NUM_THREADS:+"OMP_NUM_THREADS=$OMP_NUM_THREADS"} goco)
 
 # shellcheck disable=SC2317,SC2329 # it is called on other nodes
 has_lost_node() { [ "$(squeue -h -j "$SLURM_JOB_ID" -o %D)" -lt "$n_nodes" ]; } 2>/dev/null
@@ -36,37 +41,65 @@ guard() { # guard OUT...: end a job that has lost a node, once no run renews its
         now=$(for dir; do [ -e "$dir.ended" ] || cat "$(realpath -m -- "$dir")"{,/}.status/claim; done 2>/dev/null)
         if [ "$now" = "$last" ]; then looks=$((looks + 1)); else last=$now looks=1; fi
     done
-    grep -qsx 0 -- "${!#}.ended" || { [ "${SLURM_RESTART_COUNT:-0}" -lt 5 ] && scontrol requeue "$SLURM_JOB_ID"; }
+    grep -qsx 0 -- "${!#}.ended" || { [ "$failures" -lt 5 ] && scontrol requeue "$SLURM_JOB_ID"; }
     scancel --state=RUNNING "$SLURM_JOB_ID"
 }
 n_nodes=${SLURM_JOB_NUM_NODES:-4}
 export SLURM_OVERLAP=1 # the guards share their cores with the ranks
 srun --job-name=guard --mpi=none --nodes=2 --ntasks=2 --ntasks-per-node=1 --mem=0 --gres=none --kill-on-bad-exit=0 \
-    bash -c "n_nodes=$n_nodes; $(declare -f has_lost_node guard)"'; guard "$@"' - runs/train &>/dev/null &
+    bash -c "n_nodes=$n_nodes failures=$failures; $(declare -f has_lost_node guard)"'; guard "$@"' - runs/train &>/dev/null &
+
+unset SLURM_EXACT; export SLURM_WHOLE=1 SLURM_CPU_BIND=none # each task may use all cores of its node
+cores=(--distribution=block)
+
+prepare_mpiexec() {
+    # Open MPI and Intel MPI would fill the first node with ranks. They and Cray's PALS would bind each rank.
+    export OMPI_MCA_rmaps_base_mapping_policy=ppr:1:node OMPI_MCA_hwloc_base_binding_policy=none
+    export PRTE_MCA_rmaps_default_mapping_policy=ppr:1:node PRTE_MCA_hwloc_default_binding_policy=none
+    export I_MPI_PERHOST=1 I_MPI_JOB_RESPECT_PROCESS_PLACEMENT=0 I_MPI_PIN=0
+    export PALS_PPN=1 PALS_CPU_BIND=none HYDRA_BINDING=none
+    unset SLURM_EXACT; export SLURM_WHOLE=1 SLURM_CPU_BIND=none # each task may use all cores of its node
+    options=()
+    # Open MPI may start its daemons by ssh, which drops all variables. Version 4 then does not even find them.
+    if mpiexec --version 2>&1 | grep -qE 'Open ?(MPI|RTE)|open-mpi'; then
+        while read -r name; do
+            [ -z "$name" ] || options+=(-x "$name")
+        done < <(compgen -e | grep -vxE '_|SHLVL|HOST|HOSTNAME|(OMPI|PMIX|PRTE_MCA|SLURM|SLURMD)_.*'
+            tr ';' '\n' <<<"${OMPI_MCA_mca_base_env_list:-}")
+        unset OMPI_MCA_mca_base_env_list # it excludes -x
+    fi
+    if orted=$(dirname "$(type -P mpiexec)")/orted && [ -x "$orted" ]; then
+        export OMPI_MCA_orte_launch_agent="$orted" ${LD_LIBRARY_PATH:+"OMPI_MCA_plm_rsh_pass_libpath=$LD_LIBRARY_PATH"}
+    fi
+}
 
 launch() { # launch RANKS COMMAND...: start the ranks; replaces this shell
     local ranks=$1
     shift
+    if [ "$protocol" = mpiexec ]; then
+        trap '' USR1 # some schedulers send it to mpiexec too; goco does not ignore it
+        exec mpiexec ${options[@]+"${options[@]}"} -n "$ranks" "$@"
+    fi
     exec srun ${protocol:+"--mpi=$protocol"} --nodes="$ranks" --ntasks="$ranks" --ntasks-per-node=1 \
-        --cpus-per-task="$cores" --kill-on-bad-exit=1 "$@"
+        "${cores[@]}" --kill-on-bad-exit=1 "$@"
 }
 
 echo "date      $(date -u +%Y-%m-%dT%H:%M:%SZ)"
 echo "host      $(hostname)"
 echo "job       $SLURM_JOB_ID, restarted ${SLURM_RESTART_COUNT:-0} times"
 echo "revision  $(git describe --always --dirty 2>/dev/null || echo none)"
-echo "threads   $OMP_NUM_THREADS"
+echo "threads   ${OMP_NUM_THREADS:-all cores of each node}"
 
 has_result() { # whether this launch has written its final record
     [ ! -e "$out.status/job" ] && [ ! -e "$out/.status/job" ] && [ -e "$out/run.json" ] &&
         [ "$(cksum <"$out/run.json")" != "$earlier" ] && ! grep -q '"provisional": true' <"$out/run.json"
 }
 
-out='' stopped='' run='' absent=''
+out='' stopped='' run='' absent='' unfinished=''
 supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
     rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
     earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-    [ -z "$stopped" ] || return 0
+    if [ -n "$stopped$unfinished" ]; then unfinished=${unfinished:-signal}; return 0; fi
     [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
     "$@" &
     run=$!
@@ -87,6 +120,8 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
     fi
     run=''
     ls -- "$(dirname -- "$out")" "$out" >/dev/null 2>&1 # NFS then shows new files
+    [ "$(cksum 2>/dev/null <"$out/run.json")" = "$earlier" ] ||
+        unfinished=$(sed -nE 's/^    "stopped_by": "(signal|stop_file|scheduler)".*/\1/p' <"$out/run.json")
     if [ -s "$out.ended" ]; then
         { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
     elif [ "$code" -gt 2 ] && has_result; then
@@ -97,33 +132,74 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
 }
 
 # A signal (before the time limit, or from a user) stops the run, which writes a checkpoint.
-# Only this shell receives it; srun passes it on to all ranks.
-trap 'stopped=yes; [ -z "$run" ] || kill -USR1 "$run"' USR1 TERM
+# srun passes it on to all ranks. Not every mpiexec does, so its ranks are stopped by a file.
+# shellcheck disable=SC2317,SC2329 # the traps call it
+stop() {
+    stopped=yes
+    [ -n "$run" ] || return 0
+    if [ "$protocol" = mpiexec ]; then
+        echo "$SLURM_JOB_ID, restarted ${SLURM_RESTART_COUNT:-0} times" >"$out.stop"
+    else
+        kill -USR1 "$run"
+    fi
+}
+trap stop USR1
+cancelled=''
+trap 'cancelled=yes; stop' TERM INT
 
 train() { # train RANKS EXPERIMENT OUT [ARGUMENT...]: start a run, or resume it
     local ranks=$1 experiment=$2
     out=$3
     shift 3
     mkdir -p "$(dirname "$out")"
-    supervise launch "$ranks" goco run "$experiment" --out "$out" --ranks "$ranks" --resume "$@"
+    [ ! -s "$out.stop" ] || rm "$out.stop" # left by a killed job; the file of a user is empty
+    supervise launch "$ranks" "${goco[@]}" run "$experiment" --out "$out" --ranks "$ranks" --resume "$@"
 }
 
-# srun uses the protocol that the site has chosen, unless the MPI library only starts with another one.
-for protocol in '' pmi2 pmix; do
-    if info=$(launch 4 goco info 2>&1); then
-        printf '%s\n' "$info" "     srun --mpi  ${protocol:-default}"
+# srun uses the protocol that the site has chosen, unless the MPI library only starts with another one, or by mpiexec.
+for protocol in '' pmi2 pmix mpiexec; do
+    [ "$protocol" != mpiexec ] || prepare_mpiexec
+    if info=$(launch 4 "${goco[@]}" info 2>&1); then
+        chosen=${protocol/mpiexec/none works, so the launcher is mpiexec}
+        printf '%s\n' "$info" "     srun --mpi  ${chosen:-default}"
         break
     fi
-    protocol='' # if none works, the run prints the reason
+    [ -z "$stopped" ] || break
+    [ "$protocol" != mpiexec ] || echo "goco: neither srun nor mpiexec has started the ranks. The reason follows." >&2
+    protocol=''
 done
+
+outs=(runs/train)
+rounds_done() { # by all ranks in all runs
+    cat -- "${outs[@]/%//run.json}" 2>/dev/null |
+        awk '/^    "rounds": \[/, /\]/ { sum += $1 } END { print sum + 0 }'
+}
+rounds_before=$(rounds_done)
 
 train 4 experiments/train.toml runs/train
 code=$?
-# Requeue an unfinished run if a node was lost, or if a rank failed (code above 2) after a checkpoint.
-saved=$(ls -- "$out"{,/}.checkpoints/*/complete.json 2>/dev/null)
-if [[ -z $stopped && (($code -ne 0 && -n $absent$(has_lost_node && echo yes)) || ($code -gt 2 && -n $saved)) ]]; then
+# A run that the scheduler has stopped starts again while it makes progress. One that a user has stopped does not.
+timed_out='' preempted=''
+if [[ -z $cancelled && ($code -gt 2 || ($code -eq 0 && -n $unfinished && $unfinished$stopped != stop_file)) ]]; then
+    facts=$(SLURM_TIME_FORMAT=%s squeue -h -j "$SLURM_JOB_ID" -O EndTime,PreemptTime)
+    read -r ends_at preempted <<<"$facts"
+    [[ $ends_at = [1-9]* ]] || ends_at=$((2 ** 62))
+    [[ $preempted = [1-9]* ]] || preempted=''
+    [[ $unfinished != scheduler && $(($(date +%s) + 190)) -lt $ends_at ]] || timed_out=yes
+    [[ -z $timed_out$preempted || $code -ne 0 ]] || code=1 # the job has not done its work
+fi
+if [[ -n $timed_out$preempted && $(rounds_done) -gt $rounds_before ]]; then
+    echo "goco: the scheduler has stopped the run. The job is requeued, and continues it."
+    echo "$SLURM_JOB_ID" >>runs/train.restarts
     trap '' TERM # Slurm sends it to a requeued job
-    [ "${SLURM_RESTART_COUNT:-0}" -lt 5 ] && scontrol requeue "$SLURM_JOB_ID"
+    scontrol requeue "$SLURM_JOB_ID"
+elif saved=$(ls -- "$out"{,/}.checkpoints/*/complete.json 2>/dev/null); [ -n "$preempted" ] ||
+    [[ -z $stopped && (($code -ne 0 && -n $absent$(has_lost_node && echo yes)) || ($code -gt 2 && -n $saved)) ]]; then
+    # The job was preempted at its start, has lost a node, or has lost a rank (code above 2) after a checkpoint.
+    trap '' TERM # Slurm sends it to a requeued job
+    [ "$failures" -lt 5 ] && scontrol requeue "$SLURM_JOB_ID"
+elif [ -n "$timed_out" ]; then
+    echo "goco: the job has reached its time limit without progress, and does not start again. Raise --time." >&2
 fi
 # Keep the next jobs off the frozen nodes. Slurm changes only jobs that wait.
 if [ -n "$absent" ] && next=$(squeue -hr -j "$SLURM_JOB_ID" -t PD,CG -o %i | paste -sd,) && [ -n "$next" ]; then

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Callable
 from pathlib import Path
 
+import libraries
+import nodes
 import pytest
+import slurm
+from sites import Site
 
 REQUIRED = os.environ.get("GOCO_CLUSTER_REQUIRED") == "1"
 """Whether a missing requirement is a failure, as in continuous integration."""
@@ -29,6 +34,39 @@ def need() -> Callable[[str | None], None]:
             (pytest.fail if REQUIRED else pytest.skip)(reason)
 
     return check
+
+
+@pytest.fixture
+def emulation(need: Callable[[str | None], None]) -> None:
+    """Require that nodes can be emulated."""
+    if REQUIRED and nodes.missing() is not None:
+        slurm.install(["iproute2"])
+        nodes.missing.cache_clear()
+    need(nodes.missing())
+
+
+@pytest.fixture
+def open_site(emulation, tmp_path, tmp_path_factory, need):
+    """A function that returns a site with a scheduler, an MPI library, and nodes with the given numbers of cores."""
+    need(None if len(os.sched_getaffinity(0)) > 1 else "nodes of two sizes need two cores")
+    with contextlib.ExitStack() as stack:
+
+        def open_site(scheduler, library, cores, **settings):
+            try:
+                python, module = libraries.module(library, tmp_path_factory.getbasetemp(), OTHER_PYTHON, REQUIRED)
+            except libraries.MissingError as error:
+                need(str(error))
+            emulated = stack.enter_context(nodes.Nodes(len(cores) + 1, [2, *cores]))
+            site = Site(tmp_path, emulated, scheduler, python, module)
+            if scheduler == "slurm":
+                if REQUIRED and slurm.missing():
+                    slurm.install(slurm.PACKAGES)
+                need(slurm.missing())
+                site.slurm = stack.enter_context(slurm.Slurm(len(cores), cores, nodes=emulated, **settings))
+                site.slurm.environment["SBATCH_EXPORT"] = "NONE"
+            return site
+
+        yield open_site
 
 
 @pytest.fixture

@@ -17,6 +17,7 @@ import contextlib
 import functools
 import math
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -35,16 +36,7 @@ UNSHARE = ("unshare", "--net", "--uts", "--ipc", "--mount", "--propagation", "pr
 RANK_VARIABLES = (b"PMI_RANK=", b"OMPI_COMM_WORLD_RANK=")
 """Environment variables of ranks that the launcher and its daemons do not have."""
 END_LIMIT_S = 20.0
-AGENT = """#!/bin/sh
-# Replaces ssh: agent [OPTION...] HOST COMMAND...
-while [ "${1#-}" != "$1" ]; do shift; done
-host=$1
-shift
-nsenter -t "$(cat "${0%/*}/$host.pid")" --net --uts --ipc --mount -- /bin/sh -c "$*"
-status=$?
-[ $status -le 128 ] || status=255
-exit $status
-"""
+SSH = Path(__file__).with_name("standins") / "ssh"
 OPEN_MPI = {
     "OMPI_ALLOW_RUN_AS_ROOT": "1",
     "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1",
@@ -104,6 +96,13 @@ class Nodes:
     ----------
     n_nodes : int
         At most 250.
+    cores : sequence of int, optional
+        Number of cores of each node. Default: all of this machine.
+
+    Attributes
+    ----------
+    directory : Path
+        It has ``ssh`` and ``blaunch`` for these nodes, and for each node a program ``NAME`` that runs a command on it.
 
     Raises
     ------
@@ -111,8 +110,9 @@ class Nodes:
         If they cannot be set up; no process remains then.
     """
 
-    def __init__(self, n_nodes: int) -> None:
+    def __init__(self, n_nodes: int, cores: Sequence[int] | None = None) -> None:
         self.n_nodes = n_nodes
+        self._cores = cores
         self.names = [f"node{node}" for node in range(n_nodes)]
         self._keepers: list[Process] = []
         self._jobs: list[Process] = []
@@ -123,7 +123,7 @@ class Nodes:
         if (reason := missing()) is not None:
             raise NodesError(reason)
         with contextlib.ExitStack() as stack:
-            self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="goco-nodes-")))
+            self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="goco-nodes-")))
             self._set_up(stack)
             stack.callback(self._end_processes)
             stack.callback(self._mend_all)
@@ -134,10 +134,9 @@ class Nodes:
         self._stack.close()
 
     def _set_up(self, stack: contextlib.ExitStack) -> None:
-        agent = self._directory / "agent"
-        agent.write_text(AGENT)
-        agent.chmod(0o755)
-        hosts = self._directory / "hosts"
+        for name in ("ssh", "blaunch"):
+            shutil.copy(SSH, self.directory / name)
+        hosts = self.directory / "hosts"
         addresses = [f"{SUBNET}.{node + 1} {name}\n" for node, name in enumerate(self.names)]
         hosts.write_text("127.0.0.1 localhost\n" + "".join(addresses))
 
@@ -154,7 +153,9 @@ class Nodes:
                 *(name, str(hosts)),
             )
             self._keepers.append(keeper)
-            (self._directory / f"{name}.pid").write_text(str(keeper.pid))
+            enter = shlex.join(word for word in self.inside(node) if not word.startswith("--wd="))
+            (self.directory / name).write_text(f'#!/bin/sh\nexec {enter} env -C "$PWD" "$@"\n')
+            (self.directory / name).chmod(0o755)
             near, far = (f"port{node}", "mtu", MTU), ("eth0", "mtu", MTU, "netns", str(keeper.pid))
             self._at_switch("link", "add", *near, "type", "veth", "peer", "name", *far)
             self._at_switch("link", "set", f"port{node}", "master", "br0", "up")
@@ -170,7 +171,12 @@ class Nodes:
     def inside(self, node: int) -> list[str]:
         """Return the beginning of a command line that runs on a node."""
         pid = str(self._keepers[node].pid)
-        return ["nsenter", "-t", pid, "--net", "--uts", "--ipc", "--mount", f"--wd={Path.cwd()}", "--"]
+        enter = ["nsenter", "-t", pid, "--net", "--uts", "--ipc", "--mount", f"--wd={Path.cwd()}", "--"]
+        if self._cores is None:
+            return enter
+        of_machine = sorted(os.sched_getaffinity(0))
+        cores = [of_machine[(node + i) % len(of_machine)] for i in range(self._cores[node])]
+        return [*enter, "taskset", "-c", ",".join(map(str, cores))]
 
     def start(self, mpiexec: Sequence[str], command: Sequence[str], output: Path) -> Process:
         """Start an MPI program with one rank on each node, as a user on node 0 would.
@@ -203,7 +209,7 @@ class Nodes:
         return [*self.inside(0), *mpiexec, *self._placement(mpiexec)]
 
     def _placement(self, mpiexec: Sequence[str]) -> list[str]:
-        agent = str(self._directory / "agent")
+        agent = str(self.directory / "blaunch")
         version = subprocess.run(
             [*mpiexec, "--version"], capture_output=True, text=True, env={**os.environ, **OPEN_MPI}
         )

@@ -19,6 +19,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
 
+from nodes import SUBNET, Nodes
+
 PACKAGES = ("slurm-wlm", "munge", "libpmix-dev")
 """The last one has the file name that Slurm's PMIx plugin opens."""
 PROGRAMS = ("munged", "slurmctld", "slurmd", "sbatch", "srun", "scancel", "scontrol", "squeue", "sinfo")
@@ -28,7 +30,7 @@ ENDED = ("COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "NODE_FAIL", "OUT_OF_MEM
 
 CONF = """\
 ClusterName=throwaway
-SlurmctldHost={host}(127.0.0.1)
+SlurmctldHost={host}({address})
 SlurmctldPort={ports[0]}
 SlurmUser=root
 SlurmdUser=root
@@ -44,7 +46,7 @@ SlurmdPidFile={root}/slurmd.%n.pid
 SlurmctldLogFile={root}/slurmctld.log
 SlurmdLogFile={root}/slurmd.%n.log
 ProctrackType=proctrack/linuxproc
-TaskPlugin=task/none
+TaskPlugin={tasks}
 JobAcctGatherType=jobacct_gather/none
 AccountingStorageType=accounting_storage/none
 SelectType=select/cons_tres
@@ -63,7 +65,7 @@ SwitchType=switch/none
 PartitionName=main Nodes=ALL Default=YES MaxTime=120 DefaultTime=5 State=UP OverSubscribe=NO
 """
 NODE = (
-    "NodeName={name} NodeHostname={host} NodeAddr=127.0.0.1 Port={port} CPUs={cpus} Boards=1 SocketsPerBoard=1 "
+    "NodeName={name} NodeHostname={host} NodeAddr={address} Port={port} CPUs={cpus} Boards=1 SocketsPerBoard=1 "
     "CoresPerSocket={cpus} ThreadsPerCore=1 RealMemory=4000\n"
 )
 
@@ -93,24 +95,38 @@ def _program(name: str) -> str | None:
 class Slurm:
     """A Slurm of ``n_nodes`` nodes named node1, node2, ... on this machine, as a context manager.
 
+    With ``nodes``, the controller and the commands run on the emulated node0, and each slurmd on the node of its name.
+    Slurm then binds the tasks to cores.
+
     Attributes
     ----------
     environment : dict of str to str
         For commands that use this Slurm, without variables of a launcher of the tests.
     """
 
-    def __init__(self, n_nodes: int = 4, cpus: int | Sequence[int] = 2, timeouts: str = "SlurmdTimeout=60") -> None:
+    def __init__(
+        self,
+        n_nodes: int = 4,
+        cpus: int | Sequence[int] = 2,
+        timeouts: str = "SlurmdTimeout=60",
+        nodes: Nodes | None = None,
+        partitions: str = "",
+    ) -> None:
         self.n_nodes = n_nodes
+        self._nodes = nodes
         self._root = Path(tempfile.mkdtemp(prefix="goco_mpi-slurm-"))
         self._root.chmod(0o755)
         self._daemons: dict[str, subprocess.Popen[bytes]] = {}
         kept = {key: value for key, value in os.environ.items() if not key.startswith(("SLURM", "PMI", "OMPI_COMM"))}
         self.environment = {**kept, "SLURM_CONF": str(self._root / "slurm.conf")}
-        host, ports = socket.gethostname().split(".")[0], _free_ports(n_nodes + 1)
-        text = CONF.format(host=host, ports=ports, root=self._root, timeouts=timeouts)
+        places = [{"host": socket.gethostname().split(".")[0], "address": "127.0.0.1"}] * (n_nodes + 1)
+        if nodes:
+            places = [{"host": name, "address": f"{SUBNET}.{i + 1}"} for i, name in enumerate(nodes.names)]
+        ports, tasks = _free_ports(n_nodes + 1), "task/affinity" if nodes else "task/none"
+        text = CONF.format(**places[0], ports=ports, root=self._root, timeouts=timeouts, tasks=tasks)
         sizes = [cpus] * n_nodes if isinstance(cpus, int) else cpus
-        lines = [NODE.format(name=f"node{i}", host=host, port=ports[i], cpus=size) for i, size in enumerate(sizes, 1)]
-        (self._root / "slurm.conf").write_text("".join([*lines, text]))
+        lines = [NODE.format(name=f"node{i}", **places[i], port=ports[i], cpus=size) for i, size in enumerate(sizes, 1)]
+        (self._root / "slurm.conf").write_text("".join([*lines, text, partitions]))
 
     def __enter__(self) -> Slurm:
         try:
@@ -139,7 +155,7 @@ class Slurm:
         self._daemon("slurmctld", "-D", "-i")
         for node in range(1, self.n_nodes + 1):
             self.start_node(node)
-        idle = ["sinfo", "-h", "-N", "-t", "idle", "-o", "%N"]
+        idle = ["sinfo", "-h", "-N", "-p", "main", "-t", "idle", "-o", "%N"]
         self._wait_until(lambda: len(self._ask(idle).split()) == self.n_nodes, "the nodes did not come up")
 
     def start_node(self, node: int) -> None:
@@ -179,7 +195,7 @@ class Slurm:
 
     def run(self, *command: str | Path, cwd: Path, timeout: float = COMMAND_S) -> subprocess.CompletedProcess[str]:
         """Run a command of Slurm, or a program that calls one."""
-        words = [str(word) for word in ("env", "-C", cwd, *command)]
+        words = [str(word) for word in (*self._on(0), "env", "-C", cwd, *command)]
         return subprocess.run(words, cwd=cwd, env=self.environment, capture_output=True, text=True, timeout=timeout)
 
     def submit(self, *command: str | Path, cwd: Path) -> str:
@@ -234,13 +250,16 @@ class Slurm:
                 os.kill(pid, signal.SIGKILL)
         shutil.rmtree(self._root, ignore_errors=True)
 
+    def _on(self, node: int) -> list[str]:
+        return self._nodes.inside(node) if self._nodes else []
+
     def _daemon(self, name: str, *options: str) -> None:
         program = _program(name.split(".")[0])
         assert program is not None, missing()
         with (self._root / f"{name}.said").open("ab") as said:
             # In a session of its own, as on Ctrl-C the tests end it in an orderly way.
             self._daemons[name] = subprocess.Popen(
-                [program, *options],
+                [*self._on(int(name.partition(".node")[2] or 0)), program, *options],
                 env=self.environment,
                 stdout=said,
                 stderr=said,
@@ -250,7 +269,7 @@ class Slurm:
     def _ask(self, command: Sequence[str]) -> str:
         try:
             ended = subprocess.run(
-                command,
+                [*self._on(0), *command],
                 env=self.environment,
                 capture_output=True,
                 text=True,

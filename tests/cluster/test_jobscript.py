@@ -1,10 +1,9 @@
-"""The text that ``goco jobscript`` prints. In tests/cluster it runs under real schedulers."""
+"""The options of ``goco jobscript``, and the example scripts. Other tests of this folder run the scripts."""
 
 from __future__ import annotations
 
 import runpy
 import shlex
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -72,54 +71,14 @@ def test_there_are_no_other_example_scripts() -> None:
     assert found == {f"{scheduler}/{job}.sh" for scheduler in RENDERER["SCHEDULERS"] for job in RENDERER["JOBS"]}
 
 
-SIZES = "small.toml --cores 16 --memory 64gb --ranks-per-node 2"
-# Arguments beside --nodes 4, and the options of the scheduler that the script must have.
-OPTIONS: dict[str, tuple[str, list[str]]] = {
-    "slurm, one rank per node and a signal": (
-        "slurm small.toml",
-        ["--nodes=4", "--ntasks-per-node=1", "--exclusive", "--time=01:00:00", "--signal=B:USR1@120", "--no-requeue"],
-    ),
-    "slurm, all memory": ("slurm small.toml", ["--mem=0"]),
-    "slurm, sizes": (f"slurm {SIZES}", ["--nodes=4", "--ntasks-per-node=2", "--cpus-per-task=8", "--mem=64G"]),
-    "pbs, sizes": (f"pbs {SIZES}", ["-l select=4:ncpus=16:mpiprocs=2:mem=64gb"]),
-    "lsf, sizes": (f"lsf {SIZES}", ["-n 8", '-R "span[ptile=2]"', '-R "rusage[mem=64GB/host]"', "-M 64GB"]),
-    "slurm, days": ("slurm small.toml --time 2-00:00:30", ["--time=48:00:30"]),
-    "slurm, cores": ("slurm small.toml --cores 16", ["--cpus-per-task=16"]),
-    "slurm, again": ("slurm small.toml --requeue", ["--requeue", "--open-mode=append"]),
-    "slurm, chain": ("slurm small.toml --chain 3", ["--array=1-3%1", "--output=%x-%A_%a.out"]),
-    "slurm, array": ("slurm sweep.toml --array", ["--array=0-2"]),
-    "slurm, more": ("slurm small.toml --directive=--qos=low --directive=-C=fast", ["--qos=low", "-C=fast"]),
-    "pbs, one rank per node": (
-        "pbs small.toml",
-        ["-l select=4:mpiprocs=1", "-l place=scatter:exclhost", "-l walltime=01:00:00", "-r n", "-N small"],
-    ),
-    "pbs, cores": ("pbs small.toml --cores 16", ["-l select=4:ncpus=16:mpiprocs=1"]),
-    "pbs, chain": ("pbs small.toml --chain 3", ["-J 1-3%1", "-r y"]),
-    "pbs, array": ("pbs sweep.toml --array", ["-J 0-2", "-r y"]),
-    "lsf, one rank per node and a signal": (
-        "lsf small.toml",
-        ["-n 4", '-R "span[ptile=1]"', "-x", "-W 01:00", "-wa USR1", "-wt 2", "-rn", '-J "small"'],
-    ),
-    "lsf, whole minutes": ("lsf small.toml --time 00:10:01", ["-W 00:11"]),
-    "lsf, cores": ("lsf small.toml --cores 16", ['-R "affinity[core(16)]"']),
-    "lsf, again": ("lsf small.toml --requeue", ["-r", '-Q "99"']),
-    "lsf, chain": ("lsf small.toml --chain 3", ['-J "small[1-3]%1"', "-o small-%J_%I.out"]),
-    "lsf, array": ("lsf sweep.toml --array", ['-J "sweep[1-3]"']),
-}
+def test_the_time_of_lsf_is_rounded_up_to_minutes(here, capsys):
+    assert "-W 00:11" in directives(jobscript(capsys, "lsf", "small.toml", "--nodes", "4", "--time", "00:10:01"))
 
 
-@pytest.mark.parametrize("name", OPTIONS)
-def test_script_has_scheduler_options(here: Path, capsys: pytest.CaptureFixture[str], name: str) -> None:
-    words, expected = OPTIONS[name]
-    found = directives(jobscript(capsys, *words.split(), "--nodes", "4"))
-    assert [line for line in expected if line not in found] == []
-
-
-@pytest.mark.parametrize("scheduler", RENDERER["SCHEDULERS"])
-def test_script_has_no_other_scheduler_options(here: Path, capsys: pytest.CaptureFixture[str], scheduler: str) -> None:
-    text = "\n".join(directives(jobscript(capsys, scheduler, "small.toml", "--nodes", "4")))
-    for word in ("array", "-J 0", "[1-", "cpus-per-task", "ncpus", "affinity", "-Q"):
-        assert word not in text
+@pytest.mark.parametrize("words", ["--memory site", "--directive=--mem-per-cpu=2G"])
+def test_the_memory_can_be_left_to_the_site_or_a_directive(here, capsys, words):
+    found = directives(jobscript(capsys, "slurm", "small.toml", "--nodes", "4", *words.split()))
+    assert not [line for line in found if line.startswith("--mem=")]
 
 
 def test_pbs_gets_tolerance_of_failures_only_on_request(here, capsys):
@@ -128,89 +87,6 @@ def test_pbs_gets_tolerance_of_failures_only_on_request(here, capsys):
         assert main(["jobscript", "pbs", "small.toml", "--nodes", "4", *more]) == 0
         script, said = capsys.readouterr()
         assert (option in directives(script), option in said) == (bool(more), not more)
-
-
-# Arguments, and texts that the script must have, or must not have.
-CONTENT: dict[str, tuple[str, list[str], list[str]]] = {
-    "srun": (
-        "slurm small.toml",
-        [
-            "for protocol in '' pmi2 pmix",
-            "--kill-on-bad-exit=1",
-            '--ranks "$ranks" --resume',
-            "train 4 small.toml runs/small",
-        ],
-        ["mpiexec", "GOCO_JOB_END_TIME", "scontrol"],
-    ),
-    "srun with Open MPI": ("slurm small.toml --mpi pmix", ["srun --mpi=pmix "], ["pmi2"]),
-    "srun of Cray": ("slurm small.toml --mpi cray_shasta", ["srun --mpi=cray_shasta "], ["pmi2"]),
-    "memory of the site": ("slurm small.toml --memory site", [], ["#SBATCH --mem="]),
-    "memory in a directive": ("slurm small.toml --directive=--mem-per-cpu=2G", [], ["#SBATCH --mem="]),
-    "sizes of pods": (f"kubernetes {SIZES} --container a", ["memory: 64Gi", "Worker: 2", "-n 8", "THREADS=8"], []),
-    "failure in an array": (
-        "slurm sweep.toml --array --requeue",
-        ['scontrol requeue "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"'],
-        [],
-    ),
-    "mpiexec under Slurm": ("slurm small.toml --launcher mpiexec", ['mpiexec -n "$ranks"', "$out.stop"], ["exec srun"]),
-    "nodes of PBS": ("pbs small.toml", ['mpiexec --hostfile "$PBS_NODEFILE"', "+ 3600"], ["srun"]),
-    "nodes of LSF": (
-        "lsf small.toml",
-        ['mpiexec --hostfile "$LSB_DJOB_HOSTFILE"', "+ 3600", "PRTE_MCA_plm_ssh_agent=blaunch"],
-        ["srun"],
-    ),
-    "settings": ("pbs small.toml --set seed=3", ["train 4 small.toml runs/small --set seed=3\n"], []),
-    "place": ("pbs small.toml --out /data/a", ["train 4 small.toml /data/a\n"], []),
-    "image": (
-        "slurm small.toml --container goco.sif",
-        ['"$ranks" apptainer exec --bind "$PWD" goco.sif goco run', "launch 4 apptainer"],
-        [],
-    ),
-    "strong": (
-        "slurm small.toml --scaling strong --nodes 6",
-        [f"train {n} small.toml runs/small/{n}" for n in (1, 2, 4, 6)],
-        ["train 3", "n_samples"],
-    ),
-    "weak": (
-        "slurm small.toml --scaling weak --nodes 2",
-        ["runs/small/2 --set data.synthetic.n_samples=128 --set data.shards=16\n"],
-        ["train 4"],
-    ),
-    "strong scaling of a sweep": (
-        "slurm sweep.toml --array --scaling strong --nodes 3",
-        [f'train {n} runs/sweep/experiments/"$member".toml runs/sweep/runs/"$member"/{n}' for n in (1, 2, 3)],
-        ["train 4", "--set"],
-    ),
-    "strong scaling with artificial work": (
-        "slurm slow.toml --array --scaling strong --nodes 2",
-        ['runs/"$member"/1 --set inject.work_s=0.5 &&\n', 'runs/"$member"/2 --set inject.work_s=0.25\n'],
-        [],
-    ),
-    "weak scaling of a sweep": (
-        "slurm synthetic.toml --array --scaling weak --nodes 2",
-        ['runs/"$member"/2 --set data.synthetic.n_samples=8000 --set data.shards=32\n'],
-        [],
-    ),
-    "failure": ("slurm small.toml --requeue", ['scontrol requeue "$SLURM_JOB_ID"', "-lt 5"], []),
-    "sweep": (
-        "lsf sweep.toml --array",
-        ["sweep.toml --out runs/sweep --member $((LSB_JOBINDEX - 1))", 'runs/sweep/runs/"$member"'],
-        [],
-    ),
-}
-
-
-@pytest.mark.parametrize("name", CONTENT)
-def test_script_has_expected_commands(here: Path, capsys: pytest.CaptureFixture[str], name: str) -> None:
-    (here / "synthetic.toml").write_text(SWEEP.replace("rounds = 5", 'data.source = "synthetic"'))
-    (here / "slow.toml").write_text(SWEEP.replace("rounds = 5", 'inject = {kind = "slow", work_s = 0.5}'))
-    words, present, absent = CONTENT[name]
-    nodes = [] if "--nodes" in words else ["--nodes", "4"]
-    script = jobscript(capsys, *words.split(), *nodes)
-    for text in present:
-        assert text in script
-    for text in absent:
-        assert text not in script
 
 
 def test_second_line_of_script_is_its_command(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -303,8 +179,3 @@ def test_invalid_time_is_refused(text: str) -> None:
 def test_valid_time_is_parsed(text: str, seconds: int) -> None:
     assert parse_time(text) == seconds
     assert parse_time(clock(seconds)) == seconds
-
-
-@pytest.mark.parametrize("path", sorted(JOBSCRIPTS.glob("**/*.sh")), ids=lambda path: f"{path.parent.name}/{path.name}")
-def test_bash_can_parse_every_script(path: Path) -> None:
-    subprocess.run(["bash", "-n", path], check=True)

@@ -194,9 +194,10 @@ def test_launcher_starts_and_resumes_the_run(here: Path, capsys: pytest.CaptureF
     begin = int(time.time())
     code, calls = launch(mpi_job(capsys, "--cores", "16", "--time", "02:00:00"), here)
     assert code == 0
-    end = int(calls[-1].pop(5).removeprefix("GOCO_JOB_END_TIME="))
+    end = int(calls[-1].pop(6).removeprefix("GOCO_JOB_END_TIME="))
     assert 0 <= end - begin - 7200 <= 60
-    start = ["-n", "4", "env", f"PATH={here}:{os.environ['PATH']}", "OMP_NUM_THREADS=16", "goco"]
+    start = ["-n", "4", "env", f"PATH={here}:{os.environ['PATH']}", "OMP_NUM_THREADS=16"]
+    start += ["GOCO_RANKS_PER_NODE=1", "goco"]
     run = ["run", "small.toml", "--out", "runs/small", "--ranks", "4", "--resume"]
     assert calls == [[*start, "info"], [*start, *run]]
 
@@ -220,6 +221,15 @@ def test_signal_to_the_pod_reaches_the_launcher(here, capsys, words, code):
     waits = "trap 'exit 0' TERM; for i in $(seq 200); do kill $PPID; /bin/sleep 0.05; done"
     ended, calls = launch(mpi_job(capsys, *words.split()), here, RUN=waits, RUN_CODE="7")
     assert (ended, len(calls)) == (code, 2)
+
+
+@pytest.mark.parametrize(
+    ("words", "stopped_by", "code"),
+    [("--requeue", "scheduler", 143), ("--requeue", "stop_file", 0), ("", "scheduler", 0)],
+)
+def test_a_new_pod_continues_a_run_that_was_out_of_time(here, capsys, words, stopped_by, code):
+    stops = f"""mkdir a; echo '    "stopped_by": "{stopped_by}"' >a/run.json"""
+    assert launch(mpi_job(capsys, "--out", "a", *words.split()), here, RUN=stops)[0] == code
 
 
 def test_launcher_gives_up_if_workers_stay_unreachable(here: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -251,7 +261,7 @@ def test_special_characters_reach_goco(here: Path, capsys: pytest.CaptureFixture
     job = mpi_job(capsys, "--out", "runs/é $(touch pwned)", experiment=name)
     jsonschema.validate(job, SCHEMA)
     _, calls = launch(job, here)
-    assert calls[-1][7:11] == ["run", name, "--out", "runs/é $(touch pwned)"]
+    assert calls[-1][8:12] == ["run", name, "--out", "runs/é $(touch pwned)"]
     assert not (here / "pwned").exists()
 
 

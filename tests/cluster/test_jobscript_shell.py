@@ -35,7 +35,6 @@ LAUNCHER = """\
 trap 'echo usr1 >>signals; exit "${behaviour#signal }"' USR1
 behaviour=$(cat behaviour)
 [[ $1 = ${WORKS:-*} ]] || exit 2
-[[ $* = *getconf* ]] && exec printf '%s\\n' ${SIZES-}
 [[ $* = *" goco "* ]] || exit 0
 while [ "$1" != goco ]; do shift; done
 printf '%s\\0' "$OMP_NUM_THREADS" "$@" >call
@@ -68,6 +67,7 @@ class Shell:
         self.replace(mpiexec=LAUNCHER, srun=LAUNCHER, scontrol='echo "$@" >>requeued', squeue="")
         self.replace(sleep=f"exec {shutil.which('sleep')} 0.001")
         (directory / "small.toml").write_text(EXPERIMENT)
+        (directory / "nodes").write_text("a\nb\nc\nd\n")
 
     def replace(self, **programs: str) -> None:
         for name, text in programs.items():
@@ -142,9 +142,8 @@ def test_script_prints_job_info_and_runs_goco(shell: Shell, scheduler: str) -> N
     assert (code, said) == (0, "")
     assert [line.split()[0] for line in printed.splitlines()[:5]] == ["date", "host", "job", "revision", "threads"]
     assert "17" in printed.splitlines()[2]
-    threads = {"slurm": "5"}.get(scheduler, str(len(os.sched_getaffinity(0))))
     run = ["run", "small.toml", "--out", "runs/small", "--ranks", "4", "--resume"]
-    assert shell.calls() == [[threads, "goco", "info"], [threads, "goco", *run]]
+    assert shell.calls() == [["", "goco", "info"], ["", "goco", *run]]
 
 
 @pytest.mark.parametrize("scheduler", ENVIRONMENT)
@@ -170,9 +169,35 @@ def test_script_returns_exit_code_of_the_run(shell: Shell, scheduler: str) -> No
     assert sum(call[2] == "run" for call in shell.calls()) == 2  # larger runs were not started
 
 
-def test_runs_of_scaling_study_follow_each_other(shell: Shell) -> None:
-    assert shell.run("slurm", "small.toml", "--scaling", "strong")[0] == 0
-    assert [call[7] for call in shell.calls() if call[2] == "run"] == ["1", "2", "4"]
+SWEEP = 'ranks = 4\nmode = "mpi"\n[base]\nrounds = 5\n{}\n[grid]\nseed = [0, 1, 2]\n'
+# The options of a job on four nodes, and for each of its runs the ranks, the directory and the settings.
+SERIES = {
+    "strong": ("small.toml --scaling strong", ["1 runs/small/1", "2 runs/small/2", "4 runs/small/4"]),
+    "two ranks per node": ("small.toml --scaling strong --ranks-per-node 2 --out a", ["2 a/2", "4 a/4", "8 a/8"]),
+    "weak": (
+        "small.toml --scaling weak --out a",
+        [f"{n} a/{n} data.synthetic.n_samples={64 * n} data.shards={8 * n}" for n in (1, 2, 4)],
+    ),
+    "a sweep": ("slow.toml --array --out a", ["4 a/runs/second"]),
+    "a sweep with artificial work": (
+        "slow.toml --array --scaling strong --out a",
+        [f"{n} a/runs/second/{n} inject.work_s={0.5 / n}" for n in (1, 2, 4)],
+    ),
+    "a growing sweep": (
+        "synthetic.toml --array --scaling weak --out a",
+        [f"{n} a/runs/second/{n} data.synthetic.n_samples={4000 * n} data.shards={16 * n}" for n in (1, 2, 4)],
+    ),
+}
+
+
+@pytest.mark.parametrize("name", SERIES)
+def test_the_runs_of_a_job_follow_each_other(shell, name):
+    Path("synthetic.toml").write_text(SWEEP.format('data.source = "synthetic"'))
+    Path("slow.toml").write_text(SWEEP.format('inject = {kind = "slow", work_s = 0.5}'))
+    shell.replace(goco='[ "${!#}" = 1 ] && echo second')  # names the member
+    words, expected = SERIES[name]
+    assert shell.run("slurm", *words.split(), SLURM_ARRAY_JOB_ID="16", SLURM_ARRAY_TASK_ID="1")[0] == 0
+    assert [" ".join([call[7], call[5], *call[10::2]]) for call in shell.calls() if call[2] == "run"] == expected
 
 
 @pytest.mark.parametrize("words", ["pbs small.toml", "lsf small.toml"])
@@ -261,9 +286,9 @@ def test_srun_takes_the_first_protocol_that_works(shell, works, chosen):
     assert (code, printed.split()[-1], shell.calls()[-1][2]) == (0, chosen, "run")
 
 
-def test_ranks_of_a_node_divide_its_cores(shell):
-    assert shell.run("slurm", "small.toml", "--ranks-per-node", "2", "--scaling", "strong")[0] == 0
-    assert [(call[0], call[7]) for call in shell.calls()[1:]] == [("2", "2"), ("2", "4"), ("2", "8")]
+def test_the_log_says_if_no_launcher_starts_the_ranks(shell):
+    code, _, said = shell.run("slurm", "small.toml", WORKS="none")
+    assert (code, "neither srun nor mpiexec" in said) == (2, True)
 
 
 @pytest.mark.parametrize("scheduler", ["pbs", "lsf"])
@@ -272,11 +297,11 @@ def test_ranks_of_a_node_divide_its_cores(shell):
     [("2 2", 16, "numa"), ("8 8", 16, "none"), ("2 2", 4, "none"), ("2 8", 16, "none")],
 )
 def test_mpiexec_binds_ranks_that_fill_one_domain_each(shell, scheduler, domains, n_cores, binding):
-    shown = "$PRTE_MCA_hwloc_default_binding_policy $PALS_CPU_BIND ${HYDRA_BINDING:-none} $OMP_NUM_THREADS"
-    shell.replace(grep=f"seq {domains[0]}", nproc=f"echo {n_cores}", getconf="echo 16")
+    shown = "$PRTE_MCA_hwloc_default_binding_policy $PALS_CPU_BIND $HYDRA_BINDING ${I_MPI_PIN_DOMAIN:-none}"
+    shell.replace(grep=f'[ "$1" = -ls ] && seq {domains[0]}', nproc=f"echo {n_cores}", getconf="echo 16")
     shell.replace(mpiexec=f"[[ $* = *cpulist* ]] && printf '%s\\n' {domains}; echo {shown} >binding")
     assert shell.run(scheduler, "small.toml", "--ranks-per-node", "2")[0] == 0
-    assert (shell.directory / "binding").read_text().split() == [*[binding] * 3, str(n_cores // 2)]
+    assert (shell.directory / "binding").read_text().split() == [binding] * 4
 
 
 def test_srun_gives_each_rank_of_a_node_successive_cores(shell):
@@ -293,25 +318,15 @@ def test_srun_does_not_leave_binding_to_the_site(shell, chosen, binding):
     assert f"--cpu-bind={binding}" in (shell.directory / "options").read_text().split()
 
 
-@pytest.mark.parametrize("words", ["slurm", "slurm --launcher mpiexec", "pbs", "lsf"])
-@pytest.mark.parametrize(("options", "threads"), [("", "32"), ("--ranks-per-node 2", "16"), ("--prologue own", "40")])
-def test_threads_fit_the_smallest_node(shell, words, options, threads):
-    shell.replace(nproc="echo 48")
-    (shell.directory / "own").write_text("OMP_NUM_THREADS=40\n")
-    sizes = {"SLURM_JOB_CPUS_PER_NODE": "48,32(x2),128", "SIZES": "Welcome 48 32 32 128"}
-    shell.run(*words.split(), "small.toml", *options.split(), **sizes)
-    assert shell.calls()[-1][0] == threads
-
-
 @pytest.mark.parametrize("scheduler", ["pbs", "lsf"])
 def test_a_launcher_that_hangs_after_a_question_does_not_hold_up_the_job(shell, scheduler):
     # The time limit is over as soon as the launcher has answered.
     limit = 'while [ "$1" != mpiexec ]; do shift; done; "$@" & read -r <answered; kill -KILL $!'
-    hangs = '[[ $* = *" goco "* ]] || { echo 8; echo >answered; kill -STOP $$; }\n'
+    hangs = "[[ $* != *cpulist* ]] || { echo 8; echo >answered; kill -STOP $$; }\n"
     os.mkfifo(shell.directory / "answered")
     shell.replace(timeout=limit, mpiexec=hangs + LAUNCHER, grep="seq 2", nproc="echo 16", getconf="echo 16")
     assert shell.run(scheduler, "small.toml", "--ranks-per-node", "2")[0] == 0
-    assert shell.calls()[-1][:3] == ["4", "goco", "run"]
+    assert shell.calls()[-1][2] == "run"
 
 
 def ended(*lines: str) -> str:
@@ -374,6 +389,59 @@ def test_files_are_read_after_every_tenth_pause(shell):
     outlast = 'until [ "$(grep -c look events)" -ge 3 ]; do :; done'
     shell.run("pbs", "small.toml", behaviour=record() + "touch events; " + outlast)
     assert Path("events").read_text().split("look")[1].split() == ["pause"] * 10
+
+
+def stopped(by: str, n_rounds: int) -> str:
+    """Return the shell code with which a run of two ranks stops."""
+    return record(stopped_by=by, rounds=[n_rounds, n_rounds])
+
+
+SOON, LATER = "$(($(date +%s) + 100))", "$(($(date +%s) + 3000))"
+# The behaviour of a run that had done 5 rounds; Slurm's end and preemption of the job; its exit code; whether it
+# is requeued.
+STOPS = {
+    "the time limit": (stopped("scheduler", 6), f"{SOON} N/A", 1, True),
+    "the signal before it": (stopped("signal", 6), f"{SOON} N/A", 1, True),
+    "no progress until then": (stopped("scheduler", 5) + "echo >>$out/run.json", f"{SOON} N/A", 1, False),
+    "a preemption": (stopped("signal", 6), f"{LATER} 1700000000", 1, True),
+    "a preemption at the start": ("exit 143", f"{LATER} 1700000000", 143, True),
+    "a signal of the user": (stopped("signal", 6), f"{LATER} N/A", 0, False),
+    "a job without a time limit": (stopped("signal", 6), "NONE N/A", 0, False),
+    "the stop file": (stopped("stop_file", 6), f"{SOON} N/A", 0, False),
+    "a limit of the experiment": (stopped("time_limit_s", 6), f"{SOON} N/A", 0, False),
+    "the last round": (stopped("rounds", 6), f"{SOON} 1700000000", 0, False),
+    "divergence": (record(problem="diverged", rounds=[6, 6]) + "exit 1", f"{SOON} N/A", 1, False),
+    "scancel": (stopped("signal", 6) + 'kill -TERM "$(cat script.pid)"', f"{SOON} N/A", 0, False),
+}
+
+
+@pytest.mark.parametrize("name", STOPS)
+def test_only_a_run_that_the_scheduler_has_stopped_is_requeued(shell, name):
+    behaviour, facts, code, is_requeued = STOPS[name]
+    Path("site.sh").write_text("echo $$ >script.pid; out=runs/small; " + stopped("signal", 5))
+    shell.replace(squeue=f'[[ $* = *EndTime* ]] && echo "{facts}" || echo 4')
+    assert shell.run("slurm", "small.toml", "--requeue", "--prologue", "site.sh", behaviour=behaviour)[0] == code
+    assert shell.requeued() == ["requeue 17"] * is_requeued
+
+
+def test_restarts_with_progress_have_no_limit_and_are_no_failures(shell):
+    words = "slurm", "small.toml", "--requeue"
+    shell.replace(squeue=f'[[ $* = *EndTime* ]] && echo "{SOON} N/A" || echo 4')
+    for n_restarts in range(7):
+        shell.run(*words, behaviour=stopped("scheduler", n_restarts + 1), SLURM_RESTART_COUNT=str(n_restarts))
+    shell.replace(squeue=f'[[ $* = *EndTime* ]] && echo "{LATER} N/A" || echo 4')
+    shell.keep_checkpoint()
+    shell.run(*words, behaviour="137", SLURM_RESTART_COUNT="7")
+    assert len(shell.requeued()) == 8
+
+
+@pytest.mark.parametrize(
+    ("words", "codes"), [("lsf", [99, 1]), ("pbs", [1, 1]), ("pbs --chain 3", [0, 1])], ids=["lsf", "pbs", "chain"]
+)
+def test_other_schedulers_end_a_job_that_is_out_of_time_with_an_error(shell, words, codes):
+    words = *words.split(), "small.toml", "--requeue"
+    behaviours = stopped("scheduler", 6), stopped("scheduler", 6) + "echo >>$out/run.json"
+    assert [shell.run(*words, behaviour=one, PBS_ARRAY_INDEX="1")[0] for one in behaviours] == codes
 
 
 @pytest.mark.parametrize(

@@ -6,12 +6,11 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
 import pytest
-import slurm
 import watched
 from nodes import Nodes, NodesError, missing
 from throttle import DutyCycle, processor_time_s
@@ -21,7 +20,7 @@ from wire import Line
 from goco_mpi.record.run_directory import read_run
 from goco_mpi.simulate.replay_run import replay
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("emulation")]
 
 EXPERIMENT = """
 rounds = 100000
@@ -46,14 +45,6 @@ timeline = true
 PUSH_PULL = ["method.kind=push_pull", "method.learning_rate_scale=2"]
 AT_FAULT = 2
 LIMIT_S = 60.0
-
-
-@pytest.fixture(autouse=True)
-def possible(need: Callable[[str | None], None], required: bool) -> None:
-    if required and missing() is not None:
-        slurm.install(["iproute2"])
-        missing.cache_clear()
-    need(missing())
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import jobs
 import pytest
 import slurm
 
-STANDIN = jobs.REPOSITORY / "tests" / "cluster" / "standins" / "ssh"
+STANDINS = [jobs.REPOSITORY / "tests" / "cluster" / "standins" / name for name in ("ssh", "apptainer")]
 
 pytestmark = pytest.mark.cluster
 
@@ -20,6 +20,5 @@ def test_shellcheck_finds_nothing(need: Callable[[str | None], None], required: 
         slurm.install(["shellcheck"])
     need(None if shutil.which("shellcheck") else "no shellcheck: apt-get install shellcheck")
     scripts = sorted((jobs.REPOSITORY / "jobscripts").glob("**/*.sh"))
-    assert len(scripts) == 23
-    ended = subprocess.run(["shellcheck", *scripts, STANDIN], capture_output=True, text=True)
+    ended = subprocess.run(["shellcheck", *scripts, *STANDINS], capture_output=True, text=True)
     assert ended.returncode == 0, ended.stdout

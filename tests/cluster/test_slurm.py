@@ -69,17 +69,20 @@ def test_a_job_trains_on_four_nodes(cluster: Slurm, place: Path) -> None:
     assert (place / "runs" / "train" / "run.json").read_bytes() == before
 
 
-def test_an_own_program_runs_on_all_nodes_with_a_limit(cluster, place):
-    (place / "my fit.py").write_text(
-        "import os, sys\nfrom mpi4py import MPI\n"
-        "limits = MPI.COMM_WORLD.allgather(os.environ['GOCO_SHUTDOWN_S'])\n"
-        "print(f'{sys.argv[1:]} {limits}')\n"
-    )
-    with (place / "site.sh").open("a") as site:
-        site.write("export SLURM_MPI_TYPE=pmi2\n")
-    job = cluster.submit("own_program.sh", "my fit.py", "a b", cwd=place)
-    assert cluster.wait(job) == {job: "COMPLETED"}, output(place, "program", job)
-    assert output(place, "program", job).count("['a b'] ['600', '600', '600', '600']") == 4
+@pytest.mark.parametrize(
+    ("options", "facts"),
+    [
+        ("--time 1:59:30 --directive=--comment=fast", "TimeLimit=02:00:00 Comment=fast Requeue=0 OverSubscribe=NO"),
+        ("--cores 2 --ranks-per-node 2 --memory 1gb --requeue", "NumTasks=8 CPUs/Task=1 MinMemoryNode=1G Requeue=1"),
+        ("--chain 3", "ArrayTaskId=1-3%1"),
+    ],
+)
+def test_slurm_understands_the_request(cluster, place, options, facts):
+    goco(cluster, place, f"jobscript slurm experiments/train.toml --nodes 4 {options} >job.sh")
+    job = cluster.submit("--hold", "job.sh", cwd=place)
+    shown = cluster.run("scontrol", "show", "job", job, cwd=place).stdout.split()
+    cluster.run("scancel", job, cwd=place)
+    assert set(facts.split()) <= set(shown)
 
 
 def test_an_array_runs_the_members_of_a_sweep(cluster: Slurm, place: Path) -> None:
@@ -142,7 +145,7 @@ def test_the_page_on_studies_leads_to_both_figures(large_cluster: Slurm, place: 
 @pytest.mark.parametrize("kind", ["none", "pmix"])
 def test_a_wrong_srun_protocol_is_rejected_with_advice(cluster: Slurm, place: Path, kind: str) -> None:
     script = place / "slurm" / "train.sh"
-    jobs.change(script, ("exec srun", f"exec srun --mpi={kind}"), ("in '' pmi2 pmix", "in"))
+    jobs.change(script, ("exec srun", f"exec srun --mpi={kind}"), ("in '' pmi2 pmix mpiexec", "in ''"))
     job = cluster.submit("slurm/train.sh", cwd=place)
     assert cluster.wait(job) == {job: "FAILED"}
     said = output(place, "train", job)
@@ -257,7 +260,7 @@ def begin_rounds(cluster: Slurm, place: Path, *changes: tuple[str, str]) -> str:
         'checkpoint.every = 1\nstop.shutdown_s = 3\ninject = {kind = "delays", work_s = 0.1}\n'
     )
     goco(cluster, place, "jobscript slurm cancer.toml --nodes 3 --mpi pmi2 --requeue --prologue site.sh >job.sh")
-    jobs.change(place / "job.sh", ("(launch 3 goco info)", ""), *changes)
+    jobs.change(place / "job.sh", ('(launch 3 "${goco[@]}" info)', ""), *changes)
     job = cluster.submit("job.sh", cwd=place)
     cluster.wait_for(lambda: list(place.glob("runs/*.checkpoints/*/complete.json")), "the rounds did not begin", 60)
     return job

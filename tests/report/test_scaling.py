@@ -208,3 +208,16 @@ def test_a_trace_is_named_but_not_times_that_meet_by_chance(tmp_path):
             write(tmp_path / f"b/{n_ranks}-{seconds}", n_ranks, 1.0, simulated=True, simulate=keys)
     assert "simulate.trace are not divided" in read_study([tmp_path / "a"], 0.01).notes[0]
     assert not read_study([tmp_path / "b"], 0.01).notes
+
+
+@pytest.mark.parametrize("n_shared", [0, 1, 12])
+def test_runs_whose_ranks_shared_a_node_are_named(tmp_path, n_shared):
+    write(tmp_path / "apart", 2, 1.0, environment={"ranks_on_node": [1, 1]})
+    write(tmp_path / "alone", 1, 2.0, environment={"ranks_on_node": [1]})
+    for seed in range(n_shared):
+        write(tmp_path / f"{seed:02}", 3, 1.0, seed=seed, environment={"ranks_on_node": [1, 2, 2]})
+    notes = "".join(read_study([tmp_path], 0.01).notes)
+    assert [path.name for path in sorted(tmp_path.iterdir()) if str(path) in notes] == [
+        f"{seed:02}" for seed in range(min(n_shared, 10))
+    ]
+    assert ("and 2 more runs" in notes) == (n_shared == 12)

@@ -12,8 +12,6 @@ MARGIN_S = 120
 """Seconds before the time limit at which the scheduler sends a signal. It may be 60 s early or 30 s late."""
 MPIEXEC, SRUN = "mpiexec", "srun"
 MAX_RESTARTS = 5
-ALL_CORES = "$(env -u OMP_NUM_THREADS nproc)"
-"""Shell expression for the cores that a script may use. nproc would print that variable, which schedulers set."""
 SITE = "site"
 """Value of ``--memory`` for no request: some sites refuse jobs that make one."""
 
@@ -63,9 +61,9 @@ class Job:
     chain : int
         Number of jobs that resume the same run one after the other; 1 without a chain.
     requeue : bool
-        Whether the job starts again after a failure.
-    container : tuple of str
-        Program and image, such as ``("apptainer", "goco.sif")``; empty without a container.
+        Whether the job starts again after a failure, or after the scheduler has stopped it.
+    container : str
+        Image, such as ``goco.sif``; empty without a container.
     prologue : str
         File that the script sources first; empty for none.
     directives : tuple of str
@@ -73,6 +71,8 @@ class Job:
     memory : str
         Memory of each node, such as ``64G``; `SITE` for no request; empty for all, where the scheduler offers that.
     ranks_per_node : int
+    inputs : tuple of str
+        Files and directories with the data of the runs. A container must see them.
 
     Raises
     ------
@@ -97,6 +97,7 @@ class Job:
     directives: tuple[str, ...] = ()
     memory: str = ""
     ranks_per_node: int = 1
+    inputs: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         check_range("--nodes", self.nodes, 1, 2**20)
@@ -170,20 +171,22 @@ class Scheduler:
         Shell expression for the index in the job array, from 0.
     job : str
         Shell string with the id of the job and, if the scheduler reports it, the number of restarts.
-    cores : str
-        Shell expression for the number of cores that the job has on its smallest node, or else `ALL_CORES`.
+    resume : callable (Job) -> list of str
+        Shell code that puts a job back into the queue, after the scheduler has stopped it.
+    settings : callable (Job) -> list of str
+        Shell code with the scheduler's settings for the ranks. It follows the prologue.
     hostfile : str
-        Options of mpiexec that name the nodes of the job; empty if every MPI finds them itself.
+        Variable with the name of the file that lists the nodes of the job; empty if every MPI finds them itself.
     remote_shell : str
         Command that starts a process on another node of the job, if ssh may be forbidden; empty for ssh.
     reports_end : bool
         Whether a job can ask the scheduler for its time limit.
+    read_end : callable (Job) -> list of str
+        Shell code that sets ``ends_at`` to the end of the job in Unix seconds, and ``preempted`` if it is preempted.
     requeue : callable (Job) -> list of str
         Shell code that puts a failed job back into the queue, at most `MAX_RESTARTS` times; None if there is none.
     exclude : callable (Job) -> list of str
         Shell code that keeps the requeued job, and the rest of its array, off the hosts in ``$absent``.
-    tolerance : str
-        Shell code that keeps the ranks running when the scheduler marks another node as down.
     guard : callable (Job, str) -> str
         Shell code that ends such a job if the script cannot, given the run directories; None if the scheduler does.
         It defines ``has_lost_node``.
@@ -198,13 +201,14 @@ class Scheduler:
     directory: str
     index: str
     job: str
-    cores: str = ALL_CORES
+    resume: Callable[[Job], list[str]]
+    settings: Callable[[Job], list[str]] = lambda job: []
     hostfile: str = ""
     remote_shell: str = ""
     reports_end: bool = False
+    read_end: Callable[[Job], list[str]] = lambda job: ["ends_at=$GOCO_JOB_END_TIME"]
     requeue: Callable[[Job], list[str]] | None = None
     exclude: Callable[[Job], list[str]] = lambda job: []
-    tolerance: str = ""
     guard: Callable[[Job, str], str] | None = None
     notices: Callable[[Job], list[str]] = lambda job: []
 

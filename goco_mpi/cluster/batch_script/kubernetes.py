@@ -16,6 +16,7 @@ from pathlib import PurePosixPath
 from goco_mpi.cluster.batch_script.job import MAX_RESTARTS, Job, Run
 from goco_mpi.cluster.batch_script.supervise import SUPERVISE
 from goco_mpi.errors import InputError, check_one_of
+from goco_mpi.mpi.cores import RANKS_PER_NODE
 
 KUBERNETES = "kubernetes"
 IMPLEMENTATIONS = {"mpich": "MPICH", "openmpi": "OpenMPI"}
@@ -133,13 +134,15 @@ def _script(job: Job, cores: int) -> list[str]:
             "export OMPI_ALLOW_RUN_AS_ROOT=1 OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1",
             "export PRTE_MCA_prte_keep_fqdn_hostnames=true",
         ]
-    variables = f'env PATH="$PATH" OMP_NUM_THREADS={cores}'
+    variables = f'env PATH="$PATH" OMP_NUM_THREADS={cores} {RANKS_PER_NODE}={job.ranks_per_node}'
     start = f'{variables} GOCO_JOB_END_TIME="$end" goco'
     runs: list[str] = []
     for run in job.runs:
         command = f"{launch} -n {run.n_ranks} {start} {_arguments(job.experiment, run)}"
         runs += ['[ -z "$stopped" ] || exit 143'] if runs else []  # an evicted pod has not finished its series
         runs += [f"out={_quoted(run.out)}", f"supervise {command} || exit"]
+    if job.requeue:
+        runs.append("case $unfinished in signal | scheduler) exit 143 ;; esac # a new pod continues the run")
     return [
         *lines,
         f"tries={MAX_TRIES}",

@@ -28,8 +28,15 @@ def directives(job: Job) -> list[str]:
         "-wa USR1",
         f"-wt {MARGIN_S // 60}",
         f"-o {job.name}-{'%J_%I' if job.is_array else '%J'}.out",
-        # -r restarts the job after the failure of a node, -Q after that of a rank.
+        # -r restarts the job after the failure of a node, -Q after that of a rank or at the time limit.
         *(["-r", f'-Q "{REQUEUE_CODE}"'] if job.requeue else ["-rn"]),
+    ]
+
+
+def _settings(job: Job) -> list[str]:
+    return [
+        "# The other ranks go on if a node is marked as down.",
+        'export LSB_DJOB_COMMFAIL_ACTION="${LSB_DJOB_COMMFAIL_ACTION:-IGNORE_COMMFAIL}"',
     ]
 
 
@@ -49,7 +56,8 @@ LSF = Scheduler(
     index="$((LSB_JOBINDEX - 1))",
     job="$LSB_JOBID",
     requeue=_requeue,
-    tolerance='export LSB_DJOB_COMMFAIL_ACTION="${LSB_DJOB_COMMFAIL_ACTION:-IGNORE_COMMFAIL}"',
-    hostfile='--hostfile "$LSB_DJOB_HOSTFILE"',
+    resume=lambda job: [f"exit {REQUEUE_CODE}"],
+    settings=_settings,
+    hostfile="LSB_DJOB_HOSTFILE",
     remote_shell="blaunch",
 )

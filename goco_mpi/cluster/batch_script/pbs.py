@@ -27,6 +27,12 @@ def directives(job: Job) -> list[str]:
     ]
 
 
+def _resume(job: Job) -> list[str]:
+    """Return a message instead: only an operator may requeue a job of PBS. In a chain, the next job continues."""
+    message = 'echo "goco: the run is unfinished, and PBS cannot requeue it. Submit the job again, or use --chain." >&2'
+    return [*([f'[ "$PBS_ARRAY_INDEX" -eq {job.chain} ] || exit 0'] if job.chain > 1 else []), message]
+
+
 def _notices(job: Job) -> list[str]:
     missing = [option for option, value in (("--cores", job.cores), ("--memory", job.memory)) if not value]
     notice = (
@@ -51,6 +57,7 @@ PBS = Scheduler(
     directory="PBS_O_WORKDIR",
     index='"$PBS_ARRAY_INDEX"',
     job="$PBS_JOBID",
+    resume=_resume,
     notices=_notices,
-    hostfile='--hostfile "$PBS_NODEFILE"',
+    hostfile="PBS_NODEFILE",
 )

@@ -8,11 +8,13 @@ https://slurm.schedmd.com/sbatch.html, https://slurm.schedmd.com/srun.html
 from __future__ import annotations
 
 import re
+import shlex
 
 from goco_mpi.cluster.batch_script.job import MARGIN_S, MAX_RESTARTS, MPIEXEC, SRUN, Job, Scheduler, clock
 
 GUARD_PAUSE_S, GUARD_LOOKS = 10, 6
 """A run has ended if its claim stays the same for so many looks. A script that still runs ends the job sooner."""
+_IGNORE_TERM = "trap '' TERM # Slurm sends it to a requeued job"
 
 
 def directives(job: Job) -> list[str]:
@@ -48,16 +50,52 @@ def _own_id(job: Job) -> str:
     return '"${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"' if job.is_array else '"$SLURM_JOB_ID"'
 
 
-def _requeue(job: Job) -> list[str]:
-    return [
-        "trap '' TERM # Slurm sends it to a requeued job",
-        f'[ "${{SLURM_RESTART_COUNT:-0}}" -lt {MAX_RESTARTS} ] && scontrol requeue {_own_id(job)}',
+def _settings(job: Job) -> list[str]:
+    lines = [
+        "export SLURM_EXPORT_ENV=ALL # after sbatch --export=NONE, the ranks would get no variables",
+        # It also reaches the srun that mpiexec calls. srun refuses the value 1.
+        "export SLURM_NO_KILL=set # the other ranks go on if a node is marked as down",
     ]
+    if job.requeue:
+        restarts = shlex.quote(_restarts_file(job))
+        lines += [
+            "# Restarts after the scheduler has stopped the job do not count as failures.",
+            f'failures=$((${{SLURM_RESTART_COUNT:-0}} - $(cat -- {restarts} 2>/dev/null | grep -cx "$SLURM_JOB_ID")))',
+        ]
+    return lines
+
+
+def _restarts_file(job: Job) -> str:
+    return f"{job.runs[-1].out}.restarts"
+
+
+def _read_end(job: Job) -> list[str]:
+    """Return the question to Slurm. With a grace time, a preempted job is not signalled, but only its ranks."""
+    return [
+        f"facts=$(SLURM_TIME_FORMAT=%s squeue -h -j {_own_id(job)} -O EndTime,PreemptTime)",
+        'read -r ends_at preempted <<<"$facts"',
+        "[[ $ends_at = [1-9]* ]] || ends_at=$((2 ** 62))",
+        "[[ $preempted = [1-9]* ]] || preempted=''",
+    ]
+
+
+def _resume(job: Job) -> list[str]:
+    return [
+        'echo "goco: the scheduler has stopped the run. The job is requeued, and continues it."',
+        f'echo "$SLURM_JOB_ID" >>{shlex.quote(_restarts_file(job))}',
+        _IGNORE_TERM,
+        f"scontrol requeue {_own_id(job)}",
+    ]
+
+
+def _requeue(job: Job) -> list[str]:
+    return [_IGNORE_TERM, f'[ "$failures" -lt {MAX_RESTARTS} ] && scontrol requeue {_own_id(job)}']
 
 
 def _guard(job: Job, outs: str) -> str:
     """Return the code that starts the guards. They are a step of their own, as an abort kills that of the ranks."""
     restart = f'grep -qsx 0 -- "${{!#}}.ended" || {{ {_requeue(job)[-1]}; }}\n    ' if job.requeue else ""
+    variables = "n_nodes=$n_nodes failures=$failures" if job.requeue else "n_nodes=$n_nodes"
     return f"""\
 # shellcheck disable=SC2317,SC2329 # it is called on other nodes
 has_lost_node() {{ [ "$(squeue -h -j {_own_id(job)} -o %D)" -lt "$n_nodes" ]; }} 2>/dev/null
@@ -77,7 +115,7 @@ guard() {{ # guard OUT...: end a job that has lost a node, once no run renews it
 n_nodes=${{SLURM_JOB_NUM_NODES:-{job.nodes}}}
 export SLURM_OVERLAP=1 # the guards share their cores with the ranks
 srun --job-name=guard --mpi=none --nodes=2 --ntasks=2 --ntasks-per-node=1 --mem=0 --gres=none --kill-on-bad-exit=0 \\
-    bash -c "n_nodes=$n_nodes; $(declare -f has_lost_node guard)"'; guard "$@"' - {outs} &>/dev/null &
+    bash -c "{variables}; $(declare -f has_lost_node guard)"'; guard "$@"' - {outs} &>/dev/null &
 """
 
 
@@ -108,10 +146,11 @@ SLURM = Scheduler(
     directory="SLURM_SUBMIT_DIR",
     index='"$SLURM_ARRAY_TASK_ID"',
     job="$SLURM_JOB_ID, restarted ${SLURM_RESTART_COUNT:-0} times",
-    cores="""$(tr , '\\n' <<<"$SLURM_JOB_CPUS_PER_NODE" | cut -d'(' -f1 | sort -n | head -n 1)""",  # 48,32(x3)
+    resume=_resume,
+    settings=_settings,
     reports_end=True,
+    read_end=_read_end,
     requeue=_requeue,
     exclude=_exclude,
-    tolerance="export SLURM_NO_KILL=set",  # also for the srun that mpiexec calls; srun refuses the value 1
     guard=_guard,
 )

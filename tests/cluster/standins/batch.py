@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import re
 import shlex
@@ -11,7 +12,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
+NODES = Path(os.environ["NODES"])
+"""The directory of the emulated nodes. Jobs run on node1, node2, ..."""
 GRACE_S = 10.0
 """From the first signal at the limit to the last."""
 
@@ -46,23 +48,40 @@ def environment() -> dict[str, str]:
         "LOGNAME": "root",
         "USER": "root",
         "SHELL": "/bin/bash",
-        "PATH": f"{HERE}:/usr/bin:/bin",  # of ssh there is a stand-in too
+        "PATH": f"{NODES}:/usr/bin:/bin",
     }
+
+
+def _signal_all(number: int) -> None:
+    """Send a signal to each process of a job, on all its nodes."""
+    mark = bytes(NODES)  # it is in the PATH of all of them
+    for path in Path("/proc").glob("[0-9]*/environ"):
+        with contextlib.suppress(OSError):
+            if int(path.parent.name) != os.getpid() and mark in path.read_bytes():
+                os.kill(int(path.parent.name), number)
 
 
 def run(script: Path, variables: dict[str, str], directory: Path, output: Path, limit_s: float) -> int:
     """Run a job in a session of its own, which is ended whole at its limit; SIGUSR1 to this process goes to all of it.
+
+    SIGINT goes to each process on each node, as the first signal of LSF's bkill does.
 
     Returns
     -------
     int
         The job's exit code.
     """
-    with output.open("wb") as file:
+    with output.open("ab") as file:
         job = subprocess.Popen(
-            ["/bin/bash", script], env=variables, cwd=directory, stdout=file, stderr=file, start_new_session=True
+            [NODES / "node1", "/bin/bash", script],
+            env=variables,
+            cwd=directory,
+            stdout=file,
+            stderr=file,
+            start_new_session=True,
         )
     signal.signal(signal.SIGUSR1, lambda *_: os.killpg(job.pid, signal.SIGUSR1))
+    signal.signal(signal.SIGINT, lambda *_: _signal_all(signal.SIGINT))
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # the job ends with this process
     try:
         return job.wait(limit_s)

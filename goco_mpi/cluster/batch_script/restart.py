@@ -1,0 +1,60 @@
+"""The shell code of ``--requeue``, which puts a job with an unfinished run back into the queue.
+
+A job that the scheduler has stopped starts again as long as it makes progress. A job that has failed starts again
+`MAX_RESTARTS` times. Divergence and invalid input are not requeued, as they would recur.
+
+The signal before the time limit is the one with which a user stops a job. Only the remaining time tells them apart.
+"""
+
+from __future__ import annotations
+
+from goco_mpi.cluster.batch_script.job import MARGIN_S, Job, Scheduler
+
+LAST_S = MARGIN_S + 70
+"""A signal in the last so many seconds of a job comes from the scheduler, which may send it a minute early."""
+
+
+def before_runs(outs: str) -> str:
+    """Render the count of the rounds that earlier jobs have done, given the run directories."""
+    return f"""\
+outs=({outs})
+rounds_done() {{ # by all ranks in all runs
+    cat -- "${{outs[@]/%//run.json}}" 2>/dev/null |
+        awk '/^    "rounds": \\[/, /\\]/ {{ sum += $1 }} END {{ print sum + 0 }}'
+}}
+rounds_before=$(rounds_done)
+"""
+
+
+def after_runs(job: Job, scheduler: Scheduler) -> str:
+    """Render the restart. It reads the exit code of the last run from ``code``, and sets that of the job."""
+    return f"""\
+# A run that the scheduler has stopped starts again while it makes progress. One that a user has stopped does not.
+timed_out='' preempted=''
+if [[ -z $cancelled && ($code -gt 2 || ($code -eq 0 && -n $unfinished && $unfinished$stopped != stop_file)) ]]; then
+    {_lines(scheduler.read_end(job))}
+    [[ $unfinished != scheduler && $(($(date +%s) + {LAST_S})) -lt $ends_at ]] || timed_out=yes
+    [[ -z $timed_out$preempted || $code -ne 0 ]] || code=1 # the job has not done its work
+fi
+if [[ -n $timed_out$preempted && $(rounds_done) -gt $rounds_before ]]; then
+    {_lines(scheduler.resume(job))}
+{_after_failure(job, scheduler)}\
+elif [ -n "$timed_out" ]; then
+    echo "goco: the job has reached its time limit without progress, and does not start again. Raise --time." >&2
+fi"""
+
+
+def _after_failure(job: Job, scheduler: Scheduler) -> str:
+    if scheduler.requeue is None:
+        return ""
+    lost = "$absent$(has_lost_node && echo yes)" if scheduler.guard and job.nodes > 1 else "$absent"
+    return f"""\
+elif saved=$(ls -- "$out"{{,/}}.checkpoints/*/complete.json 2>/dev/null); [ -n "$preempted" ] ||
+    [[ -z $stopped && (($code -ne 0 && -n {lost}) || ($code -gt 2 && -n $saved)) ]]; then
+    # The job was preempted at its start, has lost a node, or has lost a rank (code above 2) after a checkpoint.
+    {_lines(scheduler.requeue(job))}
+"""
+
+
+def _lines(lines: list[str]) -> str:
+    return "\n    ".join(lines)
