@@ -176,6 +176,12 @@ def test_a_disk_that_is_slow_for_all_is_awaited(size, disk):
     assert not verdicts(members)
 
 
+@pytest.mark.parametrize(("size", "probe_s"), [(2, 3.0), (8, 3.0), (16, 6.0)])
+def test_a_writer_on_a_loaded_disk_is_awaited_beside_any_number_of_ranks(size, probe_s):
+    members = run(Schedule(size), of_first={"work_s": LONG_S, "probe_s": 4 * LIMIT.seconds}, probe_s=probe_s)
+    assert not verdicts(members)
+
+
 def n_probes(members):
     return sum(len(member.disk.ends_s) for member in members)
 

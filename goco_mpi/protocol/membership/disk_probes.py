@@ -1,8 +1,8 @@
 """Choose the rank that probes its disk, and find the disks that hang while others work.
 
-A job makes one probe at a time, however many ranks it has. The awaited ranks take turns, less often as the wait goes
-on. While such a probe is unanswered, another rank probes as a *witness*. So a disk that is slow for all makes no rank
-stuck.
+A job begins one probe at a time, however many ranks it has. The awaited ranks take turns, less often as the wait goes
+on. While such a probe is unanswered, other ranks probe as *witnesses*, and their successes are its clock. So a disk
+that is slow for all makes no rank stuck.
 
 The waiting ranks need no leader. They see the same probes in the reports, and thus ask the same rank for the same one.
 """
@@ -19,8 +19,8 @@ MIN_PROBE_GAP_S, MAX_PROBE_GAP_S, PROBE_GAP_PER_WAIT = 1.0, 15.0, 0.5
 """Time between two probes otherwise: its limits, and its part of the wait so far."""
 MIN_POLLS_WITHOUT_PROGRESS = 3
 """A rank in the code of the package counts as awaited after so many polls."""
-MAX_POLLS_PER_WITNESS = 4
-"""One probe of a witness shows for at most so many polls that the file system has worked."""
+QUICK_POLLS, MAX_POLLS_PER_WITNESS = 2, 4
+"""A probe that ends within the first number of polls shows that the file system has worked for at most the second."""
 
 
 class Signs(NamedTuple):
@@ -58,10 +58,16 @@ class DiskProbes:
         self._now_s += seconds
         if not succeeded_s:
             return
-        since_s = max(self._witnessed_s, self._now_s - MAX_POLLS_PER_WITNESS * seconds)
+        began_s = max(succeeded_s)
+        if self._now_s - began_s <= (QUICK_POLLS + 0.5) * seconds:
+            since_s = max(self._witnessed_s, self._now_s - MAX_POLLS_PER_WITNESS * seconds)
+        elif began_s >= self._witnessed_s:
+            since_s = self._now_s - PROBE_S
+        else:  # slow probes that overlap count once, or the clock would run faster with more ranks
+            return
         self._witnessed_s = self._now_s
         for rank in self._began_s.keys() & signs.keys():
-            if self._began_s[rank] < max(succeeded_s):
+            if self._began_s[rank] < began_s:
                 self.stuck_s[rank] += self._now_s - max(since_s, self._began_s[rank])
 
     def due(self, signs: Mapping[int, Signs], waited_s: float) -> list[int]:
