@@ -11,6 +11,7 @@ import pytest
 from mpi4py import MPI
 
 import goco_mpi
+from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.stop import signals
 
 EXPERIMENT = {"rounds": 20, "method": {"kind": "allreduce"}}
@@ -30,6 +31,17 @@ def send(round_, x):
 
 experiment = {"rounds": 20, "method": {"kind": "allreduce"}}
 os.write(1, f"status {goco_mpi.train(experiment, callback=send).status}\\n".encode())
+if case == "saving":  # rank 0 saves until rank 1 waits for it at the exit
+    from goco_mpi.mpi.membership import exit_hooks, roll_call
+
+    def wait_after_a_message(*arguments, wait=roll_call.RollCall._have_all_ended):
+        if rank == 1 and arguments[-1] > 0:
+            MPI.COMM_WORLD.send(None, 0)
+        return wait(*arguments)
+
+    exit_hooks.EXIT_GRACE_S, roll_call.RollCall._have_all_ended = 0, wait_after_a_message
+    if rank == 0:
+        MPI.COMM_WORLD.recv(source=1)
 try:
     goco_mpi.Ridge().fit(np.eye(8), np.arange(8.0)) if case == "fit" else goco_mpi.train(experiment)
 except Exception:
@@ -49,6 +61,7 @@ class Distance:
 @pytest.fixture(autouse=True)
 def restore_signals(monkeypatch):
     monkeypatch.setattr(signals, "_unhandled", [])
+    monkeypatch.setattr(exit_hooks._Process, "others_may_save", False)
     monkeypatch.delenv("LSB_INTERACTIVE", raising=False)
     before = {number: signal.getsignal(number) for number in (*signals.STOP_SIGNALS, signal.SIGINT)}
     yield
@@ -101,7 +114,9 @@ def test_a_session_with_a_prompt_goes_on(monkeypatch):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("case", "code", "n_notices"), [("train", 143, 1), ("fit", 143, 1), ("handler", 0, 0)])
+@pytest.mark.parametrize(
+    ("case", "code", "n_notices"), [("train", 143, 1), ("fit", 143, 1), ("saving", 143, 1), ("handler", 0, 0)]
+)
 def test_all_ranks_exit_after_a_signal_or_none(mpiexec, case, code, n_notices):
     command = [*mpiexec, "-n", "2", sys.executable, "-c", STUDY, case]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60)

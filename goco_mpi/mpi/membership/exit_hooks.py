@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 EXIT_GRACE_S = 5
 """Time in which the other ranks may end by themselves after one has exited with an error."""
+SAVING_GRACE_S = 600
+"""That time in `exit_with_others`."""
 
 
 class _Process:
@@ -35,7 +37,7 @@ class _Process:
     watched_id: int | None = None
     registered_id: int | None = None
     exit_code: object = None
-    is_command = is_ending = False
+    is_command = is_ending = others_may_save = False
     roll_call: RollCall | None = None
 
 
@@ -81,6 +83,12 @@ def watch() -> None:
 
     sys.excepthook, sys.exit = on_exception, leave
     _register_exit()
+
+
+def exit_with_others(code: int) -> NoReturn:
+    """Exit, and leave the other ranks the time to save their results before they do the same."""
+    _Process.others_may_save = True
+    sys.exit(code)
 
 
 def register() -> None:
@@ -212,7 +220,8 @@ def _end() -> None:
     elif getattr(sys, "last_value", None) is not None and not _Process.exit_code and _last_actions:
         roll_call.abort("ended with the error above, and with it the job.")  # the program has replaced our hook
     else:
-        roll_call.end(_Process.exit_code, EXIT_GRACE_S, _run_last_actions)
+        grace_s = SAVING_GRACE_S if _Process.others_may_save else EXIT_GRACE_S
+        roll_call.end(_Process.exit_code, grace_s, _run_last_actions)
 
 
 def _run_last_actions() -> None:

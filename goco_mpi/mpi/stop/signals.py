@@ -16,6 +16,8 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, NamedTuple
 
+from goco_mpi.mpi.membership import exit_hooks
+
 if TYPE_CHECKING:
     from goco_mpi.pieces.ranks import Ranks
 
@@ -25,8 +27,15 @@ MIN_REPEAT_S = 2.0
 """A second SIGTERM within this time does not count, as both launcher and scheduler may pass on the same one."""
 
 
+class _Received(NamedTuple):
+    """A signal that a rank has received, and whether the program has a handler for it there."""
+
+    number: signal.Signals
+    is_handled: bool
+
+
 class _Unhandled(NamedTuple):
-    """A signal that has stopped a call of the process ``pid``, with the run directory of that call."""
+    """A signal that has stopped a call of the process ``pid``, the run directory of that call, and who reports it."""
 
     number: signal.Signals
     out: Path | None
@@ -61,7 +70,7 @@ def exit_after_signal(resumed: str | Path | None = None) -> None:
             file=sys.stderr,
             flush=True,
         )
-    sys.exit(128 + number)  # as a shell reports a signal; a loop that catches errors does not catch this
+    exit_hooks.exit_with_others(128 + number)  # the code by which a shell reports a signal
 
 
 def _has_prompt() -> bool:
@@ -102,8 +111,8 @@ class StopSignals:
 
     def __init__(self, ignore_afterwards: bool = False, out: str | Path | None = None) -> None:
         self._ignore_afterwards, self._out = ignore_afterwards, out
-        self._of_all_ranks: list[tuple[signal.Signals, bool]] = []
-        self._is_root = True
+        self._shared: list[_Received] = []
+        self._prints = True
         self._previous: dict[signal.Signals, signal._HANDLER] = {}
         self._first_term_s: float | None = None
         self._pending: list[signal.Signals] = []
@@ -121,10 +130,10 @@ class StopSignals:
     def __exit__(self, *error: object) -> None:
         for number, previous in self._previous.items():
             signal.signal(number, signal.SIG_IGN if self._ignore_afterwards else previous)
-        received = self._of_all_ranks or self._own()
-        if received and all(is_default for _, is_default in received) and not self._ignore_afterwards:
+        received = self._shared or self._own()
+        if received and not any(one.is_handled for one in received) and not self._ignore_afterwards:
             out = None if self._out is None else Path(self._out).absolute()
-            _unhandled[:] = [_Unhandled(received[0][0], out, os.getpid(), self._is_root or not self._of_all_ranks)]
+            _unhandled[:] = [_Unhandled(received[0].number, out, os.getpid(), self._prints)]
         for number in self._pending:
             if callable(handler := self._previous[number]) and not _is_default(number, handler):
                 handler(number, sys._getframe(1))
@@ -132,12 +141,11 @@ class StopSignals:
     def share(self, ranks: Ranks) -> None:
         """Learn the signals of all ranks, so that all exit or none. A handler on one rank counts. Collective."""
         if not self._ignore_afterwards:
-            self._of_all_ranks = [one for of_rank in ranks.gather(self._own()) for one in of_rank]
-            self._is_root = ranks.root
+            self._shared = [one for of_rank in ranks.gather(self._own()) for one in of_rank]
+            self._prints = ranks.root or not self._shared  # only this rank knows of a later signal
 
-    def _own(self) -> list[tuple[signal.Signals, bool]]:
-        """Return each signal of this rank, and whether it has the default handler."""
-        return [(number, _is_default(number, self._previous[number])) for number in self._pending]
+    def _own(self) -> list[_Received]:
+        return [_Received(number, not _is_default(number, self._previous[number])) for number in self._pending]
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
         self.received = True
