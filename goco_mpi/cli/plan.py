@@ -26,7 +26,9 @@ def run(options: argparse.Namespace) -> int:
             raise InputError(
                 f"--set needs an experiment file. Got the run directory {str(options.source)!r}. Leave --set out."
             )
-        found = read_costs(read_run(options.source))
+        found = read_costs(record := read_run(options.source))
+        if record.unfinished:
+            print(f"goco: {record.unfinished}", file=sys.stderr)
         config, n_workers, cost = found.config, found.n_workers, found.cost
     else:
         config, n_workers, cost = read_config(options.source, options.set), 8, None

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import argparse
 import math
+from typing import TYPE_CHECKING
 
 from goco_mpi.data.tasks import notify
 from goco_mpi.errors import InputError, check_range, shell_word
+
+if TYPE_CHECKING:
+    from goco_mpi.record.run_directory import RunRecord
 
 
 def run(options: argparse.Namespace) -> int:
@@ -85,7 +89,7 @@ def run(options: argparse.Namespace) -> int:
         if needs_times or options.html:
             raise InputError("--round prints one round, and goes with no other option. Run goco report twice.")
         for one in runs:
-            round_table.print_round(one, options.round)
+            round_table.print_round(_with_warning(one), options.round)
         return 0
     shown = coefficients.shown_of(options.runs[0], options.base) if len(runs) == 1 else None
     if options.html:
@@ -98,7 +102,8 @@ def run(options: argparse.Namespace) -> int:
         run_table.print_model(reports[0], shown, options.gap)
         print(outcome)
     else:
-        run_table.print_runs(runs, read_run(options.reference) if options.reference else None, options.gap)
+        reference = _with_warning(read_run(options.reference)) if options.reference else None
+        run_table.print_runs(runs, reference, options.gap)
         if note := resolution(run.history for run in runs if run.run["result"]["suboptimality"] is not None):
             print(note)
         print(outcome)
@@ -109,6 +114,13 @@ def run(options: argparse.Namespace) -> int:
         timeline.write(runs[0], options.timeline)
         print(f"timeline in {options.timeline}: open it with https://ui.perfetto.dev or chrome://tracing")
     return 0
+
+
+def _with_warning(record: RunRecord) -> RunRecord:
+    """Warn of an unfinished run that has no headline."""
+    if record.unfinished:
+        notify(record.unfinished)
+    return record
 
 
 def _compare_sizes(options: argparse.Namespace) -> int:

@@ -29,9 +29,9 @@ def unfinished_text(path: Path, stopped_by: str, round_: int, is_simulated: bool
     Examples
     --------
     >>> unfinished_text(Path("runs/a"), "signal", 4, is_simulated=False)
-    "The run 'runs/a' is unfinished: it was stopped in round 4, by a signal. Continue it with --resume."
+    "The run 'runs/a' is unfinished: it was stopped in round 4, by a signal. Continue it by goco run --resume."
     """
     if stopped_by not in UNFINISHED:
         return ""
-    way = "Simulate it with a higher stop.time_limit_s." if is_simulated else "Continue it with --resume."
+    way = "Simulate it with a higher stop.time_limit_s." if is_simulated else "Continue it by goco run --resume."
     return f"The run {str(path)!r} is unfinished: it was stopped in round {round_}, {UNFINISHED[stopped_by]}. {way}"

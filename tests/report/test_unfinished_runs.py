@@ -73,7 +73,7 @@ def change(run, table, **entries):
 def test_load_model_warns_of_each_unfinished_ending_only(stopped):
     for reason in STOPPED:
         change(stopped, "result", stopped_by=reason)
-        with pytest.warns(UserWarning, match="'run' is unfinished: .* Continue it with --resume") as caught:
+        with pytest.warns(UserWarning, match="'run' is unfinished: .* Continue it by goco run --resume") as caught:
             load_model(stopped)
         assert len(caught) == 1
     for reason in FINISHED:
@@ -106,10 +106,21 @@ def test_reports_and_comparisons_warn_once(stopped, goco):
     assert "is unfinished" not in goco("report", other).out
 
 
+@pytest.mark.medium
+def test_the_times_of_an_unfinished_run_come_with_a_warning(tmp_path, monkeypatch, goco, mpiexec):
+    monkeypatch.chdir(tmp_path)
+    Path("e.toml").write_text('rounds = 20\nmethod.kind = "goco"\nrecord.timeline = true')
+    command = [*mpiexec, "-n", "2", sys.executable, "-m", "goco_mpi", "run", "e.toml", "--out", "other"]
+    subprocess.run(command, capture_output=True, timeout=60, check=True)
+    change(run := shutil.copytree(Path("other"), Path("run")), "result", stopped_by="signal")
+    for words in (("report", "other", "--reference", run), ("report", run, "--round", 1), ("plan", run)):
+        assert "".join(goco(*words)).count("'run' is unfinished") == 1, words
+
+
 def test_a_report_does_not_call_lost_shards_finished(stopped, goco):
     change(stopped, "result", stopped_by="lost_shard", failed_ranks=[{"rank": 1, "round": 1, "noticed": {"0": 1}}])
     text = goco("report", stopped).out
-    assert "because ranks failed. Continue it with --resume. Rank 1 failed. Look" in text
+    assert "because ranks failed. Continue it by goco run --resume. Rank 1 failed. Look" in text
 
 
 @pytest.mark.medium

@@ -263,7 +263,7 @@ def _train_all(members: Sequence[Member], out: Path, mpiexec: Sequence[str], end
         command += ["--ranks", str(member.workers), "--out", str(run_directory(out, member)), "--force", "--quiet"]
         ended(member, error := _launch(command))
         record = None if error else _stored(out, member)
-        if record is not None and record.run["result"]["stopped_by"] == "signal" and member is not members[-1]:
+        if record is not None and record.run["result"]["stopped_by"] == "signal":
             raise RunError(
                 f"A signal has stopped {member.label}, so no further member starts. Run the same command again: "
                 "finished members are kept."
