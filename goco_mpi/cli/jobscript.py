@@ -6,7 +6,7 @@ import argparse
 import re
 import shlex
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -25,6 +25,7 @@ SRUN_PROTOCOLS = ("pmi2", "pmix", "cray_shasta", "none")
 
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
+    from goco_mpi.cli.job_inputs import inputs_of
     from goco_mpi.cluster.batch_script.job import Job, job_name, parse_time
     from goco_mpi.cluster.batch_script.kubernetes import KUBERNETES, render_mpi_job
     from goco_mpi.cluster.batch_script.render import SCHEDULERS, render
@@ -62,7 +63,7 @@ def run(options: argparse.Namespace) -> int:
         directives=tuple(options.directive),
         memory=_memory(options.memory or ""),
         ranks_per_node=options.ranks_per_node,
-        inputs=tuple(path for config in configs for path in _inputs(config)),
+        inputs=inputs_of(options.experiment, options.set, configs) if options.container and not on_kubernetes else (),
     )
     lines = []
     if on_kubernetes:
@@ -73,19 +74,6 @@ def run(options: argparse.Namespace) -> int:
     for line in lines + notices:
         print(f"goco: {line}", file=sys.stderr)
     return 0
-
-
-def _inputs(config: RunConfig) -> Iterator[str]:
-    """Yield the files and directories with the data of a run. A pattern gives the directory before its wildcards."""
-    from goco_mpi.config.data_source import NO_PATHS, split_source
-
-    if config.data.source not in NO_PATHS:
-        path = split_source(config.data.source)[0]
-        yield path
-        if wildcard := re.search(r"[^/]*[*?[]", path):
-            yield path[: wildcard.start()] or "."
-    if config.data.target and config.data.target.endswith(".npy"):
-        yield config.data.target
 
 
 def _memory(text: str) -> str:

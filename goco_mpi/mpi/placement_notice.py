@@ -40,5 +40,5 @@ def _of_cores(host: str, usable: int, meant: int) -> Iterator[str]:
     if (2 * usable < meant or usable == 1 < meant) and not openmp_binds():  # a fit undoes the binding of OpenMP
         yield (
             f"rank 0 was meant to have {meant} cores of {host}, but it is bound to {usable}. Switch off the binding "
-            "of your launcher in the prologue."
+            "by an option of the launcher, in the script."
         )

@@ -16,6 +16,7 @@ export MV2_ENABLE_AFFINITY=0 MVP_ENABLE_AFFINITY=0 # MVAPICH would bind each ran
 [ -r ./site.sh ] || { echo ./site.sh "is missing in $PWD (modules and environment)." >&2; exit 2; }
 # shellcheck source=/dev/null
 . ./site.sh
+set +e +o pipefail # this script handles its errors itself
 export GOCO_RANKS_PER_NODE=2 # goco reports ranks that are placed otherwise
 set -u
 
@@ -29,16 +30,21 @@ export I_MPI_PERHOST=2 I_MPI_JOB_RESPECT_PROCESS_PLACEMENT=0 I_MPI_PIN=0
 export PALS_PPN=2 PALS_CPU_BIND=none HYDRA_BINDING=none
 # MPICH starts a rank for each line, and the file of the scheduler may have a line for each core.
 hosts=$(mktemp) || exit
-trap 'rm -f "$hosts"' EXIT
 awk '!seen[$1]++ { for (i = 0; i < 2; i++) print $1 }' "$PBS_NODEFILE" >"$hosts" || exit
 options=(--hostfile "$hosts")
 # Open MPI may start its daemons by ssh, which drops all variables. Version 4 then does not even find them.
-if mpiexec --version 2>&1 | grep -qE 'Open ?(MPI|RTE)|open-mpi'; then
-    while read -r name; do
-        [ -z "$name" ] || options+=(-x "$name")
-    done < <(compgen -e | grep -vxE '_|SHLVL|HOST|HOSTNAME|(OMPI|PMIX|PRTE_MCA|SLURM|SLURMD)_.*'
-        tr ';' '\n' <<<"${OMPI_MCA_mca_base_env_list:-}")
-    unset OMPI_MCA_mca_base_env_list # it excludes -x
+names=$(compgen -e | grep -vxE '_|SHLVL|HOST|HOSTNAME|(OMPI|PMIX|PRTE_MCA|SLURM|SLURMD)_.*')
+list=$(ompi_info --parsable --param mca base --level 9 2>/dev/null | sed -n 's/.*_env_list:value://p' | tr -d '"')
+IFS=';' read -ra entries <<<"${OMPI_MCA_mca_base_env_list:-${list:-PATH}}"
+if [[ $(mpiexec --version 2>&1) = *'(Open MPI) '[5-9]* ]]; then
+    for name in $names "${entries[@]}"; do options+=(-x "$name"); done
+    unset OMPI_MCA_mca_base_env_list
+else
+    for name in $names; do
+        if [[ ${!name} = *=* ]]; then entries+=("$name=${!name}"); else entries+=("$name"); fi
+    done
+    list=$(IFS=$'\x1f' && echo "${entries[*]}")
+    export OMPI_MCA_mca_base_env_list=$list OMPI_MCA_mca_base_env_list_delimiter=$'\x1f'
 fi
 if orted=$(dirname "$(type -P mpiexec)")/orted && [ -x "$orted" ]; then
     export OMPI_MCA_orte_launch_agent="$orted" ${LD_LIBRARY_PATH:+"OMPI_MCA_plm_rsh_pass_libpath=$LD_LIBRARY_PATH"}
@@ -77,7 +83,11 @@ out='' stopped='' run='' absent='' unfinished=''
 supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
     rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
     earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-    if [ -n "$stopped$unfinished" ]; then unfinished=${unfinished:-signal}; return 0; fi
+    if [ -n "$stopped$unfinished" ]; then
+        echo "goco: the run in $out is not started, as the job was stopped." >&2
+        unfinished=${unfinished:-signal}
+        return 0
+    fi
     [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
     "$@" &
     run=$!
@@ -100,6 +110,7 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
     ls -- "$(dirname -- "$out")" "$out" >/dev/null 2>&1 # NFS then shows new files
     [ "$(cksum 2>/dev/null <"$out/run.json")" = "$earlier" ] ||
         unfinished=$(sed -nE 's/^    "stopped_by": "(signal|stop_file|scheduler)".*/\1/p' <"$out/run.json")
+    [ "$unfinished" != stop_file ] || unfinished=${stopped:+signal} # the file of a user ends only its own run
     if [ -s "$out.ended" ]; then
         { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
     elif [ "$code" -gt 2 ] && has_result; then

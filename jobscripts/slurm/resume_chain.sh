@@ -19,6 +19,7 @@ export MV2_ENABLE_AFFINITY=0 MVP_ENABLE_AFFINITY=0 # MVAPICH would bind each ran
 [ -r ./site.sh ] || { echo ./site.sh "is missing in $PWD (modules and environment)." >&2; exit 2; }
 # shellcheck source=/dev/null
 . ./site.sh
+set +e +o pipefail # this script handles its errors itself
 export GOCO_RANKS_PER_NODE=1 # goco reports ranks that are placed otherwise
 export SLURM_EXPORT_ENV=ALL # after sbatch --export=NONE, the ranks would get no variables
 export SLURM_NO_KILL=set # the other ranks go on if a node is marked as down
@@ -62,12 +63,18 @@ prepare_mpiexec() {
     unset SLURM_EXACT; export SLURM_WHOLE=1 SLURM_CPU_BIND=none # each task may use all cores of its node
     options=()
     # Open MPI may start its daemons by ssh, which drops all variables. Version 4 then does not even find them.
-    if mpiexec --version 2>&1 | grep -qE 'Open ?(MPI|RTE)|open-mpi'; then
-        while read -r name; do
-            [ -z "$name" ] || options+=(-x "$name")
-        done < <(compgen -e | grep -vxE '_|SHLVL|HOST|HOSTNAME|(OMPI|PMIX|PRTE_MCA|SLURM|SLURMD)_.*'
-            tr ';' '\n' <<<"${OMPI_MCA_mca_base_env_list:-}")
-        unset OMPI_MCA_mca_base_env_list # it excludes -x
+    names=$(compgen -e | grep -vxE '_|SHLVL|HOST|HOSTNAME|(OMPI|PMIX|PRTE_MCA|SLURM|SLURMD)_.*')
+    list=$(ompi_info --parsable --param mca base --level 9 2>/dev/null | sed -n 's/.*_env_list:value://p' | tr -d '"')
+    IFS=';' read -ra entries <<<"${OMPI_MCA_mca_base_env_list:-${list:-PATH}}"
+    if [[ $(mpiexec --version 2>&1) = *'(Open MPI) '[5-9]* ]]; then
+        for name in $names "${entries[@]}"; do options+=(-x "$name"); done
+        unset OMPI_MCA_mca_base_env_list
+    else
+        for name in $names; do
+            if [[ ${!name} = *=* ]]; then entries+=("$name=${!name}"); else entries+=("$name"); fi
+        done
+        list=$(IFS=$'\x1f' && echo "${entries[*]}")
+        export OMPI_MCA_mca_base_env_list=$list OMPI_MCA_mca_base_env_list_delimiter=$'\x1f'
     fi
     if orted=$(dirname "$(type -P mpiexec)")/orted && [ -x "$orted" ]; then
         export OMPI_MCA_orte_launch_agent="$orted" ${LD_LIBRARY_PATH:+"OMPI_MCA_plm_rsh_pass_libpath=$LD_LIBRARY_PATH"}
@@ -100,7 +107,11 @@ out='' stopped='' run='' absent='' unfinished=''
 supervise() { # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
     rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
     earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-    if [ -n "$stopped$unfinished" ]; then unfinished=${unfinished:-signal}; return 0; fi
+    if [ -n "$stopped$unfinished" ]; then
+        echo "goco: the run in $out is not started, as the job was stopped." >&2
+        unfinished=${unfinished:-signal}
+        return 0
+    fi
     [ -z "$absent" ] || { echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }
     "$@" &
     run=$!
@@ -123,6 +134,7 @@ supervise() { # supervise COMMAND...: launch the run in $out, and return the exi
     ls -- "$(dirname -- "$out")" "$out" >/dev/null 2>&1 # NFS then shows new files
     [ "$(cksum 2>/dev/null <"$out/run.json")" = "$earlier" ] ||
         unfinished=$(sed -nE 's/^    "stopped_by": "(signal|stop_file|scheduler)".*/\1/p' <"$out/run.json")
+    [ "$unfinished" != stop_file ] || unfinished=${stopped:+signal} # the file of a user ends only its own run
     if [ -s "$out.ended" ]; then
         { read -r code; absent=$(cut -d' ' -f2); } <"$out.ended"
     elif [ "$code" -gt 2 ] && has_result; then
@@ -181,22 +193,25 @@ train 4 experiments/resume_chain.toml runs/resume_chain
 code=$?
 # A run that the scheduler has stopped starts again while it makes progress. One that a user has stopped does not.
 timed_out='' preempted=''
-if [[ -z $cancelled && ($code -gt 2 || ($code -eq 0 && -n $unfinished && $unfinished$stopped != stop_file)) ]]; then
+was_cut_short() { [[ $code -gt 2 || ($code -eq 0 && -n $unfinished) ]]; } # a rank was killed, or the run has stopped
+if [ -z "$cancelled" ] && was_cut_short; then
     facts=$(SLURM_TIME_FORMAT=%s squeue -h -j "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID" -O EndTime,PreemptTime)
     read -r ends_at preempted <<<"$facts"
     [[ $ends_at = [1-9]* ]] || ends_at=$((2 ** 62))
     [[ $preempted = [1-9]* ]] || preempted=''
-    [[ $unfinished != scheduler && $(($(date +%s) + 190)) -lt $ends_at ]] || timed_out=yes
-    [[ -z $timed_out$preempted || $code -ne 0 ]] || code=1 # the job has not done its work
+    if [[ $unfinished = scheduler || $((ends_at - $(date +%s))) -le 190 ]]; then timed_out=yes; fi
+    if [[ -n $timed_out$preempted && $code -eq 0 ]]; then code=1; fi # the job has not done its work
 fi
+has_failed() { # whether the run has lost a node, or a rank (code above 2) after a checkpoint
+    saved=$(ls -- "$out"{,/}.checkpoints/*/complete.json 2>/dev/null)
+    [[ -z $stopped && (($code -ne 0 && -n $absent$(has_lost_node && echo yes)) || ($code -gt 2 && -n $saved)) ]]
+}
 if [[ -n $timed_out$preempted && $(rounds_done) -gt $rounds_before ]]; then
     echo "goco: the scheduler has stopped the run. The job is requeued, and continues it."
     echo "$SLURM_JOB_ID" >>runs/resume_chain.restarts
     trap '' TERM # Slurm sends it to a requeued job
     scontrol requeue "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"
-elif saved=$(ls -- "$out"{,/}.checkpoints/*/complete.json 2>/dev/null); [ -n "$preempted" ] ||
-    [[ -z $stopped && (($code -ne 0 && -n $absent$(has_lost_node && echo yes)) || ($code -gt 2 && -n $saved)) ]]; then
-    # The job was preempted at its start, has lost a node, or has lost a rank (code above 2) after a checkpoint.
+elif [ -n "$preempted" ] || has_failed; then
     trap '' TERM # Slurm sends it to a requeued job
     [ "$failures" -lt 5 ] && scontrol requeue "${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID"
 elif [ -n "$timed_out" ]; then

@@ -65,7 +65,7 @@ class Shell:
         self._render = render
         (directory / "bin").mkdir()
         self.replace(mpiexec=LAUNCHER, srun=LAUNCHER, scontrol='echo "$@" >>requeued', squeue="")
-        self.replace(sleep=f"exec {shutil.which('sleep')} 0.001")
+        self.replace(ompi_info="", sleep=f"exec {shutil.which('sleep')} 0.001")
         (directory / "small.toml").write_text(EXPERIMENT)
         (directory / "nodes").write_text("a\nb\nc\nd\n")
 
@@ -81,7 +81,12 @@ class Shell:
         process = subprocess.Popen(
             ["bash", "script.sh"],
             cwd=self.directory,
-            env={"PATH": f"{self.directory / 'bin'}:{os.environ['PATH']}", **ENVIRONMENT[words[0]], **more},
+            env={
+                "PATH": f"{self.directory / 'bin'}:{os.environ['PATH']}",
+                "TMPDIR": ".",
+                **ENVIRONMENT[words[0]],
+                **more,
+            },
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
@@ -218,6 +223,19 @@ def test_signal_stops_mpiexec_run_by_a_file(shell: Shell, words: str, name: str)
     assert sum(call[2] == "run" for call in shell.calls()) == 1  # the next run was not started
 
 
+@pytest.mark.parametrize(("stopped_by", "n_runs"), [("stop_file", 3), ("scheduler", 1), ("signal", 1)])
+def test_only_the_stop_file_lets_a_series_go_on(shell, stopped_by, n_runs):
+    code, _, said = shell.run("pbs", "small.toml", "--scaling", "strong", behaviour=stopped(stopped_by, 1))
+    assert (code, len(shell.calls()) - 1, said.count("is not started")) == (0, n_runs, 3 - n_runs)
+
+
+@pytest.mark.parametrize("scheduler", ENVIRONMENT)
+def test_a_prologue_may_be_strict_and_set_a_trap(shell, scheduler):
+    Path("site.sh").write_text("set -euo pipefail; trap 'touch cleaned' EXIT\n")
+    assert shell.run(scheduler, "small.toml", "--requeue", "--prologue", "site.sh")[0] == 0
+    assert (shell.calls()[-1][2], Path("cleaned").exists()) == ("run", True)
+
+
 def test_only_stop_file_of_earlier_job_is_deleted(shell: Shell) -> None:
     stop = shell.directory / "runs" / "small.stop"
     stop.parent.mkdir()
@@ -324,7 +342,9 @@ def test_a_launcher_that_hangs_after_a_question_does_not_hold_up_the_job(shell, 
     limit = 'while [ "$1" != mpiexec ]; do shift; done; "$@" & read -r <answered; kill -KILL $!'
     hangs = "[[ $* != *cpulist* ]] || { echo 8; echo >answered; kill -STOP $$; }\n"
     os.mkfifo(shell.directory / "answered")
-    shell.replace(timeout=limit, mpiexec=hangs + LAUNCHER, grep="seq 2", nproc="echo 16", getconf="echo 16")
+    shell.replace(
+        timeout=limit, mpiexec=hangs + LAUNCHER, grep='[ "$1" = -ls ] && seq 2', nproc="echo 16", getconf="echo 16"
+    )
     assert shell.run(scheduler, "small.toml", "--ranks-per-node", "2")[0] == 0
     assert shell.calls()[-1][2] == "run"
 

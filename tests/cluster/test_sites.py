@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shlex
 import shutil
 
@@ -23,7 +22,6 @@ FOR_OTHER_PROGRAMS = (
     "export OMPI_MCA_hwloc_base_binding_policy=core PRTE_MCA_hwloc_default_binding_policy=core HYDRA_BINDING=core",
     "export OMPI_MCA_rmaps_base_mapping_policy=core PRTE_MCA_rmaps_default_mapping_policy=core",
     "export I_MPI_PIN_DOMAIN=core SLURM_CPU_BIND=cores SLURM_EXACT=1 MKL_NUM_THREADS=1",
-    "export OMPI_MCA_mca_base_env_list=OF_SITE=yes",
 )
 
 
@@ -57,6 +55,19 @@ def test_lsf_gives_each_rank_its_node(open_site, library):
     assert {line.split()[0] for line in (site.nodes.directory / "logins").read_text().splitlines()} == {"blaunch"}
 
 
+@pytest.mark.parametrize("library", ["Open MPI 4", "Open MPI 5"])
+@pytest.mark.parametrize("is_in_file", [True, False])
+def test_open_mpi_keeps_the_variables_of_the_site(open_site, library, is_in_file):
+    site = open_site("pbs", library, CORES)
+    if is_in_file:
+        (site.home / ".openmpi").mkdir()
+        (site.home / ".openmpi" / "mca-params.conf").write_text("mca_base_env_list = OF_SITE=a:b\n")
+    else:
+        site.add_to_prologue("export OMPI_MCA_mca_base_env_list=OF_SITE=a:b")
+    check_site(site)
+    assert [one["OF_SITE"] for one in site.variables()] == ["a:b"] * 3
+
+
 def test_mpiexec_starts_the_ranks_if_slurm_lacks_pmix(open_site):
     site = open_site("slurm", "Open MPI 4", CORES)
     srun = site.place.parent / "bin" / "srun"
@@ -88,17 +99,25 @@ def test_the_user_can_choose_the_threads(open_site, scheduler, options, prologue
 def test_a_container_sees_the_data_and_the_output(open_site, tmp_path):
     site = open_site("pbs", "Open MPI 5", CORES)
     scratch = tmp_path / "scratch"
-    for folder in ("my data", "links", "results"):
+    for folder in ("my data", "links", "parts", "results", "graph", "base"):
         (scratch / folder).mkdir(parents=True)
     for part in "ab":
         (scratch / "my data" / f"{part}.csv").write_text("x,y\n" + "".join(f"{i},{i % 7}.5\n" for i in range(60)))
-    (scratch / "links" / "newest").symlink_to("../my data")
+        (scratch / "parts" / f"{part}.csv").symlink_to(f"../my data/{part}.csv")
+    (scratch / "links" / "newest").symlink_to("../parts")
+    (scratch / "graph" / "w.txt").write_text("0.5 0.25 0.25\n0.25 0.5 0.25\n0.25 0.25 0.5\n")
     shutil.copy(STANDINS / "apptainer", tmp_path / "bin")
     site.add_to_prologue(f"export HIDDEN={shlex.quote(str(scratch))}")
-    data = f"data = {{source = {json.dumps(f'{scratch}/links/newest/*.csv')}, target = 'y'}}"
+    (scratch / "base" / "b.toml").write_text(
+        f"rounds = 3\ndata = {{source = '{scratch}/links/newest/*.csv', target = 'y'}}\nmodel.kind = 'least_squares'\n"
+        f"method.kind = 'goco'\ntopology = {{kind = 'matrix', matrix = '{scratch}/graph/w.txt'}}\n"
+    )
+    sweep = "base = '../scratch/base/b.toml'\nranks = 3\nmode = 'mpi'\ngrid.seed = [1, 2]\n"
     out = scratch / "results" / "new" / "e"
-    site.run(site.write_script(f"--nodes 3 --container goco.sif --out {out}", f"{data}\nmodel.kind = 'least_squares'"))
-    site.check_ranks(HOSTS, CORES, str(out))
+    site.run(site.write_script(f"--nodes 3 --container goco.sif --array --out {out}", sweep))
+    first, second = out.glob("runs/*/run.json")
+    for record in (first, second):
+        site.check_ranks(HOSTS, CORES, str(record.parent))
 
 
 def test_an_own_program_has_its_nodes_and_their_cores(open_site):

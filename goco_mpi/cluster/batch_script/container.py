@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-from pathlib import PurePath
 
 from goco_mpi.cluster.batch_script.job import Job
 
@@ -17,7 +16,7 @@ def binds(job: Job) -> list[str]:
     """Render the array ``binds``, if there is a container. A run also writes beside its directory."""
     if not job.container:
         return []
-    inputs = shlex.join(dict.fromkeys((job.experiment, str(PurePath(job.experiment).parent), *job.inputs)))
+    inputs = shlex.join(dict.fromkeys((job.experiment, *job.inputs)))
     outs = shlex.join(dict.fromkeys(run.out for run in job.runs))
     return [
         f"""\
@@ -32,7 +31,7 @@ names() {{ # names PATH: print a path, and each path that its links lead to
     done
 }}
 
-# The container sees the working directory, that of the experiment, the data, and the directories that have the runs.
+# The container sees the working directory, the files that the runs read, and the directories that have the runs.
 inputs=("$PWD" {inputs}) outs=({outs}) binds=()
 while read -r path; do # --bind would split a path at a comma or a colon
     [[ ! -e $path || $path = / || $path = "$PWD"/* || $path = *[,:]* ]] || binds+=(--bind "$path")

@@ -142,7 +142,7 @@ def _script(job: Job, cores: int) -> list[str]:
         runs += ['[ -z "$stopped" ] || exit 143'] if runs else []  # an evicted pod has not finished its series
         runs += [f"out={_quoted(run.out)}", f"supervise {command} || exit"]
     if job.requeue:
-        runs.append("case $unfinished in signal | scheduler) exit 143 ;; esac # a new pod continues the run")
+        runs.append('[ -z "$unfinished" ] || exit 143 # a new pod continues the run')
     return [
         *lines,
         f"tries={MAX_TRIES}",

@@ -134,24 +134,34 @@ def _open_mpi_policy(mapping: str, binding: str) -> str:
 
 
 def _hostfile(job: Job, scheduler: Scheduler) -> str:
+    """Render the file of hosts. It stays in the temporary directory, as a trap would replace that of the prologue."""
     return f"""\
 # MPICH starts a rank for each line, and the file of the scheduler may have a line for each core.
 hosts=$(mktemp) || exit
-trap 'rm -f "$hosts"' EXIT
 awk '!seen[$1]++ {{ for (i = 0; i < {job.ranks_per_node}; i++) print $1 }}' "${scheduler.hostfile}" >"$hosts" || exit
 options=(--hostfile "$hosts")"""
 
 
 def _forwarded_variables() -> str:
-    """Render the array ``options`` of mpiexec. ``mca_base_env_list`` would lose each value that has a ``=``."""
+    """Render the variables for Open MPI, with those that the site has put into its ``mca_base_env_list``.
+
+    Version 4 refuses ``-x`` beside such a list. Version 5 takes no other delimiter than ``;``, which values may have.
+    Given only a name in the list, both take a value with ``=`` for another variable.
+    """
     return f"""\
 # Open MPI may start its daemons by ssh, which drops all variables. Version 4 then does not even find them.
-if mpiexec --version 2>&1 | grep -qE 'Open ?(MPI|RTE)|open-mpi'; then
-    while read -r name; do
-        [ -z "$name" ] || options+=(-x "$name")
-    done < <(compgen -e | grep -vxE '{_NOT_FORWARDED}'
-        tr ';' '\\n' <<<"${{OMPI_MCA_mca_base_env_list:-}}")
-    unset OMPI_MCA_mca_base_env_list # it excludes -x
+names=$(compgen -e | grep -vxE '{_NOT_FORWARDED}')
+list=$(ompi_info --parsable --param mca base --level 9 2>/dev/null | sed -n 's/.*_env_list:value://p' | tr -d '"')
+IFS=';' read -ra entries <<<"${{OMPI_MCA_mca_base_env_list:-${{list:-PATH}}}}"
+if [[ $(mpiexec --version 2>&1) = *'(Open MPI) '[5-9]* ]]; then
+    for name in $names "${{entries[@]}}"; do options+=(-x "$name"); done
+    unset OMPI_MCA_mca_base_env_list
+else
+    for name in $names; do
+        if [[ ${{!name}} = *=* ]]; then entries+=("$name=${{!name}}"); else entries+=("$name"); fi
+    done
+    list=$(IFS=$'\\x1f' && echo "${{entries[*]}}")
+    export OMPI_MCA_mca_base_env_list=$list OMPI_MCA_mca_base_env_list_delimiter=$'\\x1f'
 fi
 if orted=$(dirname "$(type -P mpiexec)")/orted && [ -x "$orted" ]; then
     export OMPI_MCA_orte_launch_agent="$orted" ${{LD_LIBRARY_PATH:+"OMPI_MCA_plm_rsh_pass_libpath=$LD_LIBRARY_PATH"}}

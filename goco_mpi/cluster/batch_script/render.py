@@ -97,6 +97,7 @@ def _environment(job: Job, scheduler: Scheduler) -> str:
             f'[ -r {path} ] || {{ echo {path} "is missing in $PWD (modules and environment)." >&2; exit 2; }}',
             "# shellcheck source=/dev/null",
             f". {path}",
+            "set +e +o pipefail # this script handles its errors itself",
         ]
     lines.append(f"export {RANKS_PER_NODE}={job.ranks_per_node} # goco reports ranks that are placed otherwise")
     return "\n".join([*lines, *scheduler.settings(job), "set -u"]) + "\n"

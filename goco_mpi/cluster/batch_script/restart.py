@@ -31,11 +31,13 @@ def after_runs(job: Job, scheduler: Scheduler) -> str:
     return f"""\
 # A run that the scheduler has stopped starts again while it makes progress. One that a user has stopped does not.
 timed_out='' preempted=''
-if [[ -z $cancelled && ($code -gt 2 || ($code -eq 0 && -n $unfinished && $unfinished$stopped != stop_file)) ]]; then
+was_cut_short() {{ [[ $code -gt 2 || ($code -eq 0 && -n $unfinished) ]]; }} # a rank was killed, or the run has stopped
+if [ -z "$cancelled" ] && was_cut_short; then
     {_lines(scheduler.read_end(job))}
-    [[ $unfinished != scheduler && $(($(date +%s) + {LAST_S})) -lt $ends_at ]] || timed_out=yes
-    [[ -z $timed_out$preempted || $code -ne 0 ]] || code=1 # the job has not done its work
+    if [[ $unfinished = scheduler || $((ends_at - $(date +%s))) -le {LAST_S} ]]; then timed_out=yes; fi
+    if [[ -n $timed_out$preempted && $code -eq 0 ]]; then code=1; fi # the job has not done its work
 fi
+{_has_failed(job, scheduler)}\
 if [[ -n $timed_out$preempted && $(rounds_done) -gt $rounds_before ]]; then
     {_lines(scheduler.resume(job))}
 {_after_failure(job, scheduler)}\
@@ -44,14 +46,23 @@ elif [ -n "$timed_out" ]; then
 fi"""
 
 
-def _after_failure(job: Job, scheduler: Scheduler) -> str:
+def _has_failed(job: Job, scheduler: Scheduler) -> str:
     if scheduler.requeue is None:
         return ""
     lost = "$absent$(has_lost_node && echo yes)" if scheduler.guard and job.nodes > 1 else "$absent"
     return f"""\
-elif saved=$(ls -- "$out"{{,/}}.checkpoints/*/complete.json 2>/dev/null); [ -n "$preempted" ] ||
-    [[ -z $stopped && (($code -ne 0 && -n {lost}) || ($code -gt 2 && -n $saved)) ]]; then
-    # The job was preempted at its start, has lost a node, or has lost a rank (code above 2) after a checkpoint.
+has_failed() {{ # whether the run has lost a node, or a rank (code above 2) after a checkpoint
+    saved=$(ls -- "$out"{{,/}}.checkpoints/*/complete.json 2>/dev/null)
+    [[ -z $stopped && (($code -ne 0 && -n {lost}) || ($code -gt 2 && -n $saved)) ]]
+}}
+"""
+
+
+def _after_failure(job: Job, scheduler: Scheduler) -> str:
+    if scheduler.requeue is None:
+        return ""
+    return f"""\
+elif [ -n "$preempted" ] || has_failed; then
     {_lines(scheduler.requeue(job))}
 """
 

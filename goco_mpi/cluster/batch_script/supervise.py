@@ -21,7 +21,11 @@ out='' stopped='' run='' absent='' unfinished=''
 supervise() {{ # supervise COMMAND...: launch the run in $out, and return the exit code that its files show
     rm -f -- "$out.ended" || return # written before an abort: the exit code, then RANK HOST of each frozen rank
     earlier=$(cksum 2>/dev/null <"$out/run.json") pauses=0 over_s=0
-    if [ -n "$stopped$unfinished" ]; then unfinished=${{unfinished:-signal}}; return 0; fi
+    if [ -n "$stopped$unfinished" ]; then
+        echo "goco: the run in $out is not started, as the job was stopped." >&2
+        unfinished=${{unfinished:-signal}}
+        return 0
+    fi
     [ -z "$absent" ] || {{ echo "goco: the next run is not started, as a node was frozen." >&2; return 1; }}
     "$@" &
     run=$!
@@ -44,6 +48,7 @@ supervise() {{ # supervise COMMAND...: launch the run in $out, and return the ex
     ls -- "$(dirname -- "$out")" "$out" >/dev/null 2>&1 # NFS then shows new files
     [ "$(cksum 2>/dev/null <"$out/run.json")" = "$earlier" ] ||
         unfinished=$(sed -nE 's/^    "stopped_by": "(signal|stop_file|scheduler)".*/\\1/p' <"$out/run.json")
+    [ "$unfinished" != stop_file ] || unfinished=${{stopped:+signal}} # the file of a user ends only its own run
     if [ -s "$out.ended" ]; then
         {{ read -r code; absent=$(cut -d' ' -f2); }} <"$out.ended"
     elif [ "$code" -gt 2 ] && has_result; then
@@ -55,5 +60,5 @@ supervise() {{ # supervise COMMAND...: launch the run in $out, and return the ex
 """
 """Reads ``out`` and ``stopped``. Sets ``run`` to the launcher's process, and ``absent`` to the frozen ranks' hosts.
 
-``unfinished`` is the request from outside that has stopped a run, or kept it from starting. No run follows after one.
+``unfinished`` is ``signal`` or ``scheduler`` if that has stopped a run, or kept it from starting. No run follows then.
 """
