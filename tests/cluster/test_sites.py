@@ -103,7 +103,7 @@ def test_a_container_sees_the_data_and_the_output(open_site, tmp_path):
         (scratch / folder).mkdir(parents=True)
     for part in "ab":
         (scratch / "my data" / f"{part}.csv").write_text("x,y\n" + "".join(f"{i},{i % 7}.5\n" for i in range(60)))
-        (scratch / "parts" / f"{part}.csv").symlink_to(f"../my data/{part}.csv")
+        (scratch / "parts" / f"{part}.csv").symlink_to(scratch / "my data" / f"{part}.csv")
     (scratch / "links" / "newest").symlink_to("../parts")
     (scratch / "graph" / "w.txt").write_text("0.5 0.25 0.25\n0.25 0.5 0.25\n0.25 0.25 0.5\n")
     shutil.copy(STANDINS / "apptainer", tmp_path / "bin")
