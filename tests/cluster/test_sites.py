@@ -35,7 +35,9 @@ def check_site(site, options=""):
 
 @pytest.mark.parametrize("library", libraries.NAMES)
 def test_srun_gives_each_rank_its_node(open_site, library):
-    check_site(open_site("slurm", library, CORES))
+    site = open_site("slurm", library, CORES)
+    check_site(site)
+    assert f"srun --mpi  {'pmix' if 'Open' in library else 'pmi2'}" in site.output()
 
 
 @pytest.mark.parametrize("library", libraries.NAMES)

@@ -127,12 +127,16 @@ def test_one_rank_gets_no_findings_about_its_time(searched, source, tmp_path):
 
 @pytest.mark.parametrize(
     ("stopped_by", "advice"),
-    [("rounds", "more rounds, with model.search = true"), ("signal", "--resume"), ("no_progress", "a larger model.l2")],
+    [
+        ("rounds", "The run had not converged. Try more rounds, with model.search = true"),
+        ("signal", "by a signal. Continue it by goco run --resume"),
+        ("no_progress", "The run had not converged. Try a larger model.l2"),
+    ],
 )
 def test_advice_keeps_the_search_for_the_penalty(report, changed, searched, stopped_by, advice):
     run = changed(searched, stopped_by=stopped_by)
     for text in report(run):
-        assert f"The run had not converged. Try {advice}" in text
+        assert advice in text
     for text in (*report(run), *report(run, searched)):
         assert not re.search(r"record\.optimum ?=", text)
 

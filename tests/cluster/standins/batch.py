@@ -12,10 +12,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-NODES = Path(os.environ["NODES"])
-"""The directory of the emulated nodes. Jobs run on node1, node2, ..."""
 GRACE_S = 10.0
 """From the first signal at the limit to the last."""
+
+
+def nodes() -> Path:
+    """Return the directory of the emulated nodes. Jobs run on node1, node2, ..."""
+    return Path(os.environ["NODES"])
 
 
 def options(
@@ -48,13 +51,13 @@ def environment() -> dict[str, str]:
         "LOGNAME": "root",
         "USER": "root",
         "SHELL": "/bin/bash",
-        "PATH": f"{NODES}:/usr/bin:/bin",
+        "PATH": f"{nodes()}:/usr/bin:/bin",
     }
 
 
 def _signal_all(number: int) -> None:
     """Send a signal to each process of a job, on all its nodes."""
-    mark = bytes(NODES)  # it is in the PATH of all of them
+    mark = bytes(nodes())  # it is in the PATH of all of them
     for path in Path("/proc").glob("[0-9]*/environ"):
         with contextlib.suppress(OSError):
             if int(path.parent.name) != os.getpid() and mark in path.read_bytes():
@@ -73,7 +76,7 @@ def run(script: Path, variables: dict[str, str], directory: Path, output: Path, 
     """
     with output.open("ab") as file:
         job = subprocess.Popen(
-            [NODES / "node1", "/bin/bash", script],
+            [nodes() / "node1", "/bin/bash", script],
             env=variables,
             cwd=directory,
             stdout=file,
