@@ -61,7 +61,7 @@ Runner = Callable[..., Path]
 @pytest.fixture(scope="module")
 def original(run_experiment: Runner) -> Path:
     """A run with a slow rank. Tests do not change it."""
-    return run_experiment("original")
+    return run_experiment("original", "inject.factor=24")  # it must stand out on a busy machine, too
 
 
 @pytest.fixture
