@@ -54,7 +54,8 @@ def test_pbs_gives_each_rank_its_node(open_site, library):
 def test_lsf_gives_each_rank_its_node(open_site, library):
     site = open_site("lsf", library, CORES)
     check_site(site)
-    assert {line.split()[0] for line in (site.nodes.directory / "logins").read_text().splitlines()} == {"blaunch"}
+    shells = {line.split()[0] for line in (site.nodes.directory / "logins").read_text().splitlines()}
+    assert shells == {"ssh" if library == "Intel MPI" else "blaunch"}
 
 
 @pytest.mark.parametrize("library", ["Open MPI 4", "Open MPI 5"])
