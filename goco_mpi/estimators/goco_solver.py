@@ -145,7 +145,7 @@ def _on_ranks(
 ) -> RankRounds:
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
     from goco_mpi.mpi.gossip.share_wait import ShareWait
-    from goco_mpi.mpi.run.driver import drive
+    from goco_mpi.mpi.run.gossip.driver import drive
 
     exchange, transport = connect_gossip(session, layout, context, with_loss=False)
     rank = rounds(exchange, ShareWait(session.members, session.holders))

@@ -1,8 +1,8 @@
 """The rounds of one rank: compute a gradient, take a local step, exchange vectors, mix.
 
 `RankRounds.run` is a generator without input or output. It yields a `Compute` or a `Wait` whenever time has to pass,
-and continues when its driver has done that. There is a driver for MPI (`goco_mpi.mpi.run.driver`) and one for simulated
-time (`goco_mpi.simulate.timed`); a test can drive the rounds with a script.
+and continues when its driver has done that. There is a driver for MPI (`goco_mpi.mpi.run.gossip.driver`) and one for
+simulated time (`goco_mpi.simulate.timed`); a test can drive the rounds with a script.
 
 A slow rank sends and mixes in the middle of its gradient, as its old vector would hold the neighbours back. That never
 moves it beyond their newest round, or all ranks would skip gradients to catch up.

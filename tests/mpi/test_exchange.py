@@ -18,8 +18,8 @@ from mpi4py import MPI
 from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.mpi.gossip.gossip_transport import TAG
-from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
-from goco_mpi.mpi.run.driver import drive
+from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
+from goco_mpi.mpi.run.gossip.driver import drive
 from goco_mpi.mpi.run.loading import load
 from goco_mpi.mpi.run.setup import Control, RankInput, set_up
 from goco_mpi.mpi.session import Session

@@ -15,8 +15,8 @@ from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.linear.remaining_error import LossChecks
-from goco_mpi.mpi.run import tolerance_check
-from goco_mpi.mpi.run.tolerance_check import ToleranceCheck
+from goco_mpi.mpi.run.gossip import tolerance_check
+from goco_mpi.mpi.run.gossip.tolerance_check import ToleranceCheck
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record import checkpoint_files
 from goco_mpi.record.run_directory import read_run

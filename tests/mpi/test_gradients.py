@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.stragglers import Injection, StragglerModel
-from goco_mpi.mpi.run import driver
-from goco_mpi.mpi.run.driver import TimedGradientWork
+from goco_mpi.mpi.run.gossip import driver
+from goco_mpi.mpi.run.gossip.driver import TimedGradientWork
 from goco_mpi.protocol.gradient_work import FinishedGradient
 
 POLICIES = ("drop", "partial", "reuse", "wait")

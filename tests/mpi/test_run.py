@@ -28,7 +28,7 @@ from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError
 from goco_mpi.linear.objectives import LeastSquares, WeightedRows
 from goco_mpi.mpi.run import evaluate
-from goco_mpi.mpi.run.driver import TimedGradientWork, drive
+from goco_mpi.mpi.run.gossip.driver import TimedGradientWork, drive
 from goco_mpi.mpi.run.setup import Control
 from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session

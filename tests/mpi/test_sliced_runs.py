@@ -130,7 +130,7 @@ def test_a_killed_run_resumes_from_a_checkpoint_by_time(session, out):
             self.seconds = float(rank.round)
 
     tables, clock = {**TABLES, "edition": 2, "checkpoint": {"every_s": 13.0}}, Clock()
-    with mock.patch("goco_mpi.mpi.run.checkpoint.sum_checkpoints.time", perf_counter=lambda: clock.seconds):
+    with mock.patch("goco_mpi.mpi.run.sums.sum_checkpoints.time", perf_counter=lambda: clock.seconds):
         train({**tables, "rounds": 15}, observers=[clock], out=out)
     leave_only(session, out, 1)
     resumed = train(tables, out=out, resume=True)

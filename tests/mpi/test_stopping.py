@@ -17,7 +17,7 @@ from goco_mpi.core import topology
 from goco_mpi.core.methods import Gradient
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
+from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
 from goco_mpi.mpi.run.setup import Control
 from goco_mpi.mpi.run.training import train_experiment
 from goco_mpi.mpi.session import Session

@@ -69,7 +69,7 @@ def evaluate_run(session: Session, run: Run, scratch: Path | None, n_test_rows: 
     layout, config = problem.layout, problem.layout.config
     ends = _ends(session, rank)
     if was_in_slices := any(end.lag for end in ends):
-        from goco_mpi.mpi.run.last_point import join_last_point  # most runs end with whole parameters
+        from goco_mpi.mpi.run.sums.last_point import join_last_point  # most runs end with whole parameters
 
         join_last_point(session, cast("SumRounds", rank).computation)
         ends = _ends(session, rank)

@@ -36,10 +36,10 @@ from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.run.checkpoint.beginning import begin
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.run.checkpoint.sum_checkpoints import join_intervals
-from goco_mpi.mpi.run.driver import TimedGradientWork, Transport
 from goco_mpi.mpi.run.freezer import Freezer
+from goco_mpi.mpi.run.gossip.driver import TimedGradientWork, Transport
 from goco_mpi.mpi.run.loading import Loading
+from goco_mpi.mpi.run.sums.sum_checkpoints import join_intervals
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import SumDriver
 from goco_mpi.mpi.start import MPI, thread_advice
@@ -57,8 +57,8 @@ from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.recorders import EventRecorder, Snapshots, TimelineRecorder
 
 if TYPE_CHECKING:
+    from goco_mpi.mpi.run.gossip.tolerance_check import ToleranceCheck
     from goco_mpi.mpi.run.rank_failures import RankFailureHandler
-    from goco_mpi.mpi.run.tolerance_check import ToleranceCheck
 
 
 class Needs(NamedTuple):
@@ -262,7 +262,7 @@ def _vector_rounds(
     )
     check = None
     if (tolerance := gossip_tolerance(config)) is not None:
-        from goco_mpi.mpi.run.tolerance_check import ToleranceCheck
+        from goco_mpi.mpi.run.gossip.tolerance_check import ToleranceCheck
 
         observers.append(check := ToleranceCheck(session, layout, tolerance, problem.start))
     if layout.grid is not None:
@@ -270,7 +270,7 @@ def _vector_rounds(
 
         observers.append(ShareWait(session.members, layout.grid.holders))
     if config.method.preconditioned:
-        from goco_mpi.mpi.run.preconditioner_set_up import PreconditionerSetUp
+        from goco_mpi.mpi.run.gossip.preconditioner_set_up import PreconditionerSetUp
 
         transport = sums = PreconditionerSetUp(session, layout, transport, is_new)
         worker = dataclasses.replace(worker, method=sums.method, step_size=sums.step_size)
@@ -380,7 +380,7 @@ def _connect(
 ) -> tuple[VectorExchange, Transport]:
     """Return the exchange that the method needs, carrying the loss or not, and its transport. Collective."""
     if layout.method.exchange == "allreduce":
-        from goco_mpi.mpi.run.allreduce_transport import AllreduceTransport
+        from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
 
         reductions = AllreduceTransport(session.comm.plain, layout.method.message_size_in(context), session.poll_s)
         return reductions.exchange, reductions

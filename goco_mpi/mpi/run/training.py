@@ -23,9 +23,9 @@ from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.run import earlier_defaults, evaluate, same_data
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.run.driver import drive
 from goco_mpi.mpi.run.finish import evaluate_run
 from goco_mpi.mpi.run.first_save import FirstSave
+from goco_mpi.mpi.run.gossip.driver import drive
 from goco_mpi.mpi.run.loading import Loading, load
 from goco_mpi.mpi.run.setup import Control, RankInput, Run, needs_of, set_up
 from goco_mpi.mpi.session import Session

@@ -12,8 +12,8 @@ from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.linear.solvers.solver_run import SolverRun
 from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, check_storable
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.run.checkpoint.sum_checkpoints import SumCheckpoints
-from goco_mpi.mpi.run.checkpoint.vector_checkpoints import VectorCheckpoints
+from goco_mpi.mpi.run.gossip.vector_checkpoints import VectorCheckpoints
+from goco_mpi.mpi.run.sums.sum_checkpoints import SumCheckpoints
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.observed_rounds import Rounds

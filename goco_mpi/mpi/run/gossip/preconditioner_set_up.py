@@ -14,7 +14,7 @@ from goco_mpi.errors import InputError
 from goco_mpi.linear.problem import Problem
 from goco_mpi.mpi.gossip.gossip_transport import GossipTransport
 from goco_mpi.mpi.membership.members import Members
-from goco_mpi.mpi.run.driver import Transport
+from goco_mpi.mpi.run.gossip.driver import Transport
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import ANSWER_EVERY_S, SumDriver
 from goco_mpi.protocol.actions import ComputePiece
