@@ -6,7 +6,8 @@ With ["send", t] it does so when it has all neighbours' vectors of round t, befo
 ranks all wait for each other. With ["freeze", t] it freezes for 5 s instead. With ["stop", t] it receives SIGTERM
 in round t, and fails when it has stopped the run. With ["last message"] it fails before it sends that, when all ranks
 have left their rounds. With ["late end"] it freezes after its last collective call, before it prints the result.
-With ["full disk"] it cannot write the record, and is late in the same way. Otherwise it fails at one of MOMENTS.
+With ["full disk"] it cannot write the record, and is late in the same way. Otherwise it fails in its
+"evaluation", or at one of MOMENTS.
 """
 
 from __future__ import annotations
@@ -25,8 +26,7 @@ from typing import Any
 FROZEN_S = 5
 
 MOMENTS = {
-    "setup": ("goco_mpi.mpi.run.setup", "_curvature"),
-    "evaluation": ("goco_mpi.mpi.run.training", "evaluate_run"),
+    "setup": ("goco_mpi.mpi.run.gossip.gossip_engine", "first_curvature"),
     "gather": ("goco_mpi.mpi.run.evaluate", "history"),
     "write": ("goco_mpi.record.run_directory", "write_run"),
 }
@@ -134,6 +134,9 @@ def schedule(moment: str, round_: int | None = None) -> None:
     elif moment == "full disk":
         _before(*MOMENTS["write"], _refuse_to_write)
         schedule("late end")
+    elif moment == "evaluation":
+        for engine in ("gossip.gossip_engine.GossipEngine", "sums.sum_engine.SumEngine"):
+            _before(f"goco_mpi.mpi.run.{engine}", "evaluate", lambda *arguments: _fail())
     elif moment == "send":
         _fail_before_sending(round_ or 0)
     else:

@@ -16,7 +16,7 @@ from resumption import common_directory
 
 import goco_mpi
 from goco_mpi import InputError, Result, RunConfig, RunError, minimize, train
-from goco_mpi.mpi.run import setup
+from goco_mpi.mpi.run.gossip import gossip_engine
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop import stop_requests
 from goco_mpi.protocol.observer import Observer
@@ -463,7 +463,7 @@ def test_errors_in_the_setup_are_raised_on_all_ranks(
     def no_exchange(*given: Any) -> None:
         raise AssertionError("it would post receives that nothing ends")
 
-    monkeypatch.setattr(setup, "_connect", no_exchange)
+    monkeypatch.setattr(gossip_engine, "_open_transport", no_exchange)
     monkeypatch.setattr(MPI, "Query_thread", lambda: MPI.THREAD_FUNNELED)
     with pytest.raises(InputError, match="progress_thread = true needs MPI with the thread level") as raised:
         minimize(

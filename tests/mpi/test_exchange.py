@@ -21,7 +21,8 @@ from goco_mpi.mpi.gossip.gossip_transport import TAG
 from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
 from goco_mpi.mpi.run.gossip.driver import drive
 from goco_mpi.mpi.run.loading import load
-from goco_mpi.mpi.run.setup import Control, RankInput, set_up
+from goco_mpi.mpi.run.setup import Control, RankInput
+from goco_mpi.mpi.run.training import set_up
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE

@@ -26,7 +26,7 @@ from goco_mpi.mpi.gossip.gossip_transport import FaultTolerantTransport
 from goco_mpi.mpi.membership import presence
 from goco_mpi.mpi.polling import wait
 from goco_mpi.mpi.run import setup, training
-from goco_mpi.mpi.run.rank_failures import RankFailureHandler
+from goco_mpi.mpi.run.gossip.gossip_failures import GossipFailureHandler
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
 from goco_mpi.protocol.deadline import Deadline
@@ -222,7 +222,7 @@ def rank_alone(layout: Layout, local: LocalObjective) -> RankRounds:
 def test_only_automatic_learning_rates_decrease_when_weights_grow(learning_rate: float | None) -> None:
     layout = lay_out(parse_config(experiment(method={"learning_rate": learning_rate})), 6)
     local = load_problem(layout.config).local_objective(layout, 0)
-    rank, handler = rank_alone(layout, local), RankFailureHandler(layout, local)
+    rank, handler = rank_alone(layout, local), GossipFailureHandler(layout, local)
     rank.round = 7
     handler.before_send(rank)
     assert (handler.noticed, rank.encoding, rank.step_scale) == ({}, None, 1.0)

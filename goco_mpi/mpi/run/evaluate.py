@@ -9,8 +9,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core import attendance, metrics
-from goco_mpi.core.local_objective import LocalObjective, ModelObjective
+from goco_mpi.core import attendance
+from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.mpi.large_messages import broadcast
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
@@ -113,18 +113,3 @@ def _means(
         mean /= n_counted[rows, None]
         for place, deviation in enumerate((own - mean) * counts[rows, None]):
             yield start + place, mean[place], float(deviation @ deviation)
-
-
-def gradient_dissimilarity(session: Session, local: ModelObjective, n_shards: int) -> float | None:
-    """Return `goco_mpi.core.metrics.gradient_dissimilarity` of the shards' gradients at 0. Collective.
-
-    Each shard's gradient is computed by the rank that owns the shard.
-    """
-    totals = np.zeros(local.n_params + 1)
-    for gradient in local.owned_gradients(np.zeros(local.n_params)):
-        totals[:-1] += gradient
-        totals[-1] += gradient @ gradient
-    session.barrier()
-    session.comm.Allreduce(MPI.IN_PLACE, totals)
-    # The gradients above are (1/M) grad f_k, so that their squares have the factor 1/M^2.
-    return metrics.gradient_dissimilarity(n_shards * float(totals[-1]), totals[:-1])

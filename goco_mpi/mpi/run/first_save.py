@@ -7,11 +7,7 @@ from collections.abc import Callable
 import numpy as np
 
 from goco_mpi.errors import hosts_text
-from goco_mpi.mpi.run.final_scores import tested, with_refit
-from goco_mpi.mpi.run.finish import preparation_with, rank_counts, take_penalty
-from goco_mpi.mpi.run.setup import Run
-from goco_mpi.mpi.session import Session
-from goco_mpi.protocol.standby.sum_rounds import SumRounds
+from goco_mpi.mpi.run.engine import Engine
 from goco_mpi.record.outcome import Outcome
 
 
@@ -20,13 +16,12 @@ class FirstSave:
 
     Parameters
     ----------
-    session : Session
-    run : Run
+    run : Engine
     write : callable (outcome) -> None
     """
 
-    def __init__(self, session: Session, run: Run, write: Callable[[Outcome], None]) -> None:
-        self._session, self._run, self._write = session, run, write
+    def __init__(self, run: Engine, write: Callable[[Outcome], None]) -> None:
+        self._session, self._run, self._write = run.session, run, write
         self._saved: tuple[int, bool] | None = None
         self._has_ended = self._has_written = False
 
@@ -40,7 +35,7 @@ class FirstSave:
 
     def __call__(self, silent: list[int]) -> None:
         """Save what is not saved yet."""
-        session, rank, checkpoints = self._session, self._run.rank, self._run.recorders.checkpoints
+        session, rank, checkpoints = self._session, self._run.rank, self._run.checkpoints
         if checkpoints is None or rank.diverged:
             return
         if self._has_ended and not self._has_written:
@@ -55,7 +50,6 @@ class FirstSave:
     def _outcome(self, silent: list[int]) -> Outcome:
         """Return the outcome as far as this rank knows it."""
         session, run, rank = self._session, self._run, self._run.rank
-        take_penalty(run, path := rank.path())
         absent = {other: session.hosts[other] for other in silent}
         warning = f"This result was saved during a wait for {hosts_text(absent)}, and was not evaluated."
         if not rank.has_one_result:
@@ -65,17 +59,16 @@ class FirstSave:
         reasons = [rank.stop_reason, *session.members.notes("reason").values()]
         outcome = Outcome(
             history=[{**row, "loss": float(rank.losses.get(last_round, rank.total_loss()))}],
-            ranks=[rank_counts(session, run)],
+            ranks=[run.counts()],
             stacked_params=np.array([rank.result]),
             step_size=run.step_size(0),
             wall_s=rank.counts.wall_s,
             loss_optimum=None,
             stopped_by=next(filter(None, reasons), "rounds" if rank.round >= rank.n_rounds else "failed_rank"),
             loss_start=next((loss for loss in rank.losses.values() if not np.isnan(loss)), None),
-            preparation=preparation_with(run, rank.computation.covariance() if isinstance(rank, SumRounds) else None),
+            preparation=run.problem.local.preparation,
             warning=" ".join(filter(None, [warning, rank.warning()])),
-            path=path,
             absent=absent,
             is_provisional=True,
         )
-        return with_refit(outcome, run, tested(run)) if run.problem.layout.config.refits else outcome
+        return run.provisional(outcome)

@@ -1,24 +1,15 @@
-"""Handling of failed ranks: the others take over their shards' weights and part of the loss, or end the run.
-
-A method that conserves a sum loses a part of it with the rank, and an agreed restart would wait for the slowest. So
-each rank restarts alone, and only uses messages whose sender knows of as many failures. No edges are added, as
-exponential graphs stay connected. A replay would need all received vectors.
-"""
+"""Handling of failed ranks: the others take over their shards' weights and part of the loss, or end the run."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
 
-import numpy as np
-
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.local_objective import LocalObjective
-from goco_mpi.core.methods import Encoding
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, Survivors, ranks_text, shards_text
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.protocol.rounds import RankRounds
 
 
 class RankFailureHandler(Observer):
@@ -44,11 +35,6 @@ class RankFailureHandler(Observer):
         self._sizes = sizes
         self.noticed: dict[int, int] = {}
 
-    def poll(self, rank: Rounds) -> None:
-        """In a standby sum, continue without failed ranks before the next round: the last one may not have ended."""
-        if not isinstance(rank, RankRounds):
-            self.before_send(rank)
-
     def before_send(self, rank: Rounds) -> None:
         """Continue without ranks that have failed since the last round, or stop the run if that is not possible."""
         if not (failed := rank.exchange.newly_failed()):
@@ -57,19 +43,16 @@ class RankFailureHandler(Observer):
         self.noticed.update(dict.fromkeys(failed, rank.round))
         survivors = self._layout.without(self.noticed)
         rank.local_loss = with_new_owners(self._layout, self._local, worker, survivors).loss
-        if isinstance(rank, RankRounds):
-            weights = survivors.weights[worker, self._layout.placement.shards_of(worker)]
-            if not np.array_equal(weights, self._local.weights):
-                rank.encoding = Encoding(weights)
-            if config.method.learning_rate is None:
-                rank.step_scale = survivors.step_scale
-            rank.remove_failed(survivors.alive)
+        self._adapt(rank, survivors)
         if not survivors.connected:
             rank.stop(DISCONNECTED)
         elif survivors.lost_shards and config.stop.on_lost_shard == "stop":
             rank.stop(LOST_SHARD)
         if worker == int(survivors.alive.argmax()):
             self._print(failed, rank, survivors)
+
+    def _adapt(self, rank: Rounds, survivors: Survivors) -> None:
+        """Adapt the method of a rank to the survivors."""
 
     def _print(self, failed: Sequence[int], rank: Rounds, survivors: Survivors) -> None:
         text = f"goco: {ranks_text(list(failed))} failed in round {rank.round}"

@@ -5,37 +5,31 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.local_objective import ModelObjective, RowObjective
+from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.data.load import HeldRows
 from goco_mpi.errors import InputError, SilenceError
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.mpi.membership import exit_hooks
 from goco_mpi.mpi.membership.own_signs import own
 from goco_mpi.mpi.membership.presence import answers
-from goco_mpi.mpi.progress_thread import ProgressThread
-from goco_mpi.mpi.run import earlier_defaults, evaluate, same_data
+from goco_mpi.mpi.run import earlier_defaults, same_data
 from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.run.finish import evaluate_run
+from goco_mpi.mpi.run.engine import Engine
 from goco_mpi.mpi.run.first_save import FirstSave
-from goco_mpi.mpi.run.gossip.driver import drive
+from goco_mpi.mpi.run.gossip.gossip_engine import GossipEngine
 from goco_mpi.mpi.run.loading import Loading, load
-from goco_mpi.mpi.run.setup import Control, RankInput, Run, needs_of, set_up
+from goco_mpi.mpi.run.setup import Control, RankInput, needs_of
+from goco_mpi.mpi.run.sums.sum_engine import SumEngine
 from goco_mpi.mpi.session import Session
-from goco_mpi.mpi.standby.piece_sums import SumDriver
-from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.pieces.ranks import Ranks
-from goco_mpi.protocol.actions import ComputePiece
-from goco_mpi.protocol.rounds import RankRounds
-from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.outcome import Outcome
 
 
@@ -73,10 +67,6 @@ def train_experiment(
         control = dataclasses.replace(control, resume_point=point)
         if loading.rows is not None and loading.rows.readers.root:
             earlier_defaults.notify_of_rows(config, loading.rows)
-        dissimilarity = None
-        if not (layout.method.has_standby_holders or config.method.preconditioned):  # these wait for no slow rank
-            assert isinstance(local, ModelObjective)  # only exact sums read shards later
-            dissimilarity = evaluate.gradient_dissimilarity(session, local, layout.placement.n_shards)
         if warm_start is not None and warm is not None:
             resume.check_warm_start(loading.readers or session, warm_start, warm, local.n_params)
         start = (local.preparation or Preparation()).first_params(local.n_params) if warm is None else warm
@@ -85,7 +75,6 @@ def train_experiment(
             RankInput(layout, local, start, loading, needs),
             control,
             first_params=start if start.any() else warm,
-            gradient_dissimilarity=dissimilarity,
             data=None if point is None else point.data,
             model=local.objective.settings,
         )
@@ -126,6 +115,17 @@ def _load(
     return layout, local, loading, point
 
 
+def set_up(session: Session, problem: RankInput, control: Control) -> Engine:
+    """Choose the engine of the method, and return this rank's run with it. Collective."""
+    if problem.layout.method.exchange == "standby":
+        return SumEngine(session, problem, control)
+    if problem.layout.grid is None:
+        return GossipEngine(session, problem, control)
+    from goco_mpi.mpi.run.gossip.exact_goco_engine import ExactGocoEngine
+
+    return ExactGocoEngine(session, problem, control)
+
+
 def minimize_problem(session: Session, problem: RankInput, control: Control, **facts: Any) -> Outcome | None:
     """Minimise the objective of a problem, of which every rank has its part. Collective.
 
@@ -135,10 +135,9 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
         run = set_up(session, problem, control)
         if not exit_hooks.is_command():
             run.rank.wrap_hooks(control.observers, own.in_package(False))
-        _begin_together(session, run, control.requests)
-        save = FirstSave(session, run, lambda outcome: control.save_first(dataclasses.replace(outcome, **facts)))
-        _go_through_rounds(session, run, save)
-    n_test_rows = [problem.loading.n_test_rows.get(rank, 0) for rank in range(session.size)]
+        _begin_together(run, control.requests)
+        save = FirstSave(run, lambda outcome: control.save_first(dataclasses.replace(outcome, **facts)))
+        _go_through_rounds(run, save)
     scratch = None if control.resume_point is None else control.resume_point.directory.parent
     outcome: Outcome | None = None
 
@@ -146,64 +145,34 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
         nonlocal outcome
         # An outcome from before the loss of a rank is better than a new one.
         if not (session.comm.Get_size() < session.size and session.comm.bcast(outcome is not None)):
-            found = evaluate_run(session, run, scratch, n_test_rows)
+            found = run.evaluate(scratch)
             outcome = None if found is None else dataclasses.replace(found, **facts)
         control.publish(None if outcome is None else dataclasses.replace(outcome, absent=session.absent))
-        if run.recorders.checkpoints is not None and session.root:
-            run.recorders.checkpoints.clean_up()  # all ranks have written their parts, and the result is safe
+        if run.checkpoints is not None and session.root:
+            run.checkpoints.clean_up()  # all ranks have written their parts, and the result is safe
 
     with answers.turn(True), session.members.saving(save):
         session.together(conclude)
     return outcome
 
 
-def _go_through_rounds(session: Session, run: Run, save: FirstSave) -> None:
+def _go_through_rounds(run: Engine, save: FirstSave) -> None:
     """Go through the rounds, and close their transport in a meeting of the ranks that remain."""
-    members, rank, transport = session.members, run.rank, run.transport
     try:
-        if isinstance(transport, SumDriver):
-            with members.saving(save):
-                _take_sums(cast("SumRounds", rank), transport)
-        else:
-            has_thread = run.problem.layout.config.method.progress_thread
-            thread = ProgressThread(transport.take_in_all) if has_thread else None
-            with members.in_rounds(), thread or contextlib.nullcontext():
-                drive(cast("RankRounds", rank), transport, thread, members)
+        run.go_through_rounds(save)
     except SilenceError:
-        if rank.has_one_result:  # other methods have no state to resume from in the middle of a round
+        if run.rank.has_one_result:  # other methods have no state to resume from in the middle of a round
             save([])
         raise
     except InputError as error:  # of a copy that this rank has read only now
-        session.give_way(error)
+        run.session.give_way(error)
         raise
     save.note_end()
-    with members.saving(save):
-        if isinstance(transport, SumDriver):
-            transport.close()
-            members.meet()  # no rank may take a message of the evaluation for one of the sums
-        else:
-            transport.close(rank.round, rank.counts.rounds, rank.diverged, members)
+    with run.session.members.saving(save):
+        run.close()
 
 
-def _take_sums(rank: SumRounds, driver: SumDriver) -> None:
-    """Go through the rounds of exact sums."""
-
-    def run_callback(function: Callable[..., object], *arguments: object) -> object:
-        # Mixed ranks need the answers of one that is slow in the user's code.
-        answers = driver.rules.is_mixed and MPI.Query_thread() >= MPI.THREAD_MULTIPLE
-        return driver.call(function, *arguments) if answers else function(*arguments)
-
-    def compute(action: ComputePiece) -> None:
-        driver.compute(action, rank.computation.term, rank.piece_s())
-
-    rank.run_callback = run_callback
-    try:
-        driver.drive(rank.run(), compute, survives_loss=True)
-    finally:
-        driver.stop_answering()
-
-
-def _begin_together(session: Session, run: Run, requests: StopRequests | None) -> None:
+def _begin_together(run: Engine, requests: StopRequests | None) -> None:
     """Cancel the rounds if a rank was asked to stop in the set-up. Collective."""
 
     def reason() -> str | None:
@@ -213,5 +182,5 @@ def _begin_together(session: Session, run: Run, requests: StopRequests | None) -
         ranks.barrier()
         return any(ranks.gather(reason()))
 
-    if (run.problem.loading.readers or session).repeated(is_any_stopped):
+    if run.on_time.repeated(is_any_stopped):
         run.rank.cancel(reason())

@@ -1,0 +1,174 @@
+"""The base class of the engines of a run, with the steps of the set-up that they share."""
+
+from __future__ import annotations
+
+import dataclasses
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, ClassVar
+
+from goco_mpi.compute import kernel_check, threads
+from goco_mpi.config.layout import step_schedule
+from goco_mpi.core.local_objective import LocalObjective, RowObjective
+from goco_mpi.core.methods import WorkerContext
+from goco_mpi.core.step_size import StepSchedule
+from goco_mpi.mpi import launcher
+from goco_mpi.mpi.membership.presence import answers
+from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, writable_files
+from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
+from goco_mpi.mpi.run.freezer import Freezer
+from goco_mpi.mpi.run.rank_failures import RankFailureHandler
+from goco_mpi.mpi.run.setup import Control, RankInput, needs_of
+from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.stop.stop_conditions import StopConditions
+from goco_mpi.pieces.ranks import Ranks
+from goco_mpi.protocol.observed_rounds import Rounds
+from goco_mpi.protocol.observer import Observer
+from goco_mpi.record.checkpoint_files import CompleteCheckpoint
+from goco_mpi.record.memory import peak_mib
+from goco_mpi.record.outcome import Outcome
+from goco_mpi.record.recorders import EventRecorder, Snapshots, TimelineRecorder
+from goco_mpi.record.slow_ranks import Pace
+
+Save = Callable[[list[int]], None]
+"""Saves the run while this rank waits for the given ranks."""
+
+
+class Engine(ABC):
+    """One rank's run, set up for its first round. Collective, but it waits for no rank that was late in the loading.
+
+    Attributes
+    ----------
+    on_time : Ranks
+        The ranks that were not late in the loading.
+    rank : Rounds
+    step_size : callable (round) -> float
+    resumed_from : CompleteCheckpoint or None
+    checkpoints, failures, events, timeline, snapshots, freezer : Observer or None
+        The run's own observers; None for one that it does not need.
+
+    Raises
+    ------
+    InputError
+        If the run cannot begin; on every rank.
+    """
+
+    checkpoint_writer: ClassVar[type[CheckpointWriter]]
+    failure_handler: ClassVar[type[RankFailureHandler]]
+
+    def __init__(self, session: Session, problem: RankInput, control: Control) -> None:
+        layout, local, point = problem.layout, problem.local, control.resume_point
+        self.session, self.problem, self.layout, self.config = session, problem, layout, layout.config
+        self.on_time = on_time = problem.loading.readers or session
+        self.needs = problem.needs or needs_of(session, self.config, control.observers)
+        on_time.on_all_ranks(self._check_options)
+        launcher.undo_openmp_binding()  # a reader or the objective may have imported scikit-learn
+        _announce_missing_kernels(on_time, local)
+        schedule = self._step_schedule({} if point is None else point.metadata)
+        self.step_size: Callable[[int], float] = schedule
+        context = layout.context(session.rank, local, sum(problem.loading.sizes or ()))
+        state = on_time.on_all_ranks(lambda: layout.method.start(problem.start, context))
+        self.checkpoints, self.resumed_from, stored = None, None, None
+        if point is not None:
+            files = writable_files(session, on_time, self.config, point, schedule, state)
+            if point.checkpoints:
+                self.resumed_from, stored = self._read_checkpoint(point, context, state)
+                files.protect(self.resumed_from)
+            self.checkpoints = self.checkpoint_writer(layout, files, session.prefix)
+        # Connect after everything that may fail: a transport has posted receives, which only its end completes.
+        answers.set_turn(False)  # the transports call MPI from now on
+        self.rank = rank = self._connect(context, state, self._observers(control))
+        rank.exchange.checkpoint_id = rank.exchange.newest_checkpoint_id = 0 if point is None else point.newest_id
+        if stored is not None:
+            rank.load_state_dict(stored)
+
+    def _check_options(self) -> None:
+        """Raise an `InputError` if this rank cannot run the method with its options."""
+        return
+
+    def _step_schedule(self, stored: dict[str, Any]) -> StepSchedule:
+        """Return the step sizes; a resumed run has the ``stored`` ones of its checkpoint. Collective."""
+        return dataclasses.replace(step_schedule(self.config, 1.0), **stored)
+
+    @abstractmethod
+    def _read_checkpoint(
+        self, point: ResumePoint, context: WorkerContext, like: Any
+    ) -> tuple[CompleteCheckpoint, dict[str, Any]]:
+        """Return the newest readable checkpoint, and this rank's state. ``like`` is a new state. Collective."""
+
+    def _observers(self, control: Control) -> list[Observer]:
+        """Create the run's own observers, and return all observers in the order of their calls. Collective."""
+        session, problem, config = self.session, self.problem, self.config
+        self.freezer = Freezer(session, config.inject) if config.inject.freezes else None
+        self.failures = None
+        if session.fault_tolerant:
+            self.failures = self.failure_handler(self.layout, problem.local, problem.loading.sizes)
+        self.snapshots, self.events = self._recorders()
+        self.timeline = TimelineRecorder() if config.record.timeline else None
+        conditions = StopConditions(config.stop, control.requests, self.needs.loss)
+        own = self.freezer, self.checkpoints, self.failures, self.events, self.timeline, self.snapshots, conditions
+        return [*(observer for observer in own if observer is not None), *control.observers]
+
+    @abstractmethod
+    def _recorders(self) -> tuple[Snapshots, EventRecorder]:
+        """Return the observers that record the parameters and the events."""
+
+    @abstractmethod
+    def _connect(self, context: WorkerContext, state: Any, observers: list[Observer]) -> Rounds:
+        """Open the transport, and return the rounds that use it. Collective."""
+
+    @abstractmethod
+    def go_through_rounds(self, save: Save) -> None:
+        """Go through all rounds."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Close the transport, in a meeting of the ranks that remain. Collective."""
+
+    @abstractmethod
+    def evaluate(self, scratch: Path | None) -> Outcome | None:
+        """Return the outcome on `Session.root`, and None on the other ranks. Collective.
+
+        If a rank freezes or fails meanwhile, the call can be repeated. ``scratch`` is a directory for large files.
+
+        Raises
+        ------
+        RunError
+            If the run diverged on any rank; on every rank.
+        """
+
+    @abstractmethod
+    def provisional(self, outcome: Outcome) -> Outcome:
+        """Add the facts of the engine to an outcome that this rank saves alone. It calls no MPI."""
+
+    @abstractmethod
+    def pace(self) -> Pace:
+        """Return the times of this rank's work."""
+
+    def counts(self) -> dict[str, Any]:
+        """Return this rank's row of ``ranks.csv``."""
+        return {
+            "rank": self.session.rank,
+            "host": self.session.host,
+            "threads": threads.count(),
+            "rows": self.problem.local.n_rows,
+            **self.rank.all_counts(),
+            **({} if self.checkpoints is None else self.checkpoints.counts()),
+            "bytes_read": self.problem.loading.bytes_read,
+            "load_s": self.problem.loading.load_s,
+            "peak_mib": peak_mib(),
+        }
+
+
+def _announce_missing_kernels(ranks: Ranks, local: LocalObjective) -> None:
+    """Print one line for the job if a rank lacks the compiled kernels for a built-in model. Collective."""
+    is_missing = bool(kernel_check.reasons) and isinstance(local, RowObjective)
+    if not any(ranks.gather(is_missing)):
+        return
+    from goco_mpi.data import missing_kernels
+
+    if texts := ranks.gather_on_root(missing_kernels.description() if is_missing else ""):
+        lacking = [(rank, text) for rank, text in zip(ranks.on_time, texts, strict=True) if text]
+        where = "" if all(texts) else f"On {len(lacking)} of {len(texts)} ranks, such as rank {lacking[0][0]}: "
+        missing_kernels.announce(where + lacking[0][1])

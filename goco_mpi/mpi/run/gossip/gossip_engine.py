@@ -1,0 +1,213 @@
+"""A run of GOCO, from its set-up to its result. The baselines with an allreduce or a master take the same steps."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from goco_mpi.config.layout import Layout, batch, gossip_tolerance, needs_curvature, step_schedule
+from goco_mpi.core.local_objective import ModelObjective
+from goco_mpi.core.methods import State, WorkerContext
+from goco_mpi.core.methods.options import GRADIENT_DEADLINE
+from goco_mpi.core.received_weights import Given
+from goco_mpi.core.step_size import StepSchedule
+from goco_mpi.errors import InputError
+from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment
+from goco_mpi.mpi.membership.presence import answers
+from goco_mpi.mpi.progress_thread import ProgressThread
+from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
+from goco_mpi.mpi.run.engine import Engine, Save
+from goco_mpi.mpi.run.finish import Evaluation, RankEnd, check_ends, first_reason, gather_ends, with_verdict
+from goco_mpi.mpi.run.gossip.driver import TimedGradientWork, Transport, drive
+from goco_mpi.mpi.run.gossip.first_point import first_curvature, gradient_dissimilarity
+from goco_mpi.mpi.run.gossip.gossip_failures import GossipFailureHandler
+from goco_mpi.mpi.run.gossip.vector_checkpoints import VectorCheckpoints
+from goco_mpi.mpi.run.setup import Control, RankInput
+from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import thread_advice
+from goco_mpi.protocol.deadline import INTERRUPT_S, TIME_SLICES_S, Deadline
+from goco_mpi.protocol.exchange import VectorExchange
+from goco_mpi.protocol.observer import Observer
+from goco_mpi.protocol.rounds import RankRounds, Worker
+from goco_mpi.record.checkpoint_files import CompleteCheckpoint
+from goco_mpi.record.endings import STOPPED_EARLY
+from goco_mpi.record.outcome import Outcome
+from goco_mpi.record.recorders import EventRecorder, Snapshots
+from goco_mpi.record.slow_ranks import Pace, middle
+
+if TYPE_CHECKING:
+    from goco_mpi.mpi.run.gossip.tolerance_check import ToleranceCheck
+
+
+class GossipEngine(Engine):
+    """Each rank has its own parameters, and the result is their mean. See `Engine`.
+
+    Attributes
+    ----------
+    transport : Transport
+    """
+
+    rank: RankRounds
+    checkpoint_writer, failure_handler = VectorCheckpoints, GossipFailureHandler
+
+    # --- the set-up ---
+
+    def __init__(self, session: Session, problem: RankInput, control: Control) -> None:
+        self._tolerance_check: ToleranceCheck | None = None
+        self._dissimilarity: float | None = None
+        layout, local = problem.layout, problem.local
+        waits_for_all = layout.grid is None and not layout.config.method.preconditioned  # also for a slow rank
+        if waits_for_all and isinstance(local, ModelObjective):
+            self._dissimilarity = gradient_dissimilarity(session, local, layout.placement.n_shards)
+        super().__init__(session, problem, control)
+
+    def _check_options(self) -> None:
+        if self.config.method.preconditioned and not isinstance(self.problem.local, ModelObjective):
+            raise InputError(
+                "method.preconditioned = true needs the Hessian of a built-in model. Got an objective of your own. "
+                "Leave the option out."
+            )
+        if self.config.method.progress_thread and (advice := thread_advice("serialized")):
+            raise InputError(
+                f"method.progress_thread = true needs MPI with the thread level MPI.THREAD_SERIALIZED. {advice}"
+            )
+
+    def _step_schedule(self, stored: dict[str, Any]) -> StepSchedule:
+        if stored or not needs_curvature(self.config):
+            return super()._step_schedule(stored)
+        curvature = first_curvature(self.session, self.problem)
+        return self.session.on_all_ranks(lambda: step_schedule(self.config, curvature))
+
+    def _read_checkpoint(
+        self, point: ResumePoint, context: WorkerContext, like: State
+    ) -> tuple[CompleteCheckpoint, dict[str, Any]]:
+        from goco_mpi.mpi.run.gossip.stored_vectors import read_vectors  # only a resumed run needs it
+
+        return read_vectors(self.session, self.on_time, point, self.layout, context, like)
+
+    def _recorders(self) -> tuple[Snapshots, EventRecorder]:
+        counts_shards = self.config.method.late_gradients == "partial" or self.layout.grid is not None
+        degree, n_shards = len(self.layout.graph.neighbors(self.session.rank)), self.problem.local.n_shards
+        return Snapshots(self.config.record.every), EventRecorder(degree, n_shards if counts_shards else 0)
+
+    def _connect(self, context: WorkerContext, state: State, observers: list[Observer]) -> RankRounds:
+        session, layout, config, method = self.session, self.layout, self.config, self.layout.method
+        exchange, self.transport = _open_transport(session, layout, context, self.needs.loss)
+        if (tolerance := gossip_tolerance(config)) is not None:
+            from goco_mpi.mpi.run.gossip.tolerance_check import ToleranceCheck
+
+            self._tolerance_check = ToleranceCheck(session, layout, tolerance, self.problem.start)
+            observers.append(self._tolerance_check)
+        if config.method.preconditioned:
+            from goco_mpi.mpi.run.gossip.preconditioner_set_up import PreconditionerSetUp
+
+            sums = PreconditionerSetUp(session, layout, self.transport, is_new=self.resumed_from is None)
+            self.transport, method, self.step_size = sums, sums.method, sums.step_size
+            observers.append(sums)
+        late_gradients = config.method.late_gradients
+        gradients = TimedGradientWork(session.rank, context.local, layout.stragglers, late_gradients, batch(config))
+        deadline = _gradient_deadline(session, layout)
+        worker = Worker(method, context, layout.mixing(session.rank), gradients, self.step_size, deadline)
+        return RankRounds(worker, state, exchange, config.rounds, observers, time.perf_counter)
+
+    # --- the rounds ---
+
+    def go_through_rounds(self, save: Save) -> None:
+        """See `Engine`. A rank does not save while it waits in a round."""
+        thread = ProgressThread(self.transport.take_in_all) if self.config.method.progress_thread else None
+        with self.session.members.in_rounds(), thread or contextlib.nullcontext():
+            drive(self.rank, self.transport, thread, self.session.members)
+
+    def close(self) -> None:
+        """See `Engine`."""
+        self.transport.close(self.rank.round, self.rank.counts.rounds, self.rank.diverged, self.session.members)
+
+    # --- the result ---
+
+    def evaluate(self, scratch: Path | None) -> Outcome | None:
+        """See `Engine`."""
+        ends = gather_ends(self.session, self.rank)
+        if self._tolerance_check is not None:
+            with answers.turn(False):
+                self._tolerance_check.close(self.session)
+        check_ends(self, ends)
+        stopped_by, last_round = self._agree_on_end(ends)
+        evaluation = Evaluation(self, ends, stopped_by, last_round, scratch)
+        found = self._assess(evaluation)
+        if (outcome := evaluation.outcome) is None:
+            return None
+        if self.rank.tally is not None:
+            outcome = _with_bias(self.layout, outcome, ends, evaluation.given)
+        return with_verdict(self.config, replace(outcome, gradient_dissimilarity=self._dissimilarity), found)
+
+    def provisional(self, outcome: Outcome) -> Outcome:
+        """See `Engine`."""
+        return replace(outcome, gradient_dissimilarity=self._dissimilarity)
+
+    def _agree_on_end(self, ends: Sequence[RankEnd]) -> tuple[str, int]:
+        """Return the reason for the end of the run, and its last round. Collective."""
+        return first_reason(ends, self.config.rounds, self.session.size)
+
+    def _assess(self, evaluation: Evaluation) -> Assessment | None:
+        """Find the remaining error of gossip, unless it was stopped early: its job may end soon. Collective."""
+        if self.layout.method.exchange == "gossip" and evaluation.stopped_by not in STOPPED_EARLY:
+            return evaluation.assess(gossip_tolerance(self.config) or DEFAULT_TOLERANCE)
+        return evaluation.assess(None) if self.config.record.optimum else None
+
+    def pace(self) -> Pace:
+        """See `Engine`."""
+        session, rank, local, by_work = self.session, self.rank, self.problem.local, defaultdict(list)
+        is_cut = 2 * sum(is_done for *_, is_done in rank.gradient_times) < len(rank.gradient_times)
+        for work, seconds, is_done in rank.gradient_times:
+            if is_done or is_cut:
+                by_work[work].append(seconds)
+        medians = {work: middle(times) for work, times in by_work.items()}
+        size = local.n_rows or local.n_shards, local.load
+        return Pace(
+            session.rank, session.host, medians, size, rank.n_finished, is_cut=is_cut, shares_cores=session.share_cores
+        )
+
+
+def _open_transport(
+    session: Session, layout: Layout, context: WorkerContext, with_loss: bool
+) -> tuple[VectorExchange, Transport]:
+    """Return the exchange that the method needs, carrying the loss or not, and its transport. Collective."""
+    if layout.method.exchange == "allreduce":
+        from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
+
+        reductions = AllreduceTransport(session.comm.plain, layout.method.message_size_in(context), session.poll_s)
+        return reductions.exchange, reductions
+    from goco_mpi.mpi.gossip.gossip_connection import connect_gossip  # the default method needs none of its modules
+
+    return connect_gossip(session, layout, context, with_loss, _pause_s(session, layout))
+
+
+def _pause_s(session: Session, layout: Layout) -> float:
+    """Return the time for which a healthy rank may not run; 0 if ``[inject]`` states the times and the rates."""
+    if layout.config.inject.kind in ("slow", "delays") and layout.config.inject.makes_late:
+        return 0.0
+    return TIME_SLICES_S if session.share_cores or session.ranks_on_node == session.size else INTERRUPT_S
+
+
+def _gradient_deadline(session: Session, layout: Layout) -> Deadline:
+    """Return the deadline of a rank's own gradient; it is infinite if a master decides when the round ends."""
+    setting = math.inf if layout.method.exchange == "central" else layout.config.method.gradient_deadline_s
+    return Deadline(setting, GRADIENT_DEADLINE, least_s=_pause_s(session, layout))
+
+
+def _with_bias(layout: Layout, outcome: Outcome, ends: Sequence[RankEnd], given: Sequence[Given | None]) -> Outcome:
+    """Judge the weights. A rank that is missing has worked until its neighbours last heard of it."""
+    from goco_mpi.record.bias import of_silent_rank, with_bias
+
+    of_ranks = {end.rank: own for end, own in zip(ends, given, strict=True)}
+    for missing in outcome.failures:
+        heard = 1 + max(end.heard.get(missing.rank, -1) for end in ends)
+        has_failed = missing.rank not in outcome.absent
+        of_ranks[missing.rank] = of_silent_rank(layout, missing.rank, heard, outcome.history[-1]["round"], has_failed)
+    return with_bias(layout, outcome, [of_ranks[rank] for rank in range(layout.n_workers)])

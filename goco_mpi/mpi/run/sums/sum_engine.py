@@ -1,0 +1,185 @@
+"""A run of the default method, from its set-up to its result."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from goco_mpi.config.schema import RunConfig
+from goco_mpi.core.local_objective import RowObjective
+from goco_mpi.core.methods import State, WorkerContext
+from goco_mpi.linear.covariance import Covariance
+from goco_mpi.linear.objectives.features import nbytes
+from goco_mpi.linear.solvers.solver_run import SolverRun
+from goco_mpi.mpi.large_messages import broadcast
+from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
+from goco_mpi.mpi.run.engine import Engine, Save
+from goco_mpi.mpi.run.finish import Evaluation, best_place, check_ends, first_reason, gather_ends, with_verdict
+from goco_mpi.mpi.run.rank_failures import RankFailureHandler
+from goco_mpi.mpi.run.sums.refit_scores import scores_before_refit, tested, with_refit
+from goco_mpi.mpi.run.sums.sum_checkpoints import SumCheckpoints, join_intervals
+from goco_mpi.mpi.standby.piece_sums import SumDriver
+from goco_mpi.mpi.start import MPI
+from goco_mpi.protocol.actions import ComputePiece
+from goco_mpi.protocol.observed_rounds import Rounds
+from goco_mpi.protocol.observer import Observer
+from goco_mpi.protocol.standby.sum_rounds import SumRounds
+from goco_mpi.record.checkpoint_files import CompleteCheckpoint
+from goco_mpi.record.outcome import Outcome, strength_of
+from goco_mpi.record.recorders import EventRecorder, Snapshots
+from goco_mpi.record.slow_ranks import Pace
+
+
+class SumFailureHandler(RankFailureHandler):
+    """Also looks for failed ranks while it waits, as the last round may not end without them."""
+
+    def poll(self, rank: Rounds) -> None:
+        """Continue without the ranks that have failed."""
+        self.before_send(rank)
+
+
+class SumEngine(Engine):
+    """All ranks run the same solver, and the result is that of the rank that has come furthest. See `Engine`."""
+
+    rank: SumRounds
+    checkpoint_writer, failure_handler = SumCheckpoints, SumFailureHandler
+
+    # --- the set-up ---
+
+    def _read_checkpoint(
+        self, point: ResumePoint, context: WorkerContext, like: State
+    ) -> tuple[CompleteCheckpoint, dict[str, Any]]:
+        from goco_mpi.mpi.run.sums.stored_solver import read_solver  # only a resumed run needs it
+
+        return read_solver(self.session, self.on_time, point, context, like)
+
+    def _recorders(self) -> tuple[Snapshots, EventRecorder]:
+        snapshots = Snapshots(self.config.record.every, keeps_params=not self.config.switches.keeps_only_last_params)
+        return snapshots, EventRecorder(0, self.problem.local.n_shards)
+
+    def _connect(self, context: WorkerContext, state: SolverRun, observers: list[Observer]) -> SumRounds:
+        layout, config = self.layout, self.config
+        self._driver = driver = SumDriver(self.session, layout.piece_holders, has_late_ranks=True)
+        driver.rules.sums.expect_late(self.on_time.late)
+        intervals = [1] if self.needs.params else _join_intervals(config)
+        rank = SumRounds(
+            state, driver.rules, layout.stragglers, context, config.rounds, observers, time.perf_counter, intervals
+        )
+        rank.worker.method = layout.method
+        return rank
+
+    # --- the rounds ---
+
+    def go_through_rounds(self, save: Save) -> None:
+        """See `Engine`."""
+        rank, driver = self.rank, self._driver
+
+        def run_callback(function: Callable[..., object], *arguments: object) -> object:
+            # Mixed ranks need the answers of one that is slow in the user's code.
+            answers = driver.rules.is_mixed and MPI.Query_thread() >= MPI.THREAD_MULTIPLE
+            return driver.call(function, *arguments) if answers else function(*arguments)
+
+        def compute(action: ComputePiece) -> None:
+            driver.compute(action, rank.computation.term, rank.piece_s())
+
+        rank.run_callback = run_callback
+        try:
+            with self.session.members.saving(save):
+                driver.drive(rank.run(), compute, survives_loss=True)
+        finally:
+            driver.stop_answering()
+
+    def close(self) -> None:
+        """See `Engine`."""
+        self._driver.close()
+        self.session.members.meet()  # no rank may take a message of the evaluation for one of the sums
+
+    # --- the result ---
+
+    def evaluate(self, scratch: Path | None) -> Outcome | None:
+        """See `Engine`."""
+        session, rank, config = self.session, self.rank, self.config
+        ends = gather_ends(session, rank)
+        if was_in_slices := any(end.lag for end in ends):
+            from goco_mpi.mpi.run.sums.last_point import join_last_point  # most runs end with whole parameters
+
+            join_last_point(session, rank.computation)
+            ends = gather_ends(session, rank)
+        check_ends(self, ends)
+
+        best = best_place(ends)
+        own = rank.losses, rank.params, rank.path(), tested(rank) if config.refits else None
+        losses, params, path, test = broadcast(session.comm, own, best)
+        rank.adopt(params)
+        self._take_penalty(path)
+        covariance = None
+        if config.model.standard_errors:
+            covariance = broadcast(session.comm, rank.computation.covariance(), best)
+
+        stopped_by, last_round = first_reason(ends, config.rounds, session.size)
+        result_round = ends[best].round - ends[best].lag
+        if was_in_slices:  # some teams may have finished one more round than the others
+            last_round = result_round
+        if last_round != result_round:  # the last row of the history has these parameters
+            losses[last_round] = losses.get(result_round, math.nan)
+        evaluation = Evaluation(self, ends, stopped_by, last_round, scratch, losses)
+        found = evaluation.assess(None) if config.record.optimum else None
+        of_saved = None
+        if test is not None and test.held_out is not None and test.scores is None and evaluation.has_all_rows:
+            of_saved = scores_before_refit(self, test.held_out, [end.rank for end in ends])
+        if evaluation.outcome is None:
+            return None
+        outcome = self._with_solver(evaluation.outcome, path, covariance)
+        return with_verdict(config, outcome if test is None else with_refit(outcome, self, test, of_saved), found)
+
+    def provisional(self, outcome: Outcome) -> Outcome:
+        """See `Engine`."""
+        self._take_penalty(path := self.rank.path())
+        outcome = self._with_solver(outcome, path, self.rank.computation.covariance())
+        return with_refit(outcome, self, tested(self.rank)) if self.config.refits else outcome
+
+    def _take_penalty(self, path: dict[str, Any] | None) -> None:
+        """Give the objective the penalty of a path's model, if it has one. The data were prepared without it."""
+        if (strength := strength_of(path)) is None:
+            return
+        from goco_mpi.linear.paths.path_run import PathRun
+        from goco_mpi.linear.without_events import WEAK_PENALTY
+
+        local, computation = self.problem.local, self.rank.computation
+        assert isinstance(local, RowObjective) and isinstance(computation, PathRun)
+        local.objective.penalty = computation.penalty(strength)
+        if local.preparation is not None and strength * sum(self.problem.loading.sizes or ()) >= WEAK_PENALTY:
+            local.preparation = dataclasses.replace(local.preparation, warning=None, category_counts=None)
+
+    def _with_solver(self, outcome: Outcome, path: dict[str, Any] | None, covariance: Covariance | None) -> Outcome:
+        """Return the outcome with the path and the covariance. A chosen penalty is not judged for overfitting."""
+        prepared, overfitting = self.problem.local.preparation, outcome.overfitting if path is None else None
+        if prepared is not None and covariance is not None:
+            prepared = covariance.stored_in(prepared, self.config.data.intercept)
+        return dataclasses.replace(outcome, path=path, preparation=prepared, overfitting=overfitting)
+
+    def pace(self) -> Pace:
+        """See `Engine`."""
+        session, sums = self.session, self.rank.rules.sums
+        pace = Pace(session.rank, session.host, dict(sums.piece_times), self._piece_size(), sums.n_sums)
+        return pace._replace(n_own=sums.n_own, computed_for=sums.computed_for, shares_cores=session.share_cores)
+
+    def _piece_size(self) -> tuple[float, float]:
+        """Return the rows and the bytes of this rank's mean piece. No rows are read for that."""
+        local, rows, context = self.problem.local, self.problem.loading.rows, self.rank.context
+        if rows is None or not isinstance(local, RowObjective):
+            return local.n_rows or local.n_shards, local.load
+        owner = self.layout.piece_holders.owner
+        own = {place: piece for place, piece in enumerate(context.shards) if owner(piece) == context.worker}
+        n_rows = sum(rows.sizes[piece] for piece in own.values())
+        n_bytes = sum(nbytes(local.rows_of(place).features) for place in own)
+        return n_rows / max(len(own), 1), n_bytes / max(len(own), 1)
+
+
+def _join_intervals(config: RunConfig) -> list[int]:
+    """Return the numbers of rounds after which a solver in slices joins its parameters."""
+    return [every for every in (config.record.every, *join_intervals(config.checkpoint)) if every is not None]
