@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shlex
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Protocol
 
@@ -210,6 +210,29 @@ def check_one_of(name: str, value: str, known: Iterable[str]) -> None:
         raise InputError(f"{name} must be one of {', '.join(names)}. Got {value!r}.")
 
 
+def ranks_text(ranks: Sequence[int]) -> str:
+    """Return a list of ranks as text.
+
+    Examples
+    --------
+    >>> ranks_text([3]), ranks_text([3, 5, 9])
+    ('rank 3', 'ranks 3, 5 and 9')
+    """
+    return _numbered("rank", ranks)
+
+
+def shards_text(shards: Sequence[int], sizes: Sequence[int] | None = None) -> str:
+    """Return a list of shards as text, with their number of rows if the ``sizes`` of all shards are given.
+
+    Examples
+    --------
+    >>> shards_text([2]), shards_text([2, 5], [9, 9, 8, 8, 8, 8])
+    ('shard 2', 'shards 2 and 5 (16 of 50 rows)')
+    """
+    text = _numbered("shard", shards)
+    return text if sizes is None else f"{text} ({sum(sizes[k] for k in shards)} of {sum(sizes)} rows)"
+
+
 def hosts_text(hosts: Mapping[int, str]) -> str:
     """Return some ranks with their hosts as text.
 
@@ -218,5 +241,13 @@ def hosts_text(hosts: Mapping[int, str]) -> str:
     >>> hosts_text({2: "n07"}), hosts_text({2: "n07", 3: "n07", 9: "n11"})
     ('rank 2 on n07', 'rank 2 on n07, rank 3 on n07 and rank 9 on n11')
     """
-    *others, last = (f"rank {rank} on {host}" for rank, host in hosts.items())
+    return _joined(f"rank {rank} on {host}" for rank, host in hosts.items())
+
+
+def _numbered(noun: str, numbers: Sequence[int]) -> str:
+    return f"{noun}{'s' if len(numbers) > 1 else ''} {_joined(map(str, numbers))}"
+
+
+def _joined(texts: Iterable[str]) -> str:
+    *others, last = texts
     return f"{', '.join(others)} and {last}" if others else last

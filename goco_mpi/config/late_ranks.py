@@ -14,8 +14,7 @@ from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.stragglers import Injection, StragglerModel
-from goco_mpi.core.survivors import ranks_text
-from goco_mpi.errors import InputError
+from goco_mpi.errors import InputError, ranks_text
 
 
 def injection(config: RunConfig, n_ranks: int) -> Injection:

@@ -11,7 +11,7 @@ from goco_mpi.config.penalty_search import AUTO, LIMITS
 from goco_mpi.config.schema import RecordConfig, RunConfig
 from goco_mpi.config.store_manifest import is_store
 from goco_mpi.core.stragglers import Injection
-from goco_mpi.core.survivors import ranks_text
+from goco_mpi.errors import ranks_text
 
 
 def notices(config: RunConfig, n_ranks: int, is_real: bool = False) -> list[str]:

@@ -11,7 +11,7 @@ F then has no term for it. Every rank computes this on its own from the set of f
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from dataclasses import dataclass
 
 import numpy as np
@@ -109,31 +109,3 @@ def survivors(
         connected=len(topology.without(failed).reachable_from(first)) == n_alive and not is_one_way,
         step_scale=1.0 / max(float(growth.max()), 1.0),
     )
-
-
-def ranks_text(ranks: Sequence[int]) -> str:
-    """Return a list of ranks as text.
-
-    Examples
-    --------
-    >>> ranks_text([3]), ranks_text([3, 5, 9])
-    ('rank 3', 'ranks 3, 5 and 9')
-    """
-    return _listed("rank", ranks)
-
-
-def shards_text(shards: Sequence[int], sizes: Sequence[int] | None = None) -> str:
-    """Return a list of shards as text, with their number of rows if the ``sizes`` of all shards are given.
-
-    Examples
-    --------
-    >>> shards_text([2]), shards_text([2, 5], [9, 9, 8, 8, 8, 8])
-    ('shard 2', 'shards 2 and 5 (16 of 50 rows)')
-    """
-    text = _listed("shard", shards)
-    return text if sizes is None else f"{text} ({sum(sizes[k] for k in shards)} of {sum(sizes)} rows)"
-
-
-def _listed(noun: str, numbers: Sequence[int]) -> str:
-    *others, last = (str(number) for number in numbers)
-    return f"{noun}s {', '.join(others)} and {last}" if others else f"{noun} {last}"

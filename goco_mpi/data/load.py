@@ -18,7 +18,6 @@ from typing import Any, Literal, cast
 import numpy as np
 
 from goco_mpi.core.placement import Placement, of_pieces
-from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data import slow_readers, standardize
 from goco_mpi.data.node_speeds import is_worth_timing
 from goco_mpi.data.readers import Location
@@ -27,7 +26,7 @@ from goco_mpi.data.samples import Samples
 from goco_mpi.data.source import Source
 from goco_mpi.data.split import parts_of_test
 from goco_mpi.data.tasks import notify
-from goco_mpi.errors import RunError
+from goco_mpi.errors import RunError, ranks_text
 from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.linear.preparation import Preparation
 from goco_mpi.pieces.piece_holders import PieceHolders

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Collection, Iterator
 
+from goco_mpi.errors import ranks_text
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.membership.mpi_abort import exit_delay_s, exit_if_aborted, pass_on_alarms
 from goco_mpi.mpi.start import MPI
@@ -108,8 +109,6 @@ def failure_message(comm: MPI.Intracomm, error: BaseException, when: str) -> str
     """Return the message for an error of MPI after the failure of ranks, and None for any other error."""
     if not (isinstance(error, MPI.Exception) and is_fault_tolerant()):
         return None
-    from goco_mpi.core.survivors import ranks_text  # not before the number of BLAS threads is set
-
     failed = FailedRanks(comm).update()
     if failed:
         return f"{ranks_text(failed).capitalize()} failed {when}"

@@ -11,8 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from goco_mpi.core.survivors import ranks_text
-from goco_mpi.errors import RunError
+from goco_mpi.errors import RunError, ranks_text
 
 
 class Quorum:

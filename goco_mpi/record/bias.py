@@ -15,8 +15,8 @@ from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.base import skips_shards
 from goco_mpi.core.received_weights import HORIZONS, LEAST_RATIO, Given, Tally, n_horizons, uneven_weights
 from goco_mpi.core.schedule import Schedule, influences, unreached
-from goco_mpi.core.survivors import ranks_text
 from goco_mpi.core.topology import Topology
+from goco_mpi.errors import ranks_text
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
 from goco_mpi.record.endings import STOPPED_EARLY
 from goco_mpi.record.outcome import Outcome

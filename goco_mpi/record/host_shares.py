@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.survivors import ranks_text
+from goco_mpi.errors import ranks_text
 from goco_mpi.pieces.piece_holders import Deal, PieceHolders
 
 if TYPE_CHECKING:

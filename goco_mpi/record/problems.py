@@ -9,8 +9,8 @@ from typing import Any
 from goco_mpi.config.compatibility import has_own_steps
 from goco_mpi.config.layout import gossip_tolerance
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, ranks_text
-from goco_mpi.errors import divergence_advice, hosts_text
+from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
+from goco_mpi.errors import divergence_advice, hosts_text, ranks_text
 from goco_mpi.linear.remaining_error import ROUNDING
 from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import ALL_ROWS

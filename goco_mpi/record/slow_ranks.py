@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.core.survivors import ranks_text
+from goco_mpi.errors import ranks_text
 
 MIN_SLOWNESS = 1.3
 """Equal processors differ by up to a fifth."""

@@ -5,8 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from goco_mpi.core.survivors import ranks_text
-from goco_mpi.errors import shell_word
+from goco_mpi.errors import ranks_text, shell_word
 from goco_mpi.record.endings import STOPPED_EARLY
 from goco_mpi.record.problems import absence_text
 from goco_mpi.record.run_directory import absent_ranks

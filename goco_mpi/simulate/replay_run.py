@@ -31,10 +31,9 @@ from goco_mpi.core.attendance import Attendance
 from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION, resume
 from goco_mpi.core.step_size import StepSchedule
-from goco_mpi.core.survivors import ranks_text
 from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.data.standardize import Scaling
-from goco_mpi.errors import InputError, RunError
+from goco_mpi.errors import InputError, RunError, ranks_text
 from goco_mpi.linear.objectives.categorical import CategoricalRows
 from goco_mpi.linear.objectives.matrix import with_csr_sums
 from goco_mpi.linear.problem import Problem

@@ -12,7 +12,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.core.share_models.held_shares import HeldShares
 from goco_mpi.core.share_models.minimum import Minimum
 from goco_mpi.core.share_models.model import Laggard, Model
-from goco_mpi.core.survivors import ranks_text, shards_text
+from goco_mpi.errors import ranks_text, shards_text
 from goco_mpi.linear.solvers import checks
 from goco_mpi.linear.solvers.state import Ending
 

@@ -15,8 +15,8 @@ from goco_mpi.config.schema import RunConfig
 from goco_mpi.core import attendance
 from goco_mpi.core.local_objective import LocalObjective, RowObjective
 from goco_mpi.core.received_weights import Given
-from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, shards_text
-from goco_mpi.errors import RunError, divergence
+from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD
+from goco_mpi.errors import RunError, divergence, shards_text
 from goco_mpi.linear.remaining_error import Assessment, Ended
 from goco_mpi.mpi.large_messages import one_by_one
 from goco_mpi.mpi.membership.presence import answers

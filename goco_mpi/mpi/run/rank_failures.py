@@ -7,7 +7,8 @@ from collections.abc import Sequence
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.local_objective import LocalObjective
-from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, Survivors, ranks_text, shards_text
+from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, Survivors
+from goco_mpi.errors import ranks_text, shards_text
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 

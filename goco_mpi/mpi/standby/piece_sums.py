@@ -15,7 +15,7 @@ import numpy as np
 from goco_mpi.compute import threads
 from goco_mpi.compute.abandoning import while_needed
 from goco_mpi.compute.vectors import Array
-from goco_mpi.errors import InputError, RunError, SilenceError, hosts_text
+from goco_mpi.errors import InputError, RunError, SilenceError, hosts_text, ranks_text
 from goco_mpi.mpi.membership.presence import attend
 from goco_mpi.mpi.membership.waiting import ADVICE, RankWait, limit_of_environment
 from goco_mpi.mpi.progress_thread import ProgressThread
@@ -240,8 +240,6 @@ class SumDriver:
 
     def _loss(self, piece: int) -> RunError:
         """Return the error for a piece that no remaining rank can add."""
-        from goco_mpi.core.survivors import ranks_text
-
         if left := sorted(self.rules.sums.left):
             return RunError(f"A sum needs ranks that have ended: {ranks_text(left)}. {ADVICE}")
         failed = ranks_text(sorted(self.rules.sums.failed))

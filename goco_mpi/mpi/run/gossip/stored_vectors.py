@@ -8,7 +8,7 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.received_weights import Tally
-from goco_mpi.core.survivors import ranks_text
+from goco_mpi.errors import ranks_text
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint, notify
 from goco_mpi.mpi.run.checkpoint.stored_state import Summary, newest_readable, read_part
 from goco_mpi.mpi.session import Session
