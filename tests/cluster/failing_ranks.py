@@ -136,7 +136,7 @@ def schedule(moment: str, round_: int | None = None) -> None:
         schedule("late end")
     elif moment == "evaluation":
         for engine in ("gossip.gossip_engine.GossipEngine", "sums.sum_engine.SumEngine"):
-            _before(f"goco_mpi.mpi.run.{engine}", "evaluate", lambda *arguments: _fail())
+            _before(f"goco_mpi.mpi.run.{engine}", "evaluate_run", lambda *arguments: _fail())
     elif moment == "send":
         _fail_before_sending(round_ or 0)
     else:

@@ -127,7 +127,7 @@ class Engine(ABC):
         """Close the transport, in a meeting of the ranks that remain. Collective."""
 
     @abstractmethod
-    def evaluate(self, scratch: Path | None) -> Outcome | None:
+    def evaluate_run(self, scratch: Path | None) -> Outcome | None:
         """Return the outcome on `Session.root`, and None on the other ranks. Collective.
 
         If a rank freezes or fails meanwhile, the call can be repeated. ``scratch`` is a directory for large files.

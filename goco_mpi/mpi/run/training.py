@@ -145,7 +145,7 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
         nonlocal outcome
         # An outcome from before the loss of a rank is better than a new one.
         if not (session.comm.Get_size() < session.size and session.comm.bcast(outcome is not None)):
-            found = run.evaluate(scratch)
+            found = run.evaluate_run(scratch)
             outcome = None if found is None else dataclasses.replace(found, **facts)
         control.publish(None if outcome is None else dataclasses.replace(outcome, absent=session.absent))
         if run.checkpoints is not None and session.root:

@@ -130,7 +130,7 @@ class GossipEngine(Engine):
 
     # --- the result ---
 
-    def evaluate(self, scratch: Path | None) -> Outcome | None:
+    def evaluate_run(self, scratch: Path | None) -> Outcome | None:
         """See `Engine`."""
         ends = gather_ends(self.session, self.rank)
         if self._tolerance_check is not None:

@@ -76,6 +76,10 @@ class SumEngine(Engine):
 
     def go_through_rounds(self, save: Save) -> None:
         """See `Engine`."""
+        with self.session.members.saving(save):
+            self._take_sums()
+
+    def _take_sums(self) -> None:
         rank, driver = self.rank, self._driver
 
         def run_callback(function: Callable[..., object], *arguments: object) -> object:
@@ -88,8 +92,7 @@ class SumEngine(Engine):
 
         rank.run_callback = run_callback
         try:
-            with self.session.members.saving(save):
-                driver.drive(rank.run(), compute, survives_loss=True)
+            driver.drive(rank.run(), compute, survives_loss=True)
         finally:
             driver.stop_answering()
 
@@ -100,7 +103,7 @@ class SumEngine(Engine):
 
     # --- the result ---
 
-    def evaluate(self, scratch: Path | None) -> Outcome | None:
+    def evaluate_run(self, scratch: Path | None) -> Outcome | None:
         """See `Engine`."""
         session, rank, config = self.session, self.rank, self.config
         ends = gather_ends(session, rank)
