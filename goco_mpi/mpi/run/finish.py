@@ -20,7 +20,7 @@ from goco_mpi.errors import RunError, divergence, shards_text
 from goco_mpi.linear.remaining_error import Assessment, Ended
 from goco_mpi.mpi.large_messages import one_by_one
 from goco_mpi.mpi.membership.presence import answers
-from goco_mpi.mpi.run import evaluate, final_scores
+from goco_mpi.mpi.run import evaluate
 from goco_mpi.mpi.run.engine import Engine
 from goco_mpi.mpi.run.rank_failures import with_new_owners
 from goco_mpi.mpi.run.stacked_params import stack
@@ -101,16 +101,7 @@ def first_reason(ends: Sequence[RankEnd], n_rounds: int, n_ranks: int) -> tuple[
 class Evaluation:
     """Writes the final checkpoint, and evaluates the recorded parameters on the ranks that remain. Collective.
 
-    Parameters
-    ----------
-    run : Engine
-    ends : sequence of RankEnd
-    stopped_by : str
-    last_round : int
-    scratch : Path or None
-        A directory for large temporary files.
-    losses : dict of int to float, optional
-        F in the rounds in which it is known, the same on all ranks.
+    ``scratch`` is a directory for large files. ``losses`` has F in the rounds in which it is known on all ranks.
 
     Attributes
     ----------
@@ -135,8 +126,10 @@ class Evaluation:
         losses: dict[int, float] | None = None,
     ) -> None:
         session, rank, config, local = run.session, run.rank, run.config, run.problem.local
-        self._run, self.ends, self.stopped_by, self._ranks = run, ends, stopped_by, [end.rank for end in ends]
-        self._failed, self._lost = sorted(set(range(session.size)) - set(self._ranks)), None
+        self._run, self.ends, self.stopped_by = run, ends, stopped_by
+        self._ranks = [end.rank for end in ends]
+        self._failed = sorted(set(range(session.size)) - set(self._ranks))
+        self._lost = None
         if self._failed:
             survivors = run.layout.without(self._failed)
             local = with_new_owners(run.layout, local, session.rank, survivors)
@@ -163,7 +156,8 @@ class Evaluation:
         stacked_params = stack(session, rank.result, rank.has_one_result, scratch, stores_one_row(run.config))
         failures = run.failures.noticed if run.failures else {}
         gathered = session.comm.gather((run.counts(), failures, rank.given(last_round), run.pace(), rank.set_up_s))
-        events, times = list(one_by_one(session.comm, run.events.table())), None
+        events = list(one_by_one(session.comm, run.events.table()))
+        times = None
         if run.timeline is not None:
             times = list(one_by_one(session.comm, run.timeline.table(rank.exchange.degree, run.needs.clock_offset_s)))
         if stacked_params is None or gathered is None:
@@ -206,11 +200,9 @@ class Evaluation:
             facts["unscored"] = {"ranks": self._failed, "rows": n_unscored, "of": sum(n_test_rows.values())}
         elif self.has_all_rows and self.stopped_by not in STOPPED_EARLY and last["test_score"] is not None:
             params = run.rank.result if run.rank.has_one_result else self._mean_params()
-            scores = final_scores.scores_without_refit(run.session, local, params)
-            facts |= {
-                "overfitting": scores.overfitting(last["loss"]),
-                "test_log_loss": scores.log_loss(local.objective),
-            }
+            scores = evaluate.scores_without_refit(run.session, local, params)
+            facts["overfitting"] = scores.overfitting(last["loss"])
+            facts["test_log_loss"] = scores.log_loss(local.objective)
         return None if outcome is None else replace(outcome, **facts)
 
     def _mean_params(self) -> Array:
@@ -226,8 +218,9 @@ class Evaluation:
             return None
         from goco_mpi.mpi.run.remaining_error import assessed
 
-        run, first_loss = self._run, self._history[0]["loss"] if self._loss_start is None else self._loss_start
-        ended = Ended(self._mean_params(), self._history[-1]["loss"], first_loss, is_warm=bool(run.problem.start.any()))
+        run, history = self._run, self._history
+        first_loss = history[0]["loss"] if self._loss_start is None else self._loss_start
+        ended = Ended(self._mean_params(), history[-1]["loss"], first_loss, is_warm=bool(run.problem.start.any()))
         return assessed(run.session, run.layout, run.rank.context, self._ranks, ended, tolerance)
 
 

@@ -11,7 +11,7 @@ from goco_mpi.linear.model_scores import ModelScores
 from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.refit import HeldOutTest, RefitState
 from goco_mpi.mpi.run.engine import Engine
-from goco_mpi.mpi.run.final_scores import summed_scores
+from goco_mpi.mpi.run.evaluate import summed_scores
 from goco_mpi.protocol.standby.sum_rounds import SumRounds
 from goco_mpi.record.outcome import ALL_ROWS, SEARCH_ROWS, TRAINING_ROWS, Outcome
 

@@ -160,7 +160,8 @@ class SumEngine(Engine):
 
     def _with_solver(self, outcome: Outcome, path: dict[str, Any] | None, covariance: Covariance | None) -> Outcome:
         """Return the outcome with the path and the covariance. A chosen penalty is not judged for overfitting."""
-        prepared, overfitting = self.problem.local.preparation, outcome.overfitting if path is None else None
+        prepared = self.problem.local.preparation
+        overfitting = outcome.overfitting if path is None else None
         if prepared is not None and covariance is not None:
             prepared = covariance.stored_in(prepared, self.config.data.intercept)
         return dataclasses.replace(outcome, path=path, preparation=prepared, overfitting=overfitting)
