@@ -13,6 +13,7 @@ from goco_mpi.core import attendance
 from goco_mpi.core.local_objective import LocalObjective, RowObjective
 from goco_mpi.linear.model_scores import ModelScores, scores_of
 from goco_mpi.mpi.large_messages import broadcast
+from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
 from goco_mpi.pieces.sums import Computation, Sums, computed_alone
@@ -35,11 +36,7 @@ def history(
 
     Known ``losses`` by round, the same on every rank, are only computed again if the call ``recomputes`` them.
     A round without parameters has no test score, and no row unless its loss is known.
-
-    A rank without a snapshot of that round counts with its newest older one, unless that is far behind
-    (`goco_mpi.core.attendance`), and with its costs until then. With a method that keeps the parameters of all ranks
-    ``equal`` in each round, such a rank was late, and only the parameters of the others count; of exact GOCO, those
-    with the smallest estimated error. The time of a row is that at which the median rank reached the round.
+    See `_align` for the ranks that count in a row, and for ``equal``.
 
     Returns
     -------
@@ -47,24 +44,7 @@ def history(
         Rows of ``history.csv`` in order of rounds, the same on every rank.
     """
     comm, size = session.comm, session.comm.Get_size()
-    snapshots.thin(max(comm.allgather(snapshots.every)))
-    gathered = comm.allgather((snapshots.rounds, np.array(snapshots.times_s), snapshots.errors if equal else {}))
-    of_ranks = [(own, times_s) for own, times_s, _ in gathered]
-    rounds = sorted(set().union(*(own for own, _ in of_ranks)))
-    # A rank that resumed in a later round than others has no older snapshot: its first one counts.
-    newest = np.maximum(np.searchsorted(snapshots.rounds, rounds, side="right") - 1, 0)
-    # np.median and np.isin would import numpy.ma, for which all ranks wait on a slow one.
-    reached_s = np.sort([times_s[np.searchsorted(own, rounds, side="left")] for own, times_s in of_ranks], axis=0)
-    median_times = (reached_s[(size - 1) // 2] + reached_s[size // 2]) / 2.0
-    counted = np.full((size, len(rounds)), not equal)
-    for place, (own, _) in enumerate(of_ranks):
-        counted[place, np.searchsorted(rounds, own)] = True
-    errors = np.array([[own.get(round_, np.inf) for round_ in rounds] for *_, own in gathered])
-    counted &= ~(errors > np.where(counted, errors, np.inf).min(axis=0))
-    if not equal:
-        of_rows = comm.allgather(np.array(snapshots.attendances)[newest])
-        for row, column in enumerate(np.stack(of_rows, axis=1).tolist()):
-            counted[:, row] = attendance.counted([attendance.Attendance(*one) for one in column])
+    rounds, median_times, newest, counted = _align(comm, snapshots, equal)
     counts, n_counted = counted[comm.Get_rank()], counted.sum(axis=0)
     known = np.array([(losses or {}).get(round_, np.nan) / size for round_ in rounds])
     totals = np.zeros((len(rounds), 6))
@@ -98,6 +78,38 @@ def history(
         )
         if snapshots.keeps_params or not np.isnan(loss) or round_ in (rounds[0], rounds[-1])
     ]
+
+
+def _align(
+    comm: PolledComm, snapshots: Snapshots, equal: bool
+) -> tuple[list[int], Array, NDArray[np.intp], NDArray[np.bool_]]:
+    """Return the rounds of the history, their times, this rank's snapshot of each, and which ranks count. Collective.
+
+    A rank without a snapshot of that round counts with its newest older one, unless that is far behind
+    (`goco_mpi.core.attendance`), and with its costs until then. With a method that keeps the parameters of all ranks
+    ``equal`` in each round, such a rank was late, and only the parameters of the others count; of exact GOCO, those
+    with the smallest estimated error. The time of a row is that at which the median rank reached the round.
+    """
+    size = comm.Get_size()
+    snapshots.thin(max(comm.allgather(snapshots.every)))
+    gathered = comm.allgather((snapshots.rounds, np.array(snapshots.times_s), snapshots.errors if equal else {}))
+    of_ranks = [(own, times_s) for own, times_s, _ in gathered]
+    rounds = sorted(set().union(*(own for own, _ in of_ranks)))
+    # A rank that resumed in a later round than others has no older snapshot: its first one counts.
+    newest = np.maximum(np.searchsorted(snapshots.rounds, rounds, side="right") - 1, 0)
+    # np.median and np.isin would import numpy.ma, for which all ranks wait on a slow one.
+    reached_s = np.sort([times_s[np.searchsorted(own, rounds, side="left")] for own, times_s in of_ranks], axis=0)
+    median_times = (reached_s[(size - 1) // 2] + reached_s[size // 2]) / 2.0
+    counted = np.full((size, len(rounds)), not equal)
+    for place, (own, _) in enumerate(of_ranks):
+        counted[place, np.searchsorted(rounds, own)] = True
+    errors = np.array([[own.get(round_, np.inf) for round_ in rounds] for *_, own in gathered])
+    counted &= ~(errors > np.where(counted, errors, np.inf).min(axis=0))
+    if not equal:
+        of_rows = comm.allgather(np.array(snapshots.attendances)[newest])
+        for row, column in enumerate(np.stack(of_rows, axis=1).tolist()):
+            counted[:, row] = attendance.counted([attendance.Attendance(*one) for one in column])
+    return rounds, median_times, newest, counted
 
 
 def _means(
