@@ -688,9 +688,16 @@ def test_the_command_reads_its_options_before_numpy_loads():
     assert done.stdout == "False\n"
 
 
+def test_the_default_engine_imports_no_gossip():
+    code = "import sys, goco_mpi.mpi.run.training; print(*sys.modules)"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, env=environment())
+    assert "goco_mpi.mpi.run.sums.sum_engine" in done.stdout.split()
+    assert [name for name in done.stdout.split() if "gossip" in name] == []
+
+
 def test_run_imports_no_heavy_modules_on_all_ranks():
     # All ranks import from one file system, and scipy needs as much memory as the data of a small model.
-    modules = "goco_mpi.mpi.session, goco_mpi.mpi.run.run_files, goco_mpi.mpi.run.training"
+    modules = "goco_mpi.mpi.session, goco_mpi.mpi.run.run_files, goco_mpi.mpi.run.gossip.gossip_engine"
     code = f"import sys, {modules}; print(*{{m.partition('.')[0] for m in sys.modules}})"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True, env=environment())
     heavy = {"scipy", "sklearn", "networkx", "matplotlib", "h5py", "pyarrow", "pandas", "rich"}

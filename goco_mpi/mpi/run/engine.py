@@ -36,17 +36,19 @@ Save = Callable[[list[int]], None]
 
 
 class Engine(ABC):
-    """One rank's run, set up for its first round. Collective, but it waits for no rank that was late in the loading.
+    """One rank's run, set up for its first round. Collective over the ranks that were on time in the loading.
 
     Attributes
     ----------
+    session, problem, layout, config, needs
     on_time : Ranks
-        The ranks that were not late in the loading.
+        The ranks that were on time in the loading.
     rank : Rounds
     step_size : callable (round) -> float
     resumed_from : CompleteCheckpoint or None
-    checkpoints, failures, events, timeline, snapshots, freezer : Observer or None
-        The run's own observers; None for one that it does not need.
+    snapshots, events : Observer
+    checkpoints, failures, timeline, freezer : Observer or None
+        None if the run does not need it.
 
     Raises
     ------

@@ -129,12 +129,10 @@ class Evaluation:
         self._run, self.ends, self.stopped_by = run, ends, stopped_by
         self._ranks = [end.rank for end in ends]
         self._failed = sorted(set(range(session.size)) - set(self._ranks))
+        survivors = run.layout.without(self._failed) if self._failed else None
         self._lost = None
-        if self._failed:
-            survivors = run.layout.without(self._failed)
-            local = with_new_owners(run.layout, local, session.rank, survivors)
-            if survivors.lost_shards:
-                self._lost = shards_text(survivors.lost_shards, run.problem.loading.sizes)
+        if survivors is not None and survivors.lost_shards:
+            self._lost = shards_text(survivors.lost_shards, run.problem.loading.sizes)
         if self._lost and config.stop.on_lost_shard == "stop" and stopped_by != DISCONNECTED:
             self.stopped_by = LOST_SHARD  # also if it was noticed after the last round: the result cannot be evaluated
         self.has_all_rows = isinstance(local, RowObjective) and not self._lost
@@ -142,15 +140,17 @@ class Evaluation:
             ids = {end.rank: end.checkpoint_id for end in ends}
             run.checkpoints.write_final(rank, config, self.stopped_by, ids, keeper=ends[best_place(ends)].rank)
         run.snapshots.replace_last(last_round, rank)
+        if survivors is not None:
+            local = with_new_owners(run.layout, local, session.rank, survivors)
         self._history = evaluate.history(
             session, local, run.snapshots, losses, rank.has_one_result, bool(self._failed), config.record.rank_loss
         )
         self._loss_start = None if run.resumed_from is None else session.comm.allreduce(local.loss(run.problem.start))
-        self.given: list[Given | None] = []
-        self.outcome = self._scored(self._collected(last_round, scratch), local)
+        outcome, self.given = self._collected(last_round, scratch)
+        self.outcome = self._scored(outcome, local)
 
-    def _collected(self, last_round: int, scratch: Path | None) -> Outcome | None:
-        """Return the outcome on the root, with the parameters, the counts and the events of all ranks."""
+    def _collected(self, last_round: int, scratch: Path | None) -> tuple[Outcome | None, list[Given | None]]:
+        """Return the outcome with the parameters, counts and events of all ranks, and their weights; on the root."""
         run, ends, failed = self._run, self.ends, self._failed
         session, rank, problem, layout = run.session, run.rank, run.problem, run.layout
         stacked_params = stack(session, rank.result, rank.has_one_result, scratch, stores_one_row(run.config))
@@ -161,9 +161,9 @@ class Evaluation:
         if run.timeline is not None:
             times = list(one_by_one(session.comm, run.timeline.table(rank.exchange.degree, run.needs.clock_offset_s)))
         if stacked_params is None or gathered is None:
-            return None
-        ranks, noticed, self.given, paces, set_ups_s = map(list, zip(*gathered, strict=True))
-        return Outcome(
+            return None, []
+        ranks, noticed, given, paces, set_ups_s = map(list, zip(*gathered, strict=True))
+        outcome = Outcome(
             history=self._history,
             ranks=ranks,
             stacked_params=stacked_params,
@@ -189,6 +189,7 @@ class Evaluation:
             set_up_s=middle(set_ups_s) or None,
             first_params=problem.start if problem.start.any() else None,
         )
+        return outcome, given
 
     def _scored(self, outcome: Outcome | None, local: LocalObjective) -> Outcome | None:
         """Return the root's outcome with the scores on the test rows."""

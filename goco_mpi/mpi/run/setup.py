@@ -28,7 +28,7 @@ class Needs(NamedTuple):
     loss, params : bool
         Whether any rank needs them in each round.
     clock_offset_s : float
-        As in `Run`.
+        Time of this rank's clock minus that of rank 0's, for the timeline.
     """
 
     loss: bool

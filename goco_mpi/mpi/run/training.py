@@ -23,7 +23,6 @@ from goco_mpi.mpi.run.checkpoint import resume
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.engine import Engine
 from goco_mpi.mpi.run.first_save import FirstSave
-from goco_mpi.mpi.run.gossip.gossip_engine import GossipEngine
 from goco_mpi.mpi.run.loading import Loading, load
 from goco_mpi.mpi.run.setup import Control, RankInput, needs_of
 from goco_mpi.mpi.run.sums.sum_engine import SumEngine
@@ -120,6 +119,8 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Engine:
     if problem.layout.method.exchange == "standby":
         return SumEngine(session, problem, control)
     if problem.layout.grid is None:
+        from goco_mpi.mpi.run.gossip.gossip_engine import GossipEngine  # the default method needs none of its modules
+
         return GossipEngine(session, problem, control)
     from goco_mpi.mpi.run.gossip.exact_goco_engine import ExactGocoEngine
 

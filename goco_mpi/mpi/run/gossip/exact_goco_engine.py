@@ -25,7 +25,9 @@ class ExactGocoEngine(GossipEngine):
         return super()._connect(context, state, [*observers, ShareWait(self.session.members, self.layout.grid.holders)])
 
     def _agree_on_end(self, ends: Sequence[RankEnd]) -> tuple[str, int]:
-        best = ends[place := best_place(ends)]
+        """Also give all ranks the parameters of the best one. If it has ended by itself, that is the run's reason."""
+        place = best_place(ends)
+        best = ends[place]
         self.rank.adopt(broadcast(self.session.comm, self.rank.params, place))
         return (best.reason, best.round) if best.reason in SOLVER_ENDS else super()._agree_on_end(ends)
 

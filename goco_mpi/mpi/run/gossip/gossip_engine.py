@@ -19,14 +19,15 @@ from goco_mpi.core.received_weights import Given
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment
+from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
 from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.engine import Engine, Save
 from goco_mpi.mpi.run.finish import Evaluation, RankEnd, check_ends, first_reason, gather_ends, with_verdict
 from goco_mpi.mpi.run.gossip.driver import TimedGradientWork, Transport, drive
-from goco_mpi.mpi.run.gossip.first_point import first_curvature, gradient_dissimilarity
 from goco_mpi.mpi.run.gossip.gossip_failures import GossipFailureHandler
+from goco_mpi.mpi.run.gossip.loss_measures import first_curvature, gradient_dissimilarity
 from goco_mpi.mpi.run.gossip.vector_checkpoints import VectorCheckpoints
 from goco_mpi.mpi.run.setup import Control, RankInput
 from goco_mpi.mpi.session import Session
@@ -183,8 +184,6 @@ def _open_transport(
 
         reductions = AllreduceTransport(session.comm.plain, layout.method.message_size_in(context), session.poll_s)
         return reductions.exchange, reductions
-    from goco_mpi.mpi.gossip.gossip_connection import connect_gossip  # the default method needs none of its modules
-
     return connect_gossip(session, layout, context, with_loss, _pause_s(session, layout))
 
 
