@@ -241,13 +241,14 @@ def hosts_text(hosts: Mapping[int, str]) -> str:
     >>> hosts_text({2: "n07"}), hosts_text({2: "n07", 3: "n07", 9: "n11"})
     ('rank 2 on n07', 'rank 2 on n07, rank 3 on n07 and rank 9 on n11')
     """
-    return _joined(f"rank {rank} on {host}" for rank, host in hosts.items())
+    return with_and(f"rank {rank} on {host}" for rank, host in hosts.items())
 
 
 def _numbered(noun: str, numbers: Sequence[int]) -> str:
-    return f"{noun}{'s' if len(numbers) > 1 else ''} {_joined(map(str, numbers))}"
+    return f"{noun}{'s' if len(numbers) > 1 else ''} {with_and(map(str, numbers))}"
 
 
-def _joined(texts: Iterable[str]) -> str:
+def with_and(texts: Iterable[str]) -> str:
+    """Return at least one text as ``a, b and c``."""
     *others, last = texts
     return f"{', '.join(others)} and {last}" if others else last

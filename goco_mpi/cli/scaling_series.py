@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from goco_mpi.errors import InputError
+from goco_mpi.errors import InputError, with_and
 
 MAX_FIRST_NODES = 64
 """Largest number of nodes that is tried as the first of a series, if no power of two fits."""
@@ -58,5 +58,4 @@ def _doubled(first: int, most: int) -> list[int]:
 
 
 def _nodes(numbers: list[int]) -> str:
-    *others, last = map(str, numbers)
-    return f"{', '.join(others)} and {last} nodes" if others else f"{last} node{'s' * (last != '1')}"
+    return "1 node" if numbers == [1] else f"{with_and(map(str, numbers))} nodes"

@@ -16,7 +16,12 @@ from goco_mpi.errors import InputError, shell_word
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record import checkpoint_files
-from goco_mpi.record.checkpoint_files import CheckpointFiles, CompleteCheckpoint, DamagedError, OtherRanksError
+from goco_mpi.record.checkpoint_files import (
+    CheckpointFiles,
+    CompleteCheckpoint,
+    DamagedError,
+    OtherRanksError,
+)
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity, identity_in
 from goco_mpi.record.endings import UNFINISHED

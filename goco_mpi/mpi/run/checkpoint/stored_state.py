@@ -15,7 +15,7 @@ from goco_mpi.record.checkpoint_files import LOOSE, CompleteCheckpoint, DamagedE
 from goco_mpi.record.missing_parts import Stored
 
 
-class Summary(NamedTuple):
+class PartSummary(NamedTuple):
     """The facts about a rank's state that all ranks need."""
 
     round: int
@@ -23,12 +23,12 @@ class Summary(NamedTuple):
     is_loose: bool
 
 
-class Readable(NamedTuple):
+class ReadableCheckpoint(NamedTuple):
     """A checkpoint, the files that this rank has read, and a summary of each rank that has read a state."""
 
     checkpoint: CompleteCheckpoint
     stored: dict[int, Stored]
-    found: dict[int, Summary]
+    found: dict[int, PartSummary]
 
     @property
     def newest(self) -> int:
@@ -42,7 +42,7 @@ class Readable(NamedTuple):
 
 def newest_readable(
     session: Session, on_time: Ranks, point: ResumePoint, like: State, round_of: Callable[[Stored], int]
-) -> Readable:
+) -> ReadableCheckpoint:
     """Return the newest checkpoint that all ranks can read. Collective.
 
     ``like`` is a new state of the run's method. The first rank that is ``on_time`` also reads the files of late ones.
@@ -62,7 +62,7 @@ def newest_readable(
         except DamagedError as error:
             problem = f"{session.prefix} {error}"
         if "state" in (best := max(stored.values(), key=solver_round, default={})):
-            summary = Summary(round_of(best), best["params"].size, LOOSE in best)
+            summary = PartSummary(round_of(best), best["params"].size, LOOSE in best)
         problems, summaries = zip(*on_time.gather((problem, summary)), strict=True)
         if len(on_time.late) > n_late:  # another rank must read their files
             return newest_readable(session, on_time, point, like, round_of)
@@ -70,7 +70,7 @@ def newest_readable(
             found = {rank: one for rank, one in enumerate(summaries) if one}
             if sizes := {one.n_params for one in found.values()} - {like.params.size}:
                 raise on_time.agreed(_other_data(checkpoint, min(sizes), like.params.size))
-            return Readable(checkpoint, stored, found)
+            return ReadableCheckpoint(checkpoint, stored, found)
         if on_time.root:
             problem = next(filter(None, problems), f"{str(checkpoint.path)!r} has no file with a state")
             notify(f"{problem}; looking for an older checkpoint")

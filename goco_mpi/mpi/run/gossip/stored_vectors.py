@@ -10,7 +10,7 @@ from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.received_weights import Tally
 from goco_mpi.errors import ranks_text
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint, notify
-from goco_mpi.mpi.run.checkpoint.stored_state import Summary, newest_readable, read_part
+from goco_mpi.mpi.run.checkpoint.stored_state import PartSummary, newest_readable, read_part
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint, in_mean
@@ -31,7 +31,7 @@ def read_vectors(
 
 
 def _at_mean(
-    session: Session, layout: Layout, context: WorkerContext, own: Stored, found: dict[int, Summary]
+    session: Session, layout: Layout, context: WorkerContext, own: Stored, found: dict[int, PartSummary]
 ) -> Stored:
     """Return the state of a rank whose method begins again, in the newest round and at the mean. Collective."""
     rank, rounds, has_file = session.rank, [one.round for one in found.values()], session.rank in found
