@@ -15,6 +15,8 @@ PART_BYTES = 1 << 28
 """Size of the largest message."""
 MIN_PART_BYTES = 1 << 15
 """Size from which an array is a message of its own."""
+MAX_GATHERED_BYTES = 1 << 20
+"""Size of the values of all ranks up to which `one_by_one` takes them in one call."""
 TAG = 32001
 
 
@@ -22,20 +24,25 @@ def broadcast(comm: PolledComm, value: Any, root: int = 0) -> Any:
     """Return the value of rank ``root`` on every rank. Collective."""
     is_root = comm.Get_rank() == root
     buffers = packed(value) if is_root else []
-    sizes = comm.bcast([len(buffer) for buffer in buffers], root)
-    buffers = buffers or empty_buffers(sizes)
-    for part in parts_of(buffers):
-        comm.Bcast(part, root)
+    is_short = len(buffers) == 1 and len(buffers[0]) < MIN_PART_BYTES
+    first = comm.bcast(bytes(buffers[0]) if is_short else [len(buffer) for buffer in buffers], root)
+    if isinstance(first, bytes):
+        buffers = [memoryview(first)]
+    else:
+        buffers = buffers or empty_buffers(first)
+        for part in parts_of(buffers):
+            comm.Bcast(part, root)
     return value if is_root else unpacked(buffers)
 
 
 def one_by_one(comm: PolledComm, value: Any) -> Iterator[Any]:
     """Yield the value of each rank on rank 0, and nothing on the others. Collective: all ranks iterate to the end."""
-    if comm.Get_rank():
-        send(comm, value, 0)
-    else:
+    is_small = _has_room(comm, value, MAX_GATHERED_BYTES)
+    if (small := comm.gather([value] if is_small else [])) is not None:
         yield value
-        yield from (receive(comm, source) for source in range(1, comm.Get_size()))
+        yield from (sent[0] if sent else receive(comm, source) for source, sent in enumerate(small) if source)
+    elif not is_small:
+        send(comm, value, 0)
 
 
 def send(comm: PolledComm, value: Any, dest: int) -> None:
@@ -56,9 +63,13 @@ def receive(comm: PolledComm, source: int) -> Any:
 
 def all_values(comm: PolledComm, value: Any) -> list[Any]:
     """Return the values of all ranks on every rank. Collective."""
-    is_small = sum(map(len, packed(value))) * comm.Get_size() <= PART_BYTES
-    small = comm.allgather([value] if is_small else [])
+    small = comm.allgather([value] if _has_room(comm, value, PART_BYTES) else [])
     return [sent[0] if sent else broadcast(comm, value, rank) for rank, sent in enumerate(small)]
+
+
+def _has_room(comm: PolledComm, value: Any, n_bytes: int) -> bool:
+    """Return whether so many bytes would hold such a value of each rank."""
+    return sum(map(len, packed(value))) * comm.Get_size() <= n_bytes
 
 
 def exchange(comm: PolledComm, values: Mapping[int, Any]) -> dict[int, Any]:

@@ -132,7 +132,10 @@ class Session(Ranks):
     @property
     def prefix(self) -> str:
         """The rank and its host, for messages that only this rank prints."""
-        return f"[rank {self.rank}/{self.size} on {self.host}]"
+        return self._prefix_of(self.rank)
+
+    def _prefix_of(self, rank: int) -> str:
+        return f"[rank {rank}/{self.size} on {self.hosts[rank]}]"
 
     @property
     def share_cores(self) -> bool:
@@ -215,16 +218,14 @@ class Session(Ranks):
         RunError
             On every rank, if one of them has another fingerprint than rank 0.
         """
-
-        def compare() -> None:
-            if first != fingerprint:
-                raise RunError(
-                    f"{self.prefix} {name} differs from rank 0's. Check that all nodes have the same version of "
-                    "goco_mpi and see the same files."
+        first, *others = self.gather(fingerprint)
+        if rank := next((rank for rank, other in enumerate(others, 1) if other != first), None):
+            raise self.agreed(
+                RunError(
+                    f"{self._prefix_of(rank)} {name} differs from rank 0's. Check that all nodes have the same version "
+                    "of goco_mpi and see the same files."
                 )
-
-        first = self.comm.bcast(fingerprint)
-        self.on_all_ranks(compare)
+            )
 
     def barrier(self) -> None:
         """See `Ranks`."""
@@ -251,12 +252,12 @@ class Session(Ranks):
 
     def gather(self, part: T) -> list[T]:
         """See `Ranks`."""
-        self.barrier()  # some ranks may have had much more work
-        return large_messages.all_values(self.comm, part)
+        parts = large_messages.all_values(self.comm, part)
+        self.members.unseen.clear()
+        return parts
 
     def gather_on_root(self, part: T) -> list[T]:
         """See `Ranks`."""
-        self.barrier()
         return list(large_messages.one_by_one(self.comm, part))
 
     def broadcast(self, value: T, root: int = 0) -> T:
@@ -265,7 +266,6 @@ class Session(Ranks):
 
     def exchange(self, parts: Mapping[int, T]) -> dict[int, T]:
         """See `Ranks`."""
-        self.barrier()
         with answers.turn(False):
             return large_messages.exchange(self.comm, parts)
 

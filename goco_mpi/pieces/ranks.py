@@ -226,8 +226,14 @@ class Ranks:
         return results[0]
 
     def from_root(self, action: Callable[[], T], any_error: bool = False) -> T:
-        """Run an action on the root, and return its result, or raise its error, on every rank. Collective."""
-        return cast("T", self.broadcast(self.on_all_ranks(lambda: action() if self.root else None, any_error)))
+        """Run an action on the root, and return its result, or raise its error, on every rank. Collective.
+
+        The root need not wait for the others.
+        """
+        result, error, failure = tried(action, any_error) if self.root else (None, None, None)
+        result, failure = self.broadcast((result, failure))
+        self.raise_first([failure], error, any_error)
+        return cast("T", result)
 
     def together(self, action: Callable[[], T], save: Callable[[], None] | None = None) -> T:
         """Run a collective action at an end, and again without the ranks that freeze or fail in it. Collective.

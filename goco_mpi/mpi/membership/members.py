@@ -292,4 +292,4 @@ class Members:
                     return
 
     def _use(self, comm: MPI.Intracomm) -> None:
-        self.comm = PolledComm(comm, self._poll, self._blocking)
+        self.comm = PolledComm(comm, self._poll, self._blocking, self.wait)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import pickle
-from array import array
+import struct
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
@@ -13,6 +13,15 @@ from typing import Any
 
 from goco_mpi.mpi.membership.presence import abandoned, answers
 from goco_mpi.mpi.start import MPI
+
+MIN_SLOT_BYTES, MAX_SLOT_BYTES, BYTES_OF_SLOTS = 64, 4000, 1 << 15
+"""A collective call on objects begins with a slot for each sender, and ends with it if all objects fit into theirs.
+These are the limits of a slot, and the size of all slots that a rank receives."""
+HEADER = struct.Struct("q?")
+"""The beginning of a slot: the length of the data, and whether they follow."""
+
+Poll = Callable[[Callable[[], object]], None]
+Parts = list[memoryview]
 
 
 @dataclass(eq=False)
@@ -29,11 +38,14 @@ class PolledComm:
         Waits until the condition holds, or raises an error.
     blocking : callable () -> context manager
         Guards a call for which MPI has no nonblocking form.
+    wait : callable (condition) -> None
+        Does as ``poll`` without using the core. It waits for the slots, as some ranks may have had much more work.
     """
 
     plain: MPI.Intracomm
-    poll: Callable[[Callable[[], object]], None]
+    poll: Poll
     blocking: Callable[[], AbstractContextManager[None]]
+    wait: Poll
 
     def Get_rank(self) -> int:
         return self.plain.Get_rank()
@@ -41,17 +53,17 @@ class PolledComm:
     def Get_size(self) -> int:
         return self.plain.Get_size()
 
-    def complete(self, requests: list[MPI.Request]) -> None:
+    def complete(self, requests: list[MPI.Request], poll: Poll | None = None) -> None:
         """Wait for some requests."""
         try:
-            self.poll(lambda: all(map(MPI.Request.Test, requests)))
+            (poll or self.poll)(lambda: all(map(MPI.Request.Test, requests)))
         except BaseException:
             abandoned.append(requests)
             raise
 
-    def _call(self, start: Callable[..., MPI.Request], *arguments: Any) -> None:
+    def _call(self, start: Callable[..., MPI.Request], *arguments: Any, poll: Poll | None = None) -> None:
         with answers.turn(False):
-            self.complete([start(*arguments)])
+            self.complete([start(*arguments)], poll)
 
     # --- buffers ---
 
@@ -87,29 +99,48 @@ class PolledComm:
         return pickle.loads(data)
 
     def bcast(self, obj: Any, root: int = 0) -> Any:
-        data = bytearray(_pickled(obj) if self.Get_rank() == root else b"")
-        self.Bcast(size := _numbers([len(data)]), root)
-        self.Bcast(data := data or bytearray(size[0]), root)
-        return pickle.loads(data)
+        data = _pickled(obj) if self.Get_rank() == root else b""
+        slot = _slot(data, MAX_SLOT_BYTES, _fits(data, MAX_SLOT_BYTES))
+        self._call(self.plain.Ibcast, slot, root, poll=self.wait)
+        (length,), short = _read_slots(slot, MAX_SLOT_BYTES)
+        if short is not None:
+            return pickle.loads(short[0])
+        self.Bcast(whole := bytearray(data or length), root)
+        return pickle.loads(whole)
 
     def allgather(self, sendobj: Any) -> list[Any]:
-        data, sizes = _pickled(sendobj), _numbers([0] * self.Get_size())
-        self._call(self.plain.Iallgather, _numbers([len(data)]), sizes)
-        self._call(self.plain.Iallgatherv, data, [joined := bytearray(sum(sizes)), list(sizes)])
-        return _objects(joined, sizes)
+        data = _pickled(sendobj)
+        lengths, parts = self._swap_slots(self.plain.Iallgather, [data])
+        if parts is None:
+            self._call(self.plain.Iallgatherv, data, [joined := bytearray(sum(lengths)), lengths])
+            parts = _parts(joined, lengths)
+        return list(map(pickle.loads, parts))
 
     def gather(self, sendobj: Any, root: int = 0) -> list[Any] | None:
-        data, sizes = _pickled(sendobj), _numbers([0] * self.Get_size())
-        self._call(self.plain.Igather, _numbers([len(data)]), sizes, root)
-        self._call(self.plain.Igatherv, data, [joined := bytearray(sum(sizes)), list(sizes)], root)
-        return _objects(joined, sizes) if self.Get_rank() == root else None
+        data, is_root = _pickled(sendobj), self.Get_rank() == root
+        lengths, parts = self._swap_slots(self.plain.Iallgather, [data])
+        if parts is None:
+            joined = bytearray(sum(lengths) if is_root else 0)
+            self._call(self.plain.Igatherv, data, [joined, lengths] if is_root else None, root)
+            parts = _parts(joined, lengths)
+        return list(map(pickle.loads, parts)) if is_root else None
 
     def alltoall(self, sendobj: Sequence[Any]) -> list[Any]:
-        parts = list(map(_pickled, sendobj))
-        sent, sizes = list(map(len, parts)), _numbers([0] * len(parts))
-        self._call(self.plain.Ialltoall, _numbers(sent), sizes)
-        self._call(self.plain.Ialltoallv, [b"".join(parts), sent], [joined := bytearray(sum(sizes)), list(sizes)])
-        return _objects(joined, sizes)
+        sent = list(map(_pickled, sendobj))
+        lengths, parts = self._swap_slots(self.plain.Ialltoall, sent)
+        if parts is None:
+            joined = bytearray(sum(lengths))
+            self._call(self.plain.Ialltoallv, [b"".join(sent), list(map(len, sent))], [joined, lengths])
+            parts = _parts(joined, lengths)
+        return list(map(pickle.loads, parts))
+
+    def _swap_slots(self, start: Callable[..., MPI.Request], sent: Sequence[bytes]) -> tuple[list[int], Parts | None]:
+        """Return the length of each rank's data for this one, and these data unless any of any rank was too long."""
+        size = min(max(BYTES_OF_SLOTS // self.Get_size(), MIN_SLOT_BYTES), MAX_SLOT_BYTES)
+        all_fit = all(_fits(data, size) for data in sent)
+        slots = b"".join(_slot(data, size, all_fit) for data in sent)
+        self._call(start, slots, received := bytearray(size * self.Get_size()), poll=self.wait)
+        return _read_slots(received, size)
 
     def allreduce(self, sendobj: Any, op: Any = MPI.SUM) -> Any:
         if not (hasattr(sendobj, "__array_interface__") and sendobj.ndim):  # only arrays of numpy may be long
@@ -132,9 +163,21 @@ def _pickled(value: Any) -> bytes:
     return pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
 
 
-def _numbers(values: list[int]) -> array[int]:
-    return array("q", values)
+def _fits(data: bytes, slot_bytes: int) -> bool:
+    return HEADER.size + len(data) <= slot_bytes
 
 
-def _objects(joined: bytearray, sizes: Sequence[int]) -> list[Any]:
-    return [pickle.loads(memoryview(joined)[start:end]) for start, end in pairwise(accumulate(sizes, initial=0))]
+def _slot(data: bytes, slot_bytes: int, has_data: bool) -> bytearray:
+    return bytearray(HEADER.pack(len(data), has_data) + (data if has_data else b"")).ljust(slot_bytes, b"\0")
+
+
+def _read_slots(slots: bytearray, slot_bytes: int) -> tuple[list[int], Parts | None]:
+    """Return the lengths in some slots, and their data if all have them."""
+    starts = range(HEADER.size, len(slots), slot_bytes)
+    lengths, have_data = zip(*(HEADER.unpack_from(slots, start - HEADER.size) for start in starts), strict=True)
+    parts = [memoryview(slots)[start : start + length] for start, length in zip(starts, lengths, strict=True)]
+    return list(lengths), parts if all(have_data) else None
+
+
+def _parts(joined: bytearray, lengths: Sequence[int]) -> Parts:
+    return [memoryview(joined)[start:end] for start, end in pairwise(accumulate(lengths, initial=0))]

@@ -193,13 +193,6 @@ class TimelyRanks(SomeRanks):
         sent = [(self._on_time, value)] if self.rank == root else []
         return self._step(sent, [self._on_time[root]], is_alone=True)[0]
 
-    def from_root(self, action: Callable[[], T], any_error: bool = False) -> T:
-        """See `Ranks`. The others only wait for the root."""
-        result, error, failure = tried(action, any_error) if self.root else (None, None, None)
-        result, failure = self.broadcast((result, failure))
-        self.raise_first([failure], error, any_error)
-        return cast("T", result)
-
     def exchange(self, parts: Mapping[int, T]) -> dict[int, T]:
         """See `Ranks`."""
         sent = [([rank], [parts[place]] if place in parts else []) for place, rank in enumerate(self._on_time)]

@@ -91,12 +91,23 @@ def _align(
     with the smallest estimated error. The time of a row is that at which the median rank reached the round.
     """
     size = comm.Get_size()
-    snapshots.thin(max(comm.allgather(snapshots.every)))
-    gathered = comm.allgather((snapshots.rounds, np.array(snapshots.times_s), snapshots.errors if equal else {}))
-    of_ranks = [(own, times_s) for own, times_s, _ in gathered]
+
+    def gather() -> list[Any]:
+        times_s, attendances = np.array(snapshots.times_s), np.array(snapshots.attendances)
+        errors = snapshots.errors if equal else {}
+        return comm.allgather((snapshots.rounds, times_s, snapshots.every, attendances, errors))
+
+    gathered = gather()
+    if len(intervals := {every for _, _, every, *_ in gathered}) > 1:
+        snapshots.thin(max(intervals))
+        gathered = gather()
+    of_ranks = [(own, times_s) for own, times_s, *_ in gathered]
     rounds = sorted(set().union(*(own for own, _ in of_ranks)))
-    # A rank that resumed in a later round than others has no older snapshot: its first one counts.
-    newest = np.maximum(np.searchsorted(snapshots.rounds, rounds, side="right") - 1, 0)
+
+    def newest_of(own: Sequence[int]) -> NDArray[np.intp]:
+        # A rank that resumed in a later round than others has no older snapshot: its first one counts.
+        return np.maximum(np.searchsorted(own, rounds, side="right") - 1, 0)
+
     # np.median and np.isin would import numpy.ma, for which all ranks wait on a slow one.
     reached_s = np.sort([times_s[np.searchsorted(own, rounds, side="left")] for own, times_s in of_ranks], axis=0)
     median_times = (reached_s[(size - 1) // 2] + reached_s[size // 2]) / 2.0
@@ -106,10 +117,10 @@ def _align(
     errors = np.array([[own.get(round_, np.inf) for round_ in rounds] for *_, own in gathered])
     counted &= ~(errors > np.where(counted, errors, np.inf).min(axis=0))
     if not equal:
-        of_rows = comm.allgather(np.array(snapshots.attendances)[newest])
+        of_rows = [attendances[newest_of(own)] for own, _, _, attendances, _ in gathered]
         for row, column in enumerate(np.stack(of_rows, axis=1).tolist()):
             counted[:, row] = attendance.counted([attendance.Attendance(*one) for one in column])
-    return rounds, median_times, newest, counted
+    return rounds, median_times, newest_of(snapshots.rounds), counted
 
 
 def _means(
