@@ -147,6 +147,19 @@ class Layout:
         graph = topology.complete(self.n_workers) if self.method.exchange == "standby" else self.topology
         return survivors(self._weights, self.placement, self.completion_rates, self.encoding_weights, graph, failed)
 
+    @property
+    def takes_late_ranks(self) -> bool:
+        """Whether the rounds can begin without some ranks, which join later."""
+        config, options = self.config, self.config.method
+        if config.record.optimum or config.inject.freezes:  # the set-up of these needs every rank
+            return False
+        if self.method.exchange == "standby":
+            return True
+        if self.method.exchange != "gossip" or self.placement.replication.min() == 1 or needs_curvature(config):
+            return False
+        takes_over = self.method.has_standby_holders or options.rates != "stated"
+        return takes_over and not self.method.in_step and options.message_deadline_s != math.inf
+
     def hosts_notice(self, hosts: Sequence[str]) -> str | None:
         """Return a notice if a run with copies cannot spare one of several hosts, given the host of each rank."""
         if self.placement.replication.max() == 1:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -71,6 +71,10 @@ class Placement:
     def shards_of(self, worker: int) -> list[int]:
         """Return the shards that ``worker`` holds, ascending."""
         return [int(k) for k in np.flatnonzero(self.held[worker])]
+
+    def can_spare(self, workers: Collection[int]) -> bool:
+        """Return whether the other workers hold all shards."""
+        return bool(np.delete(self.held, list(workers), axis=0).any(axis=0).all())
 
     def owned_by(self, worker: int) -> list[int]:
         """Return the shards that ``worker`` includes in its loss. Each shard has one owner."""

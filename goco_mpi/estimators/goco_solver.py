@@ -143,11 +143,15 @@ def _on_ranks(
     rounds: Callable[..., RankRounds],
     save: Callable[[Array], None],
 ) -> RankRounds:
+    from goco_mpi.mpi.gossip.communicators import create_communicators
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
     from goco_mpi.mpi.gossip.share_wait import ShareWait
     from goco_mpi.mpi.run.gossip.driver import drive
+    from goco_mpi.protocol.gossip.grace import Unevenness
 
-    exchange, transport = connect_gossip(session, layout, context, with_loss=False)
+    uneven = Unevenness(session.comm.allgather(context.local.load))
+    graph = create_communicators(session, layout)["graph"]
+    exchange, transport = connect_gossip(session, layout, context, graph, uneven)
     rank = rounds(exchange, ShareWait(session.members, session.holders))
     with session.members.in_rounds():
         drive(rank, transport, members=session.members)

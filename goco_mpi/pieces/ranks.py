@@ -172,12 +172,13 @@ class Ranks:
         return [rank for rank in range(self.size + len(self.late)) if rank not in self.late]
 
     def readers_of_parts(self) -> list[int]:
-        """Return the rank that should read each equal part of the data: after a deal, a holder of that piece."""
+        """Return the rank that should read each equal part of the data: after a deal, a holder if one is on time."""
         if self.holders.deal is None:
             return list(range(self.size))
         places = {rank: place for place, rank in enumerate(self.on_time)}
         of_pieces = map(self.holders.holders, range(self.holders.n_pieces))
-        return [next(places[rank] for rank in ranks if rank in places) for ranks in of_pieces]
+        readers = [next((places[rank] for rank in ranks if rank in places), None) for ranks in of_pieces]
+        return [part % self.size if reader is None else reader for part, reader in enumerate(readers)]
 
     def can_spare(self, ranks: Collection[int]) -> bool:
         """Return whether this is an action of `without_late` that can go on without some ranks."""

@@ -47,7 +47,8 @@ class Gossip:
         arrives: Callable[[int, int], bool] | None = None,
     ) -> None:
         self._members = session.members
-        self.transport = GossipTransport(session.comm, neighbors, n_params, 0, POLL_S, arrives)
+        graph = session.comm.plain.Create_dist_graph_adjacent(neighbors, neighbors, reorder=False)
+        self.transport = GossipTransport(graph, neighbors, n_params, 0, POLL_S, arrives)
         options = GossipOptions(Deadline(deadline_s, 1.0))
         self.exchange = GossipExchange(session.rank, self.transport.neighbors, n_params, options, time.perf_counter)
         self.transport.attach(self.exchange)

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
 from statistics import median_low
 
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.config.layout import Layout, batch
+from goco_mpi.config.layout import Layout
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
-from goco_mpi.core.minibatches import n_rows
+from goco_mpi.mpi.gossip.communicators import peers_of, survives_failures
 from goco_mpi.mpi.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.deadline import Deadline, message_deadline
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, GossipOptions
 from goco_mpi.protocol.gossip.grace import Unevenness
@@ -23,24 +23,24 @@ from goco_mpi.protocol.gossip.master_exchange import MasterExchange
 
 
 def connect_gossip(
-    session: Session, layout: Layout, context: WorkerContext, with_loss: bool, pause_s: float = 0.0
+    session: Session,
+    layout: Layout,
+    context: WorkerContext,
+    graph: MPI.Intracomm,
+    uneven: Unevenness,
+    with_loss: bool = False,
 ) -> tuple[GossipExchange, GossipTransport]:
-    """Return the exchange with the neighbours or the master, with its transport. Collective.
-
-    See `Unevenness` for ``pause_s``.
-    """
+    """Return the exchange with the neighbours or the master, with its transport. It waits for no rank."""
     config, kind = layout.config, layout.method.exchange
-    load = context.local.load if (drawn := batch(config)) is None else n_rows(context.local, drawn)
-    uneven = Unevenness(session.comm.allgather(load), pause_s)
     message_size = layout.method.message_size_in(context)
     exchange: GossipExchange
     losses = LatestValues(session.size) if with_loss else None
     n_values = 0 if losses is None else losses.entries.size
-    fault_tolerant = kind == "gossip" and session.fault_tolerant and layout.method.survives
+    fault_tolerant = survives_failures(session, layout)
     open_transport = FaultTolerantTransport if fault_tolerant else GossipTransport
     transport = open_transport(
-        session.comm,
-        _neighbors(session, layout),
+        graph,
+        peers_of(session, layout),
         n_values + message_size,
         n_values,
         session.poll_s,
@@ -57,7 +57,7 @@ def connect_gossip(
             transport.neighbors,
             message_size,
             _all if layout.code is None or config.method.late_gradients == "wait" else layout.code.decodable,
-            Deadline(config.method.gradient_deadline_s, factor, least_s=pause_s),
+            Deadline(config.method.gradient_deadline_s, factor, least_s=uneven.pause_s),
             losses,
             time.perf_counter,
         )
@@ -74,12 +74,6 @@ def connect_gossip(
         exchange = GossipExchange(session.rank, transport.neighbors, message_size, options, time.perf_counter)
     transport.attach(exchange)
     return exchange, transport
-
-
-def _neighbors(session: Session, layout: Layout) -> Sequence[int]:
-    if layout.method.exchange == "gossip":
-        return layout.topology.neighbors(session.rank)
-    return range(1, session.size) if session.rank == 0 else (0,)
 
 
 def _all(finished: NDArray[np.bool_]) -> bool:

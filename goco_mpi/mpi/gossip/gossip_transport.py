@@ -10,7 +10,6 @@ from typing import cast
 import numpy as np
 
 from goco_mpi.mpi.membership.members import Members
-from goco_mpi.mpi.membership.polled_comm import PolledComm
 from goco_mpi.mpi.membership.presence import abandoned
 from goco_mpi.mpi.polling import waitsome_until
 from goco_mpi.mpi.process_failures import FailedRanks, is_process_failure
@@ -33,12 +32,12 @@ Arrives = Callable[[int, int], bool]
 
 
 class GossipTransport:
-    """Carries the messages between a rank and its graph neighbours. Collective.
+    """Carries the messages between a rank and its graph neighbours.
 
     Parameters
     ----------
-    comm : PolledComm
-        Private communicator of all ranks.
+    graph : MPI.Intracomm
+        A communicator of all ranks that nothing else uses, which the transport frees.
     neighbors : sequence of int
         Sorted, without this rank.
     n_numbers : int
@@ -60,7 +59,7 @@ class GossipTransport:
 
     def __init__(
         self,
-        comm: PolledComm,
+        graph: MPI.Intracomm,
         neighbors: Sequence[int],
         n_numbers: int,
         n_values: int,
@@ -68,7 +67,7 @@ class GossipTransport:
         arrives: Arrives | None = None,
         acknowledged: bool = False,
     ) -> None:
-        self._graph = self._connect(comm, list(neighbors))
+        self._graph = graph
         self._graph.Set_name("goco_mpi.graph")
         self._poll_s = poll_s
         self._acknowledged = acknowledged
@@ -85,9 +84,6 @@ class GossipTransport:
     def attach(self, exchange: GossipExchange) -> None:
         """Deliver what arrives to this exchange."""
         self._exchange = exchange
-
-    def _connect(self, comm: PolledComm, neighbors: list[int]) -> MPI.Intracomm:
-        return comm.Create_dist_graph_adjacent(neighbors, neighbors, reorder=False)
 
     def _open(
         self, index: int, rank: int, n_numbers: int, n_values: int, arrives: Callable[[int], bool] | None
@@ -192,14 +188,11 @@ class GossipTransport:
 
 
 class FaultTolerantTransport(GossipTransport):
-    """Gossip that continues when ranks fail (ULFM): it closes the channels to failed neighbours. Collective."""
+    """Gossip that continues when ranks fail (ULFM): it closes the channels to failed neighbours."""
 
-    def __init__(self, comm: PolledComm, *arguments: object, **options: object) -> None:
-        self._failed_ranks = FailedRanks(comm.plain)
-        super().__init__(comm, *arguments, **options)  # type: ignore[arg-type]
-
-    def _connect(self, comm: PolledComm, neighbors: list[int]) -> MPI.Intracomm:
-        return comm.Dup()  # Open MPI warns that its graph communicators are not tested after a failure
+    def __init__(self, graph: MPI.Intracomm, *arguments: object, **options: object) -> None:
+        self._failed_ranks = FailedRanks(graph)
+        super().__init__(graph, *arguments, **options)  # type: ignore[arg-type]
 
     def _start(self, request: MPI.Prequest, index: int) -> MPI.Request:
         try:

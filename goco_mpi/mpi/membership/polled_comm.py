@@ -14,7 +14,7 @@ from typing import Any
 from goco_mpi.mpi.membership.presence import abandoned, answers
 from goco_mpi.mpi.start import MPI
 
-MIN_SLOT_BYTES, MAX_SLOT_BYTES, BYTES_OF_SLOTS = 64, 4000, 1 << 15
+MIN_SLOT_BYTES, MAX_SLOT_BYTES, BYTES_OF_SLOTS = 64, 4000, 1 << 13
 """A collective call on objects begins with a slot for each sender, and ends with it if all objects fit into theirs.
 These are the limits of a slot, and the size of all slots that a rank receives."""
 HEADER = struct.Struct("q?")
@@ -153,10 +153,6 @@ class PolledComm:
     def Dup(self) -> MPI.Intracomm:
         with self.blocking():
             return self.plain.Dup()
-
-    def Create_dist_graph_adjacent(self, *arguments: Any, **options: Any) -> MPI.Distgraphcomm:
-        with self.blocking():
-            return self.plain.Create_dist_graph_adjacent(*arguments, **options)
 
 
 def _pickled(value: Any) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -15,21 +15,21 @@ from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.mpi import launcher
 from goco_mpi.mpi.membership.presence import answers
-from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, writable_files
+from goco_mpi.mpi.run.checkpoint.checkpoint_writer import CheckpointWriter, check_checkpoints
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.freezer import Freezer
 from goco_mpi.mpi.run.rank_failures import RankFailureHandler
 from goco_mpi.mpi.run.setup import Control, RankInput, needs_of
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop.stop_conditions import StopConditions
-from goco_mpi.pieces.ranks import Ranks
+from goco_mpi.pieces.ranks import Ranks, tried
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
-from goco_mpi.record.checkpoint_files import CompleteCheckpoint
+from goco_mpi.record.checkpoint_files import CheckpointFiles, CompleteCheckpoint
 from goco_mpi.record.memory import peak_mib
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.recorders import EventRecorder, Snapshots, TimelineRecorder
-from goco_mpi.record.slow_ranks import Pace
+from goco_mpi.record.slow_ranks import Pace, middle
 
 Save = Callable[[list[int]], None]
 """Saves the run while this rank waits for the given ranks."""
@@ -43,6 +43,8 @@ class Engine(ABC):
     session, problem, layout, config, needs
     on_time : Ranks
         The ranks that were on time in the loading.
+    loads : list of float
+        The `_load` of each rank; that of the median rank for a late one.
     rank : Rounds
     step_size : callable (round) -> float
     resumed_from : CompleteCheckpoint or None
@@ -62,18 +64,16 @@ class Engine(ABC):
     def __init__(self, session: Session, problem: RankInput, control: Control) -> None:
         layout, local, point = problem.layout, problem.local, control.resume_point
         self.session, self.problem, self.layout, self.config = session, problem, layout, layout.config
-        self.on_time = on_time = problem.loading.readers or session
+        self.on_time = problem.loading.readers or session
         self.needs = problem.needs or needs_of(session, self.config, control.observers)
-        on_time.on_all_ranks(self._check_options)
         launcher.undo_openmp_binding()  # a reader or the objective may have imported scikit-learn
-        _announce_missing_kernels(on_time, local)
-        schedule = self._step_schedule({} if point is None else point.metadata)
-        self.step_size: Callable[[int], float] = schedule
+        self.step_size: Callable[[int], float]
+        self.step_size = schedule = self._step_schedule({} if point is None else point.metadata)
         context = layout.context(session.rank, local, sum(problem.loading.sizes or ()))
-        state = on_time.on_all_ranks(lambda: layout.method.start(problem.start, context))
+        files = None if point is None else point.files(self.config, session.size, {"size": float(schedule.size)})
+        state = self._start_together(context, files)
         self.checkpoints, self.resumed_from, stored = None, None, None
-        if point is not None:
-            files = writable_files(session, on_time, self.config, point, schedule, state)
+        if point is not None and files is not None:
             if point.checkpoints:
                 self.resumed_from, stored = self._read_checkpoint(point, context, state)
                 files.protect(self.resumed_from)
@@ -84,6 +84,39 @@ class Engine(ABC):
         rank.exchange.checkpoint_id = rank.exchange.newest_checkpoint_id = 0 if point is None else point.newest_id
         if stored is not None:
             rank.load_state_dict(stored)
+
+    def _start_together(self, context: WorkerContext, files: CheckpointFiles | None) -> Any:
+        """Return the method's first state, and set `loads`. Collective: all checks of the ranks share one meeting."""
+
+        def start() -> Any:
+            self._check_options()
+            return self.layout.method.start(self.problem.start, context)
+
+        def report(ranks: Ranks) -> tuple[float, str]:
+            if error is not None:
+                raise error
+            if files is not None:
+                check_checkpoints(self.config, files, self.session.rank, state if ranks.root else None)
+            return self._load(), _missing_kernels(self.problem.local)
+
+        def meet(ranks: Ranks) -> dict[int, tuple[float, str]]:
+            found = ranks.gather_or_raise(lambda: report(ranks))
+            return dict(zip(ranks.on_time, found, strict=True))
+
+        state, error, _ = tried(start)
+        reports = self.on_time.repeated(meet)
+        if error is not None:  # of a late rank
+            raise error
+        loads = {rank: load for rank, (load, _) in reports.items()}
+        usual = middle(list(loads.values()))
+        self.loads = [loads.get(rank, usual) for rank in range(self.session.size)]
+        if self.on_time.root:
+            _announce_missing_kernels({rank: text for rank, (_, text) in reports.items()})
+        return state
+
+    def _load(self) -> float:
+        """Return the size of the data in a gradient of this rank, if its neighbours need that."""
+        return 0.0
 
     def _check_options(self) -> None:
         """Raise an `InputError` if this rank cannot run the method with its options."""
@@ -163,14 +196,19 @@ class Engine(ABC):
         }
 
 
-def _announce_missing_kernels(ranks: Ranks, local: LocalObjective) -> None:
-    """Print one line for the job if a rank lacks the compiled kernels for a built-in model. Collective."""
-    is_missing = bool(kernel_check.reasons) and isinstance(local, RowObjective)
-    if not any(ranks.gather(is_missing)):
-        return
+def _missing_kernels(local: LocalObjective) -> str:
+    """Return a notice if this rank lacks the compiled kernels for a built-in model, and otherwise an empty text."""
+    if not (kernel_check.reasons and isinstance(local, RowObjective)):
+        return ""
     from goco_mpi.data import missing_kernels
 
-    if texts := ranks.gather_on_root(missing_kernels.description() if is_missing else ""):
-        lacking = [(rank, text) for rank, text in zip(ranks.on_time, texts, strict=True) if text]
-        where = "" if all(texts) else f"On {len(lacking)} of {len(texts)} ranks, such as rank {lacking[0][0]}: "
-        missing_kernels.announce(where + lacking[0][1])
+    return missing_kernels.description()
+
+
+def _announce_missing_kernels(notices: Mapping[int, str]) -> None:
+    """Print one line for the job if any rank has a notice."""
+    if lacking := [rank for rank, text in notices.items() if text]:
+        from goco_mpi.data import missing_kernels
+
+        where = f"On {len(lacking)} of {len(notices)} ranks, such as rank {lacking[0]}: "
+        missing_kernels.announce(("" if len(lacking) == len(notices) else where) + notices[lacking[0]])

@@ -15,6 +15,7 @@ from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.loading import Loading
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.outcome import Outcome
@@ -61,6 +62,8 @@ class RankInput:
         Facts about the data, for the record.
     needs : Needs or None
         If they are known already.
+    communicators : dict of str to MPI.Intracomm
+        Those of `goco_mpi.mpi.gossip.communicators`, if they exist already.
     """
 
     layout: Layout
@@ -68,6 +71,7 @@ class RankInput:
     start: Array
     loading: Loading = field(default_factory=Loading)
     needs: Needs | None = None
+    communicators: dict[str, MPI.Intracomm] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, eq=False)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import time
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
@@ -27,8 +28,8 @@ from goco_mpi.mpi.run.loading import Loading, load
 from goco_mpi.mpi.run.setup import Control, RankInput, needs_of
 from goco_mpi.mpi.run.sums.sum_engine import SumEngine
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
-from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.record.outcome import Outcome
 
 
@@ -62,7 +63,9 @@ def train_experiment(
     needs = needs_of(session, config, control.observers)
     warm = None if warm_start is None else resume.warm_start(session, warm_start, config.data.test_fraction > 0.0)
     with contextlib.ExitStack() as stack:
-        layout, local, loading, point = _load(session, config, control.resume_point, stack)
+        layout = _lay_out(session, config)
+        communicators = stack.enter_context(_communicators(session, layout))
+        layout, local, loading, point = _load(session, layout, control.resume_point, stack)
         control = dataclasses.replace(control, resume_point=point)
         if loading.rows is not None and loading.rows.readers.root:
             earlier_defaults.notify_of_rows(config, loading.rows)
@@ -71,7 +74,7 @@ def train_experiment(
         start = (local.preparation or Preparation()).first_params(local.n_params) if warm is None else warm
         outcome = minimize_problem(
             session,
-            RankInput(layout, local, start, loading, needs),
+            RankInput(layout, local, start, loading, needs, communicators),
             control,
             first_params=start if start.any() else warm,
             data=None if point is None else point.data,
@@ -84,22 +87,28 @@ def train_experiment(
 
 def check_data(session: Session, config: RunConfig, point: ResumePoint) -> None:
     """Raise an InputError on all ranks if a finished run was made with other rows. Collective."""
+    layout = _lay_out(session, config)
     try:
         with contextlib.ExitStack() as stack:
-            _load(session, config, point, stack)
+            _load(session, layout, point, stack)
     except InputError:
         if not config.data.standardize:
             raise
         with contextlib.ExitStack() as stack:  # an earlier version may have made the run
-            _load(session, config, dataclasses.replace(point, keeps_first_scaling=True), stack)
+            _load(session, layout, dataclasses.replace(point, keeps_first_scaling=True), stack)
 
 
-def _load(
-    session: Session, config: RunConfig, point: ResumePoint | None, stack: contextlib.ExitStack
-) -> tuple[Layout, RowObjective, Loading, ResumePoint | None]:
+def _lay_out(session: Session, config: RunConfig) -> Layout:
     layout = session.on_all_ranks(lambda: lay_out(config, session.size))
     session.check_identical("the layout", layout.fingerprint())
     session.warn_of_hosts(layout.hosts_notice)
+    return layout
+
+
+def _load(
+    session: Session, layout: Layout, point: ResumePoint | None, stack: contextlib.ExitStack
+) -> tuple[Layout, RowObjective, Loading, ResumePoint | None]:
+    config = layout.config
     identity = None if point is None else point.data
 
     def identify(rows: HeldRows) -> None:
@@ -110,8 +119,19 @@ def _load(
     keeps_first_scaling = point is not None and point.keeps_first_scaling
     layout, local, loading = load(session, layout, stack, keeps_first_scaling, identify)
     if point is not None:
-        point = dataclasses.replace(point, data=(loading.readers or session).from_root(lambda: identity))
+        if (readers := loading.readers) is not None and readers.late:
+            identity = readers.from_root(lambda: identity)
+        point = dataclasses.replace(point, data=identity)
     return layout, local, loading, point
+
+
+def _communicators(session: Session, layout: Layout) -> AbstractContextManager[dict[str, MPI.Intracomm]]:
+    """Create the communicators of the method before the loading. Collective."""
+    if layout.method.exchange in ("standby", "allreduce"):  # they use that of the session
+        return contextlib.nullcontext({})
+    from goco_mpi.mpi.gossip.communicators import early_communicators
+
+    return early_communicators(session, layout)
 
 
 def set_up(session: Session, problem: RankInput, control: Control) -> Engine:
@@ -179,9 +199,5 @@ def _begin_together(run: Engine, requests: StopRequests | None) -> None:
     def reason() -> str | None:
         return None if requests is None else requests.pending(time.perf_counter())
 
-    def is_any_stopped(ranks: Ranks) -> bool:
-        ranks.barrier()
-        return any(ranks.gather(reason()))
-
-    if run.on_time.repeated(is_any_stopped):
+    if any(run.on_time.gather(reason())):
         run.rank.cancel(reason())

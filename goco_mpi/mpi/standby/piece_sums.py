@@ -59,8 +59,8 @@ class SumDriver:
     in_program : bool
         Whether the thread also answers between the calls, as a program may be in a call of MPI that waits for a late
         rank. It is an `InputError` if MPI does not allow that.
-    has_late_ranks : bool
-        Whether ranks may come later. The sums then have the communicator of the session, until a meeting after them.
+    comm : MPI.Intracomm, optional
+        For sums to which ranks may come later: a duplicate, or that of the session until a meeting after them.
 
     Attributes
     ----------
@@ -75,14 +75,15 @@ class SumDriver:
         session: Session,
         holders: PieceHolders,
         in_program: bool = False,
-        has_late_ranks: bool = False,
+        comm: MPI.Intracomm | None = None,
     ) -> None:
         if in_program and session.size > 1 and (advice := thread_advice("multiple")):
             raise session.agreed(
                 InputError(f"Sums without waiting need MPI with the thread level MPI.THREAD_MULTIPLE. {advice}")
             )
-        # The last call that waits for all ranks. It blocks, so that an action which may lose ranks does without it.
-        comm = session.comm.plain if has_late_ranks or session.members.is_together else session.comm.Dup()
+        if comm is None:
+            # The last call that waits for all ranks. It blocks, so that an action which may lose ranks does without it.
+            comm = session.comm.plain if session.members.is_together else session.comm.Dup()
         from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
         from goco_mpi.protocol.standby.computations import Computations
         from goco_mpi.protocol.standby.patience import latency_s

@@ -16,11 +16,7 @@ from numpy.typing import NDArray
 from goco_mpi.config.layout import Layout
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core.methods import State
-from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
-from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
-from goco_mpi.mpi.session import Session
-from goco_mpi.pieces.ranks import Ranks
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.record.checkpoint_files import CheckpointFiles
@@ -35,20 +31,12 @@ CHECK_MOUNT = "Check that directory and its mount on this node"
 Part = tuple[str, dict[str, NDArray[Any]]]
 
 
-def writable_files(
-    session: Session, on_time: Ranks, config: RunConfig, point: ResumePoint, schedule: StepSchedule, state: State
-) -> CheckpointFiles:
-    """Return the run's checkpoint files, after a check that they can be written. Collective."""
-    files = point.files(config, session.size, {"size": float(schedule.size)})
-
-    def check(ranks: Ranks) -> None:
-        if ranks.root:  # the state has the same class on all ranks
-            check_storable(state)
-        files.check_writable(session.rank)
-
+def check_checkpoints(config: RunConfig, files: CheckpointFiles, rank: int, state: State | None) -> None:
+    """Raise an `InputError` if a rank cannot write the checkpoints that were asked for. One rank gives its state."""
     if config.checkpoint.every is not None or config.checkpoint.every_s is not None:
-        on_time.repeated(lambda ranks: ranks.on_all_ranks(lambda: check(ranks)))
-    return files
+        if state is not None:
+            check_storable(state)
+        files.check_writable(rank)
 
 
 def check_storable(state: State) -> None:

@@ -11,20 +11,21 @@ from goco_mpi.errors import InputError
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint, notify
 from goco_mpi.mpi.session import Session
 from goco_mpi.pieces.ranks import Ranks
-from goco_mpi.record.checkpoint_files import LOOSE, CompleteCheckpoint, DamagedError, read_rank, solver_round
+from goco_mpi.record.checkpoint_files import LOOSE, CompleteCheckpoint, DamagedError, read_rank
 from goco_mpi.record.missing_parts import Stored
 
 
 class PartSummary(NamedTuple):
-    """The facts about a rank's state that all ranks need."""
+    """The facts about a rank's state that all ranks need. Its reader has that number among the ranks on time."""
 
     round: int
     n_params: int
     is_loose: bool
+    reader: int
 
 
 class ReadableCheckpoint(NamedTuple):
-    """A checkpoint, the files that this rank has read, and a summary of each rank that has read a state."""
+    """A checkpoint, the files that this rank has read, and the summary of each file that has a state."""
 
     checkpoint: CompleteCheckpoint
     stored: dict[int, Stored]
@@ -32,7 +33,7 @@ class ReadableCheckpoint(NamedTuple):
 
     @property
     def newest(self) -> int:
-        """The rank that has read the newest state."""
+        """The rank whose file has the newest state."""
         return max(self.found, key=lambda rank: self.found[rank].round)
 
     def resumed_in(self, rounds: list[int]) -> CompleteCheckpoint:
@@ -55,19 +56,22 @@ def newest_readable(
     read_for = {session.rank, *(on_time.late if on_time.root else ())}
     n_late = len(on_time.late)
     for checkpoint in point.checkpoints:
-        stored, problem, summary = dict[int, Stored](), None, None
+        stored, problem = dict[int, Stored](), None
         try:
             ranks = (rank for rank in range(checkpoint.document["n_ranks"]) if rank % session.size in read_for)
             stored = {rank: read_part(checkpoint, rank, like) for rank in ranks if checkpoint.has(rank)}
         except DamagedError as error:
             problem = f"{session.prefix} {error}"
-        if "state" in (best := max(stored.values(), key=solver_round, default={})):
-            summary = PartSummary(round_of(best), best["params"].size, LOOSE in best)
-        problems, summaries = zip(*on_time.gather((problem, summary)), strict=True)
+        own = {
+            rank: PartSummary(round_of(part), part["params"].size, LOOSE in part, on_time.rank)
+            for rank, part in stored.items()
+            if "state" in part
+        }
+        problems, summaries = zip(*on_time.gather((problem, own)), strict=True)
         if len(on_time.late) > n_late:  # another rank must read their files
             return newest_readable(session, on_time, point, like, round_of)
         if any(summaries) and not any(problems):
-            found = {rank: one for rank, one in enumerate(summaries) if one}
+            found = {rank: one for of_reader in summaries for rank, one in of_reader.items()}
             if sizes := {one.n_params for one in found.values()} - {like.params.size}:
                 raise on_time.agreed(_other_data(checkpoint, min(sizes), like.params.size))
             return ReadableCheckpoint(checkpoint, stored, found)

@@ -15,17 +15,19 @@ from goco_mpi.config.layout import Layout, batch, gossip_tolerance, needs_curvat
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
+from goco_mpi.core.minibatches import n_rows
 from goco_mpi.core.received_weights import Given
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment
+from goco_mpi.mpi.gossip.communicators import create_communicators
 from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
 from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.engine import Engine, Save
 from goco_mpi.mpi.run.finish import Evaluation, RankEnd, check_ends, first_reason, gather_ends, with_verdict
-from goco_mpi.mpi.run.gossip.driver import TimedGradientWork, Transport, drive
+from goco_mpi.mpi.run.gossip.driver import TimedGradientWork, drive
 from goco_mpi.mpi.run.gossip.gossip_failures import GossipFailureHandler
 from goco_mpi.mpi.run.gossip.loss_measures import first_curvature, gradient_dissimilarity
 from goco_mpi.mpi.run.gossip.vector_checkpoints import VectorCheckpoints
@@ -34,6 +36,7 @@ from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import thread_advice
 from goco_mpi.protocol.deadline import INTERRUPT_S, TIME_SLICES_S, Deadline
 from goco_mpi.protocol.exchange import VectorExchange
+from goco_mpi.protocol.gossip.grace import Unevenness
 from goco_mpi.protocol.observer import Observer
 from goco_mpi.protocol.rounds import RankRounds, Worker
 from goco_mpi.record.checkpoint_files import CompleteCheckpoint
@@ -55,6 +58,7 @@ class GossipEngine(Engine):
     """
 
     rank: RankRounds
+    transport: Transport
     checkpoint_writer, failure_handler = VectorCheckpoints, GossipFailureHandler
 
     # --- the set-up ---
@@ -62,10 +66,10 @@ class GossipEngine(Engine):
     def __init__(self, session: Session, problem: RankInput, control: Control) -> None:
         self._tolerance_check: ToleranceCheck | None = None
         self._dissimilarity: float | None = None
-        layout, local = problem.layout, problem.local
-        waits_for_all = layout.grid is None and not layout.config.method.preconditioned  # also for a slow rank
-        if waits_for_all and isinstance(local, ModelObjective):
-            self._dissimilarity = gradient_dissimilarity(session, local, layout.placement.n_shards)
+        layout, local, on_time = problem.layout, problem.local, problem.loading.readers or session
+        is_plain = layout.grid is None and not layout.config.method.preconditioned  # the others save this pass
+        if is_plain and isinstance(local, ModelObjective):
+            self._dissimilarity = gradient_dissimilarity(on_time, local, layout.placement.n_shards)
         super().__init__(session, problem, control)
 
     def _check_options(self) -> None:
@@ -78,6 +82,10 @@ class GossipEngine(Engine):
             raise InputError(
                 f"method.progress_thread = true needs MPI with the thread level MPI.THREAD_SERIALIZED. {advice}"
             )
+
+    def _load(self) -> float:
+        local, drawn = self.problem.local, batch(self.config)
+        return local.load if drawn is None else n_rows(local, drawn)
 
     def _step_schedule(self, stored: dict[str, Any]) -> StepSchedule:
         if stored or not needs_curvature(self.config):
@@ -99,16 +107,26 @@ class GossipEngine(Engine):
 
     def _connect(self, context: WorkerContext, state: State, observers: list[Observer]) -> RankRounds:
         session, layout, config, method = self.session, self.layout, self.config, self.layout.method
-        exchange, self.transport = _open_transport(session, layout, context, self.needs.loss)
+        exchange: VectorExchange
+        if method.exchange == "allreduce":
+            from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
+
+            self.transport = AllreduceTransport(session.comm.plain, method.message_size_in(context), session.poll_s)
+            exchange = self.transport.exchange
+        else:
+            comms = self.problem.communicators or create_communicators(session, layout)
+            graph, uneven = comms.pop("graph"), Unevenness(self.loads, _pause_s(session, layout))
+            exchange, self.transport = connect_gossip(session, layout, context, graph, uneven, self.needs.loss)
         if (tolerance := gossip_tolerance(config)) is not None:
             from goco_mpi.mpi.run.gossip.tolerance_check import ToleranceCheck
 
-            self._tolerance_check = ToleranceCheck(session, layout, tolerance, self.problem.start)
+            self._tolerance_check = ToleranceCheck(session, comms.pop("checks"), layout, tolerance, self.problem.start)
             observers.append(self._tolerance_check)
         if config.method.preconditioned:
             from goco_mpi.mpi.run.gossip.preconditioner_set_up import PreconditionerSetUp
 
-            sums = PreconditionerSetUp(session, layout, self.transport, is_new=self.resumed_from is None)
+            is_new = self.resumed_from is None
+            sums = PreconditionerSetUp(session, comms.pop("sums"), layout, self.on_time.late, self.transport, is_new)
             self.transport, method, self.step_size = sums, sums.method, sums.step_size
             observers.append(sums)
         late_gradients = config.method.late_gradients
@@ -173,18 +191,6 @@ class GossipEngine(Engine):
         return Pace(
             session.rank, session.host, medians, size, rank.n_finished, is_cut=is_cut, shares_cores=session.share_cores
         )
-
-
-def _open_transport(
-    session: Session, layout: Layout, context: WorkerContext, with_loss: bool
-) -> tuple[VectorExchange, Transport]:
-    """Return the exchange that the method needs, carrying the loss or not, and its transport. Collective."""
-    if layout.method.exchange == "allreduce":
-        from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
-
-        reductions = AllreduceTransport(session.comm.plain, layout.method.message_size_in(context), session.poll_s)
-        return reductions.exchange, reductions
-    return connect_gossip(session, layout, context, with_loss, _pause_s(session, layout))
 
 
 def _pause_s(session: Session, layout: Layout) -> float:

@@ -13,10 +13,12 @@ from goco_mpi.core import metrics
 from goco_mpi.core.custom_objective import CustomObjective
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.step_size import noisy_curvature
+from goco_mpi.data.standardize import ordered_sum
 from goco_mpi.linear import objectives
 from goco_mpi.mpi.run.setup import RankInput
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
+from goco_mpi.pieces.ranks import Ranks
 
 
 def first_curvature(session: Session, problem: RankInput) -> float:
@@ -48,16 +50,15 @@ def first_curvature(session: Session, problem: RankInput) -> float:
     return float(session.comm.allreduce(own, MPI.MAX))
 
 
-def gradient_dissimilarity(session: Session, local: ModelObjective, n_shards: int) -> float | None:
+def gradient_dissimilarity(on_time: Ranks, local: ModelObjective, n_shards: int) -> float | None:
     """Return `goco_mpi.core.metrics.gradient_dissimilarity` of the shards' gradients at 0. Collective.
 
-    Each shard's gradient is computed by the rank that owns the shard.
+    Each shard's gradient is computed by the rank that owns the shard. The result is None if such a rank falls silent.
     """
-    totals = np.zeros(local.n_params + 1)
+    own = np.zeros(local.n_params + 2)
     for gradient in local.owned_gradients(np.zeros(local.n_params)):
-        totals[:-1] += gradient
-        totals[-1] += gradient @ gradient
-    session.barrier()
-    session.comm.Allreduce(MPI.IN_PLACE, totals)
+        own += np.append(gradient, [float(gradient @ gradient), 1.0])
+    totals = on_time.repeated(lambda ranks: ordered_sum({ranks.rank: own}, len(own), ranks))
+    squares, n_added = totals[-2:].tolist()
     # The gradients above are (1/M) grad f_k, so that their squares have the factor 1/M^2.
-    return metrics.gradient_dissimilarity(n_shards * float(totals[-1]), totals[:-1])
+    return metrics.gradient_dissimilarity(n_shards * squares, totals[:-2]) if n_added == n_shards else None

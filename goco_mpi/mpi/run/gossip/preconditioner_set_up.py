@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 
 from goco_mpi.config.layout import Layout
@@ -17,6 +17,7 @@ from goco_mpi.mpi.membership.members import Members
 from goco_mpi.mpi.run.gossip.driver import Transport
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.standby.piece_sums import ANSWER_EVERY_S, SumDriver
+from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.actions import ComputePiece
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
@@ -24,7 +25,7 @@ from goco_mpi.protocol.rounds import RankRounds
 
 
 class PreconditionerSetUp(Observer):
-    """Takes the sums when the clock of the run has started, so that its times include them. Collective.
+    """Takes the sums when the clock of the run has started, so that its times include them.
 
     A rank begins to gossip as soon as it has the result. This object then takes the place of the gossip's transport,
     and also answers the ranks that do not have it yet. The bytes of the run include the sums once: a resumed run takes
@@ -33,7 +34,11 @@ class PreconditionerSetUp(Observer):
     Parameters
     ----------
     session : Session
+    comm : MPI.Intracomm
+        A duplicate that nothing else uses, which `close` frees.
     layout : Layout
+    late : collection of int
+        The ranks that were late in the loading.
     gossip : Transport
     is_new : bool
         Whether the run is not resumed, so that its parameters are moved to the first ones of the method.
@@ -43,11 +48,20 @@ class PreconditionerSetUp(Observer):
     method : Preconditioned
     """
 
-    def __init__(self, session: Session, layout: Layout, gossip: Transport, is_new: bool) -> None:
+    def __init__(
+        self,
+        session: Session,
+        comm: MPI.Intracomm,
+        layout: Layout,
+        late: Collection[int],
+        gossip: Transport,
+        is_new: bool,
+    ) -> None:
         self.method = Preconditioned(layout.method)
         self._session, self._layout, self._gossip, self._is_new = session, layout, gossip, is_new
         self._holders = shard_holders(layout.placement).on_hosts(session.hosts)
-        self._driver = SumDriver(session, self._holders)
+        self._driver = SumDriver(session, self._holders, comm=comm)
+        self._driver.rules.sums.expect_late(late)
         self._all_have_result: Callable[[], bool] | None = None
         self._schedule = StepSchedule(1.0)
         self._error: InputError | None = None

@@ -8,7 +8,7 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.received_weights import Tally
-from goco_mpi.errors import ranks_text
+from goco_mpi.errors import RunError, ranks_text
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint, notify
 from goco_mpi.mpi.run.checkpoint.stored_state import PartSummary, newest_readable, read_part
 from goco_mpi.mpi.session import Session
@@ -20,8 +20,13 @@ from goco_mpi.record.missing_parts import Stored, begun_again, without_counts
 def read_vectors(
     session: Session, on_time: Ranks, point: ResumePoint, layout: Layout, context: WorkerContext, like: State
 ) -> tuple[CompleteCheckpoint, Stored]:
-    """Return the checkpoint of `newest_readable`, and the state of this rank. Collective."""
+    """Return the checkpoint of `newest_readable`, and the state of this rank. Collective.
+
+    A checkpoint that lacks a rank's file needs all ranks, also the late ones.
+    """
     checkpoint, stored, found = readable = newest_readable(session, on_time, point, like, lambda one: one["round"])
+    if session.rank in found and session.rank not in stored:  # this rank is late, and another one has read its file
+        raise RunError(f"{str(checkpoint.path)!r} cannot be read on this node. Check that directory and its mount.")
     if len(found) == session.size and not any(one.is_loose for one in found.values()):
         own, rounds = stored[session.rank], [one.round for one in found.values()]
         return readable.resumed_in(rounds), own | {"exchange": own["exchange"] | {"oldest_round": min(rounds)}}

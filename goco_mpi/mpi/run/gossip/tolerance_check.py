@@ -18,6 +18,7 @@ from goco_mpi.linear.problem import Problem
 from goco_mpi.linear.remaining_error import LossChecks
 from goco_mpi.mpi.membership.mailbox import Mailbox
 from goco_mpi.mpi.session import Session
+from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.gossip.loss_at_mean import LossAtMean
 from goco_mpi.protocol.observed_rounds import Rounds
 from goco_mpi.protocol.observer import Observer
@@ -28,18 +29,20 @@ _open_links: set[NewestMessages] = set()
 
 
 class ToleranceCheck(Observer):
-    """Ends the run when the loss at the mean of the ranks has settled, by the rules of `LossAtMean`. Collective.
+    """Ends the run when the loss at the mean of the ranks has settled, by the rules of `LossAtMean`.
 
     Parameters
     ----------
     session : Session
+    comm : MPI.Intracomm
+        A duplicate that nothing else uses, which `close` frees.
     layout : Layout
     tolerance : float
     start : ndarray of shape (n_params,)
     """
 
-    def __init__(self, session: Session, layout: Layout, tolerance: float, start: Array) -> None:
-        self._link, self._options, self._start = NewestMessages(session), layout.config.method, start
+    def __init__(self, session: Session, comm: MPI.Intracomm, layout: Layout, tolerance: float, start: Array) -> None:
+        self._link, self._options, self._start = NewestMessages(session, comm), layout.config.method, start
         self._checks = LossChecks(tolerance)
         self._needs_safe_step = layout.checks_gradient(len(start))
         self._first_losses: dict[int, float] = {}
@@ -117,10 +120,10 @@ def _loss(context: WorkerContext, shard: int, params: Array, gradient: Array | N
 
 
 class NewestMessages:
-    """The `Link` on MPI. Of each kind, one message is on its way to a rank, and the newest other waits. Collective."""
+    """The `Link` on MPI. Of each kind, one message is on its way to a rank, and the newest other waits."""
 
-    def __init__(self, session: Session) -> None:
-        self._comm = session.comm.Dup()
+    def __init__(self, session: Session, comm: MPI.Intracomm) -> None:
+        self._comm = comm
         self._members = session.members
         self._mail = Mailbox(self._comm)
         self._next: dict[tuple[int, float], Array | None] = {}  # for each receiver and kind with a message on its way

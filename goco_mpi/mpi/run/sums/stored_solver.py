@@ -17,13 +17,13 @@ def read_solver(
     session: Session, on_time: Ranks, point: ResumePoint, context: WorkerContext, like: State
 ) -> tuple[CompleteCheckpoint, Stored]:
     """Return the checkpoint of `newest_readable`, and its newest solver with the counts of this rank. Collective."""
-    checkpoint, stored, _ = readable = newest_readable(session, on_time, point, like, solver_round)
+    checkpoint, stored, found = readable = newest_readable(session, on_time, point, like, solver_round)
     if on_time.root and checkpoint.document["n_ranks"] <= context.n_shards < session.size:
         notify(
             f"a resumed run keeps its shards, so that only {context.n_shards} of {session.size} ranks own rows. "
             "A new run with --warm-start would use all"
         )
-    common = on_time.broadcast(max(stored.values(), key=solver_round, default={}), readable.newest)
+    common = on_time.broadcast(max(stored.values(), key=solver_round, default={}), found[readable.newest].reader)
     own = stored.get(session.rank) or _older_part(point, session.rank, like) or without_counts(common)
     own = own | {name: common[name] for name in ("round", "params", "state")}
     return readable.resumed_in([common["round"]] * session.size), own

@@ -63,7 +63,7 @@ class SumEngine(Engine):
 
     def _connect(self, context: WorkerContext, state: SolverRun, observers: list[Observer]) -> SumRounds:
         layout, config = self.layout, self.config
-        self._driver = driver = SumDriver(self.session, layout.piece_holders, has_late_ranks=True)
+        self._driver = driver = SumDriver(self.session, layout.piece_holders, comm=self.session.comm.plain)
         driver.rules.sums.expect_late(self.on_time.late)
         intervals = [1] if self.needs.params else _join_intervals(config)
         rank = SumRounds(
