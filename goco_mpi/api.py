@@ -113,6 +113,7 @@ def train(
     >>> result.success, result.nit
     (True, 50)
     """
+    began_s = time.perf_counter()
     with _run_session(comm, ranks, ends_process, out, resume) as (session, signals):
         from goco_mpi.config.notices import graph_notices
         from goco_mpi.mpi.membership.own_signs import own
@@ -155,7 +156,7 @@ def train(
             shared = _SharedResult(session, signals, resolved, directory)
             save_first = partial(directory.save_first, resolved, verbose)
             with directory.running() as writer:
-                control = Control([*observers, writer], requests, resume_point, save_first, shared.publish)
+                control = Control([*observers, writer], requests, resume_point, save_first, shared.publish, began_s)
                 train_experiment(session, resolved, control, warm)
             return shared.result
 
@@ -294,7 +295,8 @@ def _obey_limits(
 
     presence, stop = session.members.presence, config.stop
     requests = StopRequests(session.rank, session.size, signals, stop_file, stop.margin_s)
-    limits = of_run(limit_of_environment(), answers.are_possible, stop.shutdown_s, has_shutdown_s, stop.sum_wait_s)
+    of_keys = stop.shutdown_s, has_shutdown_s, stop.sum_wait_s, config.switches.limits_waiting_rounds
+    limits = of_run(limit_of_environment(), answers.are_possible, *of_keys)
     presence.meets_at_exit = exit_hooks.is_command()
     if not exit_hooks.is_command():  # the program goes on after the run
         del limits[Phase.EXIT]

@@ -6,6 +6,10 @@ import argparse
 from pathlib import Path
 from typing import Any
 
+from goco_mpi.errors import ranks_text
+
+OWN_GRAPHS = ("edges", "matrix", "schedule")
+SHOWN_SHARDS = 4
 LEAST_ESTIMATE = 1e-12
 """Remaining error below which its estimate may be a rounding error."""
 
@@ -86,11 +90,30 @@ def print_result(out: Path) -> None:
         from goco_mpi.report.findings.overfitting import overfitting, sentence
 
         print(sentence(overfitting(run.run)[0]).replace("`", ""))
+    if "job_s" in result:
+        print(f"The whole job took {result['job_s']:.3g} s, with its start, the loading and the end.")
+    if config["topology"]["kind"] in OWN_GRAPHS and {"sites", "holders"} <= result.keys():
+        print(_sites_text(result["sites"], result["holders"]))
     print(f"record in {out}")
     more = needs_more_rounds(result["stopped_by"], config) and newest_number(directory_of(out)) > 0
     if more or result["stopped_by"] in STOPPED_EARLY:
         rounds = f" --set rounds={10 * config['rounds']}" if more else ""
         print(f"to continue the run, repeat the command with --resume{rounds}")
+
+
+def _sites_text(sites: list[list[str]], holders: list[list[int]]) -> str:
+    """Return a line with the ranks of the first shards' sites.
+
+    Examples
+    --------
+    >>> _sites_text([["a"], ["b", "c"]], [[0], [1, 2]])
+    "Sites: 'a' on rank 0; 'b', ... on ranks 1 and 2. run.json lists the sites and the holders of all shards."
+    """
+    first = [
+        f"{names[0]!r}{', ...' if names[1:] else ''} on {ranks_text(ranks)}"
+        for names, ranks in zip(sites[:SHOWN_SHARDS], holders, strict=False)
+    ]
+    return f"Sites: {'; '.join(first)}. run.json lists the sites and the holders of all shards."
 
 
 def _ending(config: dict[str, Any], result: dict[str, Any], round_: int) -> str:

@@ -20,6 +20,7 @@ from goco_mpi.config.schema import (
     TopologyConfig,
     replace,
 )
+from goco_mpi.config.switches import FIRST_EDITION, EditionSwitches
 from goco_mpi.core import codes
 from goco_mpi.core.attendance import LONG_GAP
 from goco_mpi.core.methods import method_class
@@ -108,11 +109,20 @@ def _rates_depend_on_time(config: RunConfig) -> bool:
     return _default_rates(config, has_time=True) != _default_rates(config, has_time=False)
 
 
+def follows_hosts(config: RunConfig) -> bool:
+    """Return whether the holders of the shards depend on the nodes."""
+    kind = config.method.kind
+    is_free = method_class(kind).has_standby_holders or config.placement.kind == PlacementConfig().kind
+    return is_free and has_effect("placement.nodes", (), kind, config.edition)
+
+
 def with_hosts(config: RunConfig, hosts: Sequence[str]) -> RunConfig:
     """Fill in the nodes from the host of each rank, if the method uses them and the experiment does not give them."""
     section = config.placement
-    if section.ranks_per_node or section.nodes or not method_class(config.method.kind).has_standby_holders:
+    if section.ranks_per_node or section.nodes or not follows_hosts(config):
         return config
+    if len(set(hosts)) in (1, len(hosts)) and not method_class(config.method.kind).has_standby_holders:
+        return config  # no placement is better than another one
     ranks_per_node, nodes = node_layout(hosts)
     return replace(config, placement=replace(section, ranks_per_node=ranks_per_node, nodes=nodes))
 
@@ -153,7 +163,7 @@ SHARDS_PER_RANK = 2
 """Smallest number of shards for each rank by default."""
 
 
-def has_effect(name: str, value: Any, kind: str) -> bool:
+def has_effect(name: str, value: Any, kind: str, edition: int = FIRST_EDITION) -> bool:
     """Return whether a method uses a key of ``[topology]`` or ``[placement]``. It uses those of all other tables.
 
     Examples
@@ -167,7 +177,9 @@ def has_effect(name: str, value: Any, kind: str) -> bool:
     if name.startswith("placement."):
         if method.has_standby_holders:
             return name in ("placement.replication", *NODE_KEYS)
-        return (method.coded or value == "in_order") and name not in NODE_KEYS
+        if name in NODE_KEYS:
+            return method.coded and not method.exact and EditionSwitches(edition).spreads_coded_copies
+        return method.coded or value == "in_order"
     return True
 
 
@@ -180,11 +192,18 @@ def _check_effects(config: RunConfig) -> None:
         given = getattr(config, table)
         for name in given.__struct_fields__:
             value = getattr(given, name)
-            if not has_effect(f"{table}.{name}", value, kind) and value not in [getattr(one, name) for one in defaults]:
+            is_default = value in [getattr(one, name) for one in defaults]
+            if not (is_default or has_effect(f"{table}.{name}", value, kind, config.edition)):
                 raise InputError(
                     f"{table}.{name} has no effect with method.kind = '{kind}'. Got {value!r}. Leave it out, or use "
                     "another method."
                 )
+    section = config.placement
+    if (section.ranks_per_node or section.nodes) and not follows_hosts(config):
+        raise InputError(
+            f"{' and '.join(NODE_KEYS)} have no effect with placement.kind = '{section.kind}'. Leave them out, or use "
+            f"'{PlacementConfig().kind}'."
+        )
 
 
 _LASTING = ("slow", "delays")

@@ -52,6 +52,8 @@ if TYPE_CHECKING:
 
 
 MAX_CHECKED_NUMBERS = 1 << 22
+MIN_ROWS_WITHOUT_PROOF = 40_000
+"""Training rows from which a fit with the exact solver would be a notable part of a job of gossip."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -415,7 +417,11 @@ def _grid(config: RunConfig, n_workers: int) -> Grid:
 def _placement(config: RunConfig, n_workers: int) -> Placement:
     n_shards, section = config.data.n_shards, config.placement
     replication = min(2, n_workers) if section.replication is None else section.replication
-    return placement.build(section.kind, n_workers, n_shards, replication, config.seed)
+    built = placement.build(section.kind, n_workers, n_shards, replication, config.seed)
+    if not (section.nodes or section.ranks_per_node):
+        return built
+    nodes = np.array(section.nodes) if section.nodes else np.arange(n_workers) // cast("int", section.ranks_per_node)
+    return placement.spread_over_nodes(built, nodes, config.seed)
 
 
 def _abandons(config: RunConfig, code: Code | None, n_workers: int) -> bool:
@@ -509,6 +515,12 @@ def synchronous_curvature(
 def gossip_tolerance(config: RunConfig) -> float | None:
     """Return the tolerance for checks of the loss; None if there is none, or the method ends by itself."""
     return cast("float | None", common_option(config.method, "tolerance"))
+
+
+def ends_in_two_sums(config: RunConfig, n_samples: int) -> bool:
+    """Return whether `goco_mpi.linear.error_estimate` judges the result of gossip on so many training rows."""
+    is_large = n_samples >= MIN_ROWS_WITHOUT_PROOF
+    return is_large and config.switches.ends_in_two_sums and config.method.preconditioned and not config.record.optimum
 
 
 def needs_curvature(config: RunConfig) -> bool:

@@ -2,7 +2,7 @@
 
 A checked experiment has ``true`` if it searches, and ``false`` if a penalty, a method or a path replaces the search.
 Before edition 3, it has ``"auto"`` if only a key that may change with ``--resume`` does so. Checking it again changes
-none of these.
+none of these. It has no ``model.searched_l2``: that has become its ``model.l2``, or was replaced too.
 """
 
 from __future__ import annotations
@@ -23,14 +23,19 @@ LIMITS = ("rounds", "stop.target_loss", "stop.time_limit_s", "record.optimum")
 
 def with_search(config: RunConfig, given: Mapping[str, Any]) -> RunConfig:
     """Return the experiment in which the search is decided. ``given`` has the keys that it names, with dots."""
-    model = config.model
-    if model.search is False:
-        return config
     # goco init writes l2 = 0.0 for a regression, and scripts edit that line.
+    model = config.model
     has_l2 = model.l2 is not None and (repr(given["model.l2"]) != "0.0" or not is_regression(model.kind))
+    has_penalty = bool(has_l2 or model.l1 or model.positive or config.path.penalty)
+    if model.searched_l2 is not None:
+        is_used = not (has_penalty or model.standard_errors or (model.search and config.method.kind == EXACT))
+        model = replace(model, l2=model.searched_l2 if is_used else model.l2, searched_l2=None)
+        has_l2 = has_l2 or is_used
+    if model.search is False:
+        return replace(config, model=model)
     if not has_l2 and config.switches.penalises_rates and has_log_link(model.kind):
         model = replace(model, l2=None)  # a fit without the search then has the default penalty
-    is_replaced = has_l2 or model.l1 or model.positive or config.path.penalty or config.method.kind != EXACT
+    is_replaced = has_penalty or config.method.kind != EXACT
     return replace(config, model=replace(model, search=False if is_replaced else _beside_limits(config, given)))
 
 

@@ -31,6 +31,7 @@ from goco_mpi.config.matrix_input import with_matrix
 from goco_mpi.config.penalty_search import PENALTIES, with_search
 from goco_mpi.config.schema import MethodOptions, RunConfig, builtin, replace
 from goco_mpi.config.store_manifest import is_store, read_manifest
+from goco_mpi.config.switches import FIRST_EDITION
 from goco_mpi.core.methods import method_class, method_kinds
 from goco_mpi.core.table import Table
 from goco_mpi.errors import InputError, shell_word
@@ -230,13 +231,15 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
             return False
         if name == "model.search":
             return any(key in settings for key in PENALTIES)
+        if name == "model.searched_l2":
+            return any(key in settings for key in (*PENALTIES, "model.kind"))
         if name == "model.l2" and settings.get("model.search"):
             return True
         if name == "model.guessed":
             return "model.kind" in settings
         if name not in known:
             return name in known_before
-        if "method.kind" in settings and not has_effect(name, given[name], _kind(raw)):
+        if "method.kind" in settings and not has_effect(name, given[name], _kind(raw), _edition(raw)):
             return True
         needed = known[name].needs_key
         return needed is not None and needed in settings and given[needed] not in known[name].needs_values
@@ -311,6 +314,11 @@ def _kind(raw: dict[str, Any]) -> str:
     if not isinstance(kind, str):
         raise InputError(f"method.kind must be a text. Got {kind!r}.")
     return kind
+
+
+def _edition(raw: dict[str, Any]) -> int:
+    """Return the edition in the tables of an experiment. `parse_config` refuses one that is no number."""
+    return edition if isinstance(edition := raw.get("edition"), int) else FIRST_EDITION
 
 
 def refuse_unknown_keys(raw: dict[str, Any], options: Sequence[type[MethodOptions]]) -> None:

@@ -67,6 +67,9 @@ class ModelConfig(Table, frozen=True):
     """Choose ``l2`` in a few fits, on held-out training rows. A penalty, another method than ``lbfgs``, or
     ``path.penalty`` replaces the search. Before edition 3, so does ``stop.target_loss``, and with ``"auto"`` also
     ``method.kind``, ``rounds``, ``stop.time_limit_s`` and ``record.optimum``. Simulations and sweeps never search."""
+    searched_l2: Annotated[Number, NOT_NEGATIVE] | None = None
+    """The ``l2`` that ``goco init`` has chosen for another method than ``lbfgs``. Any other penalty replaces it, and so
+    do a search and standard errors. For a regression, ``l2 = 0.0`` in the file does not."""
     refit: bool | None = None
     """Score a fit to the training rows on the test rows, and then go on to fit all rows. Default: from edition 3 on.
     Other methods than ``lbfgs``, simulations and sweeps have one fit, to the training rows."""
@@ -148,8 +151,8 @@ class PlacementConfig(Table, frozen=True):
     """Number of ranks that hold each shard. Default: 2, and 3 for ``lbfgs`` on more than 100 nodes. With
     edition 1 every rank counts as a node. With ``uncoded`` always 1."""
     ranks_per_node: Ranks | None = None
-    """Number of successive ranks on one node. With ``lbfgs`` no two of them hold the same shard, if possible. Default:
-    as the ranks find it at the start."""
+    """Number of successive ranks on one node. No two of them hold the same shard, if possible: with ``lbfgs`` and
+    ``goco_exact``, and from edition 4 on with ``pairwise_balanced``. Default: as the ranks find it at the start."""
     nodes: tuple[int, ...] = ()
     """The node of each rank, such as [0, 1, 2, 0, 1, 2]. It replaces ``ranks_per_node``. Default: as the ranks find it
     at the start, if ``ranks_per_node`` is not given and cannot describe them."""
@@ -177,7 +180,8 @@ class StopConfig(Table, frozen=True):
     """Reaction if all ranks that hold a shard have failed: ``stop`` with an error, or ``continue`` without it."""
     sum_wait_s: Annotated[Seconds, POSITIVE] | None = None
     """Time that an exact sum waits without progress, as when all holders of a shard are frozen, and that loading
-    waits for a silent rank. Then the job is aborted. Default: no limit."""
+    waits for a silent rank. From edition 4 on, also a round without a deadline. Then the job is aborted. Default: no
+    limit."""
 
     @property
     def has_shutdown_s(self) -> bool:
@@ -251,7 +255,8 @@ class RunConfig(Table, frozen=True):
     checkpoint: CheckpointConfig = CheckpointConfig()
     edition: Annotated[int, unit("version"), msgspec.Meta(ge=FIRST_EDITION, le=EDITION)] = FIRST_EDITION
     """Selects a set of defaults. ``goco init`` writes the newest. From edition 2 on, large jobs need less time and
-    memory, and have other test rows. Edition 3 gives better models of tables."""
+    memory, and have other test rows. Edition 3 gives better models of tables. With edition 4, a large job of
+    gossip ends sooner, and the copies of its shards are on different hosts."""
     check: CheckConfig = CheckConfig()
 
     @property

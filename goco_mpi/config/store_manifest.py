@@ -42,7 +42,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     cut : dict
         Keys of ``[data]`` that the store has fixed, such as ``partition``, and their values.
     origin : dict
-        The source, the seed and the software that the store was made with.
+        The source, the seed and the software that the store was made with. With a partition by a column, also the
+        ``sites`` of each shard.
     files : dict of str to int
         Size of each file in bytes.
     checksums : dict of str to int

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-FIRST_EDITION, EDITION = 1, 3
+FIRST_EDITION, EDITION = 1, 4
 """Values of ``edition``. The last is the one that ``goco init`` writes."""
 ONLY_NUMBERS, BY_FIRST_ROWS, BY_ALL_ROWS, WITH_AMOUNTS, IN_WHOLE_GROUPS, IN_PARTS, WITH_FILLED_BINS = range(7)
 """Values of ``data.table_rules``. Add one whenever a table may give other rows."""
@@ -67,6 +67,12 @@ class EditionSwitches(_Switches):
     """The file of coefficients has the column ``if_missing`` without being asked."""
     shuffles_folds = _Since(3)
     """Rows go to random folds, instead of following a regular pattern."""
+    spreads_coded_copies = _Since(4)
+    """The default placement of gossip and of ``sgc`` puts the copies of a shard on different hosts."""
+    ends_in_two_sums = _Since(4)
+    """Two sums judge the result of preconditioned gossip on many rows, instead of a fit with the exact solver."""
+    limits_waiting_rounds = _Since(4)
+    """``stop.sum_wait_s`` also limits the wait for a silent rank in a round without a deadline."""
 
 
 class TableSwitches(_Switches):

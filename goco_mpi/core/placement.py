@@ -153,6 +153,37 @@ def pairwise_balanced(n_workers: int, n_shards: int, replication: int | NDArray[
     return Placement(np.ascontiguousarray(holds.T))
 
 
+def spread_over_nodes(placement: Placement, nodes: NDArray[np.int64], seed: int) -> Placement:
+    """Return a placement in which workers have swapped copies, so that those of a shard are on different nodes.
+
+    Each worker keeps its number of shards. A node with too many workers therefore keeps some shards to itself.
+
+    Examples
+    --------
+    >>> spread = spread_over_nodes(pairwise_balanced(4, 8, 2, seed=0), np.array([0, 0, 1, 1]), seed=0)
+    >>> spread.held[:2].sum(axis=0).tolist(), spread.load.tolist()
+    ([1, 1, 1, 1, 1, 1, 1, 1], [4, 4, 4, 4])
+    """
+    held, (workers, shards) = placement.held.copy(), np.nonzero(placement.held)
+    node_of = np.unique(nodes, return_inverse=True)[1][workers]  # of each copy
+    counts = np.zeros((node_of.max() + 1, placement.n_shards), np.int64)
+    np.add.at(counts, (node_of, shards), 1)
+    rng = stream(seed, Purpose.PLACEMENT, round_=1)
+    for copy in rng.permutation(len(shards)):
+        shard, worker, node = shards[copy], workers[copy], node_of[copy]
+        if counts[node, shard] == 1:
+            continue
+        keeps_its_nodes = (counts[node, shards] == 0) | (counts[node_of, shards] > 1)
+        if len(others := np.flatnonzero((counts[node_of, shard] == 0) & keeps_its_nodes & ~held[worker, shards])):
+            pair = np.array([copy, rng.choice(others)])
+            held[workers[pair], shards[pair]] = False
+            counts[node_of[pair], shards[pair]] -= 1
+            shards[pair] = shards[pair[::-1]]
+            held[workers[pair], shards[pair]] = True
+            counts[node_of[pair], shards[pair]] += 1
+    return Placement(held)
+
+
 def fractional_repetition(n_workers: int, n_shards: int, replication: int, seed: int) -> Placement:
     """Split the workers into groups of size ``replication``, whose members hold the same shards.
 

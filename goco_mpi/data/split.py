@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 
 PARTITIONS_BY_TARGET = ("by_label", "dirichlet", "dirichlet_equal")
 """Values of ``data.partition`` for which `split` needs the targets."""
+MAX_NAMED_SITES = 100
+"""Of one shard. A column of users may have millions of values."""
 SPAN_ROWS = 1 << 16
 """From edition 2 on, each span of so many rows draws its own test rows. A smaller source has those of edition 1."""
 
@@ -55,12 +57,15 @@ class Split:
         For each shard, positions in ``train``.
     marked : Selection or None
         For ``model.refit``: the test rows. They are then part of ``train``, and ``test`` is empty.
+    sites : list of list of str, or None
+        For the partition by a column: its first values in each shard.
     """
 
     train: Selection
     test: Selection
     shards: tuple[Selection, ...]
     marked: Selection | None = None
+    sites: list[list[str]] | None = None
 
     @property
     def n_train(self) -> int:
@@ -97,7 +102,7 @@ class Split:
         assert isinstance(self.test, slice)
         parts = (self.test_rows(equal_part(self.n_test, shard, len(self.shards))) for shard in range(len(self.shards)))
         shards = tuple(JoinedRows(*cast("tuple[slice, slice]", both)) for both in zip(self.shards, parts, strict=True))
-        return Split(slice(0, self.test.stop), slice(0, 0), shards, self.test)
+        return Split(slice(0, self.test.stop), slice(0, 0), shards, self.test, self.sites)
 
     def test_rows(self, positions: slice) -> Rows:
         """Return the row numbers of some test rows in the source."""
@@ -264,4 +269,9 @@ def split(
         concentration=config.concentration,
         groups=None if groups is None else groups[train],
     )
-    return Split(train, test, tuple(as_slice(shard) for shard in shards), marked)
+    sites = None if groups is None else [_first_values(groups[select(train, shard)]) for shard in shards]
+    return Split(train, test, tuple(as_slice(shard) for shard in shards), marked, sites)
+
+
+def _first_values(groups: NDArray[Any]) -> list[str]:
+    return [str(value) for value in np.unique(groups)[:MAX_NAMED_SITES].tolist()]

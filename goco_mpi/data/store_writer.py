@@ -74,7 +74,8 @@ def make_store(
     """
     check_output(out, force, option="OUT", kind="shard store", marker=MANIFEST)
     with open_source(config, seed, streaming=True) as source:
-        owners, sizes = _owners(config, source, seed)
+        owners, sizes, sites = _owners(config, source, seed)
+        origin = origin if sites is None else origin | {"sites": sites}
         try:
             with atomic_directory(out) as fresh:
                 manifest = _Writer(fresh, source, owners, sizes, progress).write(_fixed_keys(config), origin)
@@ -92,8 +93,10 @@ def _fixed_keys(config: DataConfig) -> dict[str, Any]:
     return found | {by: getattr(config, by)} if (by := config.held_out_by) else found
 
 
-def _owners(config: DataConfig, source: Source, seed: int) -> tuple[NDArray[np.int32], NDArray[np.int64]]:
-    """Return the shard of each sample, and the size of each shard. Test rows are an additional, last shard."""
+def _owners(
+    config: DataConfig, source: Source, seed: int
+) -> tuple[NDArray[np.int32], NDArray[np.int64], list[list[str]] | None]:
+    """Return the shard of each sample, and the size and sites of each shard. Test rows are a further, last shard."""
     found = source.split
     if found is None:
         targets = source.targets(0, source.n_samples) if config.partition_kind in PARTITIONS_BY_TARGET else None
@@ -104,7 +107,7 @@ def _owners(config: DataConfig, source: Source, seed: int) -> tuple[NDArray[np.i
     owners = np.full(source.n_samples, len(found.shards), np.int32)
     for shard in range(len(found.shards)):
         owners[found.shard_rows(shard)] = shard
-    return owners, np.array([*found.sizes, found.n_test])
+    return owners, np.array([*found.sizes, found.n_test]), found.sites
 
 
 class _ArrayFile:

@@ -151,7 +151,7 @@ class Found(NamedTuple):
 
 @dataclass(frozen=True)
 class Assessment:
-    """The facts that the exact solver finds about the result of a run.
+    """The facts that the exact solver, or `goco_mpi.linear.error_estimate`, finds about the result of a run.
 
     Attributes
     ----------
@@ -180,6 +180,12 @@ class Ended:
     first_loss: float
     is_warm: bool
 
+    def allowed_error(self, tolerance: float, constant: float) -> float:
+        """Return the largest error within a tolerance, given `Assessment.constant`."""
+        allowed = allowed_error(tolerance, self.loss, None if self.is_warm else self.first_loss, constant)
+        fits_exactly = math.isfinite(constant) and 0.0 <= self.loss <= min(tolerance**4, EXACT_FIT) * constant
+        return max(allowed, self.loss) if fits_exactly else allowed  # no part of a loss that tends to 0 can be reached
+
 
 def assess(problem: Problem, run: Run, ended: Ended, tolerance: float | None, needs_optimum: bool) -> Assessment:
     """Compute F* if the run ``needs_optimum``, and with a ``tolerance`` the error of its result.
@@ -194,10 +200,7 @@ def assess(problem: Problem, run: Run, ended: Ended, tolerance: float | None, ne
         optimum = found.lowest if found.error <= ROUNDING * abs(reference) else None
     if tolerance is None:
         return Assessment(constant, optimum)
-    loss = ended.loss
-    allowed = allowed_error(tolerance, loss, None if ended.is_warm else ended.first_loss, constant)
-    if math.isfinite(constant) and 0.0 <= loss <= min(tolerance**4, EXACT_FIT) * constant:
-        allowed = max(allowed, loss)  # no part of a loss that tends to 0 can be reached
+    loss, allowed = ended.loss, ended.allowed_error(tolerance, constant)
     if optimum is not None and not is_below(loss, optimum, reference):
         return Assessment(constant, optimum, max(loss - optimum, 0.0), allowed)
     found = run(solving(problem, ended.params, EXACT_TOLERANCE, N_PASSES))

@@ -419,7 +419,9 @@ def check_same_experiment(
     from goco_mpi.config.reading import flat, recorded_config  # only the rank that resumes a run needs them
 
     before, now = (flat(to_dict(one)) for one in (recorded_config(recorded["config"]), with_rates(config)))
-    free = {*NODE_KEYS, "check.sample", *["placement.replication"] * has_one_solver(config)}
+    free = {"check.sample", *["placement.replication"] * has_one_solver(config)}
+    if method_class(config.method.kind).has_standby_holders:  # the states of other methods belong to one placement
+        free.update(NODE_KEYS)
     if data_identity.identity_in(recorded) and config.data.source not in NO_PATHS:  # the rows will be compared instead
         free |= {"data.source", *["data.target"] * os.path.isfile(config.data.target or "")}  # noqa: PTH113
     free |= {"model.kind"} if config.model.guessed and before["model.guessed"] else set()  # a record has the one in use

@@ -136,6 +136,11 @@ class Outcome:
         The ranks that hold each shard, if ``placement.kind`` chooses them.
     set_up_s : float, optional
         The part of ``wall_s`` that the median rank took for the preconditioner of gossip.
+    job_s : float, optional
+        Seconds from the call to this result, with the start of MPI, the loading and the evaluation. After a resume it
+        also has the earlier rounds. None for a simulation.
+    sites : list of list of str, optional
+        The first values in each shard, if a column has divided the rows.
     """
 
     history: TableRows
@@ -175,6 +180,8 @@ class Outcome:
     test_log_loss: dict[str, float] | None = None
     holders: list[list[int]] | None = None
     set_up_s: float | None = None
+    job_s: float | None = None
+    sites: list[list[str]] | None = None
 
     @property
     def test_score(self) -> float | None:

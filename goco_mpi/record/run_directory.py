@@ -56,6 +56,8 @@ OPTIONAL_RESULTS = (
     "deal",
     "holders",
     "set_up_s",
+    "job_s",
+    "sites",
 )
 """The attributes of an outcome that ``run.json`` has unless they are None."""
 HISTORY = (

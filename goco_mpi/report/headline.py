@@ -66,7 +66,7 @@ def _outcome(run: RunReport) -> str:
         return sentence(overfits[0])
     if found.kind != "good":
         return f"{found.title}. Try {found.tries[0]}." if found.tries else f"{found.title}."
-    time = f" in {run.result['wall_s']:.3g} s" if run.timed else ""
+    time = f" in {run.result.get('job_s', run.result['wall_s']):.3g} s" if run.timed else ""
     if run.simulated:
         simulated = f"{time} of simulated time" if time else " in the simulation"
         return f"{found.title}{simulated}. Start it on real ranks with `goco run`."

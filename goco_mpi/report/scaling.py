@@ -91,12 +91,14 @@ class Study:
     weak : bool
         Whether the data grow with the number of ranks.
     gap : float or None
-        Remaining error up to which the time is taken; None for the time of the whole run.
+        Remaining error up to which the time is taken; None for the time until the end.
     unit : {'nodes', 'ranks'}
         ``ranks`` if some ranks shared a node.
     lines : list of Line
     notes : tuple of str
         Sentences on the limits of the times.
+    has_whole_jobs : bool
+        Whether the times include the start, the loading and the evaluation.
     """
 
     weak: bool
@@ -104,6 +106,12 @@ class Study:
     unit: str
     lines: list[Line]
     notes: tuple[str, ...] = ()
+    has_whole_jobs: bool = False
+
+    @property
+    def whole(self) -> str:
+        """The span of the times without a gap, in words."""
+        return "of the whole job" if self.has_whole_jobs else "of all rounds"
 
 
 def read_study(paths: Sequence[Path], gap: float) -> Study:
@@ -129,8 +137,10 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
             raise InputError(f"{str(run.path)!r} was simulated without time. Simulate it with --time.")
     weak = _is_weak(runs)
     known = measure(run.history for run in runs) == "suboptimality"
+    has_whole_jobs = not known and all("job_s" in run.run["result"] for run in runs if not run.unfinished)
+    column = "job_s" if has_whole_jobs else "wall_s"
     timed = [
-        StudyRun(run, label, _n_ranks(run), _is_simulated(run), _time_s(run, gap if known else None))
+        StudyRun(run, label, _n_ranks(run), _is_simulated(run), _time_s(run, gap if known else None, column))
         for run, label in zip(runs, _method_labels(runs), strict=True)
     ]
     times: dict[tuple[str, str], dict[tuple[int, bool], list[float]]] = {}
@@ -152,7 +162,7 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
     notes += long_set_ups(timed)
     notes += [f"{run.path}. {run.bias}" for run in runs if run.bias]
     notes += [run.unfinished for run in runs if run.unfinished]
-    return Study(weak, gap if known else None, "ranks" if shared else "nodes", lines, tuple(notes))
+    return Study(weak, gap if known else None, "ranks" if shared else "nodes", lines, tuple(notes), has_whole_jobs)
 
 
 def _run_directories(paths: Sequence[Path]) -> list[Path]:
@@ -258,10 +268,10 @@ def slowness_of(inject: Mapping[str, Any]) -> str:
     return ", ".join(parts)
 
 
-def _time_s(run: RunRecord, gap: float | None) -> float:
+def _time_s(run: RunRecord, gap: float | None, column: str) -> float:
     if gap is not None:
         return cost_to(run.history, "wall_s", gap)
-    return math.inf if run.unfinished else float(run.run["result"]["wall_s"])
+    return math.inf if run.unfinished else float(run.run["result"][column])
 
 
 def _points(

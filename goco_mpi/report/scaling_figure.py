@@ -39,7 +39,7 @@ def save_study(study: Study, path: Path, title: str = "") -> None:
     if not drawn:
         raise InputError("--figure needs runs that reached the remaining error. Got none. Raise --gap.")
     sizes = sorted({point.n_ranks for _, points in drawn for point in points})
-    until = "of the whole run" if study.gap is None else f"to {percent(study.gap)} of the error"
+    until = study.whole if study.gap is None else f"to {percent(study.gap)} of the error"
     with plt.rc_context(FILE_STYLE):
         figure, (times, efficiencies) = plt.subplots(1, 2, figsize=(8.2, 3.9))
         try:

@@ -13,7 +13,7 @@ def print_study(study: Study) -> None:
     """Print one line for each method, injected slowness and number of ranks."""
     from rich.table import Table
 
-    until = "of the whole run" if study.gap is None else f"until {percent(study.gap)} of the initial error is left"
+    until = study.whole if study.gap is None else f"until {percent(study.gap)} of the initial error is left"
     table = Table(header_style="bold")
     table.add_column("method", overflow="fold")
     for column in (study.unit, "seconds", "relative time" if study.weak else "speed-up", "efficiency", ""):
@@ -35,5 +35,7 @@ def print_study(study: Study) -> None:
     console = table_console()
     console.print(f"{'Weak' if study.weak else 'Strong'} scaling: time {until}", soft_wrap=True)
     console.print(table)
+    if not study.has_whole_jobs:
+        console.print("The times leave out the start of the job, the loading and the evaluation.", soft_wrap=True)
     for note in study.notes:
         console.print(note, soft_wrap=True)

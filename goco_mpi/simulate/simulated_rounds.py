@@ -13,6 +13,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.layout import (
     batch,
+    ends_in_two_sums,
     gossip_tolerance,
     lay_out,
     needs_curvature,
@@ -30,6 +31,7 @@ from goco_mpi.core.placement import Placement
 from goco_mpi.data.named_warnings import explained
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, divergence
+from goco_mpi.linear.error_estimate import estimate
 from goco_mpi.linear.model_scores import scores_of
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Ended, LossChecks, assess
@@ -158,7 +160,12 @@ class Simulation:
         if needs_error or self.config.record.optimum:
             ended = Ended(outcome.params, outcome.history[-1]["loss"], outcome.first_loss, bool(self.start.any()))
             tolerance = gossip_tolerance(self.config) or DEFAULT_TOLERANCE if needs_error else None
-            found = assess(self.problem.whole(), in_one_piece, ended, tolerance, self.config.record.optimum)
+            problem, sums = self.problem.whole(), self.preconditioner_set_up
+            if tolerance and sums is not None and ends_in_two_sums(self.config, self.problem.train.n_rows):
+                has_settled = outcome.stopped_by == "tolerance"
+                found = estimate(problem, [0], lambda own: own, sums.method.matrix, ended, tolerance, has_settled)
+            else:
+                found = assess(problem, in_one_piece, ended, tolerance, self.config.record.optimum)
             outcome = judged(self.config, outcome, found)
         objective, test = self.problem.objective, self.problem.test
         if outcome.test_score is not None and not objective.is_regression:
@@ -338,6 +345,7 @@ def simulate_experiment(
         test_baseline=simulation.problem.objective.test_baseline,
         warning=simulation.warning,
         holders=simulation.layout.listed_holders(),
+        sites=simulation.problem.sites,
         first_params=simulation.start if simulation.start.any() else None,
     )
     return simulation.judged(with_bias(simulation.layout, outcome, of_script(simulation.layout, last_round)))

@@ -173,6 +173,7 @@ def simulate_in_time(
         test_baseline=simulation.problem.objective.test_baseline,
         warning=run.warning,
         holders=simulation.layout.listed_holders(),
+        sites=simulation.problem.sites,
         set_up_s=set_up_s or None,
         left_out=left_out(range(n_workers), run.attendances),
         first_params=simulation.start if simulation.start.any() else None,

@@ -103,7 +103,8 @@ class ShardStore(BlockSource):
         self.bounds = np.append(index.chunks["row"], self.n_samples)
         self._index, self._ends = index, np.cumsum(manifest.sizes)
         shards = tuple(slice(int(end) - size, int(end)) for end, size in zip(self._ends, manifest.sizes, strict=True))
-        self.split = Split(slice(0, manifest.n_train), slice(manifest.n_train, self.n_samples), shards)
+        train, test = slice(0, manifest.n_train), slice(manifest.n_train, self.n_samples)
+        self.split = Split(train, test, shards, sites=manifest.origin.get("sites"))
         self.scaling, self.stored_encoding = Scaling(*index.scaling), index.encoding
         if manifest.labels is not None:
             self.labels = np.array(manifest.labels)

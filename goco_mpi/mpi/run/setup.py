@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -90,6 +91,8 @@ class Control:
         Called on one rank with a provisional outcome, if another rank is silent after the rounds.
     publish : callable (outcome or None) -> None
         The last collective step, with the outcome on the root. It is repeated if ranks freeze or fail in it.
+    began_s : float
+        The start of the job, as a time of `time.perf_counter`.
     """
 
     observers: Sequence[Observer] = ()
@@ -97,3 +100,4 @@ class Control:
     resume_point: ResumePoint | None = None
     save_first: Callable[[Outcome], None] = lambda outcome: None
     publish: Callable[[Outcome | None], None] = lambda outcome: None
+    began_s: float = field(default_factory=time.perf_counter)

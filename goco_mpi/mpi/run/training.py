@@ -154,6 +154,7 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
     """
     with answers.turn(True):
         run = set_up(session, problem, control)
+        began_s = control.began_s - run.rank.counts.wall_s  # with the rounds before a resume
         if not exit_hooks.is_command():
             run.rank.wrap_hooks(control.observers, own.in_package(False))
         _begin_together(run, control.requests)
@@ -168,7 +169,8 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
         if not (session.comm.Get_size() < session.size and session.comm.bcast(outcome is not None)):
             found = run.evaluate_run(scratch)
             outcome = None if found is None else dataclasses.replace(found, **facts)
-        control.publish(None if outcome is None else dataclasses.replace(outcome, absent=session.absent))
+        job_s = time.perf_counter() - began_s
+        control.publish(None if outcome is None else dataclasses.replace(outcome, absent=session.absent, job_s=job_s))
         if run.checkpoints is not None and session.root:
             run.checkpoints.clean_up()  # all ranks have written their parts, and the result is safe
 

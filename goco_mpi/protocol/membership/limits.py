@@ -93,9 +93,17 @@ def of_sums(variable: Limit | None, time_limit_s: float) -> Limits:
 
 
 def of_run(
-    variable: Limit | None, has_answers: bool, shutdown_s: float, is_set: bool, sum_wait_s: float | None
+    variable: Limit | None,
+    has_answers: bool,
+    shutdown_s: float,
+    is_set: bool,
+    sum_wait_s: float | None,
+    limits_rounds: bool = False,
 ) -> Limits:
-    """Return the limits of a run. If ``stop.shutdown_s`` ``is_set``, the variable overrules neither key."""
+    """Return the limits of a run. If ``stop.shutdown_s`` ``is_set``, the variable overrules neither key.
+
+    If ``sum_wait_s`` ``limits_rounds``, it also holds for a round that needs a rank.
+    """
     overruling = None if is_set else variable
     end = overruling or Limit(shutdown_s, "stop.shutdown_s")
     progress = Limit(sum_wait_s or math.inf, "stop.sum_wait_s")
@@ -104,7 +112,7 @@ def of_run(
     round_ = without_key._replace(stopped_s=end.seconds)
     return {
         Phase.SET_UP: needed._replace(stopped_s=STOPPED_SET_UP_S) if has_answers else round_,
-        Phase.ROUND: round_,
+        Phase.ROUND: needed._replace(stopped_s=end.seconds) if limits_rounds and has_answers else round_,
         Phase.SUM: needed._replace(stopped_s=end.seconds),
         Phase.PROGRESS: progress,
         Phase.SHARE: end,

@@ -21,7 +21,7 @@ ADDED_KEYS = (
     (
         *("inject.per_copy", "method.momentum", "data.table_rules", "data.groups", "data.time", "data.backslashes"),
         *("path.rules", "path.weights_are_counts", "stop.sum_wait_s", "edition", "model.search", "inject.freezes"),
-        *("record.rank_loss", "model.refit", "model.scaled_penalty", "model.guessed"),
+        *("record.rank_loss", "model.refit", "model.scaled_penalty", "model.guessed", "model.searched_l2"),
         *(
             "topology.matrix",
             "topology.schedule",

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from goco_mpi.config.compatibility import with_hosts, with_ranks, with_rates
+from goco_mpi.config.compatibility import follows_hosts, with_hosts, with_ranks, with_rates
 from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.default_copies import chooses_copies, default_copies
 from goco_mpi.config.penalty_search import as_recorded
@@ -36,11 +36,12 @@ def experiment_of_job(
 def _with_nodes(config: RunConfig, hosts: Sequence[str], recorded: dict[str, Any]) -> RunConfig:
     """Return an experiment with the nodes of this job, or with those of the ``recorded`` placement that it resumes.
 
-    The states of exact GOCO belong to one graph. One solver serves any nodes, but a list of nodes might change the
+    The states of gossip belong to one placement. One solver serves any nodes, but a list of nodes might change the
     order of the sums in a run whose release had no such list.
     """
     found = with_hosts(config, hosts)
-    if found is config or not recorded:
+    is_given = config.placement.ranks_per_node or config.placement.nodes
+    if is_given or not recorded or not follows_hosts(config):
         return found
     if checkpoint_files.has_one_solver(config) and ("nodes" in recorded or not found.placement.nodes):
         return found

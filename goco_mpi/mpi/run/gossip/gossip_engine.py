@@ -9,9 +9,9 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
-from goco_mpi.config.layout import Layout, batch, gossip_tolerance, needs_curvature, step_schedule
+from goco_mpi.config.layout import Layout, batch, ends_in_two_sums, gossip_tolerance, needs_curvature, step_schedule
 from goco_mpi.core.local_objective import ModelObjective
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
@@ -27,7 +27,7 @@ from goco_mpi.mpi.progress_thread import ProgressThread
 from goco_mpi.mpi.run.checkpoint.resume import ResumePoint
 from goco_mpi.mpi.run.engine import Engine, Save
 from goco_mpi.mpi.run.finish import Evaluation, RankEnd, check_ends, first_reason, gather_ends, with_verdict
-from goco_mpi.mpi.run.gossip.driver import TimedGradientWork, drive
+from goco_mpi.mpi.run.gossip.driver import TimedGradientWork, Transport, drive
 from goco_mpi.mpi.run.gossip.gossip_failures import GossipFailureHandler
 from goco_mpi.mpi.run.gossip.loss_measures import first_curvature, gradient_dissimilarity
 from goco_mpi.mpi.run.gossip.vector_checkpoints import VectorCheckpoints
@@ -46,6 +46,8 @@ from goco_mpi.record.recorders import EventRecorder, Snapshots
 from goco_mpi.record.slow_ranks import Pace, middle
 
 if TYPE_CHECKING:
+    from goco_mpi.core.methods.preconditioned import Preconditioned
+    from goco_mpi.linear.problem import Problem
     from goco_mpi.mpi.run.gossip.tolerance_check import ToleranceCheck
 
 
@@ -175,9 +177,17 @@ class GossipEngine(Engine):
 
     def _assess(self, evaluation: Evaluation) -> Assessment | None:
         """Find the remaining error of gossip, unless it was stopped early: its job may end soon. Collective."""
-        if self.layout.method.exchange == "gossip" and evaluation.stopped_by not in STOPPED_EARLY:
-            return evaluation.assess(gossip_tolerance(self.config) or DEFAULT_TOLERANCE)
-        return evaluation.assess(None) if self.config.record.optimum else None
+        if self.layout.method.exchange != "gossip" or evaluation.stopped_by in STOPPED_EARLY:
+            return evaluation.assess(None) if self.config.record.optimum else None
+        tolerance, context = gossip_tolerance(self.config) or DEFAULT_TOLERANCE, self.rank.context
+        if not (evaluation.has_all_rows and ends_in_two_sums(self.config, context.n_samples)):
+            return evaluation.assess(tolerance)
+        from goco_mpi.linear.error_estimate import estimate  # plain gossip needs no preconditioner
+
+        problem, method = cast("Problem", context.terms), cast("Preconditioned", self.rank.worker.method)
+        ended, has_settled = evaluation.ended(), evaluation.stopped_by == "tolerance"
+        own, add_up = evaluation.owned_shards, self.session.comm.allreduce
+        return estimate(problem, own, add_up, method.matrix, ended, tolerance, has_settled)
 
     def pace(self) -> Pace:
         """See `Engine`."""
