@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 
 import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.local_objective import RowObjective
+from goco_mpi.core.local_objective import RowObjective, drawn_rows
 from goco_mpi.linear.objectives import Objective, WeightedRows
 
 
@@ -40,13 +41,16 @@ class PieceObjective(RowObjective):
         test: WeightedRows | None,
     ) -> None:
         self.objective, self.n_params, self.quadratic = objective, objective.n_params, objective.quadratic
-        self.n_shards, self.n_rows, self.weights = len(sizes), sum(sizes), weights
+        self.sizes, self.n_shards, self.n_rows, self.weights = sizes, len(sizes), sum(sizes), weights
         self._rows, self._n_all_shards, self.test = rows, n_all_shards, test
         self._owned: list[int] = []
+        self._batches: list[WeightedRows] = []
 
     def rows_of(self, shard: int) -> WeightedRows:
         """See `RowObjective`."""
-        rows = self._rows(shard)
+        return self._as_term(self._rows(shard))
+
+    def _as_term(self, rows: WeightedRows) -> WeightedRows:
         return rows.part(slice(0, rows.n_rows), 1.0 / self._n_all_shards)
 
     def reweighted(self, weights: Array) -> PieceObjective:
@@ -61,12 +65,29 @@ class PieceObjective(RowObjective):
         result._owned = np.flatnonzero(owned).tolist()
         return result
 
+    def sampled(self, batch_size: int, rng: np.random.Generator) -> PieceObjective:
+        """See `LocalObjective`. It draws the same rows as a `ModelObjective`."""
+        if max(self.sizes, default=0) <= batch_size:
+            return self
+        result, batches = copy.copy(self), []
+        result.sizes = [min(size, batch_size) for size in self.sizes]
+        for place, (size, n_drawn) in enumerate(zip(self.sizes, result.sizes, strict=True)):
+            rows = self._rows(place).chosen(drawn_rows(size, n_drawn, rng))
+            batches.append(replace(rows, weights=rows.weights * (size / n_drawn)))
+        result.n_rows, result._batches = sum(result.sizes), batches
+        return result
+
     def gradient_blocks(self, params: Array, out: Array, shard: int | None = None) -> Iterator[None]:
         """See `LocalObjective`."""
-        out[:] = 0.0
+        out[:], part = 0.0, np.empty_like(out)
         for place in range(self.n_shards) if shard is None else (shard,):
-            out += self.weights[place] * self._n_all_shards * self.objective.gradient(params, self.rows_of(place))
-            yield
+            rows = self._as_term(self._batches[place]) if self._batches else self.rows_of(place)
+            yield from self.objective.gradient_blocks(params, rows, part)
+            out += self.weights[place] * self._n_all_shards * part
+
+    def owned_gradients(self, params: Array) -> Iterator[Array]:
+        """See `RowObjective`."""
+        return (self.objective.gradient(params, self.rows_of(place)) for place in self._owned)
 
     def loss(self, params: Array) -> float:
         """See `LocalObjective`."""

@@ -10,7 +10,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.data.source import Source
-from goco_mpi.linear.objectives.features import joined_features
 from goco_mpi.pieces.ranks import Ranks
 
 
@@ -54,7 +53,12 @@ class BlockSource(Source):
         if not more:
             return self._kept_features(block)[rows]
         # Copies, so that the previous block is freed before the next one is made.
-        return joined_features([self._kept_features(block)[rows].copy() for block, rows in [(block, rows), *more]])
+        parts = [self._kept_features(block)[rows].copy() for block, rows in [(block, rows), *more]]
+        if not self.sparse:
+            return np.concatenate(parts)
+        import scipy.sparse as sp
+
+        return sp.vstack(parts, format="csr")
 
     def forget(self) -> None:
         """See `Source`."""

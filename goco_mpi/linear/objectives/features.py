@@ -6,7 +6,6 @@ import copy
 import math
 import operator
 import threading
-from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -102,15 +101,6 @@ def view_of(features: Features, index: slice) -> Features:
 def copy_of(features: Features, rows: Any) -> Features:
     """Return a copy of the rows with these numbers, in the same form."""
     return features.chosen(rows) if isinstance(features, CategoricalRows) else features[rows]
-
-
-def joined_features(parts: Sequence[Features]) -> Features:
-    """Return a copy of dense or CSR rows, one part after the other."""
-    if isinstance(parts[0], np.ndarray):
-        return np.concatenate(parts)
-    import scipy.sparse as sp
-
-    return sp.vstack(parts, format="csr")
 
 
 def entries_of(features: Features, rows: Any) -> Any:

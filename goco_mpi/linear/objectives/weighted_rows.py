@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -15,7 +15,6 @@ from goco_mpi.linear.objectives.features import (
     BLOCK_BYTES,
     Features,
     copy_of,
-    joined_features,
     nbytes,
     readable,
     view_of,
@@ -125,13 +124,3 @@ class WeightedRows:
     def blocks(self, block_bytes: int = BLOCK_BYTES) -> Iterator[slice]:
         """Yield row slices of about ``block_bytes`` of features each."""
         return self.matrix.blocks(slice(0, self.n_rows), block_bytes)
-
-
-def joined_rows(parts: Sequence[WeightedRows]) -> WeightedRows:
-    """Return a copy of dense or CSR rows of one problem, one part after the other."""
-    columns: dict[str, Any] = {
-        name: np.concatenate([getattr(part, name) for part in parts])
-        for name in ("targets", "weights", "offsets", "fold_keys", "is_test")
-        if getattr(parts[0], name) is not None
-    }
-    return replace(parts[0], features=joined_features([part.features for part in parts]), **columns)

@@ -61,7 +61,9 @@ class Mailbox:
         """Queue a letter. Unless this ``copies`` them, its arrays must not change while it has `receivers`."""
         if not (ranks := list(ranks)):
             return
-        buffers = [memoryview(pickle.dumps(value, protocol=5))] if copies else large_messages.packed(value)
+        buffers = large_messages.packed(value)
+        if copies:  # outside of the pickle, so that a slow receiver need not copy them again
+            buffers[1:] = [memoryview(buffer.tobytes()) for buffer in buffers[1:]]
         sizes = list(map(len, buffers))
         is_short = len(sizes) == 1 and sizes[0] <= MAX_SHORT_BYTES
         messages: list[tuple[Any, int]] = [

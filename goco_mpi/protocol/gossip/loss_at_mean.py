@@ -214,9 +214,13 @@ class LossAtMean:
         self._check.informed |= ranks
 
     def _report_losses(self) -> None:
-        if (mean := self._mean) is not None:
-            self._mean = None
+        """Compute the losses at the last mean, unless other holders were faster. A slow rank would delay the end."""
+        mean, self._mean = self._mean, None
+        if mean is not None and self._last_round == math.inf and not self._is_judged(float(mean[3])):
             self._send([int(mean[2])], _message(LOSSES, mean[1], self._losses(mean[4:]).ravel()))
+
+    def _is_judged(self, round_: float) -> bool:
+        return bool(self._checks.checks) and round_ <= self._checks.checks[-1][0]
 
     def _take_losses(self, due: int, rows: Array) -> None:
         if due not in self._led:
@@ -228,7 +232,7 @@ class LossAtMean:
         if len(shards) < self._n_shards:
             return
         self._led = {later: one for later, one in self._led.items() if later > due}
-        if self._checks.checks and round_ <= self._checks.checks[-1][0]:
+        if self._is_judged(round_):
             return  # another leader was faster
         total = np.sum([shards[shard] for shard in sorted(shards)], axis=0)
         if self._checks.safe_step is not None:

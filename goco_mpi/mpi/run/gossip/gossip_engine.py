@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from goco_mpi.config.layout import Layout, batch, ends_in_two_sums, gossip_tolerance, needs_curvature, step_schedule
-from goco_mpi.core.local_objective import ModelObjective
+from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
 from goco_mpi.core.minibatches import n_rows
@@ -70,12 +70,12 @@ class GossipEngine(Engine):
         self._dissimilarity: float | None = None
         layout, local, on_time = problem.layout, problem.local, problem.loading.readers or session
         is_plain = layout.grid is None and not layout.config.method.preconditioned  # the others save this pass
-        if is_plain and isinstance(local, ModelObjective):
+        if is_plain and isinstance(local, RowObjective):
             self._dissimilarity = gradient_dissimilarity(on_time, local, layout.placement.n_shards)
         super().__init__(session, problem, control)
 
     def _check_options(self) -> None:
-        if self.config.method.preconditioned and not isinstance(self.problem.local, ModelObjective):
+        if self.config.method.preconditioned and not isinstance(self.problem.local, RowObjective):
             raise InputError(
                 "method.preconditioned = true needs the Hessian of a built-in model. Got an objective of your own. "
                 "Leave the option out."

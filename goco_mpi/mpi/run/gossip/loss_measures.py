@@ -11,7 +11,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import synchronous_curvature
 from goco_mpi.core import metrics
 from goco_mpi.core.custom_objective import CustomObjective
-from goco_mpi.core.local_objective import ModelObjective
+from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.step_size import noisy_curvature
 from goco_mpi.data.standardize import ordered_sum
 from goco_mpi.linear import objectives
@@ -50,7 +50,7 @@ def first_curvature(session: Session, problem: RankInput) -> float:
     return float(session.comm.allreduce(own, MPI.MAX))
 
 
-def gradient_dissimilarity(on_time: Ranks, local: ModelObjective, n_shards: int) -> float | None:
+def gradient_dissimilarity(on_time: Ranks, local: RowObjective, n_shards: int) -> float | None:
     """Return `goco_mpi.core.metrics.gradient_dissimilarity` of the shards' gradients at 0. Collective.
 
     Each shard's gradient is computed by the rank that owns the shard. The result is None if such a rank falls silent.
