@@ -236,7 +236,7 @@ def minimize(
         from goco_mpi.config.layout import lay_out
         from goco_mpi.config.notices import graph_notices, records_without_effect
         from goco_mpi.mpi.run.setup import Control, RankInput
-        from goco_mpi.mpi.run.training import minimize_problem
+        from goco_mpi.mpi.run.training import graph_of, minimize_problem
         from goco_mpi.protocol.observer import CallAfterRound
 
         config, start = session.on_all_ranks(
@@ -252,7 +252,9 @@ def minimize(
         local = session.on_all_ranks(lambda: _custom_objective(objective, start, shards, layout, session.rank))
         observers = [] if callback is None else [CallAfterRound(callback)]
         shared = _SharedResult(session, signals, config)
-        minimize_problem(session, RankInput(layout, local, start), Control(observers, requests, publish=shared.publish))
+        with graph_of(session, layout) as graph:
+            control = Control(observers, requests, publish=shared.publish)
+            minimize_problem(session, RankInput(layout, local, start, graph=graph), control)
         return shared.result
 
 

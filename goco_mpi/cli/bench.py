@@ -97,4 +97,5 @@ def exchange_seconds(session: Session, graph: str, n_params: int, repeats: int) 
     end = (repeats + 1) * n_rounds
     exchange.send_buffer()
     transport.close(end, end, diverged=False, members=session.members)
+    graph_comm.Free()
     return samples[1:]

@@ -143,22 +143,22 @@ def _on_ranks(
     rounds: Callable[..., RankRounds],
     save: Callable[[Array], None],
 ) -> RankRounds:
-    from goco_mpi.mpi.gossip.communicators import create_communicators
     from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
+    from goco_mpi.mpi.gossip.graph_communicator import graph_communicator
     from goco_mpi.mpi.gossip.share_wait import ShareWait
     from goco_mpi.mpi.run.gossip.driver import drive
     from goco_mpi.protocol.gossip.grace import Unevenness
 
     uneven = Unevenness(session.comm.allgather(context.local.load))
-    graph = create_communicators(session, layout)["graph"]
-    exchange, transport = connect_gossip(session, layout, context, graph, uneven)
-    rank = rounds(exchange, ShareWait(session.members, session.holders))
-    with session.members.in_rounds():
-        drive(rank, transport, members=session.members)
-    if rank.stop_reason == LOST_SHARD:
-        session.members.require_all()
-    with session.saving_first(None if rank.diverged else lambda: save(rank.params)):
-        transport.close(rank.round, rank.counts.rounds, rank.diverged, session.members)
+    with graph_communicator(session, layout) as graph:
+        exchange, transport = connect_gossip(session, layout, context, graph, uneven)
+        rank = rounds(exchange, ShareWait(session.members, session.holders))
+        with session.members.in_rounds():
+            drive(rank, transport, members=session.members)
+        if rank.stop_reason == LOST_SHARD:
+            session.members.require_all()
+        with session.saving_first(None if rank.diverged else lambda: save(rank.params)):
+            transport.close(rank.round, rank.counts.rounds, rank.diverged, session.members)
     return rank
 
 

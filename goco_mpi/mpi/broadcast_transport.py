@@ -87,7 +87,7 @@ class BroadcastTransport:
     Parameters
     ----------
     comm : MPI.Intracomm
-        A duplicate that nothing else uses, which the transport frees; or that of the members, for one action.
+        Nothing else receives the two tags on it.
     protocol : BroadcastRules
     poll_s : float
         Sleep between two tests of the requests, in seconds.
@@ -123,7 +123,7 @@ class BroadcastTransport:
             pause(n_tests, self.poll_s)
         return arrived
 
-    def close(self, members: Members, phase: Phase = Phase.END) -> None:
+    def close(self, members: Members, phase: Phase = Phase.END, frees_comm: bool = True) -> None:
         """Answer the other ranks until all have ended, or are excluded. Collective; see `Members.meet`."""
 
         def is_idle() -> bool:
@@ -142,7 +142,7 @@ class BroadcastTransport:
         members.waiting(phase).until(lambda: is_idle() and (not self._arriving or members.missing.ranks))
         if members.missing.ranks:
             abandoned.append(self._arriving)
-        elif self._comm != members.comm.plain:
+        elif frees_comm:
             self._comm.Free()
 
     def drop(self, ranks: Iterable[int]) -> bool:

@@ -22,7 +22,7 @@ from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
 from goco_mpi.mpi.run.gossip.driver import drive
 from goco_mpi.mpi.run.loading import load
 from goco_mpi.mpi.run.setup import Control, RankInput
-from goco_mpi.mpi.run.training import set_up
+from goco_mpi.mpi.run.training import graph_of, set_up
 from goco_mpi.mpi.session import Session
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE
@@ -320,14 +320,15 @@ def test_neighbours_do_not_wait_for_a_slow_rank(session: Session) -> None:
     )
     layout = lay_out(config, session.size)
     _, local, loading = load(session, layout, ExitStack())
-    run = set_up(session, RankInput(layout, local, np.zeros(local.n_params), loading), Control())
-    graph = run.transport._graph
-    assert graph.Get_topology() == MPI.DIST_GRAPH
-    sources, destinations, _ = graph.Get_dist_neighbors()
-    assert sorted(sources) == sorted(destinations) == star(session.comm.plain)
-    session.barrier()
-    drive(run.rank, run.transport)
-    run.transport.close(run.rank.round, run.rank.counts.rounds, run.rank.diverged, session.members)
+    with graph_of(session, layout) as graph:
+        run = set_up(session, RankInput(layout, local, np.zeros(local.n_params), loading, graph=graph), Control())
+        assert run.transport._graph is graph
+        assert graph.Get_topology() == MPI.DIST_GRAPH
+        sources, destinations, _ = graph.Get_dist_neighbors()
+        assert sorted(sources) == sorted(destinations) == star(session.comm.plain)
+        session.barrier()
+        drive(run.rank, run.transport)
+        run.transport.close(run.rank.round, run.rank.counts.rounds, run.rank.diverged, session.members)
     # Rounds only advance with finished gradients, and rank 0 finishes none.
     gradients = session.comm.allgather(run.rank.worker.gradients.counts.gradients)
     assert gradients[0] == 0

@@ -89,7 +89,7 @@ def test_the_check_of_the_tolerance_leaves_it_out(session, monkeypatch):
     is_frozen, points = session.rank == 1, []
     monkeypatch.setattr(tolerance_check, "_loss", lambda context, shard, point, *_: points.append(point) or 1.0)
     layout = lay_out(parse_config({"method": {"kind": "goco"}}), session.size)
-    check = ToleranceCheck(session, session.comm.Dup(), layout, 0.1, np.zeros(2))
+    check = ToleranceCheck(session, session.comm.plain.Dup(), layout, 0.1, np.zeros(2))
     rank = SimpleNamespace(
         round=100,
         result=np.full(2, 0.0 if is_frozen else 5.0),

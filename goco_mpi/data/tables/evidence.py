@@ -269,10 +269,22 @@ class Findings:
 
     def of_all(self, group: Ranks) -> Findings:
         """Return the findings of all ranks. The evidence of a column is merged by one of them. Collective."""
-        found = Findings().include(*group.gather(replace(self, evidence={}, serials={})))
+        return Findings.joined(group.gather(self.without_columns()), group.merged(self.by_column(), Evidence.total))
+
+    def by_column(self) -> dict[tuple[int, str], Evidence]:
+        """Return ``evidence`` and ``serials``, which may be large, by the number of the table and the column."""
         tables = self.evidence, self.serials
-        own = {(place, name): one for place, table in enumerate(tables) for name, one in table.items()}
-        for (place, name), evidence in group.merged(own, Evidence.total).items():
+        return {(place, name): one for place, table in enumerate(tables) for name, one in table.items()}
+
+    def without_columns(self) -> Findings:
+        """Return the rest beside `by_column`."""
+        return replace(self, evidence={}, serials={})
+
+    @staticmethod
+    def joined(rests: Iterable[Findings], by_column: Mapping[tuple[int, str], Evidence]) -> Findings:
+        """Return the findings of all ranks, from each one's `without_columns` and the total of their `by_column`."""
+        found = Findings().include(*rests)
+        for (place, name), evidence in by_column.items():
             (found.evidence, found.serials)[place][name] = evidence
         return found
 

@@ -18,7 +18,7 @@ from goco_mpi.data.tables.arrays import texts
 from goco_mpi.data.tables.cells import Words
 from goco_mpi.data.tables.columns import ROLES, Plan
 from goco_mpi.data.tables.encoding import Encoding
-from goco_mpi.data.tables.evidence import Findings
+from goco_mpi.data.tables.evidence import Evidence, Findings
 from goco_mpi.data.tables.table_rows import MAX_SPELLINGS, TableRows
 from goco_mpi.pieces.ranks import Ranks
 
@@ -85,6 +85,10 @@ class Vocabulary:
         return vars(self)
 
 
+def _merged(parts: list[Any]) -> Any:
+    return Vocabulary.union(parts) if isinstance(parts[0], Vocabulary) else Evidence.total(parts)
+
+
 class TableSummary:
     """Facts about the rows of some blocks.
 
@@ -140,13 +144,15 @@ class TableSummary:
     def of_all(self, group: Ranks) -> TableSummary:
         """Return the summary of all ranks. The words and the evidence of a column are merged by one. Collective."""
         found, own = TableSummary(self._plan, self._limit), copy.copy(self)
-        found.labels, *found._words = group.merged(
-            dict(enumerate([self.labels, *self._words])), Vocabulary.union
-        ).values()
-        found.findings = self.findings.of_all(group)
-        for name in ("_plan", "_words", "labels", "findings"):
+        vocabularies: dict[Any, Any] = dict(enumerate([self.labels, *self._words]))
+        merged = group.merged(vocabularies | self.findings.by_column(), _merged)
+        found.labels, *found._words = (merged.pop(place) for place in vocabularies)
+        own.findings = self.findings.without_columns()
+        for name in ("_plan", "_words", "labels"):
             delattr(own, name)
-        for part in group.gather(own):
+        parts = group.gather(own)
+        found.findings = Findings.joined([part.findings for part in parts], merged)
+        for part in parts:
             found._sums += part._sums
             found._counts += part._counts
             found.n_rows += part.n_rows

@@ -12,8 +12,8 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.core.latest_values import LatestValues
 from goco_mpi.core.methods import WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
-from goco_mpi.mpi.gossip.communicators import peers_of, survives_failures
 from goco_mpi.mpi.gossip.gossip_transport import FaultTolerantTransport, GossipTransport
+from goco_mpi.mpi.gossip.graph_communicator import peers_of, survives_failures
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
 from goco_mpi.protocol.deadline import Deadline, message_deadline

@@ -19,7 +19,8 @@ from goco_mpi.protocol.gossip.failure_detector import FailureDetector
 from goco_mpi.protocol.gossip.gossip_exchange import GossipExchange, Neighbor
 from goco_mpi.protocol.gossip.messages import HEADER_SIZE, SendBuffer
 
-TAG = 1
+TAG = 2
+"""The lower tags are those of `goco_mpi.mpi.broadcast_transport`, which may have the same communicator."""
 MAX_MESSAGES_AT_ONCE = 10_000
 """Limit of the messages that are taken in at a time: more than MPI buffers from a neighbour that was frozen."""
 CLOSING_POLL_S = 5e-3
@@ -37,7 +38,7 @@ class GossipTransport:
     Parameters
     ----------
     graph : MPI.Intracomm
-        A communicator of all ranks that nothing else uses, which the transport frees.
+        A private communicator of all ranks.
     neighbors : sequence of int
         Sorted, without this rank.
     n_numbers : int
@@ -68,7 +69,6 @@ class GossipTransport:
         acknowledged: bool = False,
     ) -> None:
         self._graph = graph
-        self._graph.Set_name("goco_mpi.graph")
         self._poll_s = poll_s
         self._acknowledged = acknowledged
         self._degree = len(neighbors)
@@ -175,7 +175,6 @@ class GossipTransport:
             return
         for request in self._persistent:
             request.Free()
-        self._graph.Free()
 
     def _drop(self, ranks: list[int]) -> bool:
         """Close the channels to ranks that have failed or were excluded; return whether there are any."""

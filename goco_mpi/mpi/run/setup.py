@@ -63,8 +63,8 @@ class RankInput:
         Facts about the data, for the record.
     needs : Needs or None
         If they are known already.
-    communicators : dict of str to MPI.Intracomm
-        Those of `goco_mpi.mpi.gossip.communicators`, if they exist already.
+    graph : MPI.Intracomm
+        The communicator of gossip or of a master. The other methods use that of the session.
     """
 
     layout: Layout
@@ -72,7 +72,7 @@ class RankInput:
     start: Array
     loading: Loading = field(default_factory=Loading)
     needs: Needs | None = None
-    communicators: dict[str, MPI.Intracomm] = field(default_factory=dict)
+    graph: MPI.Intracomm = field(default_factory=MPI.Intracomm)
 
 
 @dataclass(frozen=True, eq=False)

@@ -64,7 +64,7 @@ def train_experiment(
     warm = None if warm_start is None else resume.warm_start(session, warm_start, config.data.test_fraction > 0.0)
     with contextlib.ExitStack() as stack:
         layout = _lay_out(session, config)
-        communicators = stack.enter_context(_communicators(session, layout))
+        graph = stack.enter_context(graph_of(session, layout))
         layout, local, loading, point = _load(session, layout, control.resume_point, stack)
         control = dataclasses.replace(control, resume_point=point)
         if loading.rows is not None and loading.rows.readers.root:
@@ -74,7 +74,7 @@ def train_experiment(
         start = (local.preparation or Preparation()).first_params(local.n_params) if warm is None else warm
         outcome = minimize_problem(
             session,
-            RankInput(layout, local, start, loading, needs, communicators),
+            RankInput(layout, local, start, loading, needs, graph),
             control,
             first_params=start if start.any() else warm,
             data=None if point is None else point.data,
@@ -125,13 +125,13 @@ def _load(
     return layout, local, loading, point
 
 
-def _communicators(session: Session, layout: Layout) -> AbstractContextManager[dict[str, MPI.Intracomm]]:
-    """Create the communicators of the method before the loading. Collective."""
-    if layout.method.exchange in ("standby", "allreduce"):  # they use that of the session
-        return contextlib.nullcontext({})
-    from goco_mpi.mpi.gossip.communicators import early_communicators
+def graph_of(session: Session, layout: Layout) -> AbstractContextManager[MPI.Intracomm]:
+    """Return the context of `RankInput.graph`. Collective."""
+    if layout.method.exchange in ("standby", "allreduce"):
+        return contextlib.nullcontext(MPI.Intracomm())
+    from goco_mpi.mpi.gossip.graph_communicator import graph_communicator
 
-    return early_communicators(session, layout)
+    return graph_communicator(session, layout)
 
 
 def set_up(session: Session, problem: RankInput, control: Control) -> Engine:

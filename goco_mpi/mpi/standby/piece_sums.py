@@ -60,7 +60,7 @@ class SumDriver:
         Whether the thread also answers between the calls, as a program may be in a call of MPI that waits for a late
         rank. It is an `InputError` if MPI does not allow that.
     comm : MPI.Intracomm, optional
-        For sums to which ranks may come later: a duplicate, or that of the session until a meeting after them.
+        For sums to which ranks may come later: one whose tags 0 and 1 are free until a meeting after the sums.
 
     Attributes
     ----------
@@ -81,9 +81,10 @@ class SumDriver:
             raise session.agreed(
                 InputError(f"Sums without waiting need MPI with the thread level MPI.THREAD_MULTIPLE. {advice}")
             )
+        self._frees_comm = comm is None and not session.members.is_together
         if comm is None:
             # The last call that waits for all ranks. It blocks, so that an action which may lose ranks does without it.
-            comm = session.comm.plain if session.members.is_together else session.comm.Dup()
+            comm = session.comm.Dup() if self._frees_comm else session.comm.plain
         from goco_mpi.mpi.broadcast_transport import BroadcastTransport, FaultTolerantBroadcast
         from goco_mpi.protocol.standby.computations import Computations
         from goco_mpi.protocol.standby.patience import latency_s
@@ -256,7 +257,7 @@ class SumDriver:
         """Begin no further sum, and answer the remaining ranks until all have their last total. Collective."""
         self.stop_answering()
         self.rules.sums.leave()
-        self.transport.close(self._session.members, phase)
+        self.transport.close(self._session.members, phase, self._frees_comm)
 
     def agree(self, value: T, name: str = "agree") -> T:
         """Return the value that one of the ranks has passed, the same one on every rank."""

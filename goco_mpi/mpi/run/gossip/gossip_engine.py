@@ -20,7 +20,6 @@ from goco_mpi.core.received_weights import Given
 from goco_mpi.core.step_size import StepSchedule
 from goco_mpi.errors import InputError
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Assessment
-from goco_mpi.mpi.gossip.communicators import create_communicators
 from goco_mpi.mpi.gossip.gossip_connection import connect_gossip
 from goco_mpi.mpi.membership.presence import answers
 from goco_mpi.mpi.progress_thread import ProgressThread
@@ -110,25 +109,25 @@ class GossipEngine(Engine):
     def _connect(self, context: WorkerContext, state: State, observers: list[Observer]) -> RankRounds:
         session, layout, config, method = self.session, self.layout, self.config, self.layout.method
         exchange: VectorExchange
+        graph = self.problem.graph
         if method.exchange == "allreduce":
             from goco_mpi.mpi.run.gossip.allreduce_transport import AllreduceTransport
 
             self.transport = AllreduceTransport(session.comm.plain, method.message_size_in(context), session.poll_s)
             exchange = self.transport.exchange
         else:
-            comms = self.problem.communicators or create_communicators(session, layout)
-            graph, uneven = comms.pop("graph"), Unevenness(self.loads, _pause_s(session, layout))
+            uneven = Unevenness(self.loads, _pause_s(session, layout))
             exchange, self.transport = connect_gossip(session, layout, context, graph, uneven, self.needs.loss)
         if (tolerance := gossip_tolerance(config)) is not None:
             from goco_mpi.mpi.run.gossip.tolerance_check import ToleranceCheck
 
-            self._tolerance_check = ToleranceCheck(session, comms.pop("checks"), layout, tolerance, self.problem.start)
+            self._tolerance_check = ToleranceCheck(session, graph, layout, tolerance, self.problem.start)
             observers.append(self._tolerance_check)
         if config.method.preconditioned:
             from goco_mpi.mpi.run.gossip.preconditioner_set_up import PreconditionerSetUp
 
             is_new = self.resumed_from is None
-            sums = PreconditionerSetUp(session, comms.pop("sums"), layout, self.on_time.late, self.transport, is_new)
+            sums = PreconditionerSetUp(session, graph, layout, self.on_time.late, self.transport, is_new)
             self.transport, method, self.step_size = sums, sums.method, sums.step_size
             observers.append(sums)
         late_gradients = config.method.late_gradients

@@ -35,7 +35,7 @@ class PreconditionerSetUp(Observer):
     ----------
     session : Session
     comm : MPI.Intracomm
-        A duplicate that nothing else uses, which `close` frees.
+        That of the gossip.
     layout : Layout
     late : collection of int
         The ranks that were late in the loading.

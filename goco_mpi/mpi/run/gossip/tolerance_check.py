@@ -35,7 +35,7 @@ class ToleranceCheck(Observer):
     ----------
     session : Session
     comm : MPI.Intracomm
-        A duplicate that nothing else uses, which `close` frees.
+        That of the gossip.
     layout : Layout
     tolerance : float
     start : ndarray of shape (n_params,)
@@ -123,9 +123,8 @@ class NewestMessages:
     """The `Link` on MPI. Of each kind, one message is on its way to a rank, and the newest other waits."""
 
     def __init__(self, session: Session, comm: MPI.Intracomm) -> None:
-        self._comm = comm
         self._members = session.members
-        self._mail = Mailbox(self._comm)
+        self._mail = Mailbox(comm)
         self._next: dict[tuple[int, float], Array | None] = {}  # for each receiver and kind with a message on its way
         _open_links.add(self)
 
@@ -157,12 +156,11 @@ class NewestMessages:
         return self._mail.take(self._mail.first_label)
 
     def close(self) -> None:
-        """Receive all messages, and free the communicator. Collective."""
+        """Receive all messages. Collective."""
         if self in _open_links:
             self._members.meet(self._is_idle)
             self._members.wait(self._is_idle)  # a send is complete when its receive has only begun
             _open_links.remove(self)
-            self._comm.Free()
 
     def _is_idle(self) -> bool:
         self._mail.transfer(self._members.missing)
