@@ -71,6 +71,8 @@ class EditionSwitches(_Switches):
     """The default placement of gossip and of ``sgc`` puts the copies of a shard on different hosts."""
     ends_in_two_sums = _Since(4)
     """Two sums judge the result of preconditioned gossip on many rows, instead of a fit with the exact solver."""
+    skips_short_pauses = _Since(4)
+    """On one machine with a core for each rank, gossip with long rounds does not wait for a rank that does not run."""
     limits_waiting_rounds = _Since(4)
     """``stop.sum_wait_s`` also limits the wait for a silent rank in a round without a deadline."""
 

@@ -6,6 +6,8 @@ import bisect
 from dataclasses import dataclass
 from functools import cached_property
 
+import numpy as np
+
 from goco_mpi.core.placement import Placement
 from goco_mpi.pieces.piece_holders import PieceHolders
 
@@ -63,6 +65,15 @@ def shard_holders(placement: Placement) -> ShardHolders:
     ranks, shards = zip(*pieces, strict=True)
     copies = int(placement.replication.min())
     return ShardHolders(placement.n_shards, placement.n_workers, copies, n_groups=1, shards=shards, ranks=ranks)
+
+
+def with_even_owners(placement: Placement) -> Placement:
+    """Return the same placement with the owners of `shard_holders`, unless it has chosen its own."""
+    if placement.owners is not None:
+        return placement
+    holders, owners = shard_holders(placement), np.empty(placement.n_shards, np.int64)
+    owners[list(holders.shards)] = [ranks[0] for ranks in holders.ranks]
+    return Placement(placement.held, owners)
 
 
 def _assign(shard: int, holders: list[list[int]], owned: list[list[int]], limit: int) -> bool:

@@ -50,11 +50,17 @@ def is_worth_timing(n_bytes: int, n_ranks: int) -> bool:
     return n_bytes >= MIN_TIMED_BYTES * n_ranks
 
 
-def deal_for_files(ranks: Ranks, equal: PieceHolders, n_bytes: int, estimate: Callable[[], JobSize]) -> PieceHolders:
-    """Return the holders for files of this size. Collective; it goes on without ranks that hold it up."""
+def deal_for_files(
+    ranks: Ranks, equal: PieceHolders, n_bytes: int, estimate: Callable[[], JobSize], is_rough: bool = False
+) -> PieceHolders:
+    """Return the holders for files of this size. Collective; it goes on without ranks that hold it up.
+
+    If the deal ``is_rough``, differences that may be chance count as none. To confirm them would take longer than they
+    gain in the reading alone.
+    """
     if not equal.can_be_dealt or not is_worth_timing(n_bytes, ranks.size):
         return equal
-    nodes, job = _time_nodes(ranks, equal, n_bytes, estimate)
+    nodes, job = _time_nodes(ranks, equal, n_bytes, estimate, is_rough)
     return _holders(equal, nodes, job)
 
 
@@ -89,13 +95,13 @@ def _holders(equal: PieceHolders, nodes: Nodes, job: JobSize | None) -> PieceHol
 
 
 def _time_nodes(
-    ranks: Ranks, equal: PieceHolders, n_bytes: float, estimate: Callable[[], JobSize]
+    ranks: Ranks, equal: PieceHolders, n_bytes: float, estimate: Callable[[], JobSize], is_rough: bool = False
 ) -> tuple[Nodes, JobSize | None]:
     """Set and return `Ranks.timed_nodes`, with the size of the job if they differ. Collective."""
     duration_s = min(max(TIMING_S_PER_BYTE * n_bytes / ranks.size, MIN_TIMING_S), MAX_TIMING_S)
 
     def time_on(timely: Ranks) -> tuple[Nodes, JobSize | None]:
-        if (times := _times_of_all(timely, duration_s)) is None:
+        if (times := _times_of_all(timely, duration_s, is_rough)) is None:
             return {}, None
         (alone_s, together_s), memory, job = times, [math.inf] * timely.size, None
         if len(set(together_s)) > 1:
@@ -120,20 +126,34 @@ def _unless_unreadable(estimate: Callable[[], JobSize]) -> JobSize | None:
         return None
 
 
-def _times_of_all(ranks: Ranks, duration_s: float) -> tuple[list[float], list[float]] | None:
+def _times_of_all(ranks: Ranks, duration_s: float, is_rough: bool = False) -> tuple[list[float], list[float]] | None:
     """Return the levelled times of the ranks with one thread and with all; None if one is not timed. Collective.
 
     The best timing counts, as a healthy node may be disturbed. The timings go on until a difference has lasted.
     """
-    timings = _timings(ranks, duration_s, 1)
+    timings = _timings(ranks, duration_s, 2 if is_rough else 1)  # one stall spoils only one of two
     while all(of_ranks := ranks.gather([min(times) for times in zip(*timings, strict=True)])):
         alone_s, together_s = map(levelled, zip(*of_ranks, strict=True))
+        if is_rough:
+            alone_s, together_s = _without_mild(alone_s), _without_mild(together_s)
         slower = {own / min(together_s) for own in together_s} - {1.0}
         may_be_chance = min(slower, default=1.0) < MIN_SLOWNESS_BY_CHANCE and len(timings) * duration_s < MILD_TIMING_S
         if not slower or (len(timings) >= MIN_TIMINGS and not may_be_chance):
             return alone_s, together_s
         timings += _timings(ranks, duration_s, MIN_TIMINGS - 1)
     return None
+
+
+def _without_mild(times: list[float]) -> list[float]:
+    """Return times in which those that may be chance have the shortest one.
+
+    Examples
+    --------
+    >>> _without_mild([1.0, 1.5, 4.0])
+    [1.0, 1.0, 4.0]
+    """
+    shortest = min(times)
+    return [own if own >= MIN_SLOWNESS_BY_CHANCE * shortest else shortest for own in times]
 
 
 def _timings(ranks: Ranks, duration_s: float, n_timings: int) -> list[tuple[float, float]]:

@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 
+from goco_mpi.protocol.deadline import INTERRUPT_S
 from goco_mpi.protocol.gossip.channels import ReceiveChannel
 
 ABOUT_EQUAL = 1.1
@@ -29,6 +30,7 @@ UNKNOWN_S = 0.5
 """The wait of such a rank if no neighbour has reported a time either."""
 NOISE_S = 1e-3
 """Difference of two measured times that shows no slow node."""
+SHORT_PAUSE_ROUNDS = 10
 N_TIMES = 5
 N_TRIES = 3
 """Waits in vain after which the number of messages until the next one doubles, as for a neighbour on a slow link."""
@@ -44,10 +46,24 @@ class Unevenness:
         The size of the data in a gradient of each rank, in any unit.
     pause_s : float
         Time for which the operating system may keep a rank from running.
+    skips_short_pauses : bool
+        Whether a rank goes on beside a pause that costs its neighbour at most `SHORT_PAUSE_ROUNDS`.
     """
 
     loads: Sequence[float]
     pause_s: float = 0.0
+    skips_short_pauses: bool = False
+
+    def awaited_pause_s(self, work_s: float) -> float:
+        """Return for how long a rank waits for a neighbour that does not run, if a round takes so much work.
+
+        Examples
+        --------
+        >>> [Unevenness([1, 1], 0.03, True).awaited_pause_s(work_s) for work_s in (0.001, 0.01)]
+        [0.03, 0.002]
+        """
+        is_short = self.skips_short_pauses and self.pause_s <= SHORT_PAUSE_ROUNDS * work_s
+        return min(self.pause_s, INTERRUPT_S) if is_short else self.pause_s
 
     @property
     def has_equal_loads(self) -> bool:
@@ -100,7 +116,7 @@ class Grace:
 
     def __init__(self, uneven: Unevenness, rank: int, channels: dict[int, ReceiveChannel], max_lead: int = 1) -> None:
         self._peers = [_Peer(channel, uneven.stretch(uneven.loads[other])) for other, channel in channels.items()]
-        self._stretch, self._pause_s = uneven.stretch(uneven.loads[rank]), uneven.pause_s
+        self._stretch, self._uneven = uneven.stretch(uneven.loads[rank]), uneven
         self._times_s: deque[float] = deque(maxlen=N_TIMES)
         self._awaited: list[_Peer] = []
         self._missing: list[_Peer] = []  # the excused ones among them, until they have sent
@@ -114,7 +130,7 @@ class Grace:
         self._round, self.usual_s = round_, min(self._times_s)
         limit_s = self._read_limit_s()
         self.rows_s = UNKNOWN_S if limit_s == math.inf else self._max_lead * max(limit_s - self.usual_s, 0.0)
-        longest_s = ABOUT_EQUAL * limit_s + min(NOISE_S, self._pause_s)
+        longest_s = ABOUT_EQUAL * limit_s + min(NOISE_S, self._uneven.pause_s)
         self._is_healthy = self.usual_s <= longest_s
         peers = self._peers if expected is None else [peer for peer in self._peers if peer.channel in expected]
         self._awaited = [peer for peer in peers if peer.n_read >= peer.excused_from]
@@ -140,7 +156,8 @@ class Grace:
         last_round = self._round + self._max_lead
         if not self._still_missing() or any(peer.channel.newest_round > last_round for peer in self._peers):
             return 0.0  # a neighbour that is so far ahead no longer waits for this rank
-        return 2.0 * self.rows_s + self._pause_s  # a neighbour that is out of step needs two gradients
+        # A neighbour that is out of step needs two gradients.
+        return 2.0 * self.rows_s + self._uneven.awaited_pause_s(self.usual_s)
 
     def _still_missing(self) -> list[_Peer]:
         self._missing = [peer for peer in self._missing if peer.channel.delivered_round < self._round]
