@@ -126,7 +126,13 @@ def main() -> int:
 
 def _add_slow_nodes(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument_group("slow_nodes").add_argument
-    add("--jobs", nargs="+", choices=("run", "rows", "fit"), default=Setup.jobs, help="see benchmarks/README.md")
+    add(
+        "--jobs",
+        nargs="+",
+        choices=("run", "rows", "fit", "gossip"),
+        default=Setup.jobs,
+        help="see benchmarks/README.md",
+    )
     add("--scenarios", nargs="+", default=Setup.scenarios, metavar="NAME", help=f"default: {' '.join(Setup.scenarios)}")
     add("--seeds", nargs="+", type=int, default=(), metavar="N", help="default: 0 to 4; 4 slows rank 0 of 8")
     add("--folder", type=_absolute, metavar="DIR", help="keeps the data (default: in ~/.cache)")

@@ -2,7 +2,8 @@
 
 The job ``run`` is ``goco run`` on a click log, from its imports to its exit. In ``rows``, the rows take most of the
 time: each node has that log one and a half times, with few features. ``fit`` fits a dense array three times, of which
-the last two count. Each run is added to a file, and is not repeated. Tables and figure show that whole file.
+the last two count. ``gossip`` is ``goco run`` with the file of ``goco init --method goco``, beside ``lbfgs`` with the
+same penalty and tolerance. Each run is added to a file, and is not repeated. Tables and figure show that whole file.
 It needs Linux, and uses one core.
 """
 
@@ -22,6 +23,7 @@ from benchmarks.slow_jobs.launch import data_name, launch, write_input
 from goco_mpi.errors import InputError, check_range
 
 DEFAULT_ROWS = 800_000
+FREEZING_JOBS = {"run", cases.GOSSIP}
 
 
 def measure(setup: Setup) -> Iterator[Row]:
@@ -29,14 +31,14 @@ def measure(setup: Setup) -> Iterator[Row]:
     check_range("--ranks", setup.n_ranks, 2, 1024)
     check_range("--rows", setup.n_rows, 1000, 1 << 40)
     for scenario in setup.scenarios:
-        if cases.parse(scenario)[0] == cases.FROZEN and "run" not in setup.jobs:
-            raise InputError("The scenario frozen needs --jobs run.")
+        if cases.parse(scenario)[0] == cases.FROZEN and not FREEZING_JOBS.intersection(setup.jobs):
+            raise InputError("The scenario frozen needs --jobs run or gossip.")
     known, seeds = cases.read(setup.results), setup.seeds or range(setup.repeats)
     wanted = dict.fromkeys(
         Case(job, data_name(setup, job), setup.n_ranks, scenario, seed, way)
         for job, seed, scenario in itertools.product(setup.jobs, seeds, setup.scenarios)
-        if job == "run" or scenario != cases.FROZEN
-        for way in cases.WAYS[:: -1 if seed % 2 else 1]  # so that neither is always the first
+        if job in FREEZING_JOBS or scenario != cases.FROZEN
+        for way in cases.ways_of(job)[:: -1 if seed % 2 else 1]  # so that neither is always the first
     )
     if known:
         print(f"The {len(known)} runs in {setup.results} are kept. Delete it if the code has changed.", file=sys.stderr)
@@ -48,7 +50,7 @@ def measure(setup: Setup) -> Iterator[Row]:
     yield from tables.rows(results)
     cases.check_same_model(results)
     drawing.draw(results, path := setup.figure or setup.results.with_suffix(".svg"))
-    print(f"\nAll runs of a workload give the same model. The figure is in {path}.")
+    print(f"\nAll runs of a workload give the same model, within the tolerance. The figure is in {path}.")
 
 
 def _run_on_last_core(setup: Setup, missing: Sequence[Case]) -> None:

@@ -10,6 +10,8 @@ from typing import NamedTuple
 from goco_mpi.errors import InputError, RunError
 
 GOCO, WAITING = WAYS = "goco", "waiting"
+GOSSIP, SUM = "gossip", "sum"
+"""The job of GOCO, and its third way: the solver of ``waiting`` with copies."""
 CALM, FROZEN = "calm", "frozen"
 TITLES = {
     "spread": "nodes spread from 1 to {:g}x",
@@ -20,17 +22,31 @@ TITLES = {
 PHASES = ("start", "loading", "rounds", "end")
 MAX_DIFFERENCE = 1e-6
 """Relative, between the losses of the two ways, which add other pieces."""
+MAX_DIFFERENCE_OF_GOSSIP = 2e-3
+"""Each way of that job may end with an error of about 0.1 % of the loss."""
+USUAL_GAP_S = 1.0
+"""Mean time between two stalls of a node."""
 
 
-def parse(scenario: str) -> tuple[str, float]:
-    """Return the kind of a scenario, and its slowness or the seconds of its stalls."""
+def ways_of(job: str) -> tuple[str, ...]:
+    """Return the ways in which a job is done."""
+    return (*WAYS, SUM) if job == GOSSIP else WAYS
+
+
+def parse(scenario: str) -> tuple[str, float, float]:
+    """Return the kind of a scenario, its slowness or the seconds of its stalls, and the mean time between these."""
     if scenario in (CALM, FROZEN):
-        return scenario, 1.0
-    kind, _, number = scenario.partition(":")
-    if kind in TITLES and number.replace(".", "", 1).isdecimal() and (float(number) >= 1.0 or kind == "stalls"):
-        return kind, float(number)
+        return scenario, 1.0, USUAL_GAP_S
+    kind, *numbers = scenario.split(":")
+    if kind in TITLES and all(number.replace(".", "", 1).isdecimal() for number in numbers):
+        match kind, list(map(float, numbers)):
+            case "stalls", [seconds, gap_s] if gap_s > 0.0:
+                return kind, seconds, gap_s
+            case _, [size] if size >= 1.0 or kind == "stalls":
+                return kind, size, USUAL_GAP_S
     raise InputError(
-        f"--scenarios must be calm, frozen, stalls:SECONDS, or one:X, half:X, spread:X with X >= 1. Got {scenario!r}."
+        "--scenarios must be calm, frozen, stalls:SECONDS, stalls:SECONDS:GAP, or one:X, half:X, spread:X with X >= 1. "
+        f"Got {scenario!r}."
     )
 
 
@@ -52,8 +68,9 @@ class Case(NamedTuple):
     @property
     def title(self) -> str:
         """The scenario in words."""
-        kind, size = parse(self.scenario)
-        return "one node frozen for good" if kind == FROZEN else TITLES.get(kind, CALM).format(size)
+        kind, size, gap_s = parse(self.scenario)
+        title = "one node frozen for good" if kind == FROZEN else TITLES.get(kind, CALM).format(size)
+        return title if gap_s == USUAL_GAP_S else f"{title} after {gap_s:g} s"
 
     @property
     def frozen_rank(self) -> int | None:
@@ -67,7 +84,7 @@ class Case(NamedTuple):
     @property
     def slowness(self) -> list[float]:
         """How many times as long each node takes."""
-        (kind, size), n, places = parse(self.scenario), self.n_ranks, self._places
+        (kind, size, _), n, places = parse(self.scenario), self.n_ranks, self._places
         if kind == "spread":
             return [1.0 + (size - 1.0) * place / (n - 1) for place in places]
         n_slow = {"one": 1, "half": n // 2}.get(kind, 0)
@@ -81,14 +98,19 @@ class Case(NamedTuple):
     @property
     def stall_s(self) -> float:
         """The length of a stall."""
-        kind, size = parse(self.scenario)
+        kind, size, _ = parse(self.scenario)
         return size if kind == "stalls" else 0.0
+
+    @property
+    def gap_s(self) -> float:
+        """The mean time between two stalls of a node."""
+        return parse(self.scenario)[2]
 
     @property
     def limit(self) -> float:
         """The least possible time relative to calm nodes: their speed over that of these nodes."""
         speed = sum(1.0 / own for rank, own in enumerate(self.slowness) if rank != self.frozen_rank)
-        return (1.0 + self.stall_s) * self.n_ranks / speed
+        return (1.0 + self.stall_s / self.gap_s) * self.n_ranks / speed
 
 
 class Result(NamedTuple):
@@ -143,14 +165,19 @@ def over_waiting(results: Results, case: Case) -> float:
 
 
 def check_same_model(results: Results) -> None:
-    """Raise a RunError unless all runs of a workload have the same loss, and those of one way the same bits."""
+    """Raise a RunError unless all runs of a workload have the same loss, and those of one way the same bits.
+
+    The bits of GOCO depend on its timing.
+    """
     losses, models = dict[str, float](), dict[tuple[str, str], str]()
     for case, result in results.items():
         if not result.model and (case.scenario, case.way) == (FROZEN, WAITING):
             continue
         loss = losses.setdefault(case.workload, result.loss)
         model = models.setdefault((case.workload, case.way), result.model)
-        if result.model != model or not math.isclose(result.loss, loss, rel_tol=MAX_DIFFERENCE):
+        has_same_bits = result.model == model or (case.job, case.way) == (GOSSIP, GOCO)
+        difference = MAX_DIFFERENCE_OF_GOSSIP if case.job == GOSSIP else MAX_DIFFERENCE
+        if not (has_same_bits and math.isclose(result.loss, loss, rel_tol=difference)):
             raise RunError(
                 f"The models differ: {case} has the checksum {result.model} and the loss {result.loss}, but earlier "
                 f"runs have {model} and {loss}."

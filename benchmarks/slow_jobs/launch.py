@@ -19,7 +19,7 @@ import numpy as np
 
 from benchmarks import workload_data
 from benchmarks.measuring import ROOT, Setup
-from benchmarks.slow_jobs.cases import FROZEN, NO_MODEL, PHASES, WAITING, Case, Result
+from benchmarks.slow_jobs.cases import FROZEN, GOSSIP, NO_MODEL, PHASES, WAITING, Case, Result
 from benchmarks.slow_jobs.pacer import Pacer
 from benchmarks.slow_jobs.rank import SUM_WAIT_S
 from goco_mpi.errors import RunError
@@ -61,8 +61,8 @@ def write_input(setup: Setup, job: str) -> Path:
     if job == "rows":
         path = source = _repeated(source, math.ceil(TABLES_PER_NODE * setup.n_ranks), path.parent)
     init = [sys.executable, "-m", "goco_mpi", "init", str(source), "--target", setup.target]
-    experiment = Path(f"{path}.toml")
-    experiment.write_text(setup.output(init))
+    experiment = Path(f"{path}.{job}.toml")
+    experiment.write_text(setup.output([*init, "--method", "goco"] if job == GOSSIP else init))
     return experiment
 
 
@@ -119,6 +119,6 @@ def _paced(command: list[str], pacer: Pacer, case: Case, limit_s: float) -> tupl
                 if launcher.poll() is not None or time.monotonic() > until_s:
                     raise RunError(f"The ranks did not start: {command}")
                 time.sleep(0.02)
-            return pacer.run(limit_s, case.stall_s, case.seed), launcher.wait(limit_s)
+            return pacer.run(limit_s, case.stall_s, case.seed, case.gap_s), launcher.wait(limit_s)
         finally:
             launcher.kill()  # stopped ranks would not handle SIGTERM; they end with their parent

@@ -25,7 +25,6 @@ from goco_mpi.errors import RunError
 SHORTEST_TURN_S = 1e-3
 """In processor time. A quarter of it is not worth another wait."""
 PROBE_EVERY_S, USUAL_PROBE_S, PROBE_LENGTH = 0.01, 5e-4, 20_000
-STALLS_PER_S = 1.0
 PR_SET_TIMERSLACK = 29
 SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}
 TIME_SLICE_NS = 100_000
@@ -52,7 +51,7 @@ class Pacer:
         """Return whether all nodes wait for their first turn."""
         return all(node.pid and "T" in _states(node.pid) for node in self._nodes)
 
-    def run(self, limit_s: float, stall_s: float = 0.0, seed: int = 0) -> float:
+    def run(self, limit_s: float, stall_s: float = 0.0, seed: int = 0, gap_s: float = 1.0) -> float:
         """Give turns until all processes have ended, and return the latest clock. The seed places the stalls.
 
         A node that sleeps for ever is left to its launcher.
@@ -60,7 +59,7 @@ class Pacer:
         _wake_on_time()
         living = dict(enumerate(self._nodes))
         draws = [random.Random(1000 * seed + rank) for rank in living]
-        next_stall_s = [own.expovariate(STALLS_PER_S) for own in draws]
+        next_stall_s = [own.expovariate(1.0 / gap_s) for own in draws]
         while living:
             rank, node = min(living.items(), key=lambda item: item[1].clock_s)
             if node.clock_s == math.inf:
@@ -71,7 +70,7 @@ class Pacer:
             if node.clock_s >= next_stall_s[rank]:
                 node.idle_s += stall_s
                 node.clock_s += stall_s
-                next_stall_s[rank] += stall_s + draws[rank].expovariate(STALLS_PER_S)
+                next_stall_s[rank] += stall_s + draws[rank].expovariate(1.0 / gap_s)
                 continue
             try:
                 self._give_turn(node)

@@ -16,7 +16,9 @@ from typing import Any
 from benchmarks.slow_jobs.node import become_node, nodes_in, pause
 
 N_FITS = 3
-OPTIONS = {"run": [], "rows": ["--set=data.max_categories=256"]}
+OPTIONS = {"run": [], "rows": ["--set=data.max_categories=256"], "gossip": []}
+IN_PLACE_OF_GOSSIP = "--set=method.kind=lbfgs"
+"""The exact solver keeps the rows, the penalty and the tolerance of GOCO."""
 SUM_WAIT_S = 20
 """A job without copies cannot end beside a frozen node. This limit shortens its hour of waiting."""
 
@@ -36,7 +38,7 @@ def _save_notes(folder: str, rank: int) -> None:
 
 
 def _prepare_sums(folder: str, rank: int, freezes: bool = False) -> None:
-    """Make goco_mpi assume a core for each rank, and note when its sums begin and end."""
+    """Make goco_mpi assume a core for each rank, and note when its sums begin."""
     from goco_mpi.mpi import launcher, polling
 
     n_ranks = len(nodes_in(folder))
@@ -50,8 +52,7 @@ def _prepare_sums(folder: str, rank: int, freezes: bool = False) -> None:
             _save_notes(folder, rank)
             time.sleep(math.inf)
         result = drive(driver, *arguments, **options)
-        notes.update(trained=time.perf_counter(), n_standby=driver.rules.sums.n_standby)
-        _save_notes(folder, rank)  # a job with a frozen rank ends by an abort
+        notes["n_standby"] = driver.rules.sums.n_standby
         return result
 
     drive = _replace(SumDriver, "drive", timed)
@@ -63,12 +64,18 @@ def run(folder: str, rank: int, waits: bool, arguments: list[str], frozen_rank: 
     os.environ["MPI4PY_RC_THREAD_LEVEL"] = "serialized"  # as the command, which finds MPI started here
     _prepare_sums(folder, rank, frozen_rank == str(rank))
     from goco_mpi.mpi.run import training
+    from goco_mpi.mpi.run.first_save import FirstSave
 
     def timed(*arguments: Any, **options: Any) -> Any:
         notes["started"] = time.perf_counter()
         return load(*arguments, **options)
 
-    load = _replace(training, "load", timed)
+    def note_end(save: FirstSave) -> None:
+        notes["trained"] = time.perf_counter()
+        _save_notes(folder, rank)  # a job with a frozen rank ends by an abort
+        end_rounds(save)
+
+    load, end_rounds = _replace(training, "load", timed), _replace(FirstSave, "note_end", note_end)
     sys.argv = ["goco", "run", *arguments, "--quiet", "--out", f"{folder}/run"]
     if waits:
         sys.argv.append("--set=placement.replication=1")
@@ -109,7 +116,8 @@ def main(folder: str, job: str, way: str, source: str, frozen_rank: str = "") ->
     rank = int(os.environ.get("PMI_RANK") or os.environ["PMIX_RANK"])
     try:
         if job in OPTIONS:
-            run(folder, rank, way == "waiting", [source, *OPTIONS[job]], frozen_rank)
+            of_way = [IN_PLACE_OF_GOSSIP] if job == "gossip" and way != "goco" else []
+            run(folder, rank, way == "waiting", [source, *OPTIONS[job], *of_way], frozen_rank)
         else:
             fit(folder, rank, way == "waiting", source)
     finally:

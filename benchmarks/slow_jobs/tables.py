@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from statistics import median
 
 from benchmarks.measuring import Row, figure
-from benchmarks.slow_jobs.cases import CALM, WAITING, Case, Result, Results, by_scenario, over_waiting
+from benchmarks.slow_jobs.cases import CALM, GOSSIP, SUM, WAITING, Case, Result, Results, by_scenario, over_waiting
 
 RATIO, STANDBY, LOADING, AFTER_START = "job / waiting", "pieces for others", "loading / calm", "after the start / calm"
 AIMS = {
@@ -22,6 +22,7 @@ AIMS = {
     ("rows", "half:3"): {RATIO: 0.75},
     ("rows", "spread:2"): {RATIO: 0.9},
     ("fit", CALM): {RATIO: 1.1},
+    (GOSSIP, "one:10"): {RATIO: 0.7},
 }
 
 
@@ -41,12 +42,14 @@ def _medians(results: Results, cases: Sequence[Case]) -> Row:
     def phases_of(runs: Sequence[Result]) -> str:
         return ", ".join(f"{median(run.phases[name] for run in runs):.2f}" for name in phases if runs[0].model)
 
+    with_copies = [results[other].seconds for case in cases if (other := case._replace(way=SUM)) in results]
     return {
         cases[0].workload: cases[0].title,
         "seeds": str(len(cases)),
         "limit": f"{cases[0].limit:.2f}",
         "seconds": f"{median(run.seconds for run in own):.2f}",
         "waiting": f"{median(run.seconds for run in waiting):.2f}",
+        **({"lbfgs with copies": f"{median(with_copies):.2f}"} if with_copies else {}),
         "model on disk": f"{median(run.saved_s for run in own):.2f}",
         RATIO: f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})",
         ", ".join(phases): phases_of(own),
