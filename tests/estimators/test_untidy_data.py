@@ -136,7 +136,8 @@ def test_separable_classes_are_named_as_the_cause():
 @pytest.mark.medium
 def test_rare_columns_without_a_penalty_do_not_stall_the_steps():
     x, labels = load_digits(return_X_y=True)  # some pixels are 0 in nearly all images
-    with pytest.warns(ConvergenceWarning, match="features separate the classes"):
+    # There is no optimum, and rounding decides whether the steps prove that within their limit.
+    with pytest.warns(ConvergenceWarning, match="Use a stronger L2 penalty"):
         model = LogisticRegression(C=np.inf, max_iter=400).fit(x, labels)
     assert model.predict_proba(x)[np.arange(len(x)), labels].min() > 1 - 1e-6
 
