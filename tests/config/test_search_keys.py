@@ -64,6 +64,33 @@ def test_init_with_another_method_writes_no_search(init, method):
     assert ("search" in tomllib.loads(init("logistic", "--method", method))["model"]) == (method == "lbfgs")
 
 
+@pytest.mark.variants(2)
+@pytest.mark.parametrize("method", ["goco", "dgd"])
+@pytest.mark.parametrize("kind", ["logistic", "least_squares"])
+def test_init_chooses_the_penalty_for_another_method(init, kind, method):
+    """The effects of the shops have the variance 0.09, beside noise of 1: a weight of about 10 is best."""
+    tables = tomllib.loads(init(kind, "--method", method))
+    jsonschema.validate(tables, json_schema())
+    assert tables["stop"] == {"sum_wait_s": 3600}
+    config = read_config("wide.toml")
+    assert config.model.l2 == tables["model"]["searched_l2"]
+    assert 2.0 < config.model.l2 * N_ROWS < (300.0 if config.data.standardize else 50.0)
+    assert recorded_config(to_dict(config)) == config
+    assert ("searched_l2" in init(kind, "--method", method, n_shops=2)) == ("search =" in init(kind, n_shops=2))
+
+
+@pytest.mark.parametrize("kind", ["logistic", "least_squares"])
+def test_any_other_penalty_replaces_the_chosen_one(init, kind):
+    text = init(kind, "--method", "goco")
+    Path("plain.toml").write_text(plain := re.sub(r"(?m)^searched_l2 = .*\n", "", text))
+    for settings in (["model.l2=0.0"], ["model.l2=0.5"], ["method.kind=lbfgs", "model.search=true"]):
+        assert read_config("wide.toml", settings) == read_config("plain.toml", settings)
+    for name, content in (("wide.toml", text), ("plain.toml", plain)):
+        Path(name).write_text(re.sub(r"(?m)^(# )?l2 = .*$", "l2 = 0.5", content))
+    assert read_config("wide.toml") == read_config("plain.toml")
+    assert read_config("wide.toml").model.l2 == 0.5
+
+
 def test_svmlight_files_are_wide_too(tmp_path):
     dump_svmlight_file(np.eye(80)[SHOP], SCORE > 0.0, source := str(tmp_path / "wide.svm"))
     found = look_at(DataConfig(source=source))

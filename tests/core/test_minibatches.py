@@ -7,6 +7,7 @@ from test_local_objective import N_WORKERS, RATES, SIZES, Case, RidgeOnAShard, c
 from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.minibatches import Batch
+from goco_mpi.core.piece_objective import PieceObjective
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
 
@@ -134,3 +135,14 @@ def test_batches_with_decreasing_steps_reach_the_optimum(kind):
     np.testing.assert_array_equal(same, x)
     _, equal = run({**method, "batch_size": 1000})
     np.testing.assert_array_equal(equal, y)
+
+
+@pytest.mark.parametrize("worker", range(N_WORKERS))
+def test_a_late_rank_has_the_same_gradients_from_separate_pieces(case, worker):
+    local, held = case.local_objective(worker), case.placed.shards_of(worker)
+    pieces = [case.pooled().chosen(case.rows_of([k])) for k in held]
+    late = PieceObjective(case.objective, local.sizes, local.weights, pieces.__getitem__, len(SIZES), None)
+    np.testing.assert_allclose(late.gradient(case.params), sum(case.terms(worker)), atol=1e-13)
+    found, expected = (Batch(3, seed=1).of(one, worker, 9) for one in (late, local))
+    assert found.n_rows == expected.n_rows
+    np.testing.assert_allclose(found.gradient(case.params), expected.gradient(case.params), atol=1e-13)

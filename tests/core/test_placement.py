@@ -220,3 +220,14 @@ def test_fractional_repetition_allows_fewer_shards_than_groups():
 def test_unknown_kind_is_rejected():
     with pytest.raises(InputError, match=r"placement.kind must be one of pairwise_balanced"):
         placement.build("striped", 4, 8, 2, seed=0)
+
+
+@given(st.integers(2, 6), st.integers(1, 4), st.integers(2, 8), st.booleans(), SEEDS)
+def test_copies_are_spread_over_equal_nodes_and_keep_their_numbers(n_nodes, per_node, per_worker, in_turn, seed):
+    n_workers = n_nodes * per_node
+    nodes = np.arange(n_workers) % n_nodes if in_turn else np.arange(n_workers) // per_node
+    before = placement.pairwise_balanced(n_workers, per_worker * n_workers, 2, seed)
+    after = placement.spread_over_nodes(before, nodes, seed)
+    np.testing.assert_array_equal(after.load, before.load)
+    assert [len(set(nodes[holders])) for holders in after.held.T] == [2] * after.n_shards
+    assert after.held.sum() == before.held.sum()

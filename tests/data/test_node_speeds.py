@@ -35,6 +35,15 @@ def test_a_difference_must_last(monkeypatch, seconds, slowness):
     assert own / other == slowness
 
 
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(("seconds", "slowness"), [([1.5, 1.5], 1.0), ([9, 1], 1.0), ([3, 9, 3, 4, 3, 3], 3.0)])
+def test_a_rough_timing_only_confirms_a_large_difference(monkeypatch, seconds, slowness):
+    remaining = iter(seconds)
+    monkeypatch.setattr(node_speeds, "_timings", lambda _, __, n: [(next(remaining),) * 2 for _ in range(n)])
+    _, (own, other) = node_speeds._times_of_all(BesideSteadyRank(), 0.01, is_rough=True)
+    assert own / other == slowness
+
+
 def test_all_threads_count(monkeypatch):
     """Each thread does the work once, in one second. They can only do so at the same time."""
     n_calls, clock = itertools.count(), [0.0]

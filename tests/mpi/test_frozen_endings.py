@@ -7,7 +7,7 @@ import time
 
 import numpy as np
 import pytest
-from frozen_jobs import HOST, LIMIT_S, Job
+from frozen_jobs import EXPERIMENT, HOST, LIMIT_S, Job
 
 import goco_mpi
 from goco_mpi.cli.main import main
@@ -41,9 +41,10 @@ def test_a_run_without_rank_0_has_the_bits_of_a_calm_one(start):
 
 
 @pytest.mark.medium
-@pytest.mark.variants(2)
+@pytest.mark.variants(3)
 @pytest.mark.parametrize(
-    ("entry", "rank", "moment"), [("lbfgs", 0, "parsing"), ("fit_file", 1, "parsing"), ("train", 2, "loading")]
+    ("entry", "rank", "moment"),
+    [("lbfgs", 0, "parsing"), ("fit_file", 1, "parsing"), ("train", 2, "loading"), ("goco", 1, "parsing")],
 )
 def test_a_job_ends_without_a_rank_that_froze_in_the_loading(start, entry, rank, moment):
     job = start(entry, rank, moment, n_ranks=3)
@@ -160,6 +161,16 @@ def test_loading_names_the_host_and_obeys_limits_and_requests(start, cause, monk
         assert job.wait() == 1
     assert f"rank 0 on {HOST} did not answer" in job.log
     assert end_file(job) == ["1", f"0 {HOST}"]
+
+
+@pytest.mark.medium
+def test_edition_4_limits_a_round_without_a_deadline(mpiexec, tmp_path, monkeypatch):
+    monkeypatch.setattr("frozen_jobs.EXPERIMENT", EXPERIMENT.replace("edition = 2", "edition = 4"))
+    keys = 'method = {kind = "allreduce"}\nstop = {sum_wait_s = 3}'
+    job = Job(mpiexec, tmp_path, "lbfgs", 1, "early", n_ranks=3, limit_s=None, keys=keys)
+    assert job.wait() == 1, job.log
+    assert "stop.sum_wait_s" in job.log
+    assert end_file(job) == ["1", f"1 {HOST}"]
 
 
 @pytest.mark.medium

@@ -66,6 +66,21 @@ def test_a_run_resumes_and_replays_on_other_hosts(session, monkeypatch, tmp_path
         assert replay(run).agrees
 
 
+@pytest.mark.mpi(min_size=4)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("edition", [3, 4])
+def test_gossip_has_its_copies_on_two_hosts_and_keeps_them(session, monkeypatch, tmp_path, edition):
+    out, holders = session.broadcast(tmp_path) / "out", []
+    tables = {"edition": edition, "data": {"shards": 24}, "method": {"kind": "goco"}, "checkpoint": {"every": 1}}
+    for rounds, host in ((2, session.rank % 2), (4, session.rank // 2)):
+        monkeypatch.setattr(MPI, "Get_processor_name", lambda host=host: f"node{host}")
+        goco_mpi.train(tables | {"rounds": rounds}, out=out, resume=True)
+        holders.append((run := read_run(out)).run["result"]["holders"])
+        assert replay(run).agrees
+    assert holders[0] == holders[1]
+    assert all(first % 2 != second % 2 for first, second in holders[0]) == (edition == 4)
+
+
 def test_a_checkpoint_without_nodes_keeps_its_placement(tmp_path):
     (path := tmp_path / "out.checkpoints" / "checkpoint-00000001").mkdir(parents=True)
     document = {"n_ranks": 6, "rounds": [1] * 6, "config": {"placement": {"replication": 2, "ranks_per_node": 1}}}

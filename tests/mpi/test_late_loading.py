@@ -265,3 +265,84 @@ def test_a_slow_first_read_makes_a_rank_late(session, monkeypatch, capsys):
     monkeypatch.setattr(load, "notify", print)
     np.testing.assert_array_equal(train(experiment).x, expected.x)
     assert ("slow to read: rank 1." in capsys.readouterr().out) == session.root
+
+
+# --- gossip ---
+
+GOSSIP = {"kind": "goco", "preconditioned": True, "average": True, "tolerance": 0.03}
+METHODS = {
+    "goco": GOSSIP,
+    "minibatches": GOSSIP | {"batch_size": 30},
+    "plain": {"kind": "goco", "learning_rate": 0.5, "tolerance": 0.03},
+    "exact": {"kind": "goco_exact"},
+}
+
+
+def gossip_on(table, method=GOSSIP, **keys):
+    """Return an experiment of gossip, and the loss at its optimum."""
+    experiment = table() | {"edition": 4, "model": {"kind": "logistic", "l2": 0.01, "refit": False}}
+    return experiment | {"rounds": 2000, "method": method, **keys}, train(experiment).fun
+
+
+@pytest.mark.variants(3)
+@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize(("rank", "moment"), [(0, "import"), (1, "parsing"), (0, "sending"), (1, "encoding")])
+def test_gossip_ends_without_a_stuck_rank(session, table, tmp_path, rank, moment, method):
+    experiment, lowest = gossip_on(table, METHODS[method])
+    with stuck(session, tmp_path, rank if session.size > 2 else 1, *MOMENTS[moment]):
+        found = train(experiment)
+    assert lowest - 1e-9 <= found.fun <= 1.01 * lowest
+
+
+@pytest.mark.medium
+@pytest.mark.variants(2)
+@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize("slow", [0, 1])
+def test_a_late_rank_parses_nothing_and_joins_the_gossip(session, table, tmp_path, monkeypatch, slow, method):
+    (experiment, lowest), out = gossip_on(table, METHODS[method]), session.comm.bcast(tmp_path) / "run"
+    experiment["record"] = {"every": 50}
+    slow_processor(monkeypatch, session, slow)
+    if session.rank == slow:
+        monkeypatch.delattr(readers, "_reader")
+
+    def after_round(round_, x):  # the others stand still until the late rank has taken a round
+        if session.rank == slow and not joined:
+            joined.extend(comm.isend(None, rank) for rank in range(session.size) if rank != slow)
+        elif session.rank != slow and round_ >= 3 and not joined:
+            joined.append(comm.recv(source=slow))
+
+    comm, joined = session.comm.plain, []
+    found = train(experiment, out=out, callback=after_round)
+    monkeypatch.undo()
+    assert lowest - 1e-9 <= found.fun <= 1.01 * lowest
+    if session.root:
+        assert main(["replay", str(out)]) == main(["report", str(out)]) == 0
+
+
+@pytest.mark.medium
+def test_gossip_resumes_without_a_stuck_rank(session, table, tmp_path, monkeypatch):
+    monkeypatch.setattr(same_data, "stamp_of_files", lambda _: None)
+    experiment, lowest = gossip_on(table, GOSSIP | {"learning_rate": 0.2}, checkpoint={"every": 1})
+    out, rounds = session.comm.bcast(tmp_path) / "out", []
+    assert not train(experiment | {"rounds": 4}, out=out).success
+    with stuck(session, tmp_path, 1, same_data, "_test_parts"):
+        found = train(experiment, out=out, resume=True, callback=lambda round_, x: rounds.append(round_))
+    assert lowest - 1e-9 <= found.fun <= 1.01 * lowest
+    assert 1 not in rounds
+
+
+@pytest.mark.mpi(min_size=3)
+@pytest.mark.variants("all")
+@pytest.mark.parametrize(
+    "keys",
+    [
+        pytest.param({"topology": {"kind": "star"}}, id="it joins the graph"),
+        pytest.param({"placement": {"replication": 1}}, id="it has the only copies"),
+        pytest.param({"method": GOSSIP | {"rates": "stated"}}, id="nobody takes over"),
+    ],
+)
+def test_a_rank_that_gossip_needs_is_never_late(session, table, monkeypatch, keys):
+    experiment, _ = gossip_on(table, rounds=3, **keys)
+    slow_processor(monkeypatch, session, 0)
+    monkeypatch.setattr(TimelyRanks, "bypass", None)
+    assert train(experiment).nit == 3

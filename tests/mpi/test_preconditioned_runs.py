@@ -34,6 +34,26 @@ def test_a_run_ends_as_its_simulation(session):
         assert_ends_as_simulated(outcome, simulate_experiment(config, session.size))
 
 
+@pytest.mark.mpi(min_size=1)
+def test_two_sums_judge_a_run_as_its_simulation(session, monkeypatch):
+    monkeypatch.setattr("goco_mpi.config.layout.MIN_ROWS_WITHOUT_PROOF", 0)
+    monkeypatch.delattr("goco_mpi.mpi.run.remaining_error.assessed")
+    config = parse_config(SCRIPTED | {"edition": 4, "rounds": 3})
+    outcome = train_experiment(session, config, Control())
+    if outcome is not None:
+        expected = simulate_experiment(config, session.size)
+        assert outcome.remaining_error == pytest.approx(expected.remaining_error, rel=1e-5, abs=1e-9)
+        assert outcome.converged == expected.converged
+
+
+@pytest.mark.mpi(min_size=1)
+def test_the_seconds_of_the_job_include_the_time_before_the_rounds(session):
+    published = []
+    control = Control(publish=published.append, began_s=time.perf_counter() - 1000.0)
+    train_experiment(session, parse_config(SCRIPTED), control)
+    assert not session.root or published[0].job_s > 1000.0 + published[0].wall_s
+
+
 @pytest.mark.medium
 @pytest.mark.mpi(min_size=2)
 @pytest.mark.parametrize("momentum", [0.0, 0.7])

@@ -103,6 +103,14 @@ def test_slow_ranks_without_copies_only_delay_the_end(slow):
     assert all(rank.end for rank in ranks)
 
 
+def test_a_rank_that_wakes_after_the_end_computes_no_loss():
+    ranks = run(4, 2, lambda rank, round_: rank == 3 and round_ >= 20)
+    late, n_points = ranks[3], len(ranks[3].points)
+    assert any(kind == MEAN for _, kind in late.inbox)
+    late.step(ranks[0].end)
+    assert (late.end, len(late.points)) == (ranks[0].end, n_points)
+
+
 def test_a_standstill_before_the_take_over_ends_no_run():
     ranks = run(2, 2, lambda rank, _: rank == 1, error=lambda round_: 1.0 if round_ < 35 else 1 / round_)
     assert ranks[0].end > CALM_END / 1.22

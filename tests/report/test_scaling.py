@@ -29,6 +29,7 @@ def write(
     environment = {"n_ranks": n_ranks, "simulated": True} if simulated else {"n_ranks": n_ranks}
     optimum = changes.pop("optimum", True)
     result = {"wall_s": time_s, "stopped_by": changes.pop("stopped_by", "rounds")}
+    result |= changes.pop("result", {})
     environment |= changes.pop("environment", {})
     given = parse_config({**tables, "model": {"kind": "least_squares"}, **changes})
     config = to_dict(with_ranks(with_hosts(given, "a" * n_ranks), n_ranks))  # as a run on one machine records it
@@ -87,6 +88,22 @@ def test_time_ends_at_remaining_error_if_it_is_known(tmp_path: Path) -> None:
     study = read_study([tmp_path], 0.1)
     assert study.gap is None
     assert values(study, "time_s") == {"lbfgs": [8.0, 4.0, 3.0, math.inf]}
+
+
+def test_only_whole_jobs_are_called_so(tmp_path, capsys):
+    def printed():
+        assert main(["report", "--scaling", str(tmp_path)]) == 0
+        return " ".join(capsys.readouterr().out.split())
+
+    for n_ranks, rounds_s in ((1, 8.0), (2, 4.0)):
+        write(tmp_path / str(n_ranks), n_ranks, rounds_s, optimum=False, result={"job_s": rounds_s + 2.0})
+    assert values(read_study([tmp_path], 0.1), "time_s") == {"lbfgs": [10.0, 6.0]}
+    assert "time of the whole job" in (text := printed())
+    assert "leave out" not in text
+    write(tmp_path / "4", 4, 2.0, optimum=False)  # as by an earlier release
+    assert values(read_study([tmp_path], 0.1), "time_s") == {"lbfgs": [8.0, 4.0, 2.0]}
+    assert "time of all rounds" in (text := printed())
+    assert "The times leave out the start of the job, the loading and the evaluation." in text
 
 
 def test_time_is_the_median_over_repeated_runs(tmp_path: Path) -> None:

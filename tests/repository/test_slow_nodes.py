@@ -85,7 +85,8 @@ def test_five_seeds_slow_five_nodes_and_rank_0_too():
     assert CASE._replace(scenario="spread:8").slowness == [5, 6, 7, 8, 1, 2, 3, 4]
     assert [CASE._replace(scenario="frozen", seed=seed).frozen_rank for seed in (0, 4)] == [4, 0]
     assert CASE.limit == pytest.approx(8 / (7 + 1 / 3))
-    for scenario in ("one", "one:0.5", "two:3", "one:nan", "stalls:-1"):
+    assert CASE._replace(scenario="stalls:0.03:0.07").limit == pytest.approx(1 / 0.7)
+    for scenario in ("one", "one:0.5", "two:3", "one:nan", "stalls:-1", "stalls:1:0", "one:2:1"):
         with pytest.raises(InputError, match="--scenarios must be"):
             cases.parse(scenario)
 
@@ -137,6 +138,22 @@ def test_other_bits_or_another_loss_are_an_error():
     for case, result in (({"seed": 1}, {"model": "b"}), ({"way": "waiting"}, {"loss": 0.50001})):
         with pytest.raises(RunError, match="The models differ"):
             cases.check_same_model({CASE: first, CASE._replace(**case): first._replace(**result)})
+
+
+def test_gossip_may_have_other_bits_but_no_far_loss():
+    case, first = CASE._replace(job="gossip"), Result(1.0, {}, 0, 0.5, "a")
+    cases.check_same_model({case: first, case._replace(seed=1): first._replace(model="b", loss=0.5001)})
+    with pytest.raises(RunError, match="The models differ"):
+        cases.check_same_model({case: first, case._replace(way="waiting"): first._replace(loss=0.51)})
+
+
+@pytest.mark.release
+def test_gossip_is_measured_beside_both_exact_ways(mpiexec, tmp_path):
+    pytest.importorskip("polars")
+    setup = Setup(tuple(mpiexec), n_ranks=3, repeats=1, n_rows=3000, jobs=("gossip",), scenarios=("one:3",))
+    (row,) = slow_nodes.measure(dataclasses.replace(setup, folder=tmp_path, results=tmp_path / "runs.jsonl"))
+    assert {case.way for case in cases.read(tmp_path / "runs.jsonl")} == {"goco", "sum", "waiting"}
+    assert float(row["lbfgs with copies"]) > 0.0
 
 
 @pytest.mark.release
