@@ -111,7 +111,7 @@ def _time_nodes(
             memory = [MEMORY_FOR_PIECES * own for own in rank_bytes(timely.gather)]
         return dict(zip(timely.on_time, map(Node, alone_s, together_s, memory), strict=True)), job
 
-    timed, own = ranks.without_late(time_on, lambda late: not equal.lost(set(late)))
+    timed, own = ranks.without_late(time_on, lambda late: not equal.lost(set(late)), ends_in_gather=True)
     found = timed.from_root(lambda: own) if timed.late else own
     assert found is not None  # only a late rank has no result of its own
     ranks.timed_nodes = found[0]

@@ -48,7 +48,8 @@ def leave_out_idle_ranks(ranks: Ranks) -> None:
 
 def leave_out_slow_readers(ranks: Ranks, source: Source) -> None:
     """Go on without the ranks that read an open source slowly. Collective."""
-    if not source.on_root and any(ranks.can_spare([rank]) for rank in range(ranks.size)):
+    has_times = bool(source.reading_s) or source.cuts is None  # whole blocks allow no small probe
+    if has_times and not source.on_root and any(ranks.can_spare([rank]) for rank in range(ranks.size)):
         seconds = source.reading_s or ranks.gather_or_raise(lambda: _probe(source, ranks))
         if slow := slow_ranks(seconds, ranks.can_spare, SLOW_READING, MIN_DELAY_S):
             ranks.bypass(slow)
@@ -82,9 +83,9 @@ def slow_ranks(
 
 
 def _probe(source: Source, group: Ranks) -> float:
-    """Estimate the time for this rank's part from some rows; 0 if it is small, or in whole blocks."""
+    """Estimate the time for this rank's part from some rows; 0 if it is small."""
     part, n_rows = group.local_slice(source.n_samples), int(PROBED_PART * source.n_samples / group.size)
-    if n_rows * source.row_bytes < MIN_PROBE_BYTES or source.cuts is not None:
+    if n_rows * source.row_bytes < MIN_PROBE_BYTES:
         return 0.0
     began_s = time.perf_counter()
     read_features(source, [slice(part.start, part.start + n_rows)], intercept=False)

@@ -278,12 +278,16 @@ class Session(Ranks):
         return part(0)
 
     def without_late(
-        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool], root_reads: bool = False
+        self,
+        action: Callable[[Ranks], T],
+        can_spare: Callable[[Collection[int]], bool],
+        root_reads: bool = False,
+        ends_in_gather: bool = False,
     ) -> tuple[Ranks, T | None]:
         """See `Ranks`."""
         timely = TimelyRanks(self, can_spare, work=Work.LOADING_BY_ROOT if root_reads else Work.LOADING)
         with self.members.in_rounds():  # a late rank may hang in a file, while its thread answers
-            result = timely.attempt(action)
+            result = timely.attempt(action, ends_in_gather)
         return AnsweringRanks(self, can_spare, timely.late), result
 
     def share_tasks(self, holders: Sequence[Sequence[int]], do: Callable[[int], T]) -> dict[int, T]:

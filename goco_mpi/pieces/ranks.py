@@ -132,11 +132,16 @@ class Ranks:
     # --- work without late ranks ---
 
     def without_late(
-        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool], root_reads: bool = False
+        self,
+        action: Callable[[Ranks], T],
+        can_spare: Callable[[Collection[int]], bool],
+        root_reads: bool = False,
+        ends_in_gather: bool = False,
     ) -> tuple[Ranks, T | None]:
         """Run a collective action, and again without ranks that hold it up, if it ``can_spare`` them. Collective.
 
-        If only the ``root_reads``, it does not count as slow.
+        If only the ``root_reads``, it does not count as slow. Say if it ``ends_in_gather`` and cannot fail, to save a
+        step.
 
         Returns
         -------

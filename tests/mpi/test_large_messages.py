@@ -43,7 +43,8 @@ def test_no_rank_allocates_the_parameters_of_all(session, monkeypatch, equal):
 
     monkeypatch.setattr(stacked_params, "STACKED_BYTES", 100)
     rows = [np.arange(50.0) + (0 if equal else rank) for rank in range(session.size)]
-    stacked = stacked_params.stack(session, rows[session.rank], equal, None)
+    stacked, ranks = stacked_params.stack(session, rows[session.rank], session.rank, equal, None)
+    assert ranks == list(range(session.size)) * session.root
     np.testing.assert_equal(stacked, np.array(rows) if session.root else None)
     if session.root:
         assert np.shares_memory(stacked[-1], rows[0]) if equal else isinstance(stacked.base, np.memmap)

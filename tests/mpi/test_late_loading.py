@@ -213,7 +213,7 @@ def test_the_others_parse_the_blocks_of_a_slow_reader_again(session, table, monk
     parsed, groups = [], []
     monkeypatch.setattr(TableSource, "parse", lambda *given: (parsed.append(given[1]), parse(*given))[1])
     monkeypatch.setattr(TableSource, "receive", lambda *given: (groups.append(given[2].size), receive(*given))[1])
-    monkeypatch.setattr(slow_readers, "_probe", lambda source, group: 100.0 if group.rank == 1 else 1.0)
+    unequal_nodes.pretend_slow_reader(monkeypatch, 1)
     assert train(experiment).success
     assert groups == [session.size - 1] * (session.rank != 1)
     of_ranks = session.gather(parsed)

@@ -685,7 +685,8 @@ def test_a_late_rank_does_not_change_recorded_losses(session: Session) -> None:
     snapshots = snapshots_of_rounds(2 if is_late else 5, every=1)
     snapshots.replace_last(5, rank_in(5, 50, 5.0))
     local = SimpleNamespace(loss=lambda x: float(x @ x) / session.size, test_scores=lambda x: None)
-    found = evaluate.history(session, local, snapshots, equal=True)  # type: ignore[arg-type]
+    found, last = evaluate.history(session, local, snapshots, equal=True)  # type: ignore[arg-type]
+    assert last.tolist() == [5.0, 5.0]
     assert [row["loss"] for row in found] == pytest.approx([2.0 * x * x for x in range(6)])
     assert {row["consensus_distance"] for row in found} == {0.0}
 

@@ -2,12 +2,13 @@
 
 import numpy as np
 import pytest
+import unequal_nodes
 from claim_tables import KEYS, claims, expected_counts
 from resumption import common_directory
 
 from goco_mpi import PoissonRegressor, load_model, train
 from goco_mpi.cli.main import main
-from goco_mpi.data import readers, slow_readers
+from goco_mpi.data import readers
 from goco_mpi.errors import InputError
 
 TABLE = claims()
@@ -20,7 +21,7 @@ def test_a_run_with_exposures_reaches_the_optimum(session, monkeypatch, reading)
     if reading != "on_root":
         monkeypatch.setattr(readers, "SMALL_BYTES", 0)
     if reading == "late":
-        monkeypatch.setattr(slow_readers, "_probe", lambda _, group: 1 + 99 * (group.rank == 1))
+        unequal_nodes.pretend_slow_reader(monkeypatch, 1)
     with common_directory(session) as directory:
         path, run = directory / "t.csv", directory / "run"
         session.from_root(lambda: TABLE.to_csv(path, index=False))

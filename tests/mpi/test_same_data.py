@@ -9,10 +9,11 @@ import msgspec
 import numpy as np
 import pytest
 import scipy.sparse as sp
+import unequal_nodes
 
 from goco_mpi import train
 from goco_mpi.cli.main import main
-from goco_mpi.data import readers, slow_readers, standardize
+from goco_mpi.data import readers, standardize
 from goco_mpi.data.files import text_files
 from goco_mpi.data.tables.encoding import Encoding
 from goco_mpi.errors import InputError
@@ -84,7 +85,7 @@ def test_every_row_counts_whichever_rank_reads_it(session, folder, monkeypatch):
     expected = resume(folder, data, 2).x  # rank 0 alone reads
     monkeypatch.setattr(readers, "SMALL_BYTES", 0)
     for slow in (None, 0, session.size - 1):
-        monkeypatch.setattr(slow_readers, "_probe", lambda _, group, slow=slow: 1 + 99 * (group.rank == slow))
+        unequal_nodes.pretend_slow_reader(monkeypatch, slow)
         session.from_root(lambda: write("csv", folder))
         np.testing.assert_array_equal(resume(folder, data, 2).x, expected)
         for row in (0, 1, 2, 147, 148, 149)[slow is None :: 2]:

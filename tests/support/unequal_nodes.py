@@ -20,6 +20,16 @@ def pretend(slowness, rows_dominate=False, patch=setattr):
     patch(node_speeds, "dealt", dealt_as_large if rows_dominate else dealt)
 
 
+def pretend_slow_reader(monkeypatch, slow):
+    """Let a rank take a hundred times as long in the first pass over a table, unless it has been left out."""
+    from goco_mpi.data.readers.tables import TableSource
+
+    def reading_s(source):
+        return [100.0 if rank == slow else 1.0 for rank in source._group.on_time]
+
+    monkeypatch.setattr(TableSource, "reading_s", property(reading_s, lambda *_: None))
+
+
 def drawn(seed, n_ranks):
     """Return the slowness of each rank, and whether rows dominate. A fifth of the jobs have equal nodes."""
     rng = np.random.default_rng([1, *np.atleast_1d(seed)])

@@ -31,7 +31,7 @@ def history(
     equal: bool = False,
     recomputes: bool = False,
     with_rank_loss: bool = False,
-) -> list[dict[str, Any]]:
+) -> tuple[list[dict[str, Any]], Array]:
     """Evaluate the mean of the parameters at every recorded round. Collective.
 
     Known ``losses`` by round, the same on every rank, are only computed again if the call ``recomputes`` them.
@@ -40,8 +40,10 @@ def history(
 
     Returns
     -------
-    list of dict
+    rows : list of dict
         Rows of ``history.csv`` in order of rounds, the same on every rank.
+    mean : ndarray of shape (n_params,)
+        The parameters of the last row.
     """
     comm, size = session.comm, session.comm.Get_size()
     rounds, median_times, newest, counted = _align(comm, snapshots, equal)
@@ -53,7 +55,7 @@ def history(
     if snapshots.keeps_params:
         means = _means(session, params, counts, n_counted)
     else:  # all ranks have the first and the last parameters
-        means = ((row, params[row], 0.0) for row in {0, len(rounds) - 1})
+        means = ((row, params[row], 0.0) for row in sorted({0, len(rounds) - 1}))
     for row, mean, squares in means:
         loss = local.loss(mean) if recomputes or np.isnan(known[row]) else known[row]
         totals[row, :4] = loss, squares, *(local.test_scores(mean) or (0.0, 0.0))
@@ -62,7 +64,7 @@ def history(
     for row in range(len(rounds)) if with_rank_loss and not equal else ():
         parts = [local.loss(broadcast(comm, params[row], rank)) for rank in np.flatnonzero(counted[:, row]).tolist()]
         medians[rounds[row]] = np.median(comm.allreduce(np.array(parts)))
-    return [
+    rows = [
         {
             "round": int(round_),
             "wall_s": float(time_s),
@@ -78,6 +80,7 @@ def history(
         )
         if snapshots.keeps_params or not np.isnan(loss) or round_ in (rounds[0], rounds[-1])
     ]
+    return rows, mean.copy()
 
 
 def _align(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 from pathlib import Path
+from typing import TypeVar
 
 import numpy as np
 
@@ -13,27 +14,32 @@ from goco_mpi.mpi.large_messages import one_by_one
 from goco_mpi.mpi.session import Session
 from goco_mpi.record.outcome import STACKED_BYTES
 
+T = TypeVar("T")
 
-def stack(session: Session, params: Array, equal: bool, directory: Path | None, one_row: bool = False) -> Array | None:
-    """Return the parameters of all ranks on `Session.root`, shape (n_ranks, n_params). Collective.
+
+def stack(
+    session: Session, params: Array, facts: T, equal: bool, directory: Path | None, one_row: bool = False
+) -> tuple[Array | None, list[T]]:
+    """Return the parameters of all ranks on `Session.root`, shape (n_ranks, n_params), and their facts. Collective.
 
     A large result repeats one read-only row if all ranks have ``equal`` parameters. Otherwise it is mapped from a file
     without a name in ``directory``, by default in that for temporary files. With ``one_row`` it has only the root's.
     """
-    if one_row:
-        return np.array([params]) if session.root else None
     shape = session.comm.Get_size(), params.size
     is_large = shape[0] * params.nbytes > STACKED_BYTES
-    stacked = None
-    if session.root and equal:
+    stacked, of_ranks = None, []
+    if session.root and one_row:
+        stacked = np.array([params])
+    elif session.root and equal:
         stacked = np.broadcast_to(params, shape) if is_large else np.tile(params, (shape[0], 1))
     elif session.root:
         stacked = _on_disk(shape, directory) if is_large else np.empty(shape)
-    if not equal:
-        for rank, row in enumerate(one_by_one(session.comm, params)):
-            assert stacked is not None  # only the root receives rows
+    for rank, (row, own) in enumerate(one_by_one(session.comm, (None if equal or one_row else params, facts))):
+        assert stacked is not None  # only the root receives rows
+        if row is not None:
             stacked[rank] = row
-    return stacked
+        of_ranks.append(own)
+    return stacked, of_ranks
 
 
 def writable(stacked: Array, out: Path | None) -> Array:

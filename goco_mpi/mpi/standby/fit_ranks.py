@@ -94,10 +94,14 @@ class FitRanks(Session):
             raise
 
     def without_late(
-        self, action: Callable[[Ranks], T], can_spare: Callable[[Collection[int]], bool], root_reads: bool = False
+        self,
+        action: Callable[[Ranks], T],
+        can_spare: Callable[[Collection[int]], bool],
+        root_reads: bool = False,
+        ends_in_gather: bool = False,
     ) -> tuple[Ranks, T | None]:
         """See `Ranks`. The next sum does not wait for the late ranks either."""
-        ranks, result = super().without_late(action, can_spare, root_reads)
+        ranks, result = super().without_late(action, can_spare, root_reads, ends_in_gather)
         self.driver.rules.sums.expect_late(ranks.late)
         return ranks, result
 
