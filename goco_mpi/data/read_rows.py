@@ -208,5 +208,8 @@ class _SparseResult:
             indptr = indptr.astype(np.int32)
         arrays = np.frombuffer(self._data, self._dtype), np.frombuffer(self._indices, np.int32), indptr
         matrix = sp.csr_array(arrays, shape=(self.n_rows, self._n_columns))
-        ascending = bool((np.diff(self._positions) == 1).all())
-        return matrix if ascending else matrix[np.argsort(self._positions)]
+        if (np.diff(self._positions) == 1).all():
+            return matrix
+        order = np.empty_like(self._positions)
+        order[self._positions] = np.arange(self.n_rows)
+        return matrix[order]

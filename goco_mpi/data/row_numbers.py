@@ -63,9 +63,11 @@ def _looked_up(
 ) -> NDArray[Any]:
     """Return some entries of an array that is made in spans, which begin at these positions."""
     found = np.empty(count(wanted), dtype)
+    order: Rows = slice(0, len(found))
     if isinstance(wanted, slice):
-        order: Rows = slice(0, len(found))
         ends = (firsts - wanted.start).clip(0, len(found))
+    elif (wanted[:-1] <= wanted[1:]).all():
+        ends = np.searchsorted(wanted, firsts)
     else:
         order = np.argsort(wanted, kind="stable")
         ends = np.searchsorted(wanted, firsts, sorter=order)
