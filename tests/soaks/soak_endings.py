@@ -31,7 +31,7 @@ def drawn(seed, entries):
     pause_s = rng.choice([0.0, round(rng.uniform(0.1, LIMIT_S + 3.0), 2)], p=[0.4, 0.6])
     entry, rank = str(rng.choice(entries)), int(rng.integers(n_ranks))
     n_calls = int(5000 ** rng.random())
-    loads_without_it = entry in ("lbfgs", "train") or (entry == "fit_file" and rank > 0)
+    loads_without_it = entry in (*COMMANDS, "train") or (entry == "fit_file" and rank > 0)
     moment = "parsing" if loads_without_it and rng.random() < 0.5 else moment
     return entry, n_ranks, rank, moment, n_calls, float(pause_s)
 
