@@ -1,7 +1,7 @@
 """Compare the first model of GOCO on real tables with that of the default method, which does not refit.
 
 ``python tests/checks/gossip_models.py [SEED]`` draws the tables of ``first_models.py``. It runs the experiments that
-``goco init`` writes on 8 ranks, and prints the loss of GOCO on new rows over that of the default method.
+``goco init`` writes, GOCO on 8 ranks, and prints the loss of GOCO on new rows over that of the default method.
 """
 
 from __future__ import annotations
@@ -36,7 +36,8 @@ def trained(x: Any, y: Any, method: str) -> tuple[Any, dict[str, Any]]:
         kind = "logistic" if y.dtype == int else "least_squares"
         experiment = output(*GOCO, "init", "rows.parquet", "--target", "y", "--model", kind, "--method", method)
         Path(folder, "e.toml").write_bytes(experiment)
-        output(MPIEXEC, "-n", N_RANKS, *GOCO, "run", "e.toml", "--out", "run", "--set", "model.refit=false")
+        n_ranks = N_RANKS if method == "goco" else 1  # the model of the default method does not depend on it
+        output(MPIEXEC, "-n", n_ranks, *GOCO, "run", "e.toml", "--out", "run", "--set", "model.refit=false")
         return goco_mpi.load_model(f"{folder}/run"), json.loads(Path(folder, "run", "run.json").read_text())["result"]
 
 

@@ -1,9 +1,12 @@
 """The slow ranks in the record of a run on MPI."""
 
+from types import SimpleNamespace
+
 import pytest
 from mpi4py import MPI
 
 from goco_mpi import train
+from goco_mpi.mpi.run.gossip.gossip_engine import GossipEngine
 from goco_mpi.record import slow_ranks
 
 
@@ -29,3 +32,13 @@ def test_a_resumed_run_names_its_slow_rank_0(method, tmp_path, monkeypatch):
         assert (first["rank"], first["host"]) == (0, MPI.Get_processor_name())
         assert first["pieces_by_others"] == (20 - 12 if method == "lbfgs" else None)
         assert slow_ranks.slow_text(record).startswith("Slow since the run was resumed: rank")
+
+
+@pytest.mark.parametrize(("later", "seconds"), [([], {}), ([(1.0, 0.1, False)], {1.0: 0.1})])
+def test_the_first_gradient_of_gossip_gives_no_slowness(later, seconds):
+    engine = SimpleNamespace(
+        session=SimpleNamespace(rank=0, host="node", share_cores=False),
+        rank=SimpleNamespace(gradient_times=[(1.0, 2.0, True), *later], n_finished=1),
+        problem=SimpleNamespace(local=SimpleNamespace(n_rows=10, load=80.0)),
+    )
+    assert GossipEngine.pace(engine).seconds == seconds

@@ -192,8 +192,9 @@ class GossipEngine(Engine):
     def pace(self) -> Pace:
         """See `Engine`."""
         session, rank, local, by_work = self.session, self.rank, self.problem.local, defaultdict(list)
-        is_cut = 2 * sum(is_done for *_, is_done in rank.gradient_times) < len(rank.gradient_times)
-        for work, seconds, is_done in rank.gradient_times:
+        timed = list(rank.gradient_times)[1:]  # the first one prepares the rows, and can take twenty times as long
+        is_cut = 2 * sum(is_done for *_, is_done in timed) < len(timed)
+        for work, seconds, is_done in timed:
             if is_done or is_cut:
                 by_work[work].append(seconds)
         medians = {work: middle(times) for work, times in by_work.items()}
