@@ -61,7 +61,9 @@ def print_result(out: Path) -> None:
     if result.get("converged") is False and (estimate := result.get("estimated_suboptimality")) is not None:
         error = estimate * (result.get("loss_reference", 0.0) - result["loss"]) / ((1.0 - estimate) or 1.0)
         if error > estimate * result["loss"] > 0.0:  # the tolerance is relative to the smaller of the two
-            facts.append(f"which is {100 * error / result['loss']:.2g} % of the loss")
+            from goco_mpi.report.curves import percent
+
+            facts.append(f"which is {percent(error / result['loss'])} of the loss")
     if (score := score_text(config, result["test_score"])) is not None:
         baseline = score_number(config, result.get("test_baseline"))
         constant = "a constant rate" if config["data"].get("exposure") else "a constant"
