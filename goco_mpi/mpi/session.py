@@ -229,7 +229,8 @@ class Session(Ranks):
 
     def barrier(self) -> None:
         """See `Ranks`."""
-        self.members.barrier()
+        with self._needing_all():
+            self.members.barrier()
 
     def together(self, action: Callable[[], T], save: Callable[[], None] | None = None) -> T:
         """See `Ranks`."""
@@ -250,15 +251,26 @@ class Session(Ranks):
         """Mark a collective call that a rank may miss by its end. Only the session of fits outlasts their calls."""
         return contextlib.nullcontext()
 
+    def _needing_all(self) -> AbstractContextManager[None]:
+        """Guard a collective call at which ranks may arrive far apart."""
+        return contextlib.nullcontext()
+
+    def from_root(self, action: Callable[[], T], any_error: bool = False) -> T:
+        """See `Ranks`."""
+        with self._needing_all():
+            return super().from_root(action, any_error)
+
     def gather(self, part: T) -> list[T]:
         """See `Ranks`."""
-        parts = large_messages.all_values(self.comm, part)
+        with self._needing_all():
+            parts = large_messages.all_values(self.comm, part)
         self.members.unseen.clear()
         return parts
 
     def gather_on_root(self, part: T) -> list[T]:
         """See `Ranks`."""
-        return list(large_messages.one_by_one(self.comm, part))
+        with self._needing_all():
+            return list(large_messages.one_by_one(self.comm, part))
 
     def broadcast(self, value: T, root: int = 0) -> T:
         """See `Ranks`."""
@@ -266,7 +278,7 @@ class Session(Ranks):
 
     def exchange(self, parts: Mapping[int, T]) -> dict[int, T]:
         """See `Ranks`."""
-        with answers.turn(False):
+        with self._needing_all(), answers.turn(False):
             return large_messages.exchange(self.comm, parts)
 
     def scatter(self, part: Callable[[int], T]) -> T:

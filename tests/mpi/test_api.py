@@ -463,7 +463,7 @@ def test_errors_in_the_setup_are_raised_on_all_ranks(
     def no_exchange(*given: Any) -> None:
         raise AssertionError("it would post receives that nothing ends")
 
-    monkeypatch.setattr(gossip_engine, "_open_transport", no_exchange)
+    monkeypatch.setattr(gossip_engine, "connect_gossip", no_exchange)
     monkeypatch.setattr(MPI, "Query_thread", lambda: MPI.THREAD_FUNNELED)
     with pytest.raises(InputError, match="progress_thread = true needs MPI with the thread level") as raised:
         minimize(

@@ -250,6 +250,7 @@ class Members:
             waiting, n_tests = self.waiting(), 0
             while not condition():
                 self.check_losses()
+                self.check_calls()
                 waiting.check()
                 n_tests += 1
                 if waiting.waited_s > SUSPECT_S and self._rules.silent(SUSPECT_S):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import AbstractContextManager
 from typing import TypeVar
 
 from goco_mpi.compute import threads
@@ -118,14 +119,11 @@ class FitRanks(Session):
             self.end_job(error)
             raise
 
-    def barrier(self) -> None:
-        """See `Ranks`."""
+    def _needing_all(self) -> AbstractContextManager[None]:
         if self.members.is_together:
-            super().barrier()
-            return
+            return contextlib.nullcontext()
         self.members.require_all()
-        with self.in_call():
-            super().barrier()
+        return self.in_call()
 
     @contextlib.contextmanager
     def in_call(self) -> Iterator[None]:
