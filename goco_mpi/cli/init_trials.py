@@ -22,6 +22,7 @@ from goco_mpi.data.readers import open_data
 from goco_mpi.data.row_numbers import select
 from goco_mpi.data.run_samples import divide
 from goco_mpi.data.split import Split
+from goco_mpi.data.tasks import notify
 from goco_mpi.errors import GocoError
 from goco_mpi.linear.objectives import is_regression
 from goco_mpi.pieces.ranks import Ranks
@@ -29,7 +30,7 @@ from goco_mpi.pieces.terms import dense, read_only
 
 TRIAL_ROUNDS, TRIAL_RANKS = 20, 8
 MAX_TRIAL_SIZE = 10**7
-"""Largest product of rows, features and classes for a trial of momentum, which then takes a few seconds."""
+"""Largest product of rows, features and classes for which a trial takes a few seconds."""
 MIN_SEARCHED_ROWS, MAX_SEARCHED_ROWS, SEARCHED_BYTES = 2000, 100_000, 1 << 28
 """The limits of the sample for the search: its rows, and their bytes times the outputs of the model."""
 
@@ -38,8 +39,7 @@ def needs_momentum(found: FirstLook, method: dict[str, Any], l2: float | None) -
     """Return whether a classifier does not converge in a short simulation. Momentum slows down those that do."""
     from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
-    size = found.n_samples * found.n_features * max(len(found.labels), 2)
-    if is_regression(found.model) or found.left_out or size > MAX_TRIAL_SIZE:
+    if is_regression(found.model) or found.left_out or _size(found) > MAX_TRIAL_SIZE:
         return False
     model = {"kind": found.model, "l2": l2}
     trial = parse_config({"edition": EDITION, "rounds": TRIAL_ROUNDS, "model": model, "method": method})
@@ -57,6 +57,8 @@ def searched_l2(found: FirstLook, standardize: bool) -> float | None:
     """
     config = parse_config({"edition": EDITION, "model": {"kind": found.model, "search": True, "refit": False}})
     config = replace(config, data=replace(found.config, standardize=standardize))
+    if _size(found) > MAX_TRIAL_SIZE:
+        notify("choosing the penalty on a sample of the rows.")
     try:
         with contextlib.redirect_stderr(io.StringIO()):
             rows, part = _sample(config)
@@ -64,6 +66,10 @@ def searched_l2(found: FirstLook, standardize: bool) -> float | None:
     except GocoError:  # the run reports it
         return None
     return None if strength is None else float(f"{strength * part * (1.0 - found.left_out):.2g}")
+
+
+def _size(found: FirstLook) -> int:
+    return found.n_samples * found.n_features * max(len(found.labels), 2)
 
 
 def _sample(config: RunConfig) -> tuple[HeldRows, float]:

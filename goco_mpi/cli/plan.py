@@ -11,6 +11,7 @@ from goco_mpi.errors import InputError
 def run(options: argparse.Namespace) -> int:
     """Run the command; return its exit code."""
     from goco_mpi.config.reading import read_config
+    from goco_mpi.config.schema import replace
     from goco_mpi.record.run_directory import read_run
     from goco_mpi.report.plan_table import print_plan
     from goco_mpi.simulate.planning import advice
@@ -30,6 +31,8 @@ def run(options: argparse.Namespace) -> int:
         if record.unfinished:
             print(f"goco: {record.unfinished}", file=sys.stderr)
         config, n_workers, cost = found.config, found.n_workers, found.cost
+        if options.ranks not in (None, n_workers):  # the run may have listed the node of each of its ranks
+            config = replace(config, placement=replace(config.placement, nodes=()))
     else:
         config, n_workers, cost = read_config(options.source, options.set), 8, None
     if options.ranks is not None:

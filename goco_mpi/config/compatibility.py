@@ -109,11 +109,15 @@ def _rates_depend_on_time(config: RunConfig) -> bool:
     return _default_rates(config, has_time=True) != _default_rates(config, has_time=False)
 
 
+def follows_nodes(kind: str, placement_kind: str, edition: int) -> bool:
+    """Return whether the holders of the shards depend on the nodes, with this method and this placement."""
+    is_free = method_class(kind).has_standby_holders or placement_kind == PlacementConfig().kind
+    return is_free and has_effect("placement.nodes", (), kind, edition)
+
+
 def follows_hosts(config: RunConfig) -> bool:
-    """Return whether the holders of the shards depend on the nodes."""
-    kind = config.method.kind
-    is_free = method_class(kind).has_standby_holders or config.placement.kind == PlacementConfig().kind
-    return is_free and has_effect("placement.nodes", (), kind, config.edition)
+    """Return `follows_nodes` of an experiment."""
+    return follows_nodes(config.method.kind, config.placement.kind, config.edition)
 
 
 def with_hosts(config: RunConfig, hosts: Sequence[str]) -> RunConfig:

@@ -21,7 +21,7 @@ from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from goco_mpi.config.compatibility import has_effect, resolve, with_age_limit
+from goco_mpi.config.compatibility import follows_nodes, has_effect, resolve, with_age_limit
 from goco_mpi.config.data_keys import recorded_rules
 from goco_mpi.config.data_source import NO_PATHS, matches, split_source
 from goco_mpi.config.default_method import EXACT, default_method
@@ -29,7 +29,15 @@ from goco_mpi.config.given_weights import with_rate_of_schedule
 from goco_mpi.config.keys import Key, allowed, keys_of, value_of
 from goco_mpi.config.matrix_input import with_matrix
 from goco_mpi.config.penalty_search import PENALTIES, with_search
-from goco_mpi.config.schema import MethodOptions, RunConfig, builtin, replace
+from goco_mpi.config.schema import (
+    DEFAULT_WAIT_S,
+    NODE_KEYS,
+    MethodOptions,
+    PlacementConfig,
+    RunConfig,
+    builtin,
+    replace,
+)
 from goco_mpi.config.store_manifest import is_store, read_manifest
 from goco_mpi.config.switches import FIRST_EDITION
 from goco_mpi.core.methods import method_class, method_kinds
@@ -86,6 +94,13 @@ def is_replaced_by_name(path: str | Path, overrides: Sequence[str] = ()) -> bool
     raw = _changed_tables(path, overrides)
     searches = parse_config(raw).searches
     return not searches and raw.get("method", {}).pop("kind", None) == EXACT and parse_config(raw).searches
+
+
+def has_searched_l2(path: str | Path, overrides: Sequence[str] = ()) -> bool:
+    """Return whether the penalty of an experiment file is the one that ``goco init`` has chosen."""
+    raw = _changed_tables(path, overrides)
+    searched = flat(raw).get("model.searched_l2")
+    return searched is not None and searched == parse_config(raw).model.l2
 
 
 def _changed_tables(path: str | Path, overrides: Sequence[str]) -> dict[str, Any]:
@@ -153,6 +168,8 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
         config = replace(config, rounds=config.default_rounds)
     if config.switches.hashes_late and "max_categories" not in tables.get("data", {}):
         config = replace(config, data=replace(config.data, max_categories="auto"))
+    if config.switches.limits_all_waits and method.kind != EXACT and config.stop.sum_wait_s is None:
+        config = replace(config, stop=replace(config.stop, sum_wait_s=DEFAULT_WAIT_S))
     if "learning_rate_scale" not in given:
         config = with_rate_of_schedule(config)
     for name, key in keys_of(options).items():
@@ -235,6 +252,10 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
             return any(key in settings for key in (*PENALTIES, "model.kind"))
         if name == "model.l2" and settings.get("model.search"):
             return True
+        if name == "model.l2" and given[name] == given.get("model.searched_l2"):  # for the loss of one model
+            return "model.kind" in settings
+        if name in NODE_KEYS and settings.keys() & {"method.kind", "placement.kind"} and not _follows_nodes(raw):
+            return True
         if name == "model.guessed":
             return "model.kind" in settings
         if name not in known:
@@ -314,6 +335,11 @@ def _kind(raw: dict[str, Any]) -> str:
     if not isinstance(kind, str):
         raise InputError(f"method.kind must be a text. Got {kind!r}.")
     return kind
+
+
+def _follows_nodes(raw: dict[str, Any]) -> bool:
+    """Return whether the holders of the shards depend on the nodes, by the tables of an experiment."""
+    return follows_nodes(_kind(raw), flat(raw).get("placement.kind", PlacementConfig().kind), _edition(raw))
 
 
 def _edition(raw: dict[str, Any]) -> int:

@@ -162,6 +162,10 @@ NODE_KEYS = ("placement.ranks_per_node", "placement.nodes")
 """The keys that a job fills in from its hosts."""
 
 
+DEFAULT_WAIT_S = 3600.0
+"""``goco init`` writes no table ``[stop]`` for other methods than ``lbfgs``, as scripts append their own."""
+
+
 class StopConfig(Table, frozen=True):
     """When the run ends before its last round."""
 
@@ -181,7 +185,7 @@ class StopConfig(Table, frozen=True):
     sum_wait_s: Annotated[Seconds, POSITIVE] | None = None
     """Time that an exact sum waits without progress, as when all holders of a shard are frozen, and that loading
     waits for a silent rank. From edition 4 on, also a round without a deadline. Then the job is aborted. Default: no
-    limit."""
+    limit, but from edition 4 on an hour for other methods than ``lbfgs``."""
 
     @property
     def has_shutdown_s(self) -> bool:

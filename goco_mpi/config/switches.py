@@ -73,8 +73,8 @@ class EditionSwitches(_Switches):
     """Two sums judge the result of preconditioned gossip on many rows, instead of a fit with the exact solver."""
     skips_short_pauses = _Since(4)
     """On one machine with a core for each rank, gossip with long rounds does not wait for a rank that does not run."""
-    limits_waiting_rounds = _Since(4)
-    """``stop.sum_wait_s`` also limits the wait for a silent rank in a round without a deadline."""
+    limits_all_waits = _Since(4)
+    """``stop.sum_wait_s`` also limits a round without a deadline, and has a default except with ``lbfgs``."""
 
 
 class TableSwitches(_Switches):

@@ -71,7 +71,6 @@ def test_init_chooses_the_penalty_for_another_method(init, kind, method):
     """The effects of the shops have the variance 0.09, beside noise of 1: a weight of about 10 is best."""
     tables = tomllib.loads(init(kind, "--method", method))
     jsonschema.validate(tables, json_schema())
-    assert tables["stop"] == {"sum_wait_s": 3600}
     config = read_config("wide.toml")
     assert config.model.l2 == tables["model"]["searched_l2"]
     assert 2.0 < config.model.l2 * N_ROWS < (300.0 if config.data.standardize else 50.0)
@@ -89,6 +88,34 @@ def test_any_other_penalty_replaces_the_chosen_one(init, kind):
         Path(name).write_text(re.sub(r"(?m)^(# )?l2 = .*$", "l2 = 0.5", content))
     assert read_config("wide.toml") == read_config("plain.toml")
     assert read_config("wide.toml").model.l2 == 0.5
+
+
+def test_the_chosen_penalty_of_counts_belongs_to_their_model(init):
+    model = tomllib.loads(init("poisson", "--method", "goco"))["model"]
+    assert read_config("wide.toml").model.l2 == model["l2"] == model["searched_l2"]
+    assert read_config("wide.toml", ["model.kind=tweedie"]).model.l2 is None
+    assert read_config("wide.toml", ["model.kind=tweedie", "model.l2=0.5"]).model.l2 == 0.5
+
+
+@pytest.mark.parametrize(("settings", "is_named"), [([], True), (["--set", "model.l2=0"], False)])
+def test_a_run_names_the_chosen_penalty(init, capsys, settings, is_named):
+    init("least_squares", "--method", "goco")
+    assert main(["simulate", "wide.toml", "--ranks", "2", "--out", "run", "--set", "rounds=2", *settings]) == 0
+    assert ("as goco init has chosen" in "".join(capsys.readouterr())) == is_named
+
+
+@pytest.mark.parametrize("method", ["goco", "allreduce"])
+def test_the_waits_have_a_limit_and_a_script_can_append_its_own(init, method):
+    Path("own.toml").write_text(init("least_squares", "--method", method, n_shops=2) + "\n[stop]\ntime_limit_s = 600")
+    assert read_config("wide.toml").stop.sum_wait_s == read_config("own.toml").stop.sum_wait_s == 3600
+    assert read_config("wide.toml", ["edition=3"]).stop.sum_wait_s is None
+
+
+@pytest.mark.parametrize(("placement", "kept"), [("cyclic", None), ("uncoded", None), ("pairwise_balanced", 2)])
+def test_set_drops_the_nodes_that_a_placement_ignores(init, placement, kept):
+    Path("own.toml").write_text(init() + "\n[placement]\nranks_per_node = 2")
+    config = read_config("own.toml", ["method.kind=goco", f"placement.kind={placement}"])
+    assert config.placement.ranks_per_node == kept
 
 
 def test_svmlight_files_are_wide_too(tmp_path):

@@ -361,6 +361,7 @@ def test_a_stop_file_stops_the_run_and_is_deleted(monkeypatch: pytest.MonkeyPatc
         session.barrier()
         assert not stop_file.exists()
         assert session.from_root(lambda: read_run(out).run["result"]["stopped_by"]) == "stop_file"
+        session.barrier()
         session.from_root(stop_file.touch)
         with pytest.raises(InputError, match="exists, which stops this run") as raised:
             train(EXPERIMENT, out=out, force=True)

@@ -282,6 +282,17 @@ def test_a_recorded_run_cannot_be_changed(tmp_path, capsys):
     assert "--set needs an experiment file" in capsys.readouterr().err
 
 
+@pytest.mark.medium
+def test_a_run_with_a_list_of_nodes_is_planned_for_other_ranks(tmp_path, capsys):
+    file = recorded(tmp_path / "run", MIXED, 1e-3, 1e-4) / "run.json"
+    run = json.loads(file.read_text())
+    placement = {"nodes": [rank % 2 for rank in range(N)]}
+    run["config"] |= {"edition": 4, "rounds": 3, "method": {"kind": "goco"}, "placement": placement}
+    file.write_text(json.dumps(run))
+    assert main(["plan", str(file.parent), "--ranks", "2", "--gap", "0.9", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)
+
+
 def test_a_plan_needs_the_record_of_a_run(tmp_path):
     with pytest.raises(InputError):
         planned(tmp_path)
