@@ -74,15 +74,15 @@ def _along(objective: Objective, params: Array, directions: Array, rows: Weighte
         total = np.zeros((1 + len(directions), len(directions)))
         for block in matrix.blocks(task, matrix.bytes_for_outputs(objective.block_bytes, table.shape[1])):
             targets, weights = rows.targets[block], rows.weights[block]
-            products = matrix.block_times(matrix.block(block), table).reshape(len(targets), -1, n_outputs)
-            products[weights == 0.0] = 1.0  # their features may be fill values
-            outputs, *changes = np.ascontiguousarray(products.transpose(1, 0, 2))
-            outputs = objective.shaped(rows.add_offsets(outputs, block))
-            factors = [outputs.copy()]
-            objective.residuals(factors[0], targets, None)
-            factors += [objective.curvature_products(outputs.copy(), targets, objective.shaped(one)) for one in changes]
-            weighted = np.reshape(np.multiply(changes, weights[:, None]), (len(changes), -1))
-            total += np.reshape(factors, (len(factors), -1)) @ weighted.T
+            products = np.ascontiguousarray(matrix.block_times(matrix.block(block), table).T)
+            products[:, weights == 0.0] = 1.0  # their features may be fill values
+            # The rows are the innermost axis, which makes the sums over a few classes much faster.
+            products = products.reshape(-1, n_outputs, len(targets)).swapaxes(1, 2)
+            outputs, changes = objective.shaped(rows.add_offsets(products[0], block)), objective.shaped(products[1:])
+            curved = objective.curvature_products(np.copy(outputs), targets, changes)
+            objective.residuals(outputs, targets, None)
+            weighted = (products[1:].swapaxes(1, 2) * weights).reshape(len(directions), -1)
+            total += [weighted @ one.T.ravel() for one in (outputs, *curved)]
         return total
 
     return np.asarray(np.sum(threads.each(of_task, matrix.tasks()), axis=0))

@@ -94,7 +94,9 @@ def test_the_check_of_the_tolerance_leaves_it_out(session, monkeypatch):
         round=100,
         result=np.full(2, 0.0 if is_frozen else 5.0),
         attendance=Attendance(2 if is_frozen else 100),
-        context=SimpleNamespace(worker=session.rank, n_workers=session.size, n_shards=1, shards=(0,)),
+        context=SimpleNamespace(
+            worker=session.rank, n_workers=session.size, n_shards=session.size, shards=(session.rank,)
+        ),
     )
     check.load_state_dict({"checks": [(6.0, 2.0)], "first_loss": 3.0})  # as 0.3.0 stored it
     check.start(rank)

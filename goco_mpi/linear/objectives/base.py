@@ -100,7 +100,7 @@ class Objective(ABC):
 
     def shaped(self, outputs: Array) -> Array:
         """Return a view of outputs of shape (n_rows, n_outputs) as the methods of the loss take them."""
-        return outputs[:, 0] if self.n_outputs == 1 else outputs
+        return outputs[..., 0] if self.n_outputs == 1 else outputs
 
     @abstractmethod
     def residuals(self, outputs: Array, targets: Array, losses: Array | None) -> None:
@@ -119,7 +119,10 @@ class Objective(ABC):
         """Return the second derivative of each row's loss by each of its outputs, which may be overwritten."""
 
     def curvature_products(self, outputs: Array, targets: Array, directions: Array) -> Array:
-        """Return the second derivatives of the rows' losses, times ``directions``. The outputs may be overwritten."""
+        """Return the second derivatives of the rows' losses, times ``directions``, of which there may be a stack.
+
+        The outputs may be overwritten.
+        """
         return self.curvatures(outputs, targets) * directions
 
     def first_intercept(self, mean_target: float) -> float:

@@ -64,7 +64,7 @@ class Softmax(Objective):
     def curvature_products(self, outputs: Array, targets: Array, directions: Array) -> Array:
         """See `Objective`."""
         self._probabilities(outputs)
-        mean = np.sum(outputs * directions, axis=1, keepdims=True)
+        mean = np.sum(outputs * directions, axis=-1, keepdims=True)
         return np.asarray(outputs * (directions - mean))
 
     def nearest(self, outputs: Array, earlier: Array, reach: float | Array) -> Array:
