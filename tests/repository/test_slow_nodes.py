@@ -149,8 +149,11 @@ def test_gossip_may_have_other_bits_but_no_far_loss():
 
 @pytest.mark.release
 def test_gossip_is_measured_beside_both_exact_ways(mpiexec, tmp_path):
-    pytest.importorskip("polars")
-    setup = Setup(tuple(mpiexec), n_ranks=3, repeats=1, n_rows=3000, jobs=("gossip",), scenarios=("one:3",))
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(3000, 2))
+    rows = np.column_stack([x, x[:, 0] > rng.logistic(size=3000)])
+    np.savetxt(table := tmp_path / "rows.csv", rows, "%g", ",", header="a,b,label", comments="")
+    setup = Setup(tuple(mpiexec), n_ranks=3, repeats=1, table=table, jobs=("gossip",), scenarios=("one:3",))
     (row,) = slow_nodes.measure(dataclasses.replace(setup, folder=tmp_path, results=tmp_path / "runs.jsonl"))
     assert {case.way for case in cases.read(tmp_path / "runs.jsonl")} == {"goco", "sum", "waiting"}
     assert float(row["lbfgs with copies"]) > 0.0
