@@ -318,16 +318,20 @@ def _add_report(parser: argparse.ArgumentParser) -> None:
         help="draw the remaining error against rounds, time, bytes and gradients (.svg, .png, .pdf)",
     )
     parser.add_argument(
+        "--test-score", action="store_true", help="with --figure: draw the test score against time, rounds and bytes"
+    )
+    parser.add_argument(
         "--scaling",
         action="store_true",
         help="compare the time and the efficiency of all runs below DIR on different numbers of nodes",
     )
     parser.add_argument("--title", default="", help="title of the figure")
-    parser.add_argument("--floor", type=float, default=0.0, metavar="VALUE", help="lowest value in the figure")
+    parser.add_argument("--floor", type=float, metavar="VALUE", help="lowest value in the figure")
     parser.add_argument(
         "--best",
         metavar="KEY",
-        help="for each variant, show only the value of KEY, such as method.max_age, that needs the fewest rounds",
+        help="for each variant, show only the value of KEY, such as method.max_age, that needs the fewest rounds; "
+        "with --test-score, draw the value with the highest score",
     )
     parser.add_argument(
         "--reference",

@@ -28,7 +28,7 @@ def run(options: argparse.Namespace) -> int:
         timeline,
     )
     from goco_mpi.report.console import split_code
-    from goco_mpi.report.curves import resolution
+    from goco_mpi.report.curves import progress_of, resolution
     from goco_mpi.report.headline import headline
     from goco_mpi.simulate.sweeps.sweep_directory import is_sweep
 
@@ -37,6 +37,8 @@ def run(options: argparse.Namespace) -> int:
             "--gap must be above 0 and below 1: the fraction of the initial error that may be left (0.01 is 1 %). Got "
             f"{options.gap:g}."
         )
+    if options.test_score and (options.scaling or not options.figure):
+        raise InputError("--test-score needs --figure FILE, and does not go with --scaling.")
     needs_times = options.reference or options.timeline
     has_other_tables = options.scaling or options.targets or options.figure or options.best or options.round is not None
     if options.base and (has_other_tables or (len(options.runs) > 1 and not options.html)):
@@ -91,20 +93,24 @@ def run(options: argparse.Namespace) -> int:
         for one in runs:
             round_table.print_round(_with_warning(one), options.round)
         return 0
+    reference = read_run(options.reference) if options.reference else None
+    for one in filter(None, (runs[0], reference) if needs_times else ()):
+        if one.run["result"]["wall_s"] is None:
+            raise InputError(
+                f"--reference and --timeline need times, and {str(one.path)!r} was simulated without time. Leave the "
+                "option out."
+            )
     shown = coefficients.shown_of(options.runs[0], options.base) if len(runs) == 1 else None
     if options.html:
         _write_page(options)
-        if not needs_times and any(run.run["result"]["wall_s"] is None for run in runs):
-            return 0  # the table needs times, which a simulation may lack
     reports = [run_report.read(path) for path in options.runs]
     outcome = "".join(split_code(headline(reports, options.gap)))
     if run_report.is_about_model(reports) and not options.reference:
         run_table.print_model(reports[0], shown, options.gap)
         print(outcome)
     else:
-        reference = _with_warning(read_run(options.reference)) if options.reference else None
-        run_table.print_runs(runs, reference, options.gap)
-        if note := resolution(run.history for run in runs if run.run["result"]["suboptimality"] is not None):
+        run_table.print_runs(runs, reference and _with_warning(reference), options.gap)
+        if note := resolution(progress_of(run) for run in runs if run.run["result"]["suboptimality"] is not None):
             print(note)
         print(outcome)
         for one in runs:
@@ -172,11 +178,14 @@ def _write_page(options: argparse.Namespace, is_fit: bool = False) -> None:
 
 def _compare_variants(options: argparse.Namespace) -> int:
     """Print the cost of each variant to the targets, and draw the figure."""
-    from goco_mpi.report import comparison, curves, figures, run_table
+    from goco_mpi.report import comparison, curves, figures, run_table, score_curves
 
-    check_range("--floor", options.floor, 0.0, 1.0)
+    floor = options.floor or 0.0
+    if not options.test_score:
+        check_range("--floor", floor, 0.0, 1.0)
     targets = run_table.TARGETS if options.targets is None else _parse_targets(options.targets)
     variants = comparison.read_variants(options.runs)
+    scored = score_curves.scored(variants) if options.test_score else []
     run_table.print_costs(variants, targets, options.best)
     if options.best in ("model.l1", "model.l2"):
         print(f"--best compares training losses, which favour the weakest penalty. Choose {options.best} with [path].")
@@ -184,10 +193,20 @@ def _compare_variants(options: argparse.Namespace) -> int:
         print(note)
     if len(options.runs) == 1 and any(variant.n_missing for variant in variants):
         print(comparison.collect_advice(options.runs[0]))
-    if options.figure:
+    if scored:
+        has_score = set(map(id, scored))
+        if lacking := [one.label for one in variants if one.histories and id(one) not in has_score]:
+            print(f"The figure lacks the variants without a test score: {'; '.join(lacking)}.")
+        if options.best:
+            scored = score_curves.best(scored, options.best)
+            print(f"The figure has the {options.best} with the highest test score. That score is a little too good.")
+        score_curves.print_scores(scored)
+        score_curves.save_scores(scored, options.figure, options.title, options.floor)
+    elif options.figure:
         if options.best:
             variants = comparison.best(variants, options.best, options.gap)
-        figures.save_progress(variants, options.figure, options.title, options.floor)
+        figures.save_progress(variants, options.figure, options.title, floor)
+    if options.figure:
         print(f"figure in {options.figure}")
     return 0
 

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
 from goco_mpi.core import encoding
+from goco_mpi.core.attendance import MIN_GAP
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.base import skips_shards
 from goco_mpi.core.received_weights import HORIZONS, LEAST_RATIO, Given, Tally, n_horizons, uneven_weights
@@ -18,7 +19,8 @@ from goco_mpi.core.schedule import Schedule, influences, unreached
 from goco_mpi.core.topology import Topology
 from goco_mpi.errors import ranks_text
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE
-from goco_mpi.record.endings import STOPPED_EARLY
+from goco_mpi.record.earlier_jobs import with_earlier_rows
+from goco_mpi.record.endings import ASKED_TO_STOP
 from goco_mpi.record.outcome import Outcome
 
 COPIES = "use goco or push_pull with copies of all shards and more rounds"
@@ -29,30 +31,53 @@ MAX_DISAGREEMENT = 0.05
 """Distance of the ranks from their mean, relative to its length, from which a thinned graph may move that mean."""
 THINNED_PART = 0.2
 """Part of the ranks that have lost half of their neighbours in such a graph."""
+HORIZON_PER_LAG = 5
+"""Rounds that a horizon needs for each round by which healthy ranks have ended before the others."""
 
 
 def with_bias(layout: Layout, outcome: Outcome, ranks: Sequence[Given | None]) -> Outcome:
-    """Return the outcome with a warning if some shards have counted too little, given the tallies of all ranks."""
+    """Return the outcome with a warning if some shards have counted too little, given the tallies of all ranks.
+
+    A run that was stopped from outside is judged when it has been resumed, as its checkpoint has the tallies.
+    """
     known = [given for given in ranks if given is not None]
-    if len(known) < layout.n_workers or outcome.stopped_by in STOPPED_EARLY or outcome.lost is not None:
+    if len(known) < layout.n_workers or outcome.stopped_by in ASKED_TO_STOP or outcome.lost is not None:
         return outcome
     n_rounds, target = outcome.history[-1]["round"], layout.config.stop.target_loss
     if target is not None and outcome.history[-1]["loss"] <= target:
         return outcome
-    if found := uneven_weights(layout.placement.held, known, n_rounds, _has_settled(outcome)):
+    if n_rounds < (least_rounds := _least_rounds(layout, outcome)):
+        return outcome
+    shortest = int(np.searchsorted(HORIZONS, least_rounds))
+    counts = least_rounds <= HORIZONS[:, None]
+    weighed = [given._replace(weights=np.where(counts, given.weights, 0.0)) for given in known]
+    if found := uneven_weights(layout.placement.held, weighed, n_rounds, _has_settled(outcome)):
         cause: str | None = _uneven_text(layout, known, *found, n_rounds)
     elif layout.topology.changing is not None:
         cause = _missed_links(layout, layout.topology.changing, known, n_rounds)
     else:
-        causes = (_broken_graph(layout, known, horizon, outcome) for horizon in range(n_horizons(n_rounds)))
-        cause = next(filter(None, causes), None) or _thinned_graph(layout, known, outcome)
+        causes = (_broken_graph(layout, known, horizon, outcome) for horizon in range(shortest, n_horizons(n_rounds)))
+        cause = next(filter(None, causes), None) or _thinned_graph(layout, known, shortest, outcome)
     return outcome if cause is None else replace(outcome, is_biased=True, warning=f"The result may be biased: {cause}")
+
+
+def _least_rounds(layout: Layout, outcome: Outcome) -> float:
+    """Return the rounds that a run, and a horizon, must have for a judgement.
+
+    A time limit may end a run within its first rounds, where one late gradient looks like a bias. It also ends healthy
+    ranks in different rounds, about one apart for each edge between them. The tallies only allow for ``MIN_GAP``.
+    """
+    if outcome.stopped_by != "time_limit_s":
+        return 0.0
+    spread = np.ptp([row["rounds"] + row.get("jumped", 0) for row in outcome.ranks])
+    lag = min(spread, layout.topology.diameter) - MIN_GAP
+    return float(max(HORIZONS[0], HORIZON_PER_LAG * lag))
 
 
 def _has_settled(outcome: Outcome) -> bool:
     """Return whether the loss has hardly fallen in the last quarter of the run, as far as its history shows."""
-    last = outcome.history[-1]
-    earlier = [outcome.first_loss, *(row["loss"] for row in outcome.history if 4 * row["round"] <= 3 * last["round"])]
+    *rows, last = with_earlier_rows(outcome, outcome.resumed_from).history
+    earlier = [outcome.first_loss, *(row["loss"] for row in rows if 4 * row["round"] <= 3 * last["round"])]
     return bool(earlier[-1] - last["loss"] <= DEFAULT_TOLERANCE**2 * (outcome.first_loss - last["loss"]))
 
 
@@ -174,11 +199,11 @@ def _broken_graph(layout: Layout, ranks: Sequence[Given], horizon: int, outcome:
     return None
 
 
-def _thinned_graph(layout: Layout, ranks: Sequence[Given], outcome: Outcome) -> str | None:
+def _thinned_graph(layout: Layout, ranks: Sequence[Given], horizon: int, outcome: Outcome) -> str | None:
     """Return why the ranks have drifted to their own data after a take-over, as at the ends of a broken ring."""
     if not layout.mixing(0).age_grows:
         return None
-    silent = [rank for rank, given in enumerate(ranks) if given.presence[0] < 0.5]
+    silent = [rank for rank, given in enumerate(ranks) if given.presence[horizon] < 0.5]
     is_thinned = 2 * layout.topology.without(silent).degrees <= layout.topology.degrees
     is_thinned[silent] = False
     distance, length = outcome.history[-1]["consensus_distance"], float(np.linalg.norm(outcome.params))

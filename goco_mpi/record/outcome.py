@@ -141,6 +141,8 @@ class Outcome:
         also has the earlier rounds. None for a simulation.
     sites : list of list of str, optional
         The first values in each shard, if a column has divided the rows.
+    rows_missing_before : list of int, optional
+        The rounds of the rows of ``history`` that follow the rounds of a job without a record, except its first row.
     """
 
     history: TableRows
@@ -182,6 +184,7 @@ class Outcome:
     set_up_s: float | None = None
     job_s: float | None = None
     sites: list[list[str]] | None = None
+    rows_missing_before: list[int] | None = None
 
     @property
     def test_score(self) -> float | None:

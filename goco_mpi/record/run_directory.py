@@ -58,6 +58,7 @@ OPTIONAL_RESULTS = (
     "set_up_s",
     "job_s",
     "sites",
+    "rows_missing_before",
 )
 """The attributes of an outcome that ``run.json`` has unless they are None."""
 HISTORY = (
@@ -95,6 +96,13 @@ class RunRecord:
     history: dict[str, NDArray[np.float64]]
     ranks: list[dict[str, Any]]
 
+    def history_rows(self) -> list[dict[str, Any]]:
+        """Return the history as in `Outcome`: in rows, without ``suboptimality``, and with None for an empty cell."""
+        columns = {name: column.tolist() for name, column in self.history.items() if name != "suboptimality"}
+        columns["round"] = [int(round_) for round_ in columns["round"]]
+        rows = (zip(columns, row, strict=True) for row in zip(*columns.values(), strict=True))
+        return [{name: None if math.isnan(value) else value for name, value in row} for row in rows]
+
     @property
     def rank_error_text(self) -> str:
         """A sentence about the last ``rank_loss``; empty if the history has none."""
@@ -116,6 +124,14 @@ class RunRecord:
         from goco_mpi.config.reading import flat  # most ranks of a run read no experiment file
 
         return flat({**to_dict(RunConfig()), "method": {}}) | flat(self.run["config"])
+
+    @property
+    def score_name(self) -> str:
+        """The name of the test score, such as ``accuracy``; empty if the run has none."""
+        result = self.run["result"]
+        if result.get("test_score") is None:
+            return ""
+        return str(result.get("score_name") or score_name(self.run["config"]["model"]["kind"]))
 
     @property
     def bias(self) -> str:
@@ -365,14 +381,11 @@ def read_outcome(run: RunRecord) -> Outcome:
         If the parameters are missing or damaged.
     """
     result = run.run["result"]
-    columns = {name: column.tolist() for name, column in run.history.items() if name != "suboptimality"}
-    columns["round"] = [int(round_) for round_ in columns["round"]]
-    rows = [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
     stacked_params, left_out = read_params(run.path), result.get("left_out", ())
     if left_out and (len(stacked_params) != len(run.ranks) or all(row["rank"] in left_out for row in run.ranks)):
         raise InputError(f"{str(run.path)!r} is damaged: its ranks, their parameters and left_out do not fit together.")
     return Outcome(
-        history=[{name: None if math.isnan(value) else value for name, value in row.items()} for row in rows],
+        history=run.history_rows(),
         ranks=run.ranks,
         stacked_params=stacked_params,
         step_size=result["step_size"],
@@ -503,5 +516,5 @@ def _number(text: str) -> Any:
         return text
 
 
-def _suboptimality(loss: float, loss_start: float, loss_optimum: float | None) -> float | None:
-    return None if loss_optimum is None else metrics.suboptimality(loss, loss_start, loss_optimum)
+def _suboptimality(loss: float | None, loss_start: float, loss_optimum: float | None) -> float | None:
+    return None if loss is None or loss_optimum is None else metrics.suboptimality(loss, loss_start, loss_optimum)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import csv
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -16,8 +16,9 @@ from goco_mpi.config.compatibility import with_ranks
 from goco_mpi.config.reading import parse_config
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run
-from goco_mpi.report.curves import History, cost_to, measure, relative
+from goco_mpi.report.curves import History, cost_to, is_upper_bound, measure, progress_of, relative
 from goco_mpi.report.scaling import drop_derived_keys, slowness_of
+from goco_mpi.report.scaling_notes import is_padded
 from goco_mpi.simulate.sweeps.sweep_directory import is_sweep
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, OWN_COLUMNS, RESULTS
 
@@ -43,6 +44,10 @@ class Variant:
         The warnings of the runs whose results may be biased.
     unfinished : list of str
         The warnings of the runs among ``histories`` that were stopped before their end.
+    is_padded : bool
+        Whether ``inject.work_s`` has lengthened the times.
+    score_name : str
+        The name of the test score; empty if it is unknown.
     """
 
     name: str
@@ -54,6 +59,8 @@ class Variant:
     slowness: str = ""
     biases: list[str] = field(default_factory=list)
     unfinished: list[str] = field(default_factory=list)
+    is_padded: bool = False
+    score_name: str = ""
 
     @property
     def label(self) -> str:
@@ -77,7 +84,7 @@ def _setting(key: str, value: str) -> str:
 
 
 def history_of(run: RunRecord) -> History:
-    """Return the history of a run with the column ``passes``: the rows in its gradients, over the rows per rank.
+    """Return the `progress_of` a run with the column ``passes``: the rows in its gradients, over the rows per rank.
 
     Unlike ``shard_gradients``, it does not depend on the size of the shards or batches. It is NaN if that is unknown.
     """
@@ -90,7 +97,7 @@ def history_of(run: RunRecord) -> History:
             shards_held = n_shards * (config["placement"]["replication"] or min(2, n_ranks)) / n_ranks
             drawn = min(batch_size * shards_held * len(run.ranks) / sum(rank["rows"] for rank in run.ranks), 1.0)
         passes_per_shard = drawn * n_ranks / n_shards
-    return {**run.history, "passes": run.history["shard_gradients"] * passes_per_shard}
+    return {**progress_of(run), "passes": run.history["shard_gradients"] * passes_per_shard}
 
 
 def _identity(run: RunRecord) -> dict[str, Any]:
@@ -103,10 +110,16 @@ def _variant(name: str, runs: Sequence[RunRecord]) -> Variant:
     """Return the variant of some runs that differ only in the seed."""
     slowness = slowness_of(runs[0].run["config"]["inject"])
     method = {key: value for key, value in _identity(runs[0]).items() if not key.startswith("inject.")}
-    biases = [run.bias for run in runs if run.bias]
-    unfinished = [run.unfinished for run in runs if run.unfinished]
-    histories = [history_of(run) for run in runs]
-    return Variant(name, {}, histories, method=method, slowness=slowness, biases=biases, unfinished=unfinished)
+    return Variant(
+        name,
+        histories=[history_of(run) for run in runs],
+        method=method,
+        slowness=slowness,
+        biases=[run.bias for run in runs if run.bias],
+        unfinished=[run.unfinished for run in runs if run.unfinished],
+        is_padded=is_padded(runs[0]),
+        score_name=runs[0].score_name,
+    )
 
 
 def read_variants(paths: Sequence[Path]) -> list[Variant]:
@@ -209,16 +222,38 @@ def median_cost(variant: Variant, cost: str, target: float, column: str = "subop
     """
     costs = [cost_to(history, cost, target, column) for history in variant.histories]
     costs += [float("inf")] * variant.n_failed
-    if not costs:
-        return float("inf"), 0
-    median = float("nan") if np.isnan(costs).any() else sorted(costs)[(len(costs) - 1) // 2]
+    median = float("nan") if np.isnan(costs).any() else lower_median(costs)
     return median, sum(value < float("inf") for value in costs)
+
+
+def lower_median(values: Sequence[float]) -> float:
+    """Return the middle value, or the lower of the two middle ones; inf if there are none."""
+    return sorted(values)[(len(values) - 1) // 2] if values else float("inf")
+
+
+def is_median_bound(variant: Variant, cost: str, target: float, column: str) -> bool:
+    """Return whether `median_cost` may be too high, as it depends on a cost that `is_upper_bound`."""
+    median = median_cost(variant, cost, target, column)[0]
+    bounded = [history for history in variant.histories if is_upper_bound(history, target, column)]
+    return any(cost_to(history, cost, target, column) >= median for history in bounded)
 
 
 def best(variants: Sequence[Variant], key: str, target: float) -> list[Variant]:
     """Choose among variants that differ only in ``key`` the one that needs the fewest rounds to a target.
 
     If several need equally many, or none reaches the target, the one with the lowest final value is chosen.
+    """
+    column = measure_variants(variants)
+
+    def order(variant: Variant) -> tuple[float, float]:
+        ends = [float(relative(history, column)[-1]) for history in variant.histories]
+        return median_cost(variant, "round", target, column)[0], lower_median(ends + [float("inf")] * variant.n_failed)
+
+    return first_by(variants, key, order)
+
+
+def first_by(variants: Sequence[Variant], key: str, order: Callable[[Variant], Any]) -> list[Variant]:
+    """Choose among variants that differ only in ``key`` the one with the lowest ``order``.
 
     Raises
     ------
@@ -230,16 +265,9 @@ def best(variants: Sequence[Variant], key: str, target: float) -> list[Variant]:
         raise InputError(
             f"--best must be a key that varies in the sweep. Got {key!r}. Known: {', '.join(known) or 'none'}."
         )
-    column = measure_variants(variants)
     groups: dict[tuple[object, ...], list[Variant]] = {}
     for variant in variants:
         others = tuple(item for item in variant.settings.items() if item[0] != key)
         groups.setdefault((variant.name, others), []).append(variant)
-
-    def order(variant: Variant) -> tuple[float, float]:
-        ends = [float(relative(history, column)[-1]) for history in variant.histories]
-        ends += [float("inf")] * variant.n_failed
-        return median_cost(variant, "round", target, column)[0], sorted(ends)[(len(ends) - 1) // 2] if ends else np.inf
-
     chosen = [min(group, key=order) for group in groups.values()]
     return [replace(one, method={name: value for name, value in one.method.items() if name != key}) for one in chosen]

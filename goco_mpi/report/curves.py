@@ -7,13 +7,18 @@ optimum F* is unknown it is the loss F / F(start).
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
+from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 
+if TYPE_CHECKING:
+    from goco_mpi.record.run_directory import RunRecord
+
 History = Mapping[str, Array]
-"""Columns of ``history.csv``, and ``passes`` (`goco_mpi.report.comparison.history_of`)."""
+"""Columns of ``history.csv``, with those of `progress_of` and `goco_mpi.report.comparison.history_of` if known."""
 
 COSTS = {
     "round": ("rounds", 1.0),
@@ -32,6 +37,29 @@ MIN_ERROR = 1e-13
 """Lowest remaining error in a curve. The optimum itself is not known more accurately."""
 
 
+def progress_of(run: RunRecord) -> History:
+    """Return the history of a run with further columns, which matter if the run was resumed.
+
+    ``loss_start`` is the loss in round 0. ``rows_missing`` is 1 in a row that follows rounds of a job without a record.
+    ``every`` is the key ``record.every``.
+    """
+    history, result = run.history, run.run["result"]
+    rounds, first_loss = history["round"], history["loss"][0]
+    return {
+        **history,
+        "loss_start": np.full(len(rounds), result.get("loss_start", first_loss) if rounds[0] else first_loss),
+        "rows_missing": np.isin(rounds, result.get("rows_missing_before", ())).astype(float),
+        "every": np.full(len(rounds), float(run.run["config"].get("record", {}).get("every", 1))),
+    }
+
+
+def follows_missing_rows(history: History) -> NDArray[np.bool_]:
+    """Return for each row whether rows before it are missing, as are those before the checkpoint after a crash."""
+    is_after = history.get("rows_missing", np.zeros(len(history["round"]))) > 0.0
+    is_after[0] = history["round"][0] > 0.0
+    return is_after
+
+
 def measure(histories: Iterable[History]) -> str:
     """Return the column that measures the progress of all runs: ``suboptimality`` if all have it, or else ``loss``."""
     known = all(np.isfinite(history["suboptimality"]).all() for history in histories)
@@ -46,7 +74,7 @@ def has_cost(history: History, cost: str) -> bool:
 def relative(history: History, column: str) -> Array:
     """Return a column of a history; the loss is divided by that at the start."""
     values = history[column]
-    return values / values[0] if column == "loss" else values
+    return values / history.get("loss_start", values)[0] if column == "loss" else values
 
 
 def cost_to(history: History, cost: str, target: float, column: str = "suboptimality") -> float:
@@ -64,6 +92,23 @@ def cost_to(history: History, cost: str, target: float, column: str = "suboptima
     return float(history[cost][reached[0]]) if reached.size else float("inf")
 
 
+def is_upper_bound(history: History, target: float, column: str = "suboptimality") -> bool:
+    """Return whether `cost_to` may be too high, as the run has reached the target in rounds without rows.
+
+    Examples
+    --------
+    >>> history = {"round": np.array([80.0, 90.0]), "suboptimality": np.array([0.2, 0.05])}
+    >>> is_upper_bound(history, 0.5), is_upper_bound(history, 0.1)
+    (True, False)
+    """
+    return bool(follows_missing_rows(history)[relative(history, column) <= target][:1].any())
+
+
+def at_most(cost: str, is_bound: bool) -> str:
+    """Return the text of a cost, with the words for an upper bound if it is one."""
+    return f"at most {cost}" if is_bound else cost
+
+
 def resolution(histories: Iterable[History]) -> str | None:
     """Return a sentence if the runs recorded only some rounds, so that their costs to a target are too high.
 
@@ -72,8 +117,7 @@ def resolution(histories: Iterable[History]) -> str | None:
     >>> resolution([{"round": np.array([0.0, 20.0, 40.0, 45.0])}])
     'Rounds were recorded in steps of 20, so that a cost may be up to 19 rounds too high. Set record.every = 1.'
     """
-    steps = [np.diff(history["round"]) for history in histories]
-    step = max((int(own[: max(own.size - 1, 1)].min()) for own in steps if own.size), default=1)
+    step = max(map(_step, histories), default=1)
     if step <= 1:
         return None
     return (
@@ -82,11 +126,22 @@ def resolution(histories: Iterable[History]) -> str | None:
     )
 
 
+def _step(history: History) -> int:
+    """Return the rounds between two rows. The last row, and those at which a job began, may be closer to the others."""
+    rounds = history["round"]
+    is_regular = rounds % history.get("every", 1.0) == 0.0
+    is_regular[-1] = False
+    if is_regular.sum() < 2:
+        is_regular[:2] = True
+    steps = np.diff(rounds[is_regular])[~follows_missing_rows(history)[is_regular][1:]]
+    return int(steps.min()) if steps.size else 1
+
+
 def curves(histories: Sequence[History], cost: str, column: str) -> tuple[Array, Array]:
     """Return the curves of several runs at common points: costs (n_points,) and values (n_runs, n_points).
 
-    The curves end where the shortest run ends. Logarithms are interpolated between the recorded rounds. All values are
-    positive, or NaN, for a logarithmic axis.
+    The curves cover the costs for which all runs have rows. Test scores are interpolated between the recorded rounds.
+    Other columns are for a logarithmic axis: their logarithms are interpolated, and all values are positive or NaN.
 
     Examples
     --------
@@ -96,13 +151,16 @@ def curves(histories: Sequence[History], cost: str, column: str) -> tuple[Array,
     >>> points.tolist(), values.round(3).tolist()
     ([0.0, 1.0, 2.0], [[1.0, 0.1, 0.01], [1.0, 0.5, 0.2]])
     """
-    values = [_positive(relative(history, column), column) for history in histories]
+    is_linear = column == "test_score"
+    values = [one[column] if is_linear else _positive(relative(one, column), column) for one in histories]
     if len(histories) == 1:
         return histories[0][cost], np.array(values)
     points = np.unique(np.concatenate([history[cost] for history in histories]))
-    points = points[points <= min(float(history[cost][-1]) for history in histories)]
-    logs = [np.interp(points, history[cost], np.log10(value)) for history, value in zip(histories, values, strict=True)]
-    return points, np.power(10.0, np.array(logs))
+    first = max((history[cost][0] for history in histories if history["round"][0] > 0.0), default=0.0)
+    points = points[(first <= points) & (points <= min(history[cost][-1] for history in histories))]
+    drawn = values if is_linear else map(np.log10, values)
+    found = np.array([np.interp(points, history[cost], own) for history, own in zip(histories, drawn, strict=True)])
+    return points, found if is_linear else np.power(10.0, found)
 
 
 def _positive(values: Array, column: str) -> Array:

@@ -19,6 +19,9 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
+Runs = Sequence[tuple[str, Sequence[History]]]
+"""The label of each curve, and the histories of its runs."""
+
 FORMATS = (".svg", ".png", ".pdf")
 COLORS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#56b4e9", "#e69f00")
 """Palette of Okabe and Ito, for all kinds of colour vision. Without black, which is invisible on a dark page."""
@@ -74,7 +77,7 @@ def study_styles(lines: Sequence[tuple[str, str]]) -> list[dict[str, Any]]:
 
 def plot_curves(
     axes: Axes,
-    runs: Sequence[tuple[str, Sequence[History]]],
+    runs: Runs,
     cost: str,
     column: str,
     styles: Sequence[dict[str, Any]] = (),
@@ -83,28 +86,30 @@ def plot_curves(
 
     The curve of several runs is their median, with a band for their range. Runs without this cost have no curve.
     """
-    title, unit = COSTS[cost]
     for number, (label, histories) in enumerate(runs):
-        if not all(has_cost(history, cost) for history in histories):
-            continue
-        points, values = curves(histories, cost, column)
-        chosen = np.unique(np.linspace(0, len(points) - 1, MAX_POINTS).astype(int))
-        points, values = points[chosen] / unit, values[:, chosen]
-        style = styles[number] if styles else line_style(number)
-        axes.plot(
-            points, np.median(values, axis=0) if len(values) > 1 else values[0], linewidth=1.7, label=label, **style
-        )
-        if len(values) > 1:
-            axes.fill_between(
-                points, values.min(axis=0), values.max(axis=0), color=style["color"], alpha=0.18, linewidth=0
-            )
+        if all(has_cost(history, cost) for history in histories):
+            plot_median(axes, label, histories, cost, column, styles[number] if styles else line_style(number))
     axes.set_yscale("log")
     lowest, highest = axes.get_ylim()
     if highest > 100.0 * lowest:  # minor ticks then have no labels, and take most of the time to draw
         axes.minorticks_off()
     axes.set_xlim(left=0.0)
     axes.locator_params(axis="x", nbins=5)
-    axes.set_xlabel(title)
+    axes.set_xlabel(COSTS[cost][0])
+
+
+def plot_median(
+    axes: Axes, label: str, histories: Sequence[History], cost: str, column: str, style: dict[str, Any]
+) -> None:
+    """Plot the median of a column over some runs against a cost, with a band for their range."""
+    points, values = curves(histories, cost, column)
+    chosen = np.unique(np.linspace(0, len(points) - 1, min(len(points), MAX_POINTS)).astype(int))
+    if axes.get_xscale() == "log" and len(points) > MAX_POINTS:
+        chosen = np.union1d(chosen, np.geomspace(1, len(points) - 1, MAX_POINTS).astype(int))
+    points, values = points[chosen] / COSTS[cost][1], values[:, chosen]
+    axes.plot(points, np.median(values, axis=0) if len(values) > 1 else values[0], linewidth=1.7, label=label, **style)
+    if len(values) > 1:
+        axes.fill_between(points, values.min(axis=0), values.max(axis=0), color=style["color"], alpha=0.18, linewidth=0)
 
 
 def pyplot(path: Path) -> Any:
@@ -160,13 +165,32 @@ def save_progress(variants: Sequence[Variant], path: Path, title: str = "", floo
     InputError
         If matplotlib is missing, no run succeeded, or the file cannot be written.
     """
+    column = measure(history for variant in variants for history in variant.histories)
+
+    def draw(axes: Axes, runs: Runs, cost: str, styles: Sequence[dict[str, Any]]) -> None:
+        plot_curves(axes, runs, cost, column, styles)
+
+    save_panels(variants, path, title, list(COSTS), LABELS[column], draw, floor if floor > MIN_ERROR else None)
+
+
+def save_panels(
+    variants: Sequence[Variant],
+    path: Path,
+    title: str,
+    costs: Sequence[str],
+    label: str,
+    draw: Callable[[Axes, Runs, str, Sequence[dict[str, Any]]], None],
+    floor: float | None = None,
+) -> None:
+    """Save a figure with a panel for each of the costs that all variants have recorded; see `save_progress`.
+
+    ``draw`` fills a panel, given the runs, the cost and the styles. All panels share the axis with the ``label``.
+    """
     plt = pyplot(path)
     drawn = [variant for variant in variants if variant.histories]
     if not drawn:
         raise InputError("--figure needs at least one run that succeeded. Got none. Run the sweep again.")
-    histories = [history for variant in drawn for history in variant.histories]
-    column = measure(histories)
-    costs = [cost for cost in COSTS if all(has_cost(history, cost) for history in histories)]
+    costs = [cost for cost in costs if all(has_cost(history, cost) for one in drawn for history in one.histories)]
     n_columns = len(costs) if len(costs) < 4 else 2
     n_rows = -(-len(costs) // n_columns)
     runs = [
@@ -185,12 +209,12 @@ def save_progress(variants: Sequence[Variant], path: Path, title: str = "", floo
         )
         try:
             for axes, cost in zip(grid.flat, costs, strict=False):
-                plot_curves(axes, runs, cost, column, styles)
+                draw(axes, runs, cost, styles)
                 axes.grid(True, which="major", alpha=0.3)
-            if floor > MIN_ERROR:
+            if floor is not None:
                 grid[0, 0].set_ylim(bottom=floor)  # all panels share this axis
             for axes in grid[:, 0]:
-                axes.set_ylabel(LABELS[column])
+                axes.set_ylabel(label)
             n_seeds = max(len(variant.histories) for variant in drawn)
             seeds = f"median and range over {n_seeds} seeds" if n_seeds > 1 else ""
             figure.suptitle(": ".join(part for part in (title, seeds) if part))

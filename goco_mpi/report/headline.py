@@ -9,7 +9,7 @@ from goco_mpi.errors import ranks_text, shell_word
 from goco_mpi.record.endings import STOPPED_EARLY
 from goco_mpi.record.problems import absence_text
 from goco_mpi.record.run_directory import absent_ranks
-from goco_mpi.report.curves import cost_to, percent
+from goco_mpi.report.curves import cost_to, is_upper_bound, percent, progress_of
 from goco_mpi.report.findings.convergence import progress
 from goco_mpi.report.findings.overfitting import overfitting, sentence
 from goco_mpi.report.run_report import RunReport, searches
@@ -33,8 +33,16 @@ def headline(runs: Sequence[RunReport], gap: float) -> str:
 
 
 def _fastest(runs: Sequence[RunReport], gap: float) -> str:
-    compared = [run for run in runs if run.timed and run.measure == "suboptimality"]
-    times = sorted((cost_to(run.record.history, "wall_s", gap), run.name) for run in compared)
+    """Return which run reached a remaining error first: in seconds, or in rounds if no run has times."""
+    known = [run for run in runs if run.measure == "suboptimality"]
+    timed = [run for run in known if run.timed]
+    compared, cost, amount = (timed, "wall_s", "{:.3g} s") if timed else (known, "round", "{:.0f} rounds")
+    if bounded := [run.name for run in compared if is_upper_bound(progress_of(run.record), gap)]:
+        return (
+            f"The speed of these runs cannot be compared: {bounded[0]} reached a remaining error of {percent(gap)} in "
+            "rounds that its history lacks. Compare them at a smaller error, with --gap."
+        )
+    times = sorted((cost_to(run.record.history, cost, gap), run.name) for run in compared)
     finished = [(seconds, name) for seconds, name in times if math.isfinite(seconds)]
     if not compared and any(searches(run.record) for run in runs):
         return "The speed of these runs cannot be compared, as a search for the penalty is part of it."
@@ -43,7 +51,7 @@ def _fastest(runs: Sequence[RunReport], gap: float) -> str:
     if not finished:
         return f"No run reached a remaining error of {percent(gap)}. Give them more `rounds`."
     (best_s, best), *others = finished
-    reached = f"reached a remaining error of {percent(gap)} in {best_s:.3g} s"
+    reached = f"reached a remaining error of {percent(gap)} in {amount.format(best_s)}"
     if not others:
         return f"Only {best} {reached}. Use its settings."
     second_s, second = others[0]

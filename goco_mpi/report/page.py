@@ -21,12 +21,13 @@ from goco_mpi.record.run_directory import score_number, score_text
 from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import coefficients, fit_table, model_summary, penalty_path, sections
 from goco_mpi.report.console import UNKNOWN, Cells, number_cell, split_code, without_empty_columns
-from goco_mpi.report.curves import cost_to, percent
+from goco_mpi.report.curves import at_most, cost_to, is_upper_bound, percent, progress_of
 from goco_mpi.report.figures import line_style
 from goco_mpi.report.findings import find
 from goco_mpi.report.findings.overfitting import overfitting
 from goco_mpi.report.headline import description, headline, progress_text
 from goco_mpi.report.run_report import RunReport, changed_keys, is_about_model
+from goco_mpi.report.scaling_notes import PADDED, is_padded
 
 if TYPE_CHECKING:
     from jinja2 import Template
@@ -166,7 +167,7 @@ def _summary(run: RunReport, gap: float) -> list[str]:
     result, history = run.result, run.record.history
     facts = run.facts()
     rounds, seconds = cost_to(history, "round", gap), cost_to(history, "wall_s", gap)
-    known = run.measure == "suboptimality"
+    known, is_bound = run.measure == "suboptimality", is_upper_bound(progress_of(run.record), gap)
     error = result.get("suboptimality")
     return [
         str(run.n_ranks),
@@ -174,8 +175,8 @@ def _summary(run: RunReport, gap: float) -> list[str]:
         number_cell(result.get("wall_s"), "{:.3g} s"),
         number_cell(result.get("loss"), "{:.6g}"),
         UNKNOWN if error is None else percent(error),
-        _to_target(rounds, "{:.0f}") if known else UNKNOWN,
-        _to_target(seconds, "{:.3g} s") if known else UNKNOWN,
+        _to_target(rounds, "{:.0f}", is_bound) if known else UNKNOWN,
+        _to_target(seconds, "{:.3g} s", is_bound) if known else UNKNOWN,
         UNKNOWN if run.is_exact else number_cell(result.get("consensus_distance"), "{:.2g}"),
         score_text(run.record.run["config"], result.get("test_score")) or UNKNOWN,
         score_number(run.record.run["config"], result.get("test_baseline")) or UNKNOWN,
@@ -194,8 +195,8 @@ def _resources(run: RunReport) -> str:
     return f"Loading{size} of data took up to {load_s:.2g} s per rank. A rank used at most {peak:.0f} MiB of memory."
 
 
-def _to_target(cost: float, form: str) -> str:
-    return "not reached" if cost == float("inf") else number_cell(cost, form)
+def _to_target(cost: float, form: str, is_bound: bool) -> str:
+    return "not reached" if cost == float("inf") else at_most(number_cell(cost, form), is_bound)
 
 
 def _notes(runs: Sequence[RunReport]) -> list[str]:
@@ -219,6 +220,8 @@ def _missing(run: RunReport) -> list[str]:
     }
     _ = run.activity, run.age_fractions  # these properties fill run.missing
     notes = [f"{names[key]}: {reason}" for key, reason in run.missing.items() if key in names]
+    if is_padded(run.record):
+        notes.append(PADDED)
     if run.measure == "loss" and not run.is_exact:
         asked = run.record.run["config"].get("record", {}).get("optimum")
         reason = "The optimum was not found." if asked else "The run was made with record.optimum = false."

@@ -27,7 +27,7 @@ from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.run_directory import RunRecord, read_run, read_tables
 from goco_mpi.report import activity, message_ages, standby_work
 from goco_mpi.report.activity import SLOW_GRADIENT_RATIO, Activity
-from goco_mpi.report.curves import measure
+from goco_mpi.report.curves import follows_missing_rows, measure, progress_of
 from goco_mpi.report.findings import RunFacts
 
 N_INTERVALS = 240
@@ -228,10 +228,13 @@ class RunReport:
 
     def facts(self) -> RunFacts:
         """Return the input of `goco_mpi.report.findings.find`."""
-        history, result = self.record.history, self.result
+        progress, result = progress_of(self.record), self.result
+        first = max(np.flatnonzero(follows_missing_rows(progress)), default=0)
+        history = {name: column[first:] for name, column in progress.items()}
         facts: dict[str, Any] = {
             "rounds": history["round"],
             "values": history[self.measure],
+            "loss_start": float(history["loss_start"][0]),
             "spread": history["consensus_distance"],
             "optimum_known": self.measure == "suboptimality",
             "n_ranks": self.n_ranks,
@@ -352,7 +355,7 @@ def median_rate(run: RunRecord, column: str) -> float:
 
     For a column in seconds, such as ``wait_s``, this is the fraction of the time.
     """
-    rates = [row[column] / row["wall_s"] for row in run.ranks if row["wall_s"] > 0.0]
+    rates = [row[column] / row["wall_s"] for row in run.ranks if row.get("wall_s", 0.0) > 0.0]
     return float(np.median(rates)) if rates else math.nan
 
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from goco_mpi.errors import InputError
 from goco_mpi.record.host_shares import hosts_table
 from goco_mpi.record.run_directory import RunRecord, score_number, score_text
 from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import coefficients, model_summary, penalty_path
-from goco_mpi.report.comparison import Variant, best, measure_variants, median_cost
+from goco_mpi.report.comparison import Variant, best, is_median_bound, measure_variants, median_cost
 from goco_mpi.report.console import UNKNOWN, number_cell, print_table, table_console, without_empty_columns
-from goco_mpi.report.curves import COSTS, LABELS, cost_to, has_cost, percent
+from goco_mpi.report.curves import COSTS, LABELS, at_most, cost_to, has_cost, is_upper_bound, percent, progress_of
 from goco_mpi.report.headline import description, progress_text
 from goco_mpi.report.run_report import RunReport, median_rate, searches
+from goco_mpi.report.scaling_notes import PADDED, is_padded
 
 TARGETS = (1e-1, 1e-2, 1e-3, 1e-6)
 
@@ -40,38 +40,33 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
     Parameters
     ----------
     runs : sequence of RunRecord
-        Runs with times: real ones, or simulations with ``--time``.
     reference : RunRecord or None
-        The first run without stragglers. If given, the speed of the first run is compared with it.
+        The first run without stragglers. If given, the speed of the first run is compared with it. Both need times.
     gap : float
         Remaining error to reach, as a fraction of the initial one.
-
-    Raises
-    ------
-    InputError
-        If a run was simulated without time.
     """
     from rich.table import Table
 
-    for run in [*runs, *([reference] if reference else [])]:
-        if run.run["result"]["wall_s"] is None:
-            raise InputError(
-                f"{str(run.path)!r} was simulated without time. Simulate with --time, or compare rounds with --targets "
-                "or --figure. For its coefficients, add --html or --coefficients."
-            )
     titles = ["run", f"time to {percent(gap)}", "times as fast", f"rounds to {percent(gap)}", "rounds/s", "waiting"]
     titles += ["remaining error", "loss", "test score"]
     times, rows = [cost_to(run.history, "wall_s", gap) for run in runs], []
-    for run, seconds in zip(runs, times, strict=True):
-        result = run.run["result"]
-        reached, known = math.isfinite(seconds), result["suboptimality"] is not None
-        has_ratio = math.isfinite(times[0] + seconds) and seconds
+    bounds = [is_upper_bound(progress_of(run), gap) for run in runs]
+    for run, seconds, is_bound in zip(runs, times, bounds, strict=True):
+        result, rounds = run.run["result"], cost_to(run.history, "round", gap)
+        known = result["suboptimality"] is not None
+        has_ratio = math.isfinite(times[0] + seconds) and seconds and not (bounds[0] or is_bound)
+        rounds_cell = at_most(f"{rounds:.0f}", is_bound) if math.isfinite(rounds) else UNKNOWN
+        time_cell = at_most(f"{seconds:.2f} s", is_bound) if math.isfinite(seconds) else UNKNOWN
+        if known and math.isinf(seconds):
+            time_cell = "not reached"
+        elif known and math.isinf(rounds):
+            rounds_cell = "not reached"
         rows.append(
             [
                 run.name,
-                f"{seconds:.2f} s" if reached else "not reached" if known else UNKNOWN,
+                time_cell,
                 f"{times[0] / seconds:.{1 + (times[0] < seconds)}f}" if has_ratio else UNKNOWN,
-                f"{cost_to(run.history, 'round', gap):.0f}" if reached else UNKNOWN,
+                rounds_cell,
                 number_cell(median_rate(run, "rounds"), "{:.1f}"),
                 _percent(median_rate(run, "wait_s") if len(run.ranks) > 1 else None),
                 _percent(result["suboptimality"]),
@@ -94,6 +89,10 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
     for run in runs:
         for sentence in filter(None, (model_summary.sentence(run), run.bias, slow_text(run.run["result"]))):
             print(f"{run.name}. {sentence}")
+    if untimed := [run.name for run in runs if run.run["result"]["wall_s"] is None]:
+        print(f"Simulated without time: {', '.join(untimed)}. For seconds, add --time to goco simulate.")
+    if any(map(is_padded, runs)):
+        print(PADDED)
     if any(run.run["result"]["suboptimality"] is None for run in runs) and not any(map(searches, runs)):
         console.print(
             "The remaining error is unknown if a run has not computed the optimum. Start it with "
@@ -147,10 +146,9 @@ def print_costs(variants: Sequence[Variant], targets: Sequence[float], best_of: 
     table.add_column("reached by", justify="right", no_wrap=True)
     for target in targets:
         for number, variant in enumerate(variants if best_of is None else best(variants, best_of, target)):
-            medians = [median_cost(variant, cost, target, column)[0] for cost in costs]
             n_reached = median_cost(variant, "round", target, column)[1]
             n_runs = len(variant.histories) + variant.n_failed
-            cells = [_cost(cost, value) if n_runs else UNKNOWN for cost, value in zip(costs, medians, strict=True)]
+            cells = [_median_cell(variant, cost, target, column) if n_runs else UNKNOWN for cost in costs]
             table.add_row("" if number else percent(target), variant.label, *cells, f"{n_reached} of {n_runs}")
         table.add_section()
     console = table_console()
@@ -164,6 +162,13 @@ def print_costs(variants: Sequence[Variant], targets: Sequence[float], best_of: 
     for variant in variants:
         for warnings in filter(None, (variant.biases, variant.unfinished)):
             print(f"{variant.label}, {len(warnings)} of {len(variant.histories)} runs. {warnings[0]}")
+    if any(variant.is_padded for variant in variants):
+        print(PADDED)
+
+
+def _median_cell(variant: Variant, cost: str, target: float, column: str) -> str:
+    median = median_cost(variant, cost, target, column)[0]
+    return at_most(_cost(cost, median), is_median_bound(variant, cost, target, column))
 
 
 def _cost(cost: str, value: float) -> str:

@@ -16,8 +16,17 @@ from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.reading import recorded_config
 from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import RunRecord, read_run
-from goco_mpi.report.curves import cost_to, measure, resolution
-from goco_mpi.report.scaling_notes import StudyRun, long_set_ups, shared_nodes, undivided_times, unequal_threads
+from goco_mpi.report.curves import cost_to, is_upper_bound, measure, progress_of, resolution
+from goco_mpi.report.scaling_notes import (
+    PADDED,
+    StudyRun,
+    is_padded,
+    long_set_ups,
+    shared_nodes,
+    single_copies,
+    undivided_times,
+    unequal_threads,
+)
 
 N_SAMPLES = "data.synthetic.n_samples"
 PROBLEM = ("data.", "model.")
@@ -153,13 +162,20 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
         for (label, slowness), own in medians.items()
     ]
     shared = list(shared_nodes(timed))
-    if known and (note := resolution(run.history for run in runs)):
+    if known and (note := resolution(map(progress_of, runs))):
         notes.append(note)
     if not weak:
         notes += undivided_times(timed)
     if shared:
         notes += [*shared, *unequal_threads(timed)]
-    notes += long_set_ups(timed)
+    notes += [*single_copies(timed), *long_set_ups(timed)]
+    if any(map(is_padded, runs)):
+        notes.append(PADDED)
+    notes += [
+        f"{run.path} took at most {one.time_s:.3g} s: it reached the error in rounds that its history lacks."
+        for run, one in zip(runs, timed, strict=True)
+        if known and is_upper_bound(progress_of(run), gap)
+    ]
     notes += [f"{run.path}. {run.bias}" for run in runs if run.bias]
     notes += [run.unfinished for run in runs if run.unfinished]
     return Study(weak, gap if known else None, "ranks" if shared else "nodes", lines, tuple(notes), has_whole_jobs)

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
 IDEAL: dict[str, Any] = {"color": "0.6", "linewidth": 1.0, "zorder": 0.5}
+HEADROOM = 1.1
+"""The end of a linear axis over its highest value."""
 
 
 def save_study(study: Study, path: Path, title: str = "") -> None:
@@ -58,15 +60,23 @@ def save_study(study: Study, path: Path, title: str = "") -> None:
                 axes.set_xticks(sizes, [str(size) for size in sizes])
                 axes.set_xlabel(study.unit)
                 axes.grid(True, which="major", alpha=0.3)
-            times.set_yscale("log")
+            if study.weak:
+                _from_zero(times)
+            else:
+                times.set_yscale("log")
             times.set_ylabel(f"seconds {until}")
-            efficiencies.set_ylim(bottom=0.0)
+            _from_zero(efficiencies)
             efficiencies.set_ylabel("efficiency (%)")
             figure.suptitle(title or f"{'Weak' if study.weak else 'Strong'} scaling")
             add_legend(figure, efficiencies)
             save(figure, path)
         finally:
             plt.close(figure)
+
+
+def _from_zero(axes: Axes) -> None:
+    """Let the vertical axis begin at 0, and end above the highest marker."""
+    axes.set_ylim(0.0, HEADROOM * axes.dataLim.ymax)
 
 
 def _plot(axes: Axes, style: dict[str, Any], label: str, values: Sequence[tuple[Point, float]]) -> None:

@@ -8,10 +8,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from goco_mpi.config.scaling import times_per_rank
-from goco_mpi.record.run_directory import RunRecord
+from goco_mpi.record.run_directory import EQUAL_ROWS, RunRecord
 from goco_mpi.report.curves import percent
 
 MAX_NAMES = 10
+PADDED = (
+    "The times are padded: each gradient takes at least inject.work_s. They show how the methods wait, and are no "
+    "measure of real computing."
+)
 
 
 class StudyRun(NamedTuple):
@@ -22,6 +26,26 @@ class StudyRun(NamedTuple):
     n_ranks: int
     is_simulated: bool
     time_s: float
+
+
+def is_padded(run: RunRecord) -> bool:
+    """Return whether a run has times, and ``inject.work_s`` has lengthened its gradients."""
+    return run.run["result"].get("wall_s") is not None and bool(run.run["config"].get("inject", {}).get("work_s"))
+
+
+def single_copies(runs: Sequence[StudyRun]) -> Iterator[str]:
+    """Yield a sentence for each method that computes all its copies, and has fewer on one rank than on more."""
+    copies: dict[str, dict[int, int]] = defaultdict(dict)
+    for run in runs:
+        keys = run.record.experiment
+        if keys["method.kind"] not in EQUAL_ROWS:  # these methods only compute the copies of late ranks
+            copies[run.method][run.n_ranks] = keys.get("placement.replication") or min(2, run.n_ranks)
+    for method, own in copies.items():
+        if 1 in own and (most := max(own.values())) > 1:
+            yield (
+                f"{method} has one copy of each shard on one rank, and {most} on more ranks, where it computes all of "
+                "them. That can lower its efficiency. To compare equal work, begin the study with more ranks."
+            )
 
 
 def undivided_times(runs: Sequence[StudyRun]) -> Iterator[str]:

@@ -16,7 +16,7 @@ def print_study(study: Study) -> None:
     until = study.whole if study.gap is None else f"until {percent(study.gap)} of the initial error is left"
     table = Table(header_style="bold")
     table.add_column("method", overflow="fold")
-    for column in (study.unit, "seconds", "relative time" if study.weak else "speed-up", "efficiency", ""):
+    for column in (study.unit, "seconds", "relative time" if study.weak else "speed-up", "efficiency"):
         table.add_column(column, justify="right", no_wrap=True)
     for line in study.lines:
         for number, point in enumerate(line.points):
@@ -29,7 +29,7 @@ def print_study(study: Study) -> None:
                 f"{point.time_s:.3g}" if point.time_s < 1.0 else f"{point.time_s:.2f}" if reached else "never",
                 f"{ratio:.2f}" if known else "-",
                 percent(point.efficiency) if known else "-",
-                "simulated" if point.simulated else "",
+                *(["simulated"] if point.simulated else []),  # the table gets this column when a row needs it
             )
         table.add_section()
     console = table_console()

@@ -8,7 +8,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import RunRecord
 from goco_mpi.report import run_table
 from goco_mpi.report.run_report import median_rate
@@ -104,9 +103,10 @@ def test_names_are_not_cut_in_a_pipe(capsys: pytest.CaptureFixture[str], monkeyp
         assert name.replace("_", " ") in text
 
 
-def test_simulation_without_time_is_refused() -> None:
-    simulated = record("in_silico", wall_s=[0.0] * 4)
-    simulated.run["result"]["wall_s"] = None
-    for runs, reference in (([simulated], None), ([record(), simulated], None), ([record()], simulated)):
-        with pytest.raises(InputError, match=r"in_silico.*was simulated without time"):
-            run_table.print_runs(runs, reference, 0.01)
+def test_simulation_without_time_shows_its_rounds(capsys: pytest.CaptureFixture[str]) -> None:
+    simulated = record("in_silico", wall_s=[np.nan] * 4)
+    simulated.run["result"]["wall_s"], simulated.ranks[:] = None, [{"rank": 0.0, "rounds": 30.0}] * 2
+    run_table.print_runs([simulated], None, 0.01)
+    text = capsys.readouterr().out
+    assert [cell.strip() for cell in text.splitlines()[3].split("│")[1:4]] == ["in silico", "30", "0.5 %"]
+    assert "Simulated without time: in silico." in text

@@ -238,3 +238,34 @@ def test_runs_whose_ranks_shared_a_node_are_named(tmp_path, n_shared):
         f"{seed:02}" for seed in range(min(n_shared, 10))
     ]
     assert ("and 2 more runs" in notes) == (n_shared == 12)
+
+
+def test_a_study_from_one_rank_names_the_second_copy(tmp_path: Path) -> None:
+    for n_ranks in (1, 2, 4):
+        for kind in ("goco", "dgd", "allreduce", "lbfgs"):
+            write(tmp_path / str(n_ranks) / kind, n_ranks, 1.0, method={"kind": kind})
+    (note,) = read_study([tmp_path], 0.01).notes
+    assert note.startswith("goco has one copy of each shard on one rank, and 2 on more")
+    assert not read_study([tmp_path / "2", tmp_path / "4"], 0.01).notes
+
+
+@pytest.mark.parametrize("options", [["--scaling"], ["--targets", "0.1"]])
+def test_padded_times_are_named(tmp_path: Path, capsys: pytest.CaptureFixture[str], options: list[str]) -> None:
+    for name, inject in (("padded", SLOW), ("real", {})):
+        for n_ranks in (2, 4):
+            write(tmp_path / name / str(n_ranks), n_ranks, 1.0, inject=inject)
+        assert main(["report", *map(str, (tmp_path / name).iterdir()), *options]) == 0
+        assert capsys.readouterr().out.count("The times are padded") == (1 if inject else 0)
+
+
+def test_weak_scaling_has_linear_axes_and_no_empty_column(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    panels: list[Any] = []
+    monkeypatch.setattr("goco_mpi.report.scaling_figure.save", lambda figure, path: panels.extend(figure.axes))
+    for n_ranks in (2, 4):
+        write(tmp_path / str(n_ranks), n_ranks, 2.0, n_samples=1000 * n_ranks)
+    assert main(["report", str(tmp_path), "--scaling", "--figure", str(tmp_path / "a.png")]) == 0
+    assert [axes.get_yscale() for axes in panels] == ["linear", "linear"]
+    assert [axes.get_ylim() for axes in panels] == [pytest.approx((0.0, 2.2)), pytest.approx((0.0, 110.0))]
+    assert capsys.readouterr().out.splitlines()[2].endswith("efficiency ┃")

@@ -9,7 +9,8 @@ from goco_mpi.config.layout import lay_out
 from goco_mpi.config.reading import parse_config
 from goco_mpi.core.completion_rates import RateEstimate
 from goco_mpi.core.received_weights import HORIZONS, Tally
-from goco_mpi.record.bias import of_silent_rank
+from goco_mpi.record.bias import of_silent_rank, with_bias
+from goco_mpi.record.outcome import Outcome
 from goco_mpi.record.result import result_of
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
@@ -230,3 +231,31 @@ def test_a_broken_ring_whose_ends_drift_apart_is_no_success(tmp_path):
 def test_old_messages_hold_the_model_while_all_holders_of_a_shard_pause(experiment):
     freezes = [[rank, 80] for rank in lay_out(experiment(GOCO), 4).placement.holders(0)]
     assert distance(timed(experiment(GOCO, inject={"freezes": freezes})).x) < 0.02
+
+
+SLOW = {"kind": "slow", "ranks": [0], "factor": 30, "work_s": 0.01}
+
+
+def test_a_run_is_judged_at_its_time_limit(experiment):
+    result = timed(experiment({**GOCO, "kind": "dgd"}, rounds=10_000, stop={"time_limit_s": 1.0}, inject=SLOW))
+    assert distance(result.x) > 0.03
+    assert (result.status, result.success) == (3, False) and "may be biased" in result.message
+
+
+def test_a_few_rounds_before_a_time_limit_show_no_bias(experiment):
+    result = timed(experiment(GOCO, stop={"time_limit_s": 0.03}, record={"every": 1}, inject=SLOW))
+    assert result.nit < 10 and result.success
+
+
+@pytest.mark.parametrize(
+    ("stopped_by", "is_late", "is_biased"),
+    [("time_limit_s", False, False), ("time_limit_s", True, True), ("signal", True, False), ("scheduler", True, False)],
+)
+def test_ranks_that_stop_rounds_apart_are_not_late(experiment, stopped_by, is_late, is_biased):
+    layout = lay_out(experiment({"kind": "dgd"}, shards=40, topology={"kind": "ring"}), 40)
+    ends = [1000 - min(rank, 40 - rank) for rank in range(40)]  # the stop has gone round the ring
+    given = [Tally(1, 2).assume(end, np.ones(1), 0.1 if is_late and end == 1000 else 1.0).given(1000) for end in ends]
+    history = [{"round": 0, "loss": 2.0}, {"round": 1000, "loss": 1.0, "consensus_distance": 0.0}]
+    ranks = [{"rank": rank, "rounds": end} for rank, end in enumerate(ends)]
+    outcome = Outcome(history, ranks, np.ones((40, 5)), 0.1, 1.0, None, stopped_by)
+    assert with_bias(layout, outcome, given).is_biased == is_biased

@@ -21,6 +21,7 @@ from goco_mpi.mpi.run.training import check_data
 from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.stop.stop_requests import check_no_stop_file, stop_file
 from goco_mpi.record import atomic_files, checkpoint_files
+from goco_mpi.record.earlier_jobs import with_earlier_rows
 from goco_mpi.record.outcome import Outcome
 
 
@@ -43,6 +44,7 @@ class RunDirectory(OutputDirectory):
         self._record: dict[str, Any] | None = None
         self._is_last_try = False
         self._message: str | None = None
+        self._point = ResumePoint(checkpoint_files.directory_of(path))
 
     def prepare(self, config: RunConfig, verbose: bool) -> ResumePoint:
         """Claim the directory, check that the run can be recorded, and return its resume point. Collective.
@@ -53,7 +55,7 @@ class RunDirectory(OutputDirectory):
             If the directory cannot be used, or belongs to another experiment, other data or a running job.
         """
         session = self._session
-        point = self.open(lambda: self._find_resume_point(config, verbose))
+        point = self._point = self.open(lambda: self._find_resume_point(config, verbose))
         if exit_hooks.is_command():
             last_meeting.Job.end_file = self._end_file
         if point.is_finished:
@@ -121,6 +123,7 @@ class RunDirectory(OutputDirectory):
 
         with contextlib.suppress(GocoError, OSError):  # the final record may still succeed, or else says why not
             check()
+            outcome = with_earlier_rows(outcome, next(iter(self._point.checkpoints), None))
             self._write_run(self.path, config, self._session.environment(is_alone=True), outcome, check)
             if verbose:
                 _print(f"{str(self.path)!r} has a provisional result. The job waits for {hosts_text(outcome.absent)}.")
@@ -131,6 +134,8 @@ class RunDirectory(OutputDirectory):
         Return a function for the root, which returns what is recorded and its table ``result``, or raises the error.
         """
         environment = self._session.environment()
+        if outcome is not None:
+            outcome = with_earlier_rows(outcome, outcome.resumed_from)
 
         def recorded() -> tuple[Outcome, dict[str, Any]]:
             from goco_mpi.record.run_directory import read_outcome, read_run
@@ -168,7 +173,8 @@ class RunDirectory(OutputDirectory):
             check()
 
         def write(outcome: Outcome) -> dict[str, Any]:
-            of_job, judge = {**environment, "job": self.claim.token}, partial(find_problem, config, out=path)
+            of_job = {**environment, "job": self.claim.token, **self._point.origin}
+            judge = partial(find_problem, config, out=path)
             is_begun = bool(outcome.absent) and not (path / "run.json").exists()  # by a frozen rank
             replaces = self.force or self.resume or is_begun or self._result_of_job() is not None
             return write_run(path, config, of_job, outcome, replaces, check_all, judge)

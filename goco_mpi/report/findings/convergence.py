@@ -48,7 +48,7 @@ def progress(facts: RunFacts) -> list[Finding]:
         return [Finding("unknown", "The progress per round is unknown", text, ("a smaller `record.every`",))]
     if facts.optimum_known:
         return _by_error(facts, rounds, np.maximum(values, 0.0))
-    decrease = values[0] - values[-1]
+    decrease = (values[0] if facts.loss_start is None else facts.loss_start) - values[-1]
     late = float(np.interp(_two_thirds(rounds), rounds, values)) - values[-1]
     if decrease > 0.0 and late >= MIN_LOSS_DECREASE * decrease:
         text = f"{percent(late / decrease)} of the decrease of the loss was in the last third of the rounds."

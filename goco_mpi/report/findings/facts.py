@@ -74,7 +74,9 @@ class RunFacts:
     crowded : bool
         Whether several ranks shared a core.
     rounds, values, spread : ndarray
-        From the history: round, remaining error or loss, consensus distance.
+        From the history, after any missing rows: round, remaining error or loss, consensus distance.
+    loss_start : float, optional
+        The loss in round 0, if ``values`` may begin later.
     optimum_known : bool
         Whether ``values`` is the remaining error.
     scale : float
@@ -112,6 +114,7 @@ class RunFacts:
     rounds: Array = field(default_factory=lambda: np.zeros(0))
     values: Array = field(default_factory=lambda: np.zeros(0))
     spread: Array = field(default_factory=lambda: np.zeros(0))
+    loss_start: float | None = None
     optimum_known: bool = False
     scale: float = math.nan
     seconds_per_round: float = math.nan

@@ -24,6 +24,7 @@ from goco_mpi.record.checkpoint_files import (
 )
 from goco_mpi.record.claim import Claim
 from goco_mpi.record.data_identity import DataIdentity, identity_in
+from goco_mpi.record.earlier_jobs import FIRST_JOB, first_job, with_histories
 from goco_mpi.record.endings import UNFINISHED
 from goco_mpi.record.outcome import ALL_ROWS, SOLVER_ENDS
 
@@ -62,7 +63,14 @@ class ResumePoint:
     @property
     def metadata(self) -> dict[str, Any]:
         """The metadata of the newest checkpoint, such as the first step size; empty if there is none."""
-        return dict(self.checkpoints[0].document["metadata"]) if self.checkpoints else {}
+        stored = self.checkpoints[0].document["metadata"] if self.checkpoints else {}
+        return {key: value for key, value in stored.items() if key != FIRST_JOB}
+
+    @property
+    def origin(self) -> dict[str, str]:
+        """The entry that names the first job of a resumed run in its checkpoints and its record; or nothing."""
+        token = first_job(self.checkpoints[0].document) if self.checkpoints else None
+        return {} if token is None else {FIRST_JOB: token}
 
     def first_rounds(self, n_ranks: int) -> list[int]:
         """Return the round in which each rank begins."""
@@ -75,7 +83,7 @@ class ResumePoint:
             self.directory,
             config,
             n_ranks,
-            metadata,
+            metadata | self.origin,
             data=self.data,
             claim=self.claim,
             keeps_first_scaling=self.keeps_first_scaling,
@@ -176,7 +184,7 @@ def find_resume_point(out: Path, config: RunConfig, n_ranks: int, resume: bool, 
         notify(f"no checkpoint in {str(directory)!r} is complete: the run starts from the beginning")
     data = identity_in(checkpoints[0].document) if checkpoints else None
     is_older = bool(checkpoints) and checkpoint_files.BY_DEVIATION not in checkpoints[0].document
-    return ResumePoint(directory, tuple(checkpoints), newest_id, data, keeps_first_scaling=is_older)
+    return ResumePoint(directory, with_histories(out, checkpoints), newest_id, data, keeps_first_scaling=is_older)
 
 
 def _checked_checkpoints(out: Path, config: RunConfig, n_ranks: int) -> list[CompleteCheckpoint]:

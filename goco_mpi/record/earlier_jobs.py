@@ -1,0 +1,89 @@
+"""Continue the history of a resumed run after the rows that its earlier jobs have recorded.
+
+A record and a checkpoint belong to one run if they name the same first job. A run that ``--force`` has replaced has
+another one, though its record stays in the directory until the new run ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from goco_mpi.errors import InputError
+from goco_mpi.record.checkpoint_files import CompleteCheckpoint
+from goco_mpi.record.outcome import Outcome, TableRows
+
+FIRST_JOB = "first_job"
+"""The key for the token of a resumed run's first job, in a checkpoint's ``metadata`` and a record's ``environment``."""
+
+
+@dataclass(frozen=True)
+class CheckpointWithHistory(CompleteCheckpoint):
+    """A checkpoint, with the history in the record of its run. That record may be older or newer.
+
+    Attributes
+    ----------
+    history, rows_missing_before
+        As in `Outcome`.
+    """
+
+    history: TableRows = ()
+    rows_missing_before: Sequence[int] = ()
+
+
+def first_job(document: Mapping[str, Any]) -> str | None:
+    """Return the token of the job that began the run of a checkpoint; None if its release had no tokens."""
+    token: str | None = document["metadata"].get(FIRST_JOB, document.get("job"))
+    return token
+
+
+def with_histories(out: Path, checkpoints: Sequence[CompleteCheckpoint]) -> tuple[CompleteCheckpoint, ...]:
+    """Return the checkpoints with the history in their run directory, if that can be read and is of their run."""
+    if not checkpoints or not (out / "run.json").exists():
+        return tuple(checkpoints)
+    from goco_mpi.record.run_directory import read_run  # only one rank reads the record
+
+    try:
+        record = read_run(out)
+    except InputError:  # the checkpoints are enough to resume
+        return tuple(checkpoints)
+    environment, result = record.run["environment"], record.run["result"]
+    began = environment.get(FIRST_JOB, environment.get("job"))
+    if began is None or began not in {first_job(one.document) for one in checkpoints}:
+        return tuple(checkpoints)
+    rows = record.history_rows()
+    if result.get("provisional"):  # its last row was not evaluated
+        rows.pop()
+    elif result.get("lost"):  # the rows of that job have the loss of fewer shards
+        resumed_in = max((result.get("resumed_from") or {}).get("rounds", [0]))
+        rows = [row for row in rows if row["round"] < resumed_in]
+    if not rows:
+        return tuple(checkpoints)
+    missing = tuple(result.get("rows_missing_before", ()))
+    return tuple(CheckpointWithHistory(one.path, one.number, one.document, rows, missing) for one in checkpoints)
+
+
+def with_earlier_rows(outcome: Outcome, checkpoint: CompleteCheckpoint | None) -> Outcome:
+    """Return the outcome of a job that began at a checkpoint, with the history of the whole run as far as it is known.
+
+    The job's own rows count from the newest round in the checkpoint. An earlier row has parameters of that round.
+    """
+    if checkpoint is None:
+        return outcome
+    first = min(checkpoint.newest_round, outcome.history[-1]["round"])
+    own = [row for row in outcome.history if row["round"] >= first]
+    if not (isinstance(checkpoint, CheckpointWithHistory) and checkpoint.history[0]["round"] < first):
+        return replace(outcome, history=own)
+    earlier = [row for row in checkpoint.history if row["round"] < first]
+    missing = [row["round"] for row in earlier if row["round"] in checkpoint.rows_missing_before]
+    following = checkpoint.history[len(earlier) :]
+    is_covered = bool(following) and following[0]["round"] not in checkpoint.rows_missing_before
+    is_late = earlier[-1]["round"] + checkpoint.document["config"]["record"]["every"] < own[0]["round"]
+    if is_late and (outcome.is_provisional or not is_covered):  # as after a job that has left no record
+        missing.append(own[0]["round"])
+    rank_loss = ["rank_loss"] if "rank_loss" in own[-1] else []  # the key record.rank_loss may have changed
+    columns = [*(name for name in earlier[0] if name != "rank_loss"), *rank_loss]
+    history = [{name: row.get(name) for name in columns} for row in (*earlier, *own)]
+    return replace(outcome, history=history, rows_missing_before=missing or None)
