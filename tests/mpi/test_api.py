@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 import pytest
 from mpi4py import MPI
+from resumed_runs import resumed_in
 from resumption import common_directory
 
 import goco_mpi
@@ -318,7 +319,7 @@ def test_train_resumes_from_its_checkpoint() -> None:
         first = train(experiment, out=out)
         further = train({**experiment, "rounds": 60}, out=out, resume=True)
         assert further.nit > first.nit
-        assert further.history[0]["round"] >= 10
+        assert resumed_in(out) >= 10
         assert further.fun < first.fun
     with pytest.raises(InputError, match="need a run directory"):
         train(experiment)

@@ -5,6 +5,7 @@ import re
 import numpy as np
 import pandas as pd
 import pytest
+from resumed_runs import resumed_in
 from sklearn import linear_model, metrics
 from sklearn.model_selection import KFold
 
@@ -94,7 +95,7 @@ def test_stopped_path_has_no_model_and_resumes(session, table, capsys):
         assert "model.l2 is not chosen yet" in capsys.readouterr().out
     session.barrier()
     result, ((train, test),) = goco.train(tables, out=out, resume=True), spread(1, 0.3)
-    assert result.history[0]["round"] > 10 and result.path["losses"][0][0][0] == stopped.path["losses"][0][0][0]
+    assert resumed_in(out) > 10 and result.path["losses"][0][0][0] == stopped.path["losses"][0][0][0]
 
     def fitted(l2, rows):
         model = linear_model.LogisticRegression(C=1.0 / (l2 * WEIGHTS[rows].sum()), solver="newton-cg", tol=1e-12)

@@ -9,6 +9,7 @@ import sys
 import numpy as np
 import pytest
 from mpi4py import MPI
+from resumed_runs import resumed_in
 
 from goco_mpi import train
 from goco_mpi.errors import InputError
@@ -62,7 +63,7 @@ def test_each_job_may_have_another_number_of_ranks(tmp_path, case, sizes, monkey
         os.utime(source)  # so that the rows are compared
         result = on_ranks(n_ranks, {**tables, "rounds": rounds}, out=out, resume=True)
         assert not isinstance(result, str), result
-    assert result.success and result.history[0]["round"] > 0
+    assert result.success and resumed_in(out) > 0
     np.testing.assert_allclose(result.x, whole.x, atol=1e-5)
     assert result.history[-1]["test_score"] == pytest.approx(whole.history[-1]["test_score"])
     assert WORLD.rank or replay(read_run(out)).agrees

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 import scipy.sparse as sp
 import unequal_nodes
+from resumed_runs import resumed_in
 
 from goco_mpi import train
 from goco_mpi.cli.main import main
@@ -75,7 +76,7 @@ def test_other_rows_are_refused_and_a_copy_is_not(kind, session, folder):
     copy = session.from_root(lambda: write(kind, folder / "copy"))
     np.testing.assert_array_equal(resume(folder, copy, 2).x, first.x)
     found = resume(folder, copy, 4)
-    assert found.history[0]["round"] == 2 and found.fun < first.fun
+    assert resumed_in(folder / "run") == 2 and found.fun < first.fun
 
 
 @pytest.mark.medium
@@ -198,4 +199,5 @@ def test_earlier_run_resumes_with_the_key_for_its_reading(session, folder):
     session.from_root(write_codes)
     resume(folder, data | {"numbers": ["zip"]}, 2)
     session.from_root(make_earlier)
-    assert resume(folder, data | {"numbers": ["zip"]}, 4).history[0]["round"] == 2
+    resume(folder, data | {"numbers": ["zip"]}, 4)
+    assert resumed_in(folder / "run") == 2

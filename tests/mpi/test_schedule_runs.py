@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 from experiment_tables import changed
 from given_weights import circulant, descend, random_matrices, table_of
+from resumed_runs import resumed_in
 from resumption import assert_resumes_bit_for_bit, run_with_checkpoints
 from scripted_failures import script
 from test_surviving import train_with_failures
@@ -80,7 +81,7 @@ def test_a_run_with_deadlines_resumes_and_replays(session, tmp_path, seed, troub
         result = train(raw, out=out, resume=True)
         assert replay(read_run(out)).differences.max() <= 1e-12
         session.barrier()
-    assert result.history[0]["round"] > 0
+    assert resumed_in(out) > 0
     assert result.ranks[1]["gradients"] < 60
 
 

@@ -4,6 +4,7 @@ from unittest import mock
 
 import numpy as np
 import pytest
+from resumed_runs import resumed_in
 from resumption import leave_only
 
 from goco_mpi import train
@@ -26,6 +27,10 @@ DATA = {
 }
 TABLES = {"data": DATA, "model": {"kind": "logistic", "l2": 1e-4}}
 PATH = {"data": DATA, "model": {"kind": "logistic"}, "path": {"penalty": "l2", "values": [3e-2, 3e-3], "folds": 2}}
+
+
+def loss_in(result, round_):
+    return next(row["loss"] for row in result.history if row["round"] == round_)
 
 
 @pytest.fixture(autouse=True)
@@ -90,8 +95,8 @@ def test_a_stop_keeps_the_newest_step(session, out, edition):
     assert stopped.fun == pytest.approx(train({**tables, "rounds": last_round}).fun, rel=1e-12)
     assert session.rank or replay(read_run(out)).agrees
     resumed = train(tables, out=out, resume=True)
-    assert (resumed.history[0]["round"], resumed.success) == (last_round, True)
-    assert resumed.history[0]["loss"] == pytest.approx(stopped.fun, rel=1e-12)
+    assert (resumed_in(out), resumed.success) == (last_round, True)
+    assert loss_in(resumed, last_round) == pytest.approx(stopped.fun, rel=1e-12)
     assert resumed.fun == pytest.approx(expected.fun, rel=1e-10)
     assert session.rank or replay(read_run(out)).agrees
 
@@ -134,8 +139,8 @@ def test_a_killed_run_resumes_from_a_checkpoint_by_time(session, out):
         train({**tables, "rounds": 15}, observers=[clock], out=out)
     leave_only(session, out, 1)
     resumed = train(tables, out=out, resume=True)
-    assert resumed.history[0]["round"] == 10
-    assert resumed.history[0]["loss"] == pytest.approx(train({**TABLES, "rounds": 10}).fun, rel=1e-12)
+    assert resumed_in(out) == 10
+    assert loss_in(resumed, 10) == pytest.approx(train({**TABLES, "rounds": 10}).fun, rel=1e-12)
     assert resumed.fun == pytest.approx(train(TABLES).fun, rel=1e-10)
 
 

@@ -83,7 +83,13 @@ def test_a_record_is_not_mixed_with_experiments_nor_replaced(recorded: tuple[Pat
 
         options = {"runs": [out, out.parent], "gap": 0.01, "reference": None, "timeline": None, "html": None}
         options |= {"round": None, "base": [], "coefficients": None}
-        report.run(type("Options", (), {**options, "targets": None, "figure": None, "best": None, "scaling": False, "test_score": False})())
+        report.run(
+            type(
+                "Options",
+                (),
+                {**options, "targets": None, "figure": None, "best": None, "scaling": False, "test_score": False},
+            )()
+        )
     with pytest.raises(InputError, match="exists"):
         loop_directory.check_output(out, force=False)
     loop_directory.check_output(out, force=True)

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 import write_take_over_states
 from released_files import unpack
+from resumed_runs import resumed_in
 from sklearn.datasets import load_diabetes
 from sklearn.linear_model import PoissonRegressor, Ridge
 from sklearn.preprocessing import scale
@@ -36,7 +37,7 @@ def test_stored_gossip_states_go_on_to_their_results(tmp_path):
         ("averaged", 13, uninterrupted.mean(axis=0)),
     ):
         result = train({**EXPERIMENTS[name], "rounds": rounds}, out=folder / name, resume=True)
-        assert result.history[0]["round"] == EXPERIMENTS[name]["rounds"]
+        assert resumed_in(folder / name) == EXPERIMENTS[name]["rounds"]
         np.testing.assert_allclose(result.x, expected, atol=1e-7)
 
 
@@ -55,7 +56,7 @@ def test_runs_with_deadlines_replay_and_go_on(version, name, tmp_path):
     world.Barrier()
     result = train({**write_take_over_states.EXPERIMENTS[version][name], "rounds": 400}, out=out, resume=True)
     assert replayed
-    assert result.history[0]["round"] == 10
+    assert resumed_in(out) == 10
     model = Ridge(0.5 * len(targets)).fit(scale(features), targets)
     np.testing.assert_allclose(result.x, np.append(model.coef_, model.intercept_), atol=0.2)
     assert replay(read_run(out)).agrees
@@ -89,9 +90,9 @@ def test_a_run_with_a_slow_rank_goes_on_with_its_own_defaults(archive, rules, tm
     replayed = replay(read_run(out)).agrees
     MPI.COMM_WORLD.Barrier()
     for rounds in (90, 100):
-        result = train({**write_take_over_states.EXPERIMENTS[5]["frozen_rank"], "rounds": rounds}, out=out, resume=True)
+        train({**write_take_over_states.EXPERIMENTS[5]["frozen_rank"], "rounds": rounds}, out=out, resume=True)
     method = read_run(out).run["config"]["method"]
     assert (method["rates"], method["age_grows"]) == rules
-    assert result.history[0]["round"] > 70
+    assert resumed_in(out) > 70
     assert replayed
     assert replay(read_run(out)).agrees

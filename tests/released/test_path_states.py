@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 from released_files import unpack
+from resumed_runs import resumed_in
 from sklearn.datasets import load_diabetes
 from sklearn.linear_model import LassoCV, Ridge, RidgeCV
 from sklearn.preprocessing import scale
@@ -40,7 +41,7 @@ def test_stored_paths_go_on_to_their_results(tmp_path, rules):
     np.testing.assert_allclose(model.coef_, of_fit.coef_, atol=1e-5)
 
     result = train(EXPERIMENT, out=tmp_path / "run", resume=True)
-    assert result.history[0]["round"] == ROUNDS and result.path["rules"] == model.path_["rules"] == rules
+    assert resumed_in(tmp_path / "run") == ROUNDS and result.path["rules"] == model.path_["rules"] == rules
     np.testing.assert_allclose(2.0 * np.squeeze(result.path["losses"]).T, of_run.mse_path_, rtol=1e-6)
     np.testing.assert_allclose(result.x[:-1], of_run.coef_, atol=1e-4)
 
@@ -50,7 +51,7 @@ def test_stored_search_goes_on_to_its_result(tmp_path):
     result, (x, y) = train(SEARCH, out=tmp_path / "run", resume=True), load_diabetes(return_X_y=True)
     split = tuple(map(np.flatnonzero, SpreadFolds(1).counts(0, range(len(y)))))
     best = RidgeCV(np.multiply(result.path["values"][0], len(split[0])), cv=[split]).fit(x, y).alpha_ / len(split[0])
-    assert result.history[0]["round"] == SEARCH_ROUNDS and result.path["chosen"] == pytest.approx(best)
+    assert resumed_in(tmp_path / "run") == SEARCH_ROUNDS and result.path["chosen"] == pytest.approx(best)
     np.testing.assert_allclose(result.x[:-1], Ridge(best * len(y)).fit(x, y).coef_, atol=1e-4)
 
 
@@ -59,7 +60,7 @@ def test_stored_refit_goes_on_to_its_result(tmp_path, name):
     unpack(REFIT_ARCHIVE, tmp_path)
     stored, (x, y) = read_run(tmp_path / "finished").run["result"], load_diabetes(return_X_y=True)
     result = train(REFIT, out=tmp_path / name, resume=True)
-    assert (result.history[0]["round"] > 0) == (name != "finished")
+    assert (resumed_in(tmp_path / name) > 0) == (name != "finished")
     assert result.path["chosen"] == stored["path"]["chosen"] and result.test_score == pytest.approx(
         stored["test_score"]
     )

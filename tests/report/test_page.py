@@ -316,7 +316,7 @@ def test_report_prints_table_and_path_of_page(
     assert "two ranks" in printed
     assert f"page in {file}" in printed
     assert main(["report", str(recorded), str(simulated), "--html", str(file)]) == 0
-    assert capsys.readouterr().out == f"page in {file}\n"  # the table needs times, which the simulation lacks
+    assert capsys.readouterr().out.count("Simulated without time") == 1
     assert [path.name for path in file.parent.iterdir()] == ["page.html"]
 
 
