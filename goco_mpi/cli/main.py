@@ -326,7 +326,7 @@ def _add_report(parser: argparse.ArgumentParser) -> None:
         help="compare the time and the efficiency of all runs below DIR on different numbers of nodes",
     )
     parser.add_argument("--title", default="", help="title of the figure")
-    parser.add_argument("--floor", type=float, metavar="VALUE", help="lowest value in the figure")
+    parser.add_argument("--floor", type=float, default=0.0, metavar="VALUE", help="lowest value in the figure")
     parser.add_argument(
         "--best",
         metavar="KEY",

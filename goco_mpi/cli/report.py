@@ -180,9 +180,8 @@ def _compare_variants(options: argparse.Namespace) -> int:
     """Print the cost of each variant to the targets, and draw the figure."""
     from goco_mpi.report import comparison, curves, figures, run_table, score_curves
 
-    floor = options.floor or 0.0
     if not options.test_score:
-        check_range("--floor", floor, 0.0, 1.0)
+        check_range("--floor", options.floor, 0.0, 1.0)
     targets = run_table.TARGETS if options.targets is None else _parse_targets(options.targets)
     variants = comparison.read_variants(options.runs)
     scored = score_curves.scored(variants) if options.test_score else []
@@ -201,11 +200,11 @@ def _compare_variants(options: argparse.Namespace) -> int:
             scored = score_curves.best(scored, options.best)
             print(f"The figure has the {options.best} with the highest test score. That score is a little too good.")
         score_curves.print_scores(scored)
-        score_curves.save_scores(scored, options.figure, options.title, options.floor)
+        score_curves.save_scores(scored, options.figure, options.title, options.floor or None)
     elif options.figure:
         if options.best:
             variants = comparison.best(variants, options.best, options.gap)
-        figures.save_progress(variants, options.figure, options.title, floor)
+        figures.save_progress(variants, options.figure, options.title, options.floor)
     if options.figure:
         print(f"figure in {options.figure}")
     return 0

@@ -73,6 +73,8 @@ def with_earlier_rows(outcome: Outcome, checkpoint: CompleteCheckpoint | None) -
     if checkpoint is None:
         return outcome
     first = min(checkpoint.newest_round, outcome.history[-1]["round"])
+    if len(set(checkpoint.rounds)) == 1:  # a solver may have gone back by a round
+        first = min(first, outcome.history[0]["round"])
     own = [row for row in outcome.history if row["round"] >= first]
     if not (isinstance(checkpoint, CheckpointWithHistory) and checkpoint.history[0]["round"] < first):
         return replace(outcome, history=own)
