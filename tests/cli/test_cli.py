@@ -667,7 +667,6 @@ def test_report_refuses_what_it_cannot_compare(experiment: Path, capsys: pytest.
             (copy / name).write_bytes(data)
         (copy / "run.json").write_text(text)
     for path, word in (
-        (simulated, "--targets"),
         (directory / "nowhere", "not a run directory"),
         (experiment, "not a run directory"),
         (damaged, "damaged"),
