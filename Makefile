@@ -119,7 +119,7 @@ setup-torch: $(READY)
 test-torch: setup-torch
 	$(PYTEST) -q -m "not mpi" $(CHOICE) tests/torch_modules goco_mpi/torch; serial=$$?; \
 	  tests/support/keep_going.sh $(LIMIT) $(MPIEXEC) -n 3 env $(PYTEST) --only-mpi -q $(CHOICE) tests/torch_modules && test $$serial = 0
-	$(PYTEST) -q --goco-mpiexec='$(MPIEXEC)' tests/docs/test_blocks.py -k 'readers and torch'
+	$(PYTEST) -q --goco-mpiexec='$(MPIEXEC)' tests/docs/test_blocks.py -k 'readers and (torch or own-model)'
 
 test-sklearn: $(READY)
 	OMP_NUM_THREADS=1 $(BIN)/python tests/checks/scikit_learn/substituted.py $(ARGS)

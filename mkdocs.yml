@@ -85,6 +85,7 @@ nav:
       - Python:
           - The estimators: scikit-learn.md
           - PyTorch in detail: torch-details.md
+          - A model of your own: own-model.md
           - An objective of your own: own-objective.md
           - Sums without waiting: standby-sum.md
           - Gradients without waiting: partial-mean.md

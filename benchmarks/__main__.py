@@ -37,6 +37,8 @@ ON_REQUEST = (
     "exact_goco",
     "received_weights",
     "network_sizes",
+    "network_study",
+    "network_round",
     "paper",
     "regimes",
     "plan_accuracy",
@@ -125,7 +127,7 @@ def main() -> int:
 
 
 def _add_slow_nodes(parser: argparse.ArgumentParser) -> None:
-    add = parser.add_argument_group("slow_nodes").add_argument
+    add = parser.add_argument_group("slow_nodes and network_study").add_argument
     add(
         "--jobs",
         nargs="+",

@@ -11,15 +11,13 @@ from __future__ import annotations
 
 import compileall
 import itertools
-import os
-import signal
 import sys
 from collections.abc import Iterator, Sequence
 
 from benchmarks.measuring import ROOT, Row, Setup
 from benchmarks.slow_jobs import cases, drawing, tables
 from benchmarks.slow_jobs.cases import Case
-from benchmarks.slow_jobs.launch import data_name, launch, write_input
+from benchmarks.slow_jobs.launch import data_name, launch, on_last_core, write_input
 from goco_mpi.errors import InputError, check_range
 
 DEFAULT_ROWS = 800_000
@@ -54,9 +52,7 @@ def measure(setup: Setup) -> Iterator[Row]:
 
 
 def _run_on_last_core(setup: Setup, missing: Sequence[Case]) -> None:
-    cores, handler = os.sched_getaffinity(0), signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    os.sched_setaffinity(0, [max(cores)])
-    try:
+    with on_last_core():
         setup.results.parent.mkdir(parents=True, exist_ok=True)
         compileall.compile_dir(ROOT / "goco_mpi", quiet=2)  # as after an installation
         sources = {job: write_input(setup, job) for job in {case.job for case in missing}}
@@ -69,6 +65,3 @@ def _run_on_last_core(setup: Setup, missing: Sequence[Case]) -> None:
                 result.slow_text,
                 file=sys.stderr,
             )
-    finally:
-        os.sched_setaffinity(0, cores)
-        signal.signal(signal.SIGTERM, handler)

@@ -102,8 +102,8 @@ def time_to(
 ) -> tuple[float, float]:
     """Return the rounds and the simulated seconds to a loss of the best rank; infinite if it is not reached."""
     simulation = Simulation(parse_config(tables), n_ranks)
-    config, start, found = simulation.config, np.zeros(simulation.problem.objective.n_params), [math.inf, math.inf]
-    cost, pacing = cost_model(config, simulation.problem.train.n_rows / n_ranks), Pacing("drop", math.inf)
+    config, start, found = simulation.config, np.zeros(simulation.built_in.objective.n_params), [math.inf, math.inf]
+    cost, pacing = cost_model(config, simulation.built_in.train.n_rows / n_ranks), Pacing("drop", math.inf)
     parts = simulation.contexts, simulation.mixings, simulation.step_size, simulation.layout.stragglers
     network = stalling(stalls)(simulation.method, *parts, cost, pacing, config.rounds, start)
 

@@ -330,13 +330,18 @@ def _check_arguments(
         if value is not None:
             raw[name] = _table(name, value)
     resolved = _resolve(raw)
-    _check_out_given(resolved, None, resume=False)
+    if resolved.checkpoint.every is not None or resolved.checkpoint.every_s is not None:
+        raise InputError(
+            "minimize has no run directory for [checkpoint]. Leave it out, or use train(..., out=...) with "
+            "model.kind = 'FILE.py:FUNCTION'."
+        )
     return resolved, start
 
 
 def _resolve(
     config: RunConfig | Mapping[str, Any] | str | Path, overrides: Sequence[str] = (), verbose: bool = False
 ) -> RunConfig:
+    from goco_mpi.config.own_model_keys import with_checksum
     from goco_mpi.config.reading import parse_config, read_config
     from goco_mpi.config.schema import RunConfig, builtin, to_dict
 
@@ -345,10 +350,10 @@ def _resolve(
     if builtin(overrides):
         raise InputError("overrides need the path of an experiment file. Got an experiment. Change its tables instead.")
     if isinstance(config, RunConfig):  # it may have been created without the checks
-        return parse_config(to_dict(config))
+        return with_checksum(parse_config(to_dict(config)))
     if not isinstance(config, Mapping):
         raise InputError(f"config must be the path of an experiment file, its tables, or a RunConfig. Got {config!r}.")
-    return parse_config(dict(config))
+    return with_checksum(parse_config(dict(config)))
 
 
 def _check_out_given(config: RunConfig, out: str | Path | None, resume: bool) -> None:
@@ -395,7 +400,7 @@ def _custom_objective(
     if layout.config.method.batch_size is not None:
         raise InputError(
             "method.batch_size needs a built-in model, as the shards of an objective of your own have no rows to draw. "
-            "Leave it out."
+            "Leave it out, or use train with model.kind = 'FILE.py:FUNCTION'."
         )
     return CustomObjective(objective, len(start), own_shards, weights, owned)
 

@@ -71,6 +71,10 @@ class Experiment(Protocol):
         """The table ``[method]``."""
 
     @property
+    def model(self) -> Any:
+        """The table ``[model]``."""
+
+    @property
     def lacks_scaling(self) -> bool:
         """Whether the method needs ``data.standardize``, which is not set."""
 
@@ -99,6 +103,9 @@ def divergence_advice(step_size: float | None, keys: Experiment | None = None) -
     """
     if step_size is None:
         return "The steps do not settle. Check the features for outliers, raise model.l2, or use another method.kind."
+    if keys is not None and keys.model.is_own:
+        lower = f"method.learning_rate = {keys.method.learning_rate / 10.0:g}"
+        return f"The learning rate {step_size:g} may be too large. Set {lower} or less, or check {keys.model.kind!r}."
     if keys is not None and keys.lacks_scaling:
         return "Compressed messages need features of similar size. Set data.standardize = true."
     if keys is not None and keys.method.learning_rate is None:

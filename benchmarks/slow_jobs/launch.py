@@ -7,11 +7,13 @@ import json
 import math
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
 import time
 import zlib
+from collections.abc import Iterator
 from pathlib import Path
 from statistics import mean, median
 
@@ -81,7 +83,7 @@ def launch(setup: Setup, case: Case, source: Path) -> Result:
         command = setup.on_ranks("-m", "benchmarks.slow_jobs.rank", folder, case.job, case.way, str(source))
         if case.frozen_rank is not None:
             command.append(str(case.frozen_rank))
-        end_s, code = _paced(command, pacer, case, setup.limit_s)
+        end_s, code = paced(command, pacer, case, setup.limit_s)
         gave_up = code == 1 and end_s >= SUM_WAIT_S and not Path(folder, "run", "params.npy").exists()
         if gave_up and (case.scenario, case.way) == (FROZEN, WAITING):
             return NO_MODEL
@@ -110,7 +112,19 @@ def launch(setup: Setup, case: Case, source: Path) -> Result:
     return Result(seconds, phases, n_standby, record["loss"], model, slow_text(record), saved_s)
 
 
-def _paced(command: list[str], pacer: Pacer, case: Case, limit_s: float) -> tuple[float, int]:
+@contextlib.contextmanager
+def on_last_core() -> Iterator[None]:
+    """Bind this process and its ranks to one core, and let SIGTERM end them."""
+    cores, handler = os.sched_getaffinity(0), signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    os.sched_setaffinity(0, [max(cores)])
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, cores)
+        signal.signal(signal.SIGTERM, handler)
+
+
+def paced(command: list[str], pacer: Pacer, case: Case, limit_s: float) -> tuple[float, int]:
     """Run a launcher. Return the time at which its last rank ends, and its exit code."""
     until_s = time.monotonic() + limit_s
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, env=os.environ | VARIABLES, cwd=ROOT) as launcher:

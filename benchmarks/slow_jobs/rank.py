@@ -37,13 +37,18 @@ def _save_notes(folder: str, rank: int) -> None:
         json.dump(notes, file)
 
 
-def _prepare_sums(folder: str, rank: int, freezes: bool = False) -> None:
-    """Make goco_mpi assume a core for each rank, and note when its sums begin."""
+def assume_own_cores(folder: str) -> None:
+    """Make goco_mpi assume a core for each rank."""
     from goco_mpi.mpi import launcher, polling
 
     n_ranks = len(nodes_in(folder))
     _replace(launcher, "node_cores", lambda: n_ranks)
     _replace(polling, "pause", pause)  # before other modules import it
+
+
+def _prepare_sums(folder: str, rank: int, freezes: bool = False) -> None:
+    """Prepare goco_mpi for an emulated node, and note when its sums begin."""
+    assume_own_cores(folder)
     from goco_mpi.mpi.standby.piece_sums import SumDriver
 
     def timed(driver: SumDriver, *arguments: Any, **options: Any) -> Any:

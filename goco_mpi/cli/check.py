@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 import math
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from goco_mpi.core.placement import Placement
 from goco_mpi.core.survival_odds import loss_probability, tolerated_failures
@@ -16,6 +16,7 @@ from goco_mpi.pieces.ranks import Ranks
 
 if TYPE_CHECKING:
     from goco_mpi.config.layout import Layout
+    from goco_mpi.config.schema import RunConfig
     from goco_mpi.data.extent import Extent
     from goco_mpi.data.peak_memory import PeakMemory
     from goco_mpi.data.run_samples import RunSamples
@@ -36,14 +37,67 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.config.layout import lay_out
     from goco_mpi.config.notices import notices
     from goco_mpi.config.reading import default_method_of, read_config
-    from goco_mpi.data import missing_kernels
-    from goco_mpi.data.row_numbers import count
 
     check_range("--ranks", options.ranks, 1, 2**31)
     launcher.limit_threads(launcher.inspect())
     given = read_config(options.experiment, options.set)
     layout = lay_out(given, options.ranks)
-    samples, source, extent, peak, n_streams = _examined(layout, layout.config.check.sample and not options.all_rows)
+    facts = _of_own_model(layout) if given.model.is_own else _of_built_in_model(layout, options.all_rows)
+    config, chosen = facts.config, default_method_of(options.experiment, options.set)
+    copies = int(layout.placement.replication.max())
+    reason = f", as {default_copies(given, options.ranks)[1]}" if chooses_copies(given, options.ranks) else ""
+    lines = {
+        **facts.of_model,
+        "method": config.method.kind + ("" if chosen is None else f", as {chosen[1]}"),
+        "shards": f"{config.data.n_shards}, each on {copies} rank{'s' * (copies > 1)}{reason}",
+        "failures": _failures(layout.placement),
+        **facts.of_needs,
+    }
+    if options.ranks == 1:
+        del lines["failures"]
+    for name, value in lines.items():
+        print(f"{name:>8}  {value}")
+    for notice in filter(None, [*notices(config, options.ranks), facts.notice]):
+        print(f"{'notice':>8}  {notice}")
+    print(f"{options.experiment} is ready for {options.ranks} rank{'s' * (options.ranks > 1)}.")
+    return 0
+
+
+class _Facts(NamedTuple):
+    """The experiment as its data have completed it, and lines about its model and its needs, by their names."""
+
+    config: RunConfig
+    of_model: dict[str, str]
+    of_needs: dict[str, str]
+    notice: str | None
+
+
+def _of_own_model(layout: Layout) -> _Facts:
+    """Build the model, and call each of its methods."""
+    from goco_mpi.data.own_model.model_size import MB, ModelSize
+    from goco_mpi.data.own_model.own_problem import OwnProblem
+
+    config, problem = layout.config, OwnProblem(layout.config)
+    size = ModelSize.of(layout, len(problem.start))
+    _, n_test_rows = problem.model.score(problem.start, slice(None)) or (0, 0)
+    of_model = {
+        "split": f"{problem.n_rows} samples for training, {n_test_rows:.0f} for the test",
+        "model": f"{config.model.kind}, {size.n_params} parameters",
+    }
+    of_needs = {
+        "messages": f"a rank sends about {float(f'{size.bytes_per_round / MB:.2g}'):g} MB per round",
+        "memory": f"a rank needs about {_mib(size.memory)} beside the data and the model's own arrays",
+    }
+    return _Facts(config, of_model, of_needs, size.notice)
+
+
+def _of_built_in_model(layout: Layout, all_rows: bool) -> _Facts:
+    """Read the data."""
+    from goco_mpi.data import missing_kernels
+    from goco_mpi.data.row_numbers import count
+
+    n_ranks = layout.n_workers
+    samples, source, extent, peak, n_streams = _examined(layout, layout.config.check.sample and not all_rows)
     config, split, growth, n_features = samples.config, samples.split, extent.growth, extent.n_features
     n_marked = 0 if split.marked is None else count(split.marked)
 
@@ -54,15 +108,12 @@ def run(options: argparse.Namespace) -> int:
         from goco_mpi.core.share_models.held_shares import check_size
 
         check_size(samples.objective.n_params)
-    chosen = default_method_of(options.experiment, options.set)
     l2 = samples.objective.settings.l2 if samples.objective.settings else 0.0
     if config.model.l2 is None:
         l2 /= growth
     l1 = f", l1 = {config.model.l1:.3g}" if config.model.l1 else ""
-    copies = int(layout.placement.replication.max())
     bound = "at least " if growth > 1.0 else ""
     labels = "" if samples.labels is None else f", {bound}{len(samples.labels.values)} labels"
-    reason = f", as {default_copies(given, options.ranks)[1]}" if chooses_copies(given, options.ranks) else ""
     memory = f"a rank needs about {_mib(peak.standing_in)} at its peak"
     if peak.standing_in > MIN_GROWTH * peak.calm:
         memory += f", or {_mib(peak.calm)} if no rank is slow"
@@ -71,11 +122,8 @@ def run(options: argparse.Namespace) -> int:
         "split": f"{about(growth * (split.n_train - n_marked))} samples for training, "
         f"{about(growth * (split.n_test + n_marked))} for the test" + "; then all for the saved model" * config.refits,
         "model": f"{config.model.kind}, l2 = {l2:.3g}{l1}" + ", positive" * config.model.positive,
-        "method": config.method.kind + ("" if chosen is None else f", as {chosen[1]}"),
-        "shards": f"{config.data.n_shards}, each on {copies} rank{'s' * (copies > 1)}{reason}",
-        "failures": _failures(layout.placement),
-        "memory": memory + "; rank 0 reads all data" * (source.on_root and options.ranks > 1),
     }
+    needs = {"memory": memory + "; rank 0 reads all data" * (source.on_root and n_ranks > 1)}
     if (path := config.path).penalty is not None:
         where = f"{path.folds} folds" if path.folds > 1 else f"{100 * path.held_out:g} % of the training samples"
         where += f" by {config.data.held_out_by}" * bool(config.data.held_out_by)
@@ -86,18 +134,11 @@ def run(options: argparse.Namespace) -> int:
     if config.method.kind == "lbfgs":
         n_outputs = len(samples.labels.values) if samples.labels and config.model.kind == "softmax" else 1
         n_entries = growth * split.n_train * (source.n_stored / source.n_samples if source.sparse else n_features)
-        lines["nodes"] = _nodes(n_entries, n_features, n_outputs, source.sparse)
-        lines["cores"] = _cores(n_entries, n_features * n_outputs, source.sparse, n_streams, options.ranks)
+        needs["nodes"] = _nodes(n_entries, n_features, n_outputs, source.sparse)
+        needs["cores"] = _cores(n_entries, n_features * n_outputs, source.sparse, n_streams, n_ranks)
     if growth > 1.0:
-        lines["sample"] = f"these are estimates from {source.n_samples} rows; to check every row, add --all-rows"
-    if options.ranks == 1:
-        del lines["failures"]
-    for name, value in lines.items():
-        print(f"{name:>8}  {value}")
-    for notice in filter(None, [*notices(config, options.ranks), missing_kernels.description()]):
-        print(f"{'notice':>8}  {notice}")
-    print(f"{options.experiment} is ready for {options.ranks} rank{'s' * (options.ranks > 1)}.")
-    return 0
+        needs["sample"] = f"these are estimates from {source.n_samples} rows; to check every row, add --all-rows"
+    return _Facts(config, lines, needs, missing_kernels.description())
 
 
 def _examined(layout: Layout, sample: bool) -> tuple[RunSamples, Source, Extent, PeakMemory, float]:

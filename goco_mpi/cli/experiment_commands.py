@@ -48,12 +48,12 @@ def print_result(out: Path) -> None:
     from goco_mpi.record.endings import STOPPED_EARLY
     from goco_mpi.record.outcome import needs_more_rounds, strength_of
     from goco_mpi.record.problems import absence_text, left_out_text, refit_text
-    from goco_mpi.record.run_directory import absent_ranks, log_loss_text, read_run, score_number, score_text
+    from goco_mpi.record.run_directory import absent_ranks, log_loss_text, read_run
     from goco_mpi.record.slow_ranks import slow_text
 
     run = read_run(out)
     config, result, round_ = run.run["config"], run.run["result"], int(run.history["round"][-1])
-    facts = [f"loss {result['loss']:.6g}"]
+    facts = [f"loss {result['loss']:.6g}" + (f" on {result['loss_rows']} of the rows" if "loss_rows" in result else "")]
     left = "of the initial error left" + " (from the best constant)" * (result.get("error_relative_to") == "constant")
     if result["suboptimality"] is not None:
         facts.append(f"{100 * result['suboptimality']:.3g} % {left}")
@@ -66,8 +66,8 @@ def print_result(out: Path) -> None:
             from goco_mpi.report.curves import percent
 
             facts.append(f"which is {percent(error / result['loss'])} of the loss")
-    if (score := score_text(config, result["test_score"])) is not None:
-        baseline = score_number(config, result.get("test_baseline"))
+    if (score := run.score_text) is not None:
+        baseline = run.baseline_text
         constant = "a constant rate" if config["data"].get("exposure") else "a constant"
         facts.append(f"{score} on the test data" + (f" (baseline of {constant}: {baseline})" if baseline else ""))
     log_loss = log_loss_text(result)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import glob
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
 from goco_mpi.config.data_source import NO_PATHS, split_source
@@ -13,7 +13,7 @@ from goco_mpi.config.reading import read_toml
 from goco_mpi.config.schema import RunConfig
 
 
-def inputs_of(file: str, settings: Iterable[str], configs: Iterable[RunConfig]) -> tuple[str, ...]:
+def inputs_of(file: str, settings: Iterable[str], configs: Collection[RunConfig]) -> tuple[str, ...]:
     """Return the files and directories that an experiment or a sweep names, with these ``--set`` options and runs."""
     path = Path(file)
     tables = read_toml(path, "experiment")
@@ -23,6 +23,7 @@ def inputs_of(file: str, settings: Iterable[str], configs: Iterable[RunConfig]) 
         found += inputs_of(str(path.parent / base), (), ())
     for source in {config.data.source for config in configs}.difference(NO_PATHS):
         found += _data(split_source(source)[0])
+    found += [str(config.model.file_and_function[0].parent) for config in configs if config.model.is_own]
     return tuple(sorted(set(found)))
 
 

@@ -276,6 +276,7 @@ def _add_sweep(parser: argparse.ArgumentParser) -> None:
 
 def _add_replay(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("runs", nargs="+", type=Path, metavar="RUN_DIR")
+    parser.add_argument("--model", metavar="FILE.py:FUNCTION", help="the code to execute, for a model of your own")
 
 
 def _add_report(parser: argparse.ArgumentParser) -> None:

@@ -14,7 +14,7 @@ def run(options: argparse.Namespace) -> int:
 
     all_agree = True
     for path in options.runs:
-        found = replay(read_run(path))
+        found = replay(read_run(path), options.model)
         all_agree &= found.agrees
         worst = int(found.differences.argmax())
         print(

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from goco_mpi.config import standard_error_rules
+from goco_mpi.config import own_model_keys, standard_error_rules
 from goco_mpi.config.data_keys import AUTO_CATEGORIES
 from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.schema import (
@@ -24,8 +24,9 @@ from goco_mpi.config.switches import FIRST_EDITION, EditionSwitches
 from goco_mpi.core import codes
 from goco_mpi.core.attendance import LONG_GAP
 from goco_mpi.core.methods import method_class
+from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import Goco, GocoOptions, momentum_of
-from goco_mpi.core.methods.options import owner_of
+from goco_mpi.core.methods.options import owner_of, schedule_keys
 from goco_mpi.errors import InputError, check_range
 from goco_mpi.pieces.piece_holders import default_n_pieces
 from goco_mpi.pieces.rank_hosts import node_layout
@@ -44,6 +45,7 @@ def resolve(config: RunConfig) -> RunConfig:
         If keys do not go together.
     """
     method, options = method_class(config.method.kind), config.method
+    own_model_keys.check_keys(config, takes_random_gradients=not has_own_steps(config))
     if config.model.standard_errors and (obstacles := standard_error_rules.of_keys(config)):
         raise InputError(standard_error_rules.refusal(standard_error_rules.KEY, obstacles))
     _check_effects(config)
@@ -61,6 +63,7 @@ def resolve(config: RunConfig) -> RunConfig:
     _check_deadlines(config)
     _check_rates(config)
     _check_method(config)
+    _check_schedule(config)
     if config.path.penalty is not None:
         _check_path(config)
         config = replace(config, model=replace(config.model, **{config.path.penalty: 0.0}))
@@ -309,6 +312,14 @@ def _check_path(config: RunConfig) -> None:
         raise InputError("path.count does not go with path.values. Leave out one of them.")
 
 
+def _check_schedule(config: RunConfig) -> None:
+    given = schedule_keys(config.method)
+    if given and has_own_steps(config):
+        raise InputError(f"method.{next(iter(given))} needs a method with a learning rate. Leave it out.")
+    if "decay_factor" in given and "decay_at" not in given:
+        raise InputError("method.decay_factor needs the rounds of the decay. Set method.decay_at, or leave it out.")
+
+
 def _check_method(config: RunConfig) -> None:
     """Refuse what the method cannot do with keys of other tables."""
     method, kind = method_class(config.method.kind), f"method.kind = '{config.method.kind}'"
@@ -328,6 +339,8 @@ def _check_method(config: RunConfig) -> None:
     momentum = momentum_of(config.method)
     if momentum and method is not Goco:
         raise InputError(f"method.momentum has no effect with {kind}. Got {momentum:g}. Leave it out, or use 'goco'.")
+    if isinstance(config.method, AllreduceOptions):
+        momentum = config.method.momentum
     has_other_steps = has_own_steps(config) or config.method.preconditioned or momentum
     along_gradient = method.steps_along_gradient and not has_other_steps
     if config.stop.gradient_norm is not None and not along_gradient:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from goco_mpi.config.own_model_keys import has_own_model
 from goco_mpi.core.methods import method_class
 
 EXACT, GOSSIP = "lbfgs", "goco"
@@ -25,6 +26,8 @@ def default_method(tables: dict[str, Any]) -> tuple[str, str]:
     >>> default_method({"method": {"learning_rate": 0.1}})
     ('goco', 'the experiment has method.learning_rate')
     """
+    if has_own_model(tables):
+        return GOSSIP, "the model is your own"
     for name in ("l1", "positive"):
         if isinstance(tables.get("model"), dict) and tables["model"].get(name):
             return EXACT, f"the experiment has model.{name}"

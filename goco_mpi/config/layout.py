@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import math
+import sys
 import zlib
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
@@ -23,11 +24,11 @@ from goco_mpi.core.methods import Method, WorkerContext, method_class
 from goco_mpi.core.methods.base import unwrapped
 from goco_mpi.core.methods.goco import age_grows
 from goco_mpi.core.methods.lbfgs import Lbfgs
-from goco_mpi.core.methods.options import GRADIENT_DEADLINE, common_option
+from goco_mpi.core.methods.options import GRADIENT_DEADLINE, ScheduleOptions, common_option, schedule_keys
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.placement import Placement, of_pieces
 from goco_mpi.core.silence import Silence
-from goco_mpi.core.step_size import StepSchedule
+from goco_mpi.core.step_size import StagedSchedule, StepSchedule
 from goco_mpi.core.stragglers import RATES_VERSION, StragglerModel
 from goco_mpi.core.survivors import Survivors, survivors
 from goco_mpi.core.timetable import Timetable
@@ -455,12 +456,12 @@ def _max_first_growth(config: RunConfig) -> float | None:
 
 
 def batch(config: RunConfig) -> Batch | None:
-    """Return which rows a gradient is computed from; None: all."""
-    if config.method.batch_size is None:
+    """Return which rows a gradient is computed from; None: all. A model of the user always needs a new seed."""
+    if config.method.batch_size is None and not config.model.is_own:
         return None
     from goco_mpi.core.minibatches import Batch
 
-    return Batch(config.method.batch_size, config.seed)
+    return Batch(config.method.batch_size or sys.maxsize, config.seed)
 
 
 def _topology(config: RunConfig, n_workers: int) -> Topology:
@@ -530,8 +531,16 @@ def needs_curvature(config: RunConfig) -> bool:
     return config.method.learning_rate is None and not method_class(config.method.kind).has_standby_holders
 
 
+def staged(config: RunConfig, base: Callable[[int], float]) -> Callable[[int], float]:
+    """Return the learning rates that the rounds use: those of ``base``, with any warm-up and stepwise decay."""
+    if not (keys := schedule_keys(config.method)):
+        return base
+    stages = ScheduleOptions(kind=config.method.kind, **keys)
+    return StagedSchedule(base, stages.warmup_rounds, stages.decay_at, stages.decay_factor)
+
+
 def step_schedule(config: RunConfig, curvature: float) -> StepSchedule:
-    """Return the learning rates of all rounds; ``curvature`` is for an automatic one."""
+    """Return the learning rates before `staged`; ``curvature`` is for an automatic one."""
     options = config.method
     if options.learning_rate is not None:
         return StepSchedule(options.learning_rate * options.learning_rate_scale, options.decay_rounds)

@@ -28,6 +28,7 @@ from goco_mpi.config.default_method import EXACT, default_method
 from goco_mpi.config.given_weights import with_rate_of_schedule
 from goco_mpi.config.keys import Key, allowed, keys_of, value_of
 from goco_mpi.config.matrix_input import with_matrix
+from goco_mpi.config.own_model_keys import EDITION_OF_OWN_MODELS, has_own_model, with_checksum
 from goco_mpi.config.penalty_search import PENALTIES, with_search
 from goco_mpi.config.schema import (
     DEFAULT_WAIT_S,
@@ -39,8 +40,10 @@ from goco_mpi.config.schema import (
     replace,
 )
 from goco_mpi.config.store_manifest import is_store, read_manifest
-from goco_mpi.config.switches import FIRST_EDITION
+from goco_mpi.config.switches import FIRST_EDITION, EditionSwitches
 from goco_mpi.core.methods import method_class, method_kinds
+from goco_mpi.core.methods.allreduce import AllreduceOptions
+from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.table import Table
 from goco_mpi.errors import InputError, shell_word
 
@@ -77,7 +80,7 @@ def read_config(path: str | Path, overrides: Sequence[str] = (), quiet: bool = F
         raise InputError(f"The experiment file {str(path)!r} has no keys. goco init DATA writes one for your data.")
     dropped = change_keys(raw, dict(map(parse_override, overrides)), "--set ") if overrides else []
     resolve_paths(raw, path.parent)
-    config = parse_config(raw)
+    config = with_checksum(parse_config(raw))
     if dropped and not quiet:
         print(f"goco: not used with --set: {', '.join(dropped)}.", file=sys.stderr, flush=True)
     return config
@@ -161,6 +164,7 @@ def parse_config(raw: dict[str, Any]) -> RunConfig:
     given = {key: math.inf if value == "inf" else value for key, value in given.items()}  # as `to_dict` writes it
     method = _convert(given, options, "method.")
     tables = {key: table for key, table in _with_store(raw).items() if key != "method"}
+    tables.setdefault("edition", _edition(raw))
     if method_class(method.kind).has_standby_holders:  # its result does not depend on the partition
         tables["data"] = {"partition": "in_order", **tables.get("data", {})}
     config = with_search(replace(_convert(tables, RunConfig), method=method), flat(raw))
@@ -256,8 +260,12 @@ def change_keys(raw: dict[str, Any], settings: Mapping[str, Any], where: str = "
             return "model.kind" in settings
         if name in NODE_KEYS and settings.keys() & {"method.kind", "placement.kind"} and not _follows_nodes(raw):
             return True
-        if name == "model.guessed":
+        if name.startswith("model.arguments."):
+            return "model.kind" in settings and not has_own_model(raw)
+        if name in ("model.guessed", "model.checksum"):
             return "model.kind" in settings
+        if name == "method.momentum" and _kind(raw) == "allreduce" and not _passes_momentum_on(raw, before):
+            return True
         if name not in known:
             return name in known_before
         if "method.kind" in settings and not has_effect(name, given[name], _kind(raw), _edition(raw)):
@@ -303,6 +311,10 @@ def put(raw: dict[str, Any], key: str, value: Any, where: str) -> None:
 
 def resolve_paths(raw: dict[str, Any], base: Path) -> None:
     """Look for relative paths in the current directory, then in that of the experiment file."""
+    if has_own_model(raw):
+        file, _, function = raw["model"]["kind"].rpartition(":")
+        if os.path.isfile(base / file) and not os.path.isfile(file):  # noqa: PTH113
+            raw["model"]["kind"] = f"{base / file}:{function}"
     for section, key in (("data", "source"), ("data", "target"), ("simulate", "trace"), ("topology", "matrix")):
         table = raw.get(section)
         value = table.get(key) if isinstance(table, dict) else None
@@ -342,9 +354,18 @@ def _follows_nodes(raw: dict[str, Any]) -> bool:
     return follows_nodes(_kind(raw), flat(raw).get("placement.kind", PlacementConfig().kind), _edition(raw))
 
 
+def _passes_momentum_on(raw: dict[str, Any], before: type[MethodOptions]) -> bool:
+    """Return whether an allreduce keeps the momentum of the method that it replaces. Others have another meaning."""
+    if before is AllreduceOptions:
+        return True
+    return before is GocoOptions and EditionSwitches(_edition(raw)).passes_momentum_on
+
+
 def _edition(raw: dict[str, Any]) -> int:
     """Return the edition in the tables of an experiment. `parse_config` refuses one that is no number."""
-    return edition if isinstance(edition := raw.get("edition"), int) else FIRST_EDITION
+    if isinstance(edition := raw.get("edition"), int):
+        return edition
+    return EDITION_OF_OWN_MODELS if has_own_model(raw) else FIRST_EDITION
 
 
 def refuse_unknown_keys(raw: dict[str, Any], options: Sequence[type[MethodOptions]]) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Set
+from pathlib import Path
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -43,15 +44,24 @@ ROUNDS_OF_ERRORS = 100
 """Rounds for the sums of the standard errors, which are repeated until they have left out all separated rows."""
 FITS_OF_SEARCH, FOLDS_OF_SEARCH = 16, 10
 """The most penalties that ``model.search`` tries, and the most folds on which it scores each."""
+_MODELS = "|".join([*objectives.KINDS, r".+\.py:\w+"])
+_Argument = bool | int | Annotated[float, msgspec.Meta(ge=-FINITE, le=FINITE)] | str
+_Name = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z_][A-Za-z0-9_]*$(?!\n)")]
+
+
+def is_own_model(kind: object) -> bool:
+    """Return whether a value of ``model.kind`` names a function of the user."""
+    return isinstance(kind, str) and ".py:" in kind
 
 
 class ModelConfig(Table, frozen=True):
     """The model that is trained."""
 
-    kind: Annotated[str, one_of(*objectives.KINDS)] = "softmax"
+    kind: Annotated[str, one_of(*objectives.KINDS, "FILE.py:FUNCTION", pattern=_MODELS)] = "softmax"
     """``least_squares``: linear regression. ``logistic``: classification with two labels. ``softmax``: with any
     number. ``poisson``: counts. ``gamma``: amounts above 0. ``tweedie``: amounts that are often 0. The last three
-    predict the exponential of a linear function, and their loss is half the deviance."""
+    predict the exponential of a linear function, and their loss is half the deviance. ``FILE.py:FUNCTION``: the
+    function returns a model of your own with its data, such as a PyTorch module."""
     l2: Annotated[Number, NOT_NEGATIVE] | None = None
     """Strength of the L2 regularisation: l2 / 2 times the sum of the squared parameters, without the intercept, is
     added to the mean loss. Default: 1 / number of training samples, as C = 1 in scikit-learn; 0 with ``l1``, and
@@ -81,6 +91,22 @@ class ModelConfig(Table, frozen=True):
     standard_errors: Annotated[str, one_of("classical", "robust")] | None = None
     """Compute the standard errors of the coefficients after the fit. It needs the method ``lbfgs``, no penalty, one
     output, and at most 2,048 features without hashes. Simulations and sweeps compute none."""
+    arguments: dict[_Name, _Argument | tuple[_Argument, ...]] = {}  # noqa: RUF012 - msgspec copies it
+    """Keyword arguments for the function of a model of your own, such as ``{width = 64}``."""
+    checksum: str | None = None
+    """That of the function's file, and of the files beside it that it imports. It is filled in, so that sweeps and
+    resumed runs notice a change."""
+
+    @property
+    def is_own(self) -> bool:
+        """Whether a function of the user builds the model, and has its data."""
+        return is_own_model(self.kind)
+
+    @property
+    def file_and_function(self) -> tuple[Path, str]:
+        """The parts of ``kind`` for a model of the user."""
+        file, _, function = self.kind.rpartition(":")
+        return Path(file), function
 
     @property
     def options(self) -> dict[str, Any]:
@@ -260,7 +286,7 @@ class RunConfig(Table, frozen=True):
     edition: Annotated[int, unit("version"), msgspec.Meta(ge=FIRST_EDITION, le=EDITION)] = FIRST_EDITION
     """Selects a set of defaults. ``goco init`` writes the newest. From edition 2 on, large jobs need less time and
     memory, and have other test rows. Edition 3 gives better models of tables. With edition 4, a large job of
-    gossip ends sooner, and the copies of its shards are on different hosts."""
+    gossip ends sooner, and the copies of its shards are on different hosts. A model of your own has 4 by default."""
     check: CheckConfig = CheckConfig()
 
     @property
@@ -357,6 +383,7 @@ __all__ = [
     "SyntheticConfig",
     "TopologyConfig",
     "builtin",
+    "is_own_model",
     "replace",
     "to_dict",
 ]

@@ -75,6 +75,8 @@ class EditionSwitches(_Switches):
     """On one machine with a core for each rank, gossip with long rounds does not wait for a rank that does not run."""
     limits_all_waits = _Since(4)
     """``stop.sum_wait_s`` also limits a round without a deadline, and has a default except with ``lbfgs``."""
+    passes_momentum_on = _Since(4)
+    """``method.momentum`` of a file stays if ``--set`` or a sweep changes its method to ``allreduce``."""
 
 
 class TableSwitches(_Switches):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from goco_mpi.compute.random_streams import Purpose, stream
-from goco_mpi.core.local_objective import LocalObjective, RowObjective
+from goco_mpi.core.local_objective import LocalObjective
 
 
 @dataclass(frozen=True)
@@ -32,6 +32,6 @@ class Batch:
 
 def n_rows(local: LocalObjective, batch: Batch | None) -> int:
     """Return the number of rows that one gradient of a local objective reads."""
-    if batch is None or not isinstance(local, RowObjective):
+    if batch is None or not local.sizes:
         return local.n_rows
     return sum(min(batch.size, rows) for rows in local.sizes)

@@ -47,6 +47,34 @@ class StepSchedule:
         return self.size if self.tau is None else self.size / (1.0 + round_ / self.tau)
 
 
+@dataclass(frozen=True)
+class StagedSchedule:
+    """The step sizes of another schedule, with the warm-up and the decay of `ScheduleOptions`.
+
+    Examples
+    --------
+    >>> schedule = StagedSchedule(StepSchedule(1.0), warmup_rounds=2, decay_at=(3,), decay_factor=0.1)
+    >>> [schedule(round_) for round_ in range(4)]
+    [0.5, 1.0, 1.0, 0.1]
+    """
+
+    base: Callable[[int], float]
+    warmup_rounds: int
+    decay_at: tuple[int, ...]
+    decay_factor: float
+
+    def __call__(self, round_: int) -> float:
+        """Return the step size of round ``round_``, counted from 0."""
+        warmth = min((round_ + 1) / max(self.warmup_rounds, 1), 1.0)
+        passed = [first for first in self.decay_at if first <= round_]
+        return self.base(round_) * warmth * self.decay_factor ** len(passed)
+
+
+def ramped_momentum(beta: float, round_: int) -> float:
+    """Return the momentum of a round. It begins at 0, as the first steps are the longest."""
+    return min(beta, round_ / (round_ + 3))
+
+
 def late_weight(weights: Array, usual: Array, at_random: bool = False) -> float:
     """Return the factor by which to shorten a step at the limit of stability, as weights make up for late gradients.
 

@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import special
 
-from goco_mpi.config.reading import parse_config
+from goco_mpi.config.readable_config import readable_config
 from goco_mpi.errors import InputError
 from goco_mpi.estimators.generalized_linear import regressor_for
 from goco_mpi.estimators.linear_regression import LinearRegressor
@@ -158,6 +158,12 @@ def read_model(directory: Path) -> TrainedModel:
     else:
         record = read_run(directory)
         run = record.run
+        if record.has_own_model:
+            raise InputError(
+                f"The run {str(directory)!r} has a model of your own, which only your code can apply. Load "
+                "it with goco_mpi.torch.load_run(module, directory). "
+                "goco_mpi.record.run_directory.read_result_params returns its parameters as a vector."
+            )
         if (path := run["result"].get("path")) is not None and strength_of(path) is None:
             raise InputError(
                 f"The run {str(directory)!r} has no model yet: it stopped before it chose its penalty. Continue it "
@@ -167,7 +173,7 @@ def read_model(directory: Path) -> TrainedModel:
             doubts, way = [record.unfinished], ""
         if path is not None and path["chosen"] is None:
             doubts.append(f"The run {str(directory)!r} has the best model so far of a search that was stopped.{way}")
-        config, params = parse_config(run["config"]), read_result_params(directory)
+        config, params = readable_config(run["config"]), read_result_params(directory)
         if run["result"].get("provisional"):
             doubts.append(f"{str(directory)!r}: {_provisional_warning(run['result'], has_one_solver(config))}")
         kind, options, intercept = config.model.kind, config.model.options, config.data.intercept

@@ -416,15 +416,26 @@ def check_same_experiment(
         ranks = f"{recorded_ranks} rank{'s' * (recorded_ranks != 1)}"
         raise OtherRanksError(f"{name} was written by {ranks}. Got {n_ranks}. Start {ranks}")
     from goco_mpi.config.compatibility import with_rates
+    from goco_mpi.config.readable_config import readable_config
     from goco_mpi.config.reading import flat, recorded_config  # only the rank that resumes a run needs them
 
-    before, now = (flat(to_dict(one)) for one in (recorded_config(recorded["config"]), with_rates(config)))
+    kind = recorded["config"]["method"]["kind"]
+    read = recorded_config if kind == config.method.kind else readable_config
+    before = flat(to_dict(read(recorded["config"]))) | {"method.kind": kind}
+    now = flat(to_dict(with_rates(config)))
     free = {"check.sample", *["placement.replication"] * has_one_solver(config)}
     if method_class(config.method.kind).has_standby_holders:  # the states of other methods belong to one placement
         free.update(NODE_KEYS)
     if data_identity.identity_in(recorded) and config.data.source not in NO_PATHS:  # the rows will be compared instead
         free |= {"data.source", *["data.target"] * os.path.isfile(config.data.target or "")}  # noqa: PTH113
     free |= {"model.kind"} if config.model.guessed and before["model.guessed"] else set()  # a record has the one in use
+    if before["model.checksum"] and now["model.checksum"]:  # the file of the model may have moved
+        free.add("model.kind")
+        if before["model.checksum"] != now["model.checksum"]:
+            raise InputError(
+                f"{name} belongs to another model than {config.model.kind!r}. Its file, or a file that it imports, has "
+                f"changed. Restore the files, {new_run}"
+            )
     if "first_year" not in recorded["config"]["data"]:  # version 0.2.0 needed these keys to resume such a run
         free |= {"data.numbers", "data.categories", "data.missing", "data.first_year"}
     for key in sorted(before.keys() | now.keys(), key=lambda key: (key != "method.kind", key)):

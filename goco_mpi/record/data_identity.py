@@ -22,6 +22,8 @@ class DataIdentity(msgspec.Struct, frozen=True):
         The ranks with which the run began. The checksum takes the test rows in as many parts.
     expands_tables : bool
         Whether the checksum takes a narrow table as CSR rows, as for runs that began up to 0.4.0.
+    sketches : dict
+        For a model of the user, whose checksum only covers its shards; see `goco_mpi.data.own_model.sketches`.
     """
 
     checksum: str
@@ -30,6 +32,7 @@ class DataIdentity(msgspec.Struct, frozen=True):
     files: str | None = None
     n_ranks: int = 0
     expands_tables: bool = True
+    sketches: dict[str, list[float]] = msgspec.field(default_factory=dict)
 
 
 def identity_in(document: Mapping[str, Any]) -> DataIdentity | None:

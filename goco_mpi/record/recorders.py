@@ -16,6 +16,11 @@ SNAPSHOT_BYTES = 64 << 20
 """Memory for snapshots; with more of them, every other one is dropped."""
 
 
+def n_snapshots(n_bytes: int) -> int:
+    """Return how many snapshots of this size a rank keeps at most."""
+    return max(16, SNAPSHOT_BYTES // n_bytes)
+
+
 class Snapshots(Observer):
     """Copies of a rank's parameters every so many rounds, with times and costs; the loss is evaluated after the run.
 
@@ -60,7 +65,7 @@ class Snapshots(Observer):
             self._skipped = due  # other ranks have the parameters of that round
         if max(self.rounds[-1], self._skipped) >= due or (self.keeps_params and rank.lag):
             return
-        if self.keeps_params and len(self.params) >= max(16, SNAPSHOT_BYTES // rank.result.nbytes):
+        if self.keeps_params and len(self.params) >= n_snapshots(rank.result.nbytes):
             self.thin(2 * self.every)
         self._append(due, rank.elapsed_at(rank.last.mixed_s), rank, self.keeps_params)
 

@@ -9,7 +9,8 @@ A run directory is written atomically and contains these files:
 - ``events.npz``: the steps of every rank, from which `goco replay` recomputes the run (`goco_mpi.record.events`)
 - ``timeline.npz``: the times of these steps, with ``record.timeline``
 - ``preparation.npz``: labels and scaling of the samples, which a prediction needs, for built-in models
-- ``first_params.npy``: first parameters of all ranks, if they are not zero (``--warm-start``)
+- ``state.npz``: the named arrays of a model of the user, such as the ``state_dict`` of a module
+- ``first_params.npy``: first parameters of all ranks, if they are not zero
 - ``start``: the checkpoint from which the run was resumed (``--resume``); the events begin there
 """
 
@@ -28,10 +29,11 @@ from typing import Any, BinaryIO, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
+from goco_mpi.config.own_model_keys import has_own_model
 from goco_mpi.config.schema import RunConfig, replace, to_dict
 from goco_mpi.core import metrics
 from goco_mpi.errors import InputError, RunError
-from goco_mpi.linear.objectives import is_regression, score_name
+from goco_mpi.linear.objectives import score_name
 from goco_mpi.record import atomic_files, data_identity
 from goco_mpi.record.endings import unfinished_text
 from goco_mpi.record.outcome import STACKED_BYTES, Outcome, TableRows, stores_one_row
@@ -42,6 +44,7 @@ SCHEMA_VERSION = 4
 
 FIRST_PARAMS = "first_params.npy"
 PREPARATION = "preparation.npz"
+MODEL_STATE = "state.npz"
 START = "start"
 EQUAL_ROWS = ("lbfgs", "goco_exact")
 """The methods for which all rows of ``params.npy`` are equal."""
@@ -59,6 +62,8 @@ OPTIONAL_RESULTS = (
     "job_s",
     "sites",
     "rows_missing_before",
+    "score_name",
+    "loss_rows",
 )
 """The attributes of an outcome that ``run.json`` has unless they are None."""
 HISTORY = (
@@ -126,12 +131,40 @@ class RunRecord:
         return flat({**to_dict(RunConfig()), "method": {}}) | flat(self.run["config"])
 
     @property
+    def has_own_model(self) -> bool:
+        """Whether ``model.kind`` names a function of the user."""
+        return has_own_model(self.run["config"])
+
+    @property
     def score_name(self) -> str:
         """The name of the test score, such as ``accuracy``; empty if the run has none."""
-        result = self.run["result"]
-        if result.get("test_score") is None:
-            return ""
-        return str(result.get("score_name") or score_name(self.run["config"]["model"]["kind"]))
+        return "" if self.run["result"].get("test_score") is None else self._score_name
+
+    @property
+    def score_text(self) -> str | None:
+        """The test score with its name, such as ``accuracy 87.5 %``."""
+        number = self._score_number("test_score")
+        return number and f"{self._score_name} {number}"
+
+    @property
+    def baseline_text(self) -> str | None:
+        """The test score of the best constant, without its name."""
+        return self._score_number("test_baseline")
+
+    @property
+    def _score_name(self) -> str:
+        if self.has_own_model:
+            return str(self.run["result"].get("score_name", "score"))
+        return score_name(self.run["config"]["model"]["kind"])
+
+    def _score_number(self, key: str) -> str | None:
+        if (score := self.run["result"].get(key)) is None:
+            return None
+        if self._score_name == "accuracy":
+            return f"{100 * score:.1f} %"
+        if self.has_own_model:
+            return f"{score:.4g}"
+        return f"{score:.3f}" if abs(score) < 1e6 else f"{score:.3g}"
 
     @property
     def bias(self) -> str:
@@ -270,6 +303,8 @@ def write_run(
             if outcome.preparation is not None:
                 prepared = {name: value for name, value in vars(outcome.preparation).items() if value is not None}
                 np.savez(directory / PREPARATION, **prepared)
+            if outcome.model_state is not None:
+                _write_arrays(directory / MODEL_STATE, outcome.model_state)
             if outcome.first_params is not None:
                 np.save(directory / FIRST_PARAMS, outcome.first_params)
             if resumed is not None:
@@ -280,28 +315,6 @@ def write_run(
             f"The run directory {str(out)!r} cannot be written: {error.strerror or error}. Choose another --out."
         ) from None
     return result
-
-
-def score_text(config: Mapping[str, Any], score: float | None) -> str | None:
-    """Return the test score of a run with this recorded ``config`` in words.
-
-    Examples
-    --------
-    >>> score_text({"model": {"kind": "softmax"}}, 0.875), score_text({"model": {"kind": "least_squares"}}, 0.5)
-    ('accuracy 87.5 %', 'R2 0.500')
-    """
-    if score is None:
-        return None
-    return f"{score_name(config['model']['kind'])} {score_number(config, score)}"
-
-
-def score_number(config: Mapping[str, Any], score: float | None) -> str | None:
-    """Return a test score or its baseline as in `score_text`, without its name."""
-    if score is None:
-        return None
-    if not is_regression(config["model"]["kind"]):
-        return f"{100 * score:.1f} %"
-    return f"{score:.3f}" if abs(score) < 1e6 else f"{score:.3g}"
 
 
 def log_loss_text(result: Mapping[str, Any], name: str = "log loss ") -> str:
@@ -326,6 +339,16 @@ def _with_failed_ranks(outcome: Outcome) -> TableRows:
 
 def _columns(row: Mapping[str, Any]) -> tuple[str, ...]:
     return (*HISTORY, "rank_loss") if "rank_loss" in row else HISTORY
+
+
+def _write_arrays(path: Path, arrays: Mapping[str, NDArray[Any]]) -> None:
+    """Do as `numpy.savez`, which takes some names for its own arguments."""
+    import zipfile
+
+    with zipfile.ZipFile(path, "w") as archive:
+        for name, array in arrays.items():
+            with archive.open(f"{name}.npy", "w", force_zip64=True) as file:
+                np.save(file, array, allow_pickle=False)
 
 
 def _write_csv(path: Path, columns: Sequence[str], rows: TableRows) -> None:
@@ -466,6 +489,26 @@ def read_first_params(path: Path) -> NDArray[np.float64] | None:
         return None
     params: NDArray[np.float64] = _load(file, lambda stream: np.load(stream, allow_pickle=False))
     return params
+
+
+def read_model_state(path: Path) -> dict[str, NDArray[Any]]:
+    """Read the named arrays that a model of the user has stored in a run directory.
+
+    Raises
+    ------
+    InputError
+        If they are missing or damaged.
+    """
+    if not (path / MODEL_STATE).exists():
+        raise InputError(
+            f"{str(path)!r} has no {MODEL_STATE}. Only a Classifier, a Regressor or a model with state(x) writes it."
+        )
+
+    def read(file: BinaryIO) -> dict[str, NDArray[Any]]:
+        with np.load(file, allow_pickle=False) as arrays:
+            return dict(arrays)
+
+    return _load(path / MODEL_STATE, read)
 
 
 def read_tables(path: Path, name: str) -> list[NDArray[Any]]:

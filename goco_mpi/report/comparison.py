@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.config.compatibility import with_ranks
-from goco_mpi.config.reading import parse_config
+from goco_mpi.config.readable_config import readable_config
 from goco_mpi.errors import InputError, shell_word
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run
 from goco_mpi.report.curves import History, cost_to, is_upper_bound, measure, progress_of, relative
@@ -91,7 +91,7 @@ def history_of(run: RunRecord) -> History:
     config, passes_per_shard = run.run["config"], np.nan
     with contextlib.suppress(InputError, KeyError, ZeroDivisionError):
         n_ranks = run.run["environment"]["n_ranks"]
-        n_shards = config["data"]["shards"] or with_ranks(parse_config(config), n_ranks).data.n_shards
+        n_shards = config["data"]["shards"] or with_ranks(readable_config(config), n_ranks).data.n_shards
         drawn = 1.0
         if batch_size := config["method"].get("batch_size"):
             shards_held = n_shards * (config["placement"]["replication"] or min(2, n_ranks)) / n_ranks

@@ -44,6 +44,8 @@ def _fastest(runs: Sequence[RunReport], gap: float) -> str:
         )
     times = sorted((cost_to(run.record.history, cost, gap), run.name) for run in compared)
     finished = [(seconds, name) for seconds, name in times if math.isfinite(seconds)]
+    if not compared and any(run.record.has_own_model for run in runs):
+        return "To compare the speed of these runs, add `--figure FILE --test-score`."
     if not compared and any(searches(run.record) for run in runs):
         return "The speed of these runs cannot be compared, as a search for the penalty is part of it."
     if not compared:
@@ -78,6 +80,8 @@ def _outcome(run: RunReport) -> str:
     if run.simulated:
         simulated = f"{time} of simulated time" if time else " in the simulation"
         return f"{found.title}{simulated}. Start it on real ranks with `goco run`."
+    if run.record.has_own_model:
+        return f"{found.title}{time}."
     return f"{found.title}{time}. Apply the model to new data with `goco predict {shell_word(run.path)} DATA`."
 
 
@@ -85,6 +89,8 @@ def description(run: RunReport) -> str:
     """Return one sentence about a run."""
     config, result = run.record.run["config"], run.result
     method, source = config.get("method", {}).get("kind", "a method"), config.get("data", {}).get("source", "data")
+    if run.record.has_own_model:
+        source = config["model"]["kind"]
     ranks = f"{run.n_ranks} {'simulated worker' if run.simulated else 'rank'}{'s' * (run.n_ranks > 1)}"
     rounds = f"{run.record.history['round'][-1]:.0f} rounds"
     time = f" in {result['wall_s']:.3g}{' simulated' if run.simulated else ''} s" if run.timed else ""

@@ -12,7 +12,7 @@ import numpy as np
 from goco_mpi.linear.objectives import is_regression
 from goco_mpi.record.data_identity import identity_in
 from goco_mpi.record.problems import refit_text
-from goco_mpi.record.run_directory import PREPARATION, RunRecord, log_loss_text, score_number, score_text
+from goco_mpi.record.run_directory import PREPARATION, RunRecord, log_loss_text
 from goco_mpi.report.console import printable
 
 PENALTIES = ("l2", "l1")
@@ -21,7 +21,15 @@ KINDS = {"least_squares": "linear", "poisson": "Poisson", "tweedie": "Tweedie"}
 
 
 def subject(record: RunRecord) -> list[tuple[str, str]]:
-    """Return an entry with the kind of a built-in model, and with its target and its rows if these are recorded."""
+    """Return an entry with the kind of the model, and with its target and its rows if these are recorded."""
+    if record.has_own_model:
+        sample = record.run["result"].get("loss_rows")
+        return [
+            (
+                "model",
+                printable(record.experiment["model.kind"]) + (f", with the loss of {sample:,} rows" if sample else ""),
+            )
+        ]
     if not (record.path / PREPARATION).exists():
         return []
     kind = record.run["config"]["model"]["kind"]
@@ -55,7 +63,7 @@ def entries(record: RunRecord) -> list[tuple[str, str]]:
     config, result, found = record.run["config"], record.run["result"], subject(record)
     if "path" in result and _searched_strength(result) is None:
         return [*found, ("test score", "none, as the run has no model yet"), ("penalty", "not chosen yet")]
-    score = score_text(config, result["test_score"])
+    score = record.score_text
     if score is None:
         has_test_rows = config["data"].get("test_fraction")
         reason = "the run ended before the scoring" if has_test_rows else "the run had no test rows"
@@ -63,7 +71,7 @@ def entries(record: RunRecord) -> list[tuple[str, str]]:
     if log_loss := log_loss_text(result, name=""):
         found.append(("log loss", log_loss))
     found.append(("test score", score))
-    if baseline := score_number(config, result.get("test_baseline")):
+    if baseline := record.baseline_text:
         constant = "constant rate" if config["data"].get("exposure") else "constant"
         found.append(("baseline", f"{baseline}, the score of the best {constant}"))
     return [*found, ("penalty", _penalty(config, result))]

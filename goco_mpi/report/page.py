@@ -17,7 +17,6 @@ from goco_mpi.errors import InputError
 from goco_mpi.record import fit_directory
 from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.host_shares import hosts_table
-from goco_mpi.record.run_directory import score_number, score_text
 from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import coefficients, fit_table, model_summary, penalty_path, sections
 from goco_mpi.report.console import UNKNOWN, Cells, number_cell, split_code, without_empty_columns
@@ -178,8 +177,8 @@ def _summary(run: RunReport, gap: float) -> list[str]:
         _to_target(rounds, "{:.0f}", is_bound) if known else UNKNOWN,
         _to_target(seconds, "{:.3g} s", is_bound) if known else UNKNOWN,
         UNKNOWN if run.is_exact else number_cell(result.get("consensus_distance"), "{:.2g}"),
-        score_text(run.record.run["config"], result.get("test_score")) or UNKNOWN,
-        score_number(run.record.run["config"], result.get("test_baseline")) or UNKNOWN,
+        run.record.score_text or UNKNOWN,
+        run.record.baseline_text or UNKNOWN,
         number_cell(100 * facts.waiting if run.n_ranks > 1 else None, "{:.0f} %"),
         number_cell(1.0 / facts.seconds_per_round if facts.seconds_per_round > 0.0 else None, "{:.3g}"),
     ]
@@ -222,7 +221,7 @@ def _missing(run: RunReport) -> list[str]:
     notes = [f"{names[key]}: {reason}" for key, reason in run.missing.items() if key in names]
     if is_padded(run.record):
         notes.append(PADDED)
-    if run.measure == "loss" and not run.is_exact:
+    if run.measure == "loss" and not (run.is_exact or run.record.has_own_model):
         asked = run.record.run["config"].get("record", {}).get("optimum")
         reason = "The optimum was not found." if asked else "The run was made with record.optimum = false."
         notes.append(f"Remaining error: {reason}")

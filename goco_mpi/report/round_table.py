@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.layout import Layout
-from goco_mpi.config.reading import parse_config
+from goco_mpi.config.readable_config import readable_config
 from goco_mpi.errors import InputError
 from goco_mpi.protocol.gossip.failure_detector import MAX_ROUNDS_TO_TRUST, ROUNDS_TO_TRUST
 from goco_mpi.record.events import Events
@@ -37,7 +37,7 @@ def print_round(run: RunRecord, round_: int) -> None:
     from rich.table import Table
 
     topology, events = read_events(run)
-    layout = recorded_layout(run, parse_config(run.run["config"]), len(events))
+    layout = recorded_layout(run, readable_config(run.run["config"]), len(events))
     if not topology.edges and layout.method.exchange != "standby":
         raise InputError(f"--round needs a run with gossip. The ranks of {str(run.path)!r} had no neighbours.")
     last = max(int(own.rounds[:-1].max(initial=0)) for own in events)

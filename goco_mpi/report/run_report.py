@@ -17,7 +17,9 @@ from numpy.typing import NDArray
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.default_method import EXACT
 from goco_mpi.config.layout import Layout
-from goco_mpi.config.reading import flat, parse_config
+from goco_mpi.config.own_model_keys import has_own_model, is_used
+from goco_mpi.config.readable_config import readable_config
+from goco_mpi.config.reading import flat
 from goco_mpi.config.schema import RunConfig, to_dict
 from goco_mpi.core import mixing, mixing_matrix
 from goco_mpi.errors import InputError
@@ -244,6 +246,7 @@ class RunReport:
             "warning": result.get("warning", ""),
             "biased": result.get("biased", False),
             "searches": searches(self.record),
+            "has_own_model": self.record.has_own_model,
         }
         if self.is_exact:
             facts["exchange"] = "standby"  # also if the config cannot be read
@@ -280,7 +283,7 @@ class RunReport:
         waits = layout.method.exchange == "allreduce" or config.method.message_deadline_s == math.inf
         facts: dict[str, Any] = {
             "exchange": self.exchange,
-            "method": config.method.kind,
+            "method": self.record.experiment["method.kind"],
             "late": config.method.late_gradients,
             "solver": config.method.solver,
             "waits": bool(layout.placement.replication.max() == 1) if self.is_exact else waits,
@@ -333,7 +336,7 @@ def read(path: Path) -> RunReport:
     if not report.timed:
         report.missing["seconds"] = "The run was simulated without time."
     try:
-        report.config = parse_config(report.record.run["config"])
+        report.config = readable_config(report.record.run["config"])
         report.layout = recorded_layout(report.record, report.config, report.n_ranks)
     except InputError as error:
         report.missing["layout"] = f"This version of goco cannot read the experiment: {error}"
@@ -360,7 +363,7 @@ def median_rate(run: RunRecord, column: str) -> float:
 
 
 def changed_keys(config: dict[str, Any]) -> dict[str, tuple[Any, bool]]:
-    """Return all keys of a config by their full names, with their values and whether these are not the default.
+    """Return the keys that a config uses by their full names, with their values and whether these are not the default.
 
     Examples
     --------
@@ -370,7 +373,8 @@ def changed_keys(config: dict[str, Any]) -> dict[str, tuple[Any, bool]]:
     defaults = RunConfig()
     if "method" in config:
         with contextlib.suppress(InputError):  # some methods also need other keys
-            defaults = parse_config({"method": {"kind": config["method"]["kind"]}})
+            defaults = readable_config({"method": {"kind": config["method"]["kind"]}})
     values = flat(json.loads(json.dumps(to_dict(defaults))))  # the same types as in run.json
     values["method.kind"] = RunConfig().method.kind
-    return {key: (value, key not in values or value != values[key]) for key, value in flat(config).items()}
+    used = {key: value for key, value in flat(config).items() if not has_own_model(config) or is_used(key)}
+    return {key: (value, key not in values or value != values[key]) for key, value in used.items()}

@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 
 from goco_mpi.record.host_shares import hosts_table
-from goco_mpi.record.run_directory import RunRecord, score_number, score_text
+from goco_mpi.record.run_directory import RunRecord
 from goco_mpi.record.slow_ranks import slow_text
 from goco_mpi.report import coefficients, model_summary, penalty_path
 from goco_mpi.report.comparison import Variant, best, is_median_bound, measure_variants, median_cost
@@ -71,7 +71,7 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
                 _percent(median_rate(run, "wait_s") if len(run.ranks) > 1 else None),
                 _percent(result["suboptimality"]),
                 number_cell(result["loss"], "{:.4g}"),
-                score_text(run.run["config"], result["test_score"]) or UNKNOWN,
+                run.score_text or UNKNOWN,
             ]
         )
     titles, rows = without_empty_columns(titles, rows)
@@ -93,7 +93,8 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
         print(f"Simulated without time: {', '.join(untimed)}. For seconds, add --time to goco simulate.")
     if any(map(is_padded, runs)):
         print(PADDED)
-    if any(run.run["result"]["suboptimality"] is None for run in runs) and not any(map(searches, runs)):
+    can_know = not any(searches(run) or run.has_own_model for run in runs)
+    if can_know and any(run.run["result"]["suboptimality"] is None for run in runs):
         console.print(
             "The remaining error is unknown if a run has not computed the optimum. Start it with "
             "--set record.optimum=true.",
@@ -106,7 +107,7 @@ def print_runs(runs: Sequence[RunRecord], reference: RunRecord | None, gap: floa
             "start, as after a warm start or in an earlier release.",
             soft_wrap=True,
         )
-    baselines = [score_number(run.run["config"], run.run["result"].get("test_baseline")) for run in runs]
+    baselines = [run.baseline_text for run in runs]
     if any(baselines):
         each = [f"{text} for {run.name}" for run, text in zip(runs, baselines, strict=True) if text]
         found = baselines[0] if len(set(baselines)) == 1 else ", ".join(each)

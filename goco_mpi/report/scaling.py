@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.config.default_copies import default_copies
-from goco_mpi.config.reading import recorded_config
+from goco_mpi.config.readable_config import readable_config
 from goco_mpi.errors import InputError
 from goco_mpi.record.run_directory import RunRecord, read_run
 from goco_mpi.report.curves import cost_to, is_upper_bound, measure, progress_of, resolution
@@ -263,7 +263,7 @@ def _mark_default_copies(runs: Sequence[tuple[RunRecord, dict[str, str]]]) -> No
     key = "placement.replication"
     if len({settings.get(key) for _, settings in runs}) > 1:
         for run, settings in runs:
-            if settings.get(key) == str(default_copies(recorded_config(run.run["config"]), _n_ranks(run))[0]):
+            if settings.get(key) == str(default_copies(readable_config(run.run["config"]), _n_ranks(run))[0]):
                 settings[key] = "default"
 
 

@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.config.layout import lay_out
-from goco_mpi.config.reading import parse_config
+from goco_mpi.config.readable_config import readable_config
 from goco_mpi.core.topology import Topology
 from goco_mpi.errors import InputError
 from goco_mpi.record.events import NONE, Events
@@ -31,7 +31,7 @@ it."""
 def read_events(run: RunRecord) -> tuple[Topology, list[Events]]:
     """Return the graph of a run, and the events of each rank."""
     tables = read_tables(run.path, "events")
-    graph = lay_out(parse_config(run.run["config"]), len(tables), run.rates_version).graph
+    graph = lay_out(readable_config(run.run["config"]), len(tables), run.rates_version).graph
     return graph, [Events(table, len(graph.neighbors(rank))) for rank, table in enumerate(tables)]
 
 

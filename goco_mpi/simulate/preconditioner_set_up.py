@@ -11,7 +11,7 @@ import numpy as np
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.cost_model import CostModel
-from goco_mpi.core.local_objective import ModelObjective
+from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.core.methods.preconditioned import Preconditioned
 from goco_mpi.core.shard_holders import shard_holders
 from goco_mpi.core.stragglers import StragglerModel
@@ -34,7 +34,7 @@ class PreconditionerSetUp:
         Bytes that all ranks together send for the sums, if none is late.
     """
 
-    def __init__(self, layout: Layout, local_objectives: Sequence[ModelObjective], disturbed: bool = False) -> None:
+    def __init__(self, layout: Layout, local_objectives: Sequence[LocalObjective], disturbed: bool = False) -> None:
         self._layout, self._local_objectives = layout, local_objectives
         self._holders = holders = shard_holders(layout.placement)
         self._sums: list[tuple[float, int]] = []

@@ -3,9 +3,9 @@
 The recorded events (`goco_mpi.record.events`) say which gradients and messages each rank used. Everything else follows
 from the config and the data. If the parameters agree, the asynchronous run followed the equations.
 
-MPI does not fix the order of a sum, and L-BFGS amplifies rounding errors. An allreduce is therefore replayed twice,
-once with sums disturbed by one rounding. The run may differ by a hundred times that effect, but at most by a
-thousandth.
+MPI does not fix the order of a sum, and L-BFGS and networks amplify rounding errors. An allreduce is therefore
+replayed twice, once with sums disturbed by one rounding. The run may differ by a hundred times that effect, but at most
+by a thousandth.
 
 With other rounding errors, the solver of exact sums may need more rounds than it did in the run. If it had ended there,
 both replays therefore go on to their own ends, in at most twice the rounds. As that may add a last step, the parameters
@@ -17,6 +17,7 @@ from __future__ import annotations
 import copy
 import dataclasses
 import zipfile
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
@@ -24,20 +25,22 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.config.layout import batch, step_schedule
+from goco_mpi.config.layout import batch, staged, step_schedule
 from goco_mpi.config.reading import recorded_config
-from goco_mpi.config.schema import RunConfig
+from goco_mpi.config.schema import RunConfig, is_own_model, replace
 from goco_mpi.core.attendance import Attendance
 from goco_mpi.core.methods import Method, WorkerContext
 from goco_mpi.core.methods.lbfgs import SOLVER_VERSION, STATE_VERSION, resume
-from goco_mpi.core.step_size import StepSchedule
+from goco_mpi.data.own_model.own_problem import OwnProblem
+from goco_mpi.data.own_model.sketches import difference
 from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.data.standardize import Scaling
-from goco_mpi.errors import InputError, RunError, ranks_text
+from goco_mpi.errors import InputError, RunError, ranks_text, shell_word
 from goco_mpi.linear.objectives.categorical import CategoricalRows
 from goco_mpi.linear.objectives.matrix import with_csr_sums
 from goco_mpi.linear.problem import Problem
 from goco_mpi.record.checkpoint_files import LOOSE, DamagedError, in_mean, ranks_in, read_rank, solver_round
+from goco_mpi.record.data_identity import identity_in
 from goco_mpi.record.events import Events
 from goco_mpi.record.host_shares import recorded_layout
 from goco_mpi.record.missing_parts import Stored, begun_again, without_counts
@@ -53,6 +56,7 @@ from goco_mpi.record.run_directory import (
 )
 from goco_mpi.simulate.preconditioner_set_up import PreconditionerSetUp
 from goco_mpi.simulate.replay_events import Start, replay_allreduce, replay_gossip, replay_sums
+from goco_mpi.simulate.thread_limit import limited_threads
 
 TOLERANCE = 1e-12
 """Largest allowed difference from the recorded parameters, relative to their largest element."""
@@ -99,8 +103,10 @@ class Replay:
         return bool((self.differences <= self.tolerance).all())
 
 
-def replay(run: RunRecord) -> Replay:
+def replay(run: RunRecord, model: str | None = None) -> Replay:
     """Compute the parameters of a recorded run again, and compare them with the recorded ones.
+
+    A run with a model of the user needs that ``model`` as ``FILE.py:FUNCTION``. A record alone never executes a file.
 
     Raises
     ------
@@ -136,14 +142,23 @@ def replay(run: RunRecord) -> Replay:
         recorded = np.broadcast_to(recorded, (len(tables), recorded.shape[1]))
     if len(tables) != len(recorded):
         raise RunError(f"{str(run.path)!r} has events of {len(tables)} ranks, but parameters of {len(recorded)}.")
+    if not config.model.is_own:
+        return _compared(run, config, _built_in_problem(run, config), tables, recorded)
+    with limited_threads(int(run.run["environment"]["threads"][0])):
+        return _compared(run, config, _own_problem(run, config, model), tables, recorded)
+
+
+def _compared(
+    run: RunRecord,
+    config: RunConfig,
+    problem: PooledProblem | OwnProblem,
+    tables: list[NDArray[np.int32]],
+    recorded: Array,
+) -> Replay:
+    """Return the differences between the replay of these events and the ``recorded`` parameters."""
     result = run.run["result"]
     schedule = _recorded_schedule(config, result["step_size"])
-    problem = load_problem(config, _recorded_scaling(run))
-    features = problem.train.features
-    has_long_column = isinstance(features, CategoricalRows) and features.positions.dtype == np.int32
-    if not run.run["environment"].get("long_table_tiles" if has_long_column else "table_tiles"):
-        problem.train = dataclasses.replace(problem.train, features=with_csr_sums(features))
-    shape = len(tables), problem.objective.n_params
+    shape = len(tables), len(problem.start)
     if recorded.shape != shape:
         raise RunError(
             f"The data of {str(run.path)!r} have changed since the run: its parameters have the shape "
@@ -167,6 +182,27 @@ def replay(run: RunRecord) -> Replay:
     return dataclasses.replace(replayed, differences=differences)
 
 
+def _built_in_problem(run: RunRecord, config: RunConfig) -> PooledProblem:
+    problem = load_problem(config, _recorded_scaling(run))
+    features = problem.train.features
+    has_long_column = isinstance(features, CategoricalRows) and features.positions.dtype == np.int32
+    if not run.run["environment"].get("long_table_tiles" if has_long_column else "table_tiles"):
+        problem.train = dataclasses.replace(problem.train, features=with_csr_sums(features))
+    return problem
+
+
+def _own_problem(run: RunRecord, config: RunConfig, model: str | None) -> OwnProblem:
+    if model is None or not is_own_model(model):
+        raise InputError(
+            f"{str(run.path)!r} has a model of your own, whose file a replay executes. If you trust that file, add "
+            f"--model {shell_word(config.model.kind)}"
+        )
+    problem = OwnProblem(replace(config, model=replace(config.model, kind=model)))
+    if (before := identity_in(run.run)) is not None and (subject := difference(before, problem.identity())):
+        raise RunError(f"{model!r} builds another model than in {str(run.path)!r}: {subject} differ. Restore its data.")
+    return problem
+
+
 def _recorded_scaling(run: RunRecord) -> Scaling | None:
     try:
         with np.load(run.path / PREPARATION, allow_pickle=False) as arrays:
@@ -185,9 +221,9 @@ def _has_this_solver(run: RunRecord) -> bool:
 def _parameters(
     run: RunRecord,
     config: RunConfig,
-    problem: PooledProblem,
+    problem: PooledProblem | OwnProblem,
     tables: list[NDArray[np.int32]],
-    schedule: StepSchedule,
+    schedule: Callable[[int], float],
     n_further: int,
 ) -> tuple[Array, Array]:
     """Return the final parameters of all ranks, and for a sensitive method those with other rounding errors."""
@@ -195,9 +231,9 @@ def _parameters(
     layout = recorded_layout(run, config, n_workers)
     local_objectives = [problem.local_objective(layout, worker) for worker in range(n_workers)]
     first_params = read_first_params(run.path)
-    start = np.zeros(problem.objective.n_params) if first_params is None else first_params
+    start = np.zeros(len(problem.start)) if first_params is None else first_params
     drawn = batch(config)
-    contexts = layout.contexts(local_objectives, problem.train.n_rows)
+    contexts = layout.contexts(local_objectives, problem.n_rows)
 
     is_resumed = run.run["result"].get("resumed_from") is not None
 
@@ -225,7 +261,7 @@ def _parameters(
     if layout.method.exchange == "allreduce":
         events = [Events(table, 0) for table in tables]
         found = replay_allreduce(layout.method, contexts, schedule, events, start, drawn, starts=starts())
-        if not layout.method.sensitive:
+        if not (layout.method.sensitive or config.model.is_own):
             return found, found
         return found, replay_allreduce(
             layout.method, contexts, schedule, events, start, drawn, disturbed=True, starts=starts()
@@ -236,12 +272,14 @@ def _parameters(
     if config.method.preconditioned:
         both = (PreconditionerSetUp(layout, local_objectives, disturbed) for disturbed in (False, True))
         found, other = (
-            replay_gossip(sums.method, contexts, mixings, sums.schedule, events, start, drawn, starts())
+            replay_gossip(sums.method, contexts, mixings, staged(config, sums.schedule), events, start, drawn, starts())
             for sums in both
         )
         return found, other
     found = replay_gossip(layout.method, contexts, mixings, schedule, events, start, drawn, starts())
-    if layout.grid is not None:  # all ranks have ended with the parameters of one
+    if layout.grid is not None and isinstance(
+        problem, PooledProblem
+    ):  # all ranks have ended with the parameters of one
         weights = np.nextafter(
             problem.train.weights, problem.train.weights * np.resize([0.0, 2.0], problem.train.n_rows)
         )
@@ -299,6 +337,6 @@ def _start(stored: dict[str, Any], method: Method[Any], context: WorkerContext) 
     return Start(state, stored["counts"].rounds, received, stored["gradients"]["last"], counted)
 
 
-def _recorded_schedule(config: RunConfig, step_size: float) -> StepSchedule:
+def _recorded_schedule(config: RunConfig, step_size: float) -> Callable[[int], float]:
     """Return the step sizes of the run, with the recorded first one."""
-    return dataclasses.replace(step_schedule(config, 1.0), size=step_size)
+    return staged(config, dataclasses.replace(step_schedule(config, 1.0), size=step_size))

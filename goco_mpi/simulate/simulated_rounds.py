@@ -12,11 +12,13 @@ import numpy as np
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.layout import (
+    Layout,
     batch,
     ends_in_two_sums,
     gossip_tolerance,
     lay_out,
     needs_curvature,
+    staged,
     step_schedule,
     synchronous_curvature,
 )
@@ -29,11 +31,12 @@ from goco_mpi.core.methods.preconditioned import safe_step
 from goco_mpi.core.mixing import Mixing
 from goco_mpi.core.placement import Placement
 from goco_mpi.data.named_warnings import explained
-from goco_mpi.data.problem import load_problem
+from goco_mpi.data.own_model.model_size import ModelSize
+from goco_mpi.data.own_model.own_problem import OwnProblem
+from goco_mpi.data.problem import PooledProblem, load_problem
 from goco_mpi.errors import InputError, divergence
 from goco_mpi.linear.error_estimate import estimate
 from goco_mpi.linear.model_scores import scores_of
-from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.remaining_error import DEFAULT_TOLERANCE, Ended, LossChecks, assess
 from goco_mpi.pieces.sums import Computation, in_one_piece
 from goco_mpi.protocol.allreduce_exchange import N_STATUS_NUMBERS
@@ -42,6 +45,7 @@ from goco_mpi.protocol.observed_rounds import has_diverged
 from goco_mpi.protocol.standby.sum_messages import bytes_of_round
 from goco_mpi.record.bias import of_script, with_bias
 from goco_mpi.record.convergence import judged
+from goco_mpi.record.memory import process_bytes
 from goco_mpi.record.outcome import Outcome
 from goco_mpi.simulate.lockstep import run_in_lockstep
 from goco_mpi.simulate.matrix import StackedMethod, links_of, matrix_form, stacked_method
@@ -83,8 +87,8 @@ class Simulation:
             raise InputError("path.penalty needs goco run: a simulation chooses no penalty. Leave out [path].")
         self.layout = lay_out(with_rates(with_one_fit(config), has_time=False), n_workers)
         self.config = config = self.layout.config
-        self.problem = load_problem(config)
-        self.start = self.problem.preparation.first_params(self.problem.objective.n_params)
+        self.problem = _own_problem(self.layout) if config.model.is_own else load_problem(config)
+        self.start = self.problem.start
         self._synchronous = self.layout.method.exchange == "allreduce"
         self._sent_bytes: list[int] = []  # in each round of a method whose messages have different sizes
         self.end_reason: str | None = None
@@ -100,8 +104,14 @@ class Simulation:
         if self._checks is not None and self.layout.checks_gradient(len(self.start)):
             self._checks.safe_step = safe_step(self.method, self.step_size)
 
+    @property
+    def built_in(self) -> PooledProblem:
+        """The problem, for the keys that a model of the user does not have."""
+        assert isinstance(self.problem, PooledProblem)
+        return self.problem
+
     def _curvature(self) -> float:
-        objective, start = self.problem.objective, self.start
+        objective, start = self.built_in.objective, self.start
         if self.layout.method.exchange != "gossip":
             decoded = [self.layout.decoded(worker, local) for worker, local in enumerate(self.local_objectives)]
 
@@ -131,13 +141,11 @@ class Simulation:
     def evaluate(self, stacked_params: Array) -> dict[str, float | None]:
         """Return loss, consensus distance and test score of parameters of shape (n_workers, n_params)."""
         problem, mean = self.problem, stacked_params.mean(axis=0)
-        final = problem.preparation.final_params(mean, problem.objective.n_outputs)
-        scores, weight = problem.objective.score_sums(final, problem.test) or (0.0, 0.0)
-        own = [problem.objective.loss(x, self._pooled) for x in stacked_params] if self.config.record.rank_loss else []
+        own = [problem.loss(x) for x in stacked_params] if self.config.record.rank_loss else []
         return {
-            "loss": problem.objective.loss(mean, self._pooled),
+            "loss": problem.loss(mean),
             "consensus_distance": metrics.consensus_distance(stacked_params),
-            "test_score": scores / weight if weight else None,
+            "test_score": problem.score(mean),
             **({"rank_loss": float(np.median(own))} if own else {}),
         }
 
@@ -148,14 +156,23 @@ class Simulation:
         first = np.zeros_like(self.start)
         if self.preconditioner_set_up is not None and not self.start.any():
             first = self.preconditioner_set_up.method.matrix.first_params(first)
-        objective, mean = self.problem.objective, stacked_params.mean(axis=0)
-        loss, first_loss = (objective.loss(params, self._pooled) for params in (mean, first))
+        mean = stacked_params.mean(axis=0)
+        loss, first_loss = self.problem.loss(mean), self.problem.loss(first)
         if self._checks.safe_step is not None:
-            self._checks.note_gradient(mean, objective.gradient(mean, self._pooled))
+            self._checks.note_gradient(mean, self.built_in.gradient(mean))
         return self._checks.has_settled(round_, loss, first_loss) and not self._checks.is_far(first_loss)
 
     def judged(self, outcome: Outcome, needs_error: bool = True) -> Outcome:
-        """Return the outcome with its optimum, its log loss, its warnings, and for gossip its remaining error."""
+        """Return the outcome with the facts of its model: optimum, log loss, warnings, and the error of gossip."""
+        if isinstance(self.problem, OwnProblem):
+            return self.problem.described(outcome)
+        outcome = replace(
+            outcome,
+            gradient_dissimilarity=self.gradient_dissimilarity(),
+            preparation=self.problem.preparation,
+            test_baseline=self.problem.objective.test_baseline,
+            sites=self.problem.sites,
+        )
         needs_error &= self.layout.method.exchange == "gossip"
         if needs_error or self.config.record.optimum:
             ended = Ended(outcome.params, outcome.history[-1]["loss"], outcome.first_loss, bool(self.start.any()))
@@ -176,11 +193,7 @@ class Simulation:
 
     def gradient_dissimilarity(self) -> float | None:
         """Return how much the shards' gradients at 0 differ; None if the method does not depend on it."""
-        return None if self.layout.method.has_standby_holders else self.problem.gradient_dissimilarity()
-
-    @functools.cached_property
-    def _pooled(self) -> WeightedRows:
-        return self.problem.pooled_rows()
+        return None if self.layout.method.has_standby_holders else self.built_in.gradient_dissimilarity()
 
     def bytes_sent(self, round_: int) -> int:
         """Return the number of bytes that all workers have sent before a round, headers included."""
@@ -203,7 +216,7 @@ class Simulation:
     @property
     def contexts(self) -> list[WorkerContext]:
         """The context of every worker for the method."""
-        return self.layout.contexts(self.local_objectives, self.problem.train.n_rows)
+        return self.layout.contexts(self.local_objectives, self.problem.n_rows)
 
     @property
     def mixings(self) -> list[Mixing]:
@@ -221,7 +234,7 @@ class Simulation:
         return simulate(
             step,
             self.local_objectives,
-            self.step_size,
+            staged(self.config, self.step_size),
             self.layout.stragglers.scripted(),
             self.config.rounds,
             late=self.config.method.late_gradients,
@@ -239,7 +252,7 @@ class Simulation:
             self.method,
             self.contexts,
             self.mixings,
-            self.step_size,
+            staged(self.config, self.step_size),
             self.layout.stragglers.scripted(),
             self.config.rounds,
             start,
@@ -271,6 +284,8 @@ class Simulation:
     def _matrix_form(self) -> StackedMethod | None:
         """Return the matrix form of the method, ready for round 0; None if it has no such form."""
         options = self.config.method
+        if self.config.model.is_own:
+            return None
         if matrix_form(options.kind) is None or options.preconditioned or options.average or self.start.any():
             return None
         if self.layout.topology.changing is not None or (age_grows(options) and self.layout.stragglers.lossy):
@@ -281,6 +296,12 @@ class Simulation:
             return method
         links = links_of(matrix, stragglers, options)
         return StackedAdaptiveWeights(method, links, str(options.rates), self._weigh, self.method.restarts)
+
+
+def _own_problem(layout: Layout) -> OwnProblem:
+    problem = OwnProblem(layout.config)
+    ModelSize.of(layout, len(problem.start), keeps_history=False).check_memory(process_bytes(), layout.n_workers)
+    return problem
 
 
 def simulate_experiment(
@@ -340,12 +361,8 @@ def simulate_experiment(
         wall_s=None,
         loss_optimum=None,
         stopped_by=simulation.end_reason or ("tolerance" if has_settled else "rounds"),
-        gradient_dissimilarity=simulation.gradient_dissimilarity(),
-        preparation=simulation.problem.preparation,
-        test_baseline=simulation.problem.objective.test_baseline,
         warning=simulation.warning,
         holders=simulation.layout.listed_holders(),
-        sites=simulation.problem.sites,
         first_params=simulation.start if simulation.start.any() else None,
     )
     return simulation.judged(with_bias(simulation.layout, outcome, of_script(simulation.layout, last_round)))

@@ -12,7 +12,7 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.compatibility import with_rates
-from goco_mpi.config.layout import batch
+from goco_mpi.config.layout import batch, staged
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.attendance import counted, left_out
 from goco_mpi.core.cost_model import CostModel
@@ -108,7 +108,7 @@ def simulate_in_time(
     if measured:
         stragglers = stragglers.without_seconds()
     if cost is None:
-        cost = cost_model(config, simulation.problem.train.n_rows / n_workers)
+        cost = cost_model(config, simulation.problem.n_rows / n_workers)
     history: list[dict[str, Any]] = []
     reason = "rounds"
     sums = simulation.preconditioner_set_up
@@ -139,7 +139,7 @@ def simulate_in_time(
         simulation.method,
         simulation.contexts,
         simulation.mixings,
-        simulation.step_size,
+        staged(config, simulation.step_size),
         stragglers,
         cost,
         Pacing(config.method.late_gradients, config.method.gradient_deadline_s, config.method.message_deadline_s),
@@ -168,12 +168,8 @@ def simulate_in_time(
         wall_s=set_up_s + run.wall_s,
         loss_optimum=None,
         stopped_by=reason,
-        gradient_dissimilarity=simulation.gradient_dissimilarity(),
-        preparation=simulation.problem.preparation,
-        test_baseline=simulation.problem.objective.test_baseline,
         warning=run.warning,
         holders=simulation.layout.listed_holders(),
-        sites=simulation.problem.sites,
         set_up_s=set_up_s or None,
         left_out=left_out(range(n_workers), run.attendances),
         first_params=simulation.start if simulation.start.any() else None,

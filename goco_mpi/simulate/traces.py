@@ -16,7 +16,7 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.config.layout import Layout
-from goco_mpi.config.reading import parse_config
+from goco_mpi.config.readable_config import readable_config
 from goco_mpi.config.schema import RunConfig
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.errors import InputError
@@ -63,7 +63,7 @@ def read_costs(run: RunRecord) -> RecordedCosts:
         raise InputError(
             f"{str(run.path)!r} was simulated, so its times are not those of a machine. Choose a run under MPI."
         )
-    config = parse_config(run.run["config"])
+    config = readable_config(run.run["config"])
     n_workers = len(run.ranks)
     rows = np.array([row["rows"] for row in run.ranks])
     if not rows.sum():

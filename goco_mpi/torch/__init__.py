@@ -1,4 +1,4 @@
-"""Train PyTorch modules on many nodes, in a loop of your own: see docs/torch.md.
+"""Train PyTorch modules on many nodes, in a loop of your own (docs/torch.md) or in an experiment (docs/own-model.md).
 
 The only package that imports torch; nothing else of goco_mpi needs it.
 """
@@ -15,6 +15,8 @@ except ImportError as error:
 
 from goco_mpi.torch.best_model import BestModel
 from goco_mpi.torch.data_parallel import DataParallel
+from goco_mpi.torch.module_models import Classifier, Regressor
 from goco_mpi.torch.sampler import Sampler
+from goco_mpi.torch.stored_module import load_run
 
-__all__ = ["BestModel", "DataParallel", "Sampler"]
+__all__ = ["BestModel", "Classifier", "DataParallel", "Regressor", "Sampler", "load_run"]

@@ -123,10 +123,15 @@ def files(words: list[str]) -> None:
 
 def mpiexec_with_pytorch(words: list[str]) -> None:
     """Start a program of the page, if PyTorch is here; those in examples/ have tests of their own."""
-    (program,) = (word for word in words if word.endswith(".py"))
+    (program,) = (word for word in words if word.endswith((".py", ".toml")))
     assert Path(program).exists(), words
     if find_spec("torch") is not None and not program.startswith("examples/"):
         mpiexec(words)
+
+
+def goco_with_pytorch(words: list[str]) -> None:
+    """Run goco if PyTorch is here, and otherwise only read its command line."""
+    (goco if find_spec("torch") is not None else goco_on_a_cluster)(words)
 
 
 Commands = dict[str, Callable[[list[str]], None]]
@@ -143,7 +148,7 @@ TITLES: dict[str, Commands] = {
         "srun": srun,
         "goco": goco_on_a_cluster,
     },
-    "with PyTorch": {"mpiexec": mpiexec_with_pytorch},
+    "with PyTorch": {"mpiexec": mpiexec_with_pytorch, "goco": goco_with_pytorch},
 }
 """What there is beside ``ALWAYS`` for blocks of a title, in place of what they would need."""
 

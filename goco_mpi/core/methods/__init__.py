@@ -32,6 +32,11 @@ def method_kinds() -> tuple[str, ...]:
     return tuple(module.name for module in pkgutil.iter_modules(__path__) if module.name not in SHARED)
 
 
+def is_outside_method(kind: object) -> bool:
+    """Return whether a value of ``method.kind`` names a class, which `method_class` would import."""
+    return isinstance(kind, str) and ":" in kind
+
+
 def method_class(kind: str) -> type[Method[Any]]:
     """Return the class of a method by its name, or of one outside the package by ``module:CLASS``.
 
@@ -79,4 +84,14 @@ def class_name(kind: str) -> str:
     return "".join(word.capitalize() for word in kind.split("_"))
 
 
-__all__ = ["Encoding", "Gradient", "Method", "State", "WorkerContext", "class_name", "method_class", "method_kinds"]
+__all__ = [
+    "Encoding",
+    "Gradient",
+    "Method",
+    "State",
+    "WorkerContext",
+    "class_name",
+    "is_outside_method",
+    "method_class",
+    "method_kinds",
+]

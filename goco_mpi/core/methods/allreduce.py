@@ -5,6 +5,8 @@ worker, so that all have the same parameters to the last bit. The first solver i
 
 x <- x - eta_t mean_i g_i        the mean waits for the slowest worker
 
+With ``momentum`` each step adds min(beta, t / (t + 3)) times the last one, as GOCO does on one worker.
+
 The second is L-BFGS on the mean gradient, with one gradient per round and without values of the loss.
 
     d = -H g(x)                        H: the inverse Hessian estimated from the last pairs (s, y)
@@ -34,6 +36,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, Any, TypeVar
 
+import msgspec
 import numpy as np
 
 from goco_mpi.compute import vectors
@@ -41,6 +44,7 @@ from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import DescentOptions
 from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.step_size import ramped_momentum
 from goco_mpi.core.table import POSITIVE, Number, one_of, only_with, unit
 from goco_mpi.core.topology import Topology
 
@@ -65,6 +69,8 @@ class AllreduceOptions(DescentOptions, frozen=True):
     """``descent``: gradient descent. ``lbfgs``: L-BFGS, which needs fewer rounds and no learning rate."""
     learning_rate: Annotated[Number, POSITIVE, only_with("method.solver", "descent")] | None = None
     decay_rounds: Annotated[float, unit("rounds"), POSITIVE, only_with("method.solver", "descent")] | None = None
+    momentum: Annotated[Number, msgspec.Meta(ge=0.0, lt=1.0), only_with("method.solver", "descent")] = 0.0
+    """Part of the last step that the next one repeats, as with ``goco``."""
 
 
 class Allreduce(Method[S]):
@@ -77,7 +83,9 @@ class Allreduce(Method[S]):
     @classmethod
     def from_options(cls, options: AllreduceOptions, topology: Topology, seed: int) -> Allreduce[Any]:
         """Return the solver that the options name."""
-        return GradientDescent() if options.solver == "descent" else AllreduceLbfgs()
+        if options.solver != "descent":
+            return AllreduceLbfgs()
+        return DescentWithMomentum(options.momentum) if options.momentum else GradientDescent()
 
     def send(self, state: S, gradient: Gradient | None, step_size: float, round_: int, out: Array) -> None:
         """Send the gradient."""
@@ -107,6 +115,32 @@ class GradientDescent(Allreduce[State]):
     def advance(self, state: State, mean: Array, step_size: float) -> None:
         """Step along the mean gradient."""
         state.params -= step_size * mean
+
+
+@dataclass
+class StepState(State):
+    """The last step, and the number of steps so far."""
+
+    step: Array
+    n_steps: int = 0
+
+
+class DescentWithMomentum(Allreduce[StepState]):
+    """See the module."""
+
+    def __init__(self, beta: float) -> None:
+        self.beta = beta
+
+    def start(self, params: Array, context: WorkerContext) -> StepState:
+        """Return a state without a step."""
+        return StepState(params.copy(), np.zeros_like(params))
+
+    def advance(self, state: StepState, mean: Array, step_size: float) -> None:
+        """Repeat a part of the last step, and step along the mean gradient."""
+        state.step *= ramped_momentum(self.beta, state.n_steps)
+        state.step -= step_size * mean
+        state.params += state.step
+        state.n_steps += 1
 
 
 @dataclass

@@ -46,6 +46,7 @@ from goco_mpi.core import mixing_matrix
 from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
 from goco_mpi.core.methods.options import GossipOptions, MethodOptions, Rates, Weights, common_option
 from goco_mpi.core.mixing import Mixing, Received
+from goco_mpi.core.step_size import ramped_momentum
 from goco_mpi.core.table import Number
 from goco_mpi.core.topology import Topology
 
@@ -158,7 +159,7 @@ class GocoWithMomentum(Method[MoveState]):
         Descent().send(state, gradient, step_size, round_, out)
         state.sent_round = round_
         if gradient is not None and round_ == state.moved_round + 1:
-            out += min(self.beta, round_ / (round_ + 3)) * state.move
+            out += ramped_momentum(self.beta, round_) * state.move
 
     def receive(
         self, state: MoveState, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float

@@ -12,7 +12,7 @@ from typing import Annotated, Any, cast
 import msgspec
 
 from goco_mpi.core import completion_rates, encoding, mixing_matrix
-from goco_mpi.core.table import COUNT, POSITIVE, Number, Rounds, Rows, Seconds, Table, one_of, only_with, unit
+from goco_mpi.core.table import COUNT, FRACTION, POSITIVE, Number, Rounds, Rows, Seconds, Table, one_of, only_with, unit
 
 GRADIENT_DEADLINE = 2.0
 """A learned deadline for gradients, as a multiple of the running median of the rank's own gradient times."""
@@ -52,7 +52,18 @@ class MethodOptions(Table, frozen=True):
     average = False
 
 
-class DescentOptions(MethodOptions, frozen=True):
+class ScheduleOptions(MethodOptions, frozen=True, kw_only=True):
+    """The warm-up and the stepwise decay of a learning rate."""
+
+    warmup_rounds: Annotated[Rounds, msgspec.Meta(ge=0, le=2**31)] = 0
+    """Rounds in which the learning rate rises in equal steps to its full value."""
+    decay_at: tuple[Annotated[Rounds, COUNT], ...] = ()
+    """Rounds from each of which on the learning rate is multiplied by ``decay_factor``, such as [400, 500]."""
+    decay_factor: Annotated[Number, FRACTION] = 0.1
+    """The factor of ``decay_at``."""
+
+
+class DescentOptions(ScheduleOptions, frozen=True):
     """Options of methods that take steps along gradients."""
 
     learning_rate: Annotated[Number, POSITIVE] | None = None
@@ -82,6 +93,13 @@ class NeighborOptions(DescentOptions, frozen=True, kw_only=True):
 def common_option(options: MethodOptions, name: str, of_class: type[MethodOptions] = NeighborOptions) -> Any:
     """Return an option of a class; None if the method has none of that name, or one with its own meaning."""
     return getattr(options, name) if owner_of(options, name) is of_class else None
+
+
+def schedule_keys(options: MethodOptions) -> dict[str, Any]:
+    """Return the keys of `ScheduleOptions` that are set, unless the method gives them its own meaning."""
+    defaults = ScheduleOptions(kind=options.kind)
+    found = {name: common_option(options, name, ScheduleOptions) for name in inspect.get_annotations(ScheduleOptions)}
+    return {name: value for name, value in found.items() if value not in (None, getattr(defaults, name))}
 
 
 def owner_of(options: MethodOptions, name: str) -> type | None:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 
 from goco_mpi.config.layout import Layout
 from goco_mpi.core.local_objective import LocalObjective
+from goco_mpi.core.own_rows import OwnRows
 from goco_mpi.core.survivors import DISCONNECTED, LOST_SHARD, Survivors
 from goco_mpi.errors import ranks_text, shards_text
 from goco_mpi.protocol.observed_rounds import Rounds
@@ -67,5 +69,10 @@ class RankFailureHandler(Observer):
 
 
 def with_new_owners(layout: Layout, local: LocalObjective, rank: int, survivors: Survivors) -> LocalObjective:
-    """Return a rank's objective, whose loss includes the shards that the rank owns among the survivors."""
+    """Return a rank's objective, whose loss includes the shards that the rank owns among the survivors.
+
+    With a model of the user each rank has all test rows, so that the survivors divide these too.
+    """
+    if isinstance(local, OwnRows):
+        local = replace(local, test=slice(int(survivors.alive[:rank].sum()), None, int(survivors.alive.sum())))
     return local.owning(survivors.owned(rank, layout.placement.shards_of(rank)), layout.placement.n_shards)

@@ -83,9 +83,8 @@ class RunDirectory(OutputDirectory):
             if self.resume and verbose:
                 resume.print_beginning(self.path, config, point)
             first_rounds = point.first_rounds(self._session.size)
-            self.describe_job(
-                rounds=config.rounds, first_rounds=first_rounds, method=config.method.kind, source=config.data.source
-            )
+            source = config.model.kind if config.model.is_own else config.data.source
+            self.describe_job(rounds=config.rounds, first_rounds=first_rounds, method=config.method.kind, source=source)
         try:
             return replace(point, stamp=same_data.stamp_of_files(config.data))
         except InputError:  # loading raises it again, unless the data of a finished run have been deleted

@@ -5,14 +5,17 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import time
+from collections.abc import Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
+from goco_mpi.compute.vectors import Array
 from goco_mpi.config.data_source import NO_PATHS
 from goco_mpi.config.layout import Layout, lay_out
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.local_objective import RowObjective
+from goco_mpi.core.local_objective import LocalObjective
 from goco_mpi.data.load import HeldRows
 from goco_mpi.errors import InputError, SilenceError
 from goco_mpi.linear.preparation import Preparation
@@ -31,6 +34,20 @@ from goco_mpi.mpi.session import Session
 from goco_mpi.mpi.start import MPI
 from goco_mpi.mpi.stop.stop_requests import StopRequests
 from goco_mpi.record.outcome import Outcome
+
+Describe = Callable[[Outcome], Outcome]
+"""Adds the facts of the model and its data to an outcome."""
+
+
+class _Loaded(NamedTuple):
+    """The model of an experiment on one rank. The resume point has the identity of its data."""
+
+    layout: Layout
+    local: LocalObjective
+    start: Array
+    loading: Loading
+    point: ResumePoint | None
+    describe: Describe
 
 
 def train_experiment(
@@ -65,20 +82,22 @@ def train_experiment(
     with contextlib.ExitStack() as stack:
         layout = _lay_out(session, config)
         graph = stack.enter_context(graph_of(session, layout))
-        layout, local, loading, point = _load(session, layout, control.resume_point, stack)
-        control = dataclasses.replace(control, resume_point=point)
+        loaded = _load(session, layout, control.resume_point, stack)
+        layout, local, loading, point = loaded.layout, loaded.local, loaded.loading, loaded.point
         if loading.rows is not None and loading.rows.readers.root:
             earlier_defaults.notify_of_rows(config, loading.rows)
         if warm_start is not None and warm is not None:
             resume.check_warm_start(loading.readers or session, warm_start, warm, local.n_params)
-        start = (local.preparation or Preparation()).first_params(local.n_params) if warm is None else warm
+        start = loaded.start if warm is None else warm
+        facts: dict[str, Any] = {
+            "first_params": start if start.any() else warm,
+            "data": None if point is None else point.data,
+        }
         outcome = minimize_problem(
             session,
             RankInput(layout, local, start, loading, needs, graph),
-            control,
-            first_params=start if start.any() else warm,
-            data=None if point is None else point.data,
-            model=local.objective.settings,
+            dataclasses.replace(control, resume_point=point),
+            lambda found: loaded.describe(dataclasses.replace(found, **facts)),
         )
     if outcome is not None:
         earlier_defaults.notify_of_units(config, outcome)
@@ -105,9 +124,18 @@ def _lay_out(session: Session, config: RunConfig) -> Layout:
     return layout
 
 
-def _load(
-    session: Session, layout: Layout, point: ResumePoint | None, stack: contextlib.ExitStack
-) -> tuple[Layout, RowObjective, Loading, ResumePoint | None]:
+def _load(session: Session, layout: Layout, point: ResumePoint | None, stack: contextlib.ExitStack) -> _Loaded:
+    if not layout.config.model.is_own:
+        return _load_rows(session, layout, point, stack)
+    from goco_mpi.mpi.run.own_loading import build_model
+
+    problem, loading, identity = build_model(session, layout, None if point is None else point.data)
+    point = None if point is None else dataclasses.replace(point, data=identity)
+    local = problem.local_objective(layout, session.rank)
+    return _Loaded(layout, local, problem.start, loading, point, problem.described)
+
+
+def _load_rows(session: Session, layout: Layout, point: ResumePoint | None, stack: contextlib.ExitStack) -> _Loaded:
     config = layout.config
     identity = None if point is None else point.data
 
@@ -122,7 +150,8 @@ def _load(
         if (readers := loading.readers) is not None and readers.late:
             identity = readers.from_root(lambda: identity)
         point = dataclasses.replace(point, data=identity)
-    return layout, local, loading, point
+    start = (local.preparation or Preparation()).first_params(local.n_params)
+    return _Loaded(layout, local, start, loading, point, partial(dataclasses.replace, model=local.objective.settings))
 
 
 def graph_of(session: Session, layout: Layout) -> AbstractContextManager[MPI.Intracomm]:
@@ -147,10 +176,12 @@ def set_up(session: Session, problem: RankInput, control: Control) -> Engine:
     return ExactGocoEngine(session, problem, control)
 
 
-def minimize_problem(session: Session, problem: RankInput, control: Control, **facts: Any) -> Outcome | None:
+def minimize_problem(
+    session: Session, problem: RankInput, control: Control, describe: Describe = lambda outcome: outcome
+) -> Outcome | None:
     """Minimise the objective of a problem, of which every rank has its part. Collective.
 
-    Results and errors are those of `train_experiment`. ``facts`` are further attributes of the outcome.
+    Results and errors are those of `train_experiment`.
     """
     with answers.turn(True):
         run = set_up(session, problem, control)
@@ -158,7 +189,7 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
         if not exit_hooks.is_command():
             run.rank.wrap_hooks(control.observers, own.in_package(False))
         _begin_together(run, control.requests)
-        save = FirstSave(run, lambda outcome: control.save_first(dataclasses.replace(outcome, **facts)))
+        save = FirstSave(run, lambda outcome: control.save_first(describe(outcome)))
         _go_through_rounds(run, save)
     scratch = None if control.resume_point is None else control.resume_point.directory.parent
     outcome: Outcome | None = None
@@ -168,7 +199,7 @@ def minimize_problem(session: Session, problem: RankInput, control: Control, **f
         # An outcome from before the loss of a rank is better than a new one.
         if not (session.comm.Get_size() < session.size and session.comm.bcast(outcome is not None)):
             found = run.evaluate_run(scratch)
-            outcome = None if found is None else dataclasses.replace(found, **facts)
+            outcome = None if found is None else describe(found)
         job_s = time.perf_counter() - began_s
         control.publish(None if outcome is None else dataclasses.replace(outcome, absent=session.absent, job_s=job_s))
         if run.checkpoints is not None and session.root:

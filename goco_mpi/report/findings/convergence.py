@@ -8,7 +8,6 @@ from collections.abc import Sequence
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
-from goco_mpi.core.methods import method_class
 from goco_mpi.core.metrics import sampled_dissimilarity
 from goco_mpi.report.curves import percent
 from goco_mpi.report.findings.facts import MIN_LATE_FRACTION, Finding, RunFacts
@@ -53,15 +52,14 @@ def progress(facts: RunFacts) -> list[Finding]:
     if decrease > 0.0 and late >= MIN_LOSS_DECREASE * decrease:
         text = f"{percent(late / decrease)} of the decrease of the loss was in the last third of the rounds."
         return [Finding("rounds", "The run had not converged", text, (_more_rounds(facts), *_quicker_rounds(facts)))]
-    return [
-        Finding(
-            "unknown",
-            "The loss hardly fell at the end",
-            "Less than 1 % of its decrease was in the last third of the rounds. The optimum was not recorded, so it is "
-            "unknown whether the run had converged to it.",
-            ("`record.optimum = true`",),
-        ),
-    ]
+    title, text = (
+        "The loss hardly fell at the end",
+        "Less than 1 % of its decrease was in the last third of the rounds.",
+    )
+    if facts.has_own_model:
+        return [Finding("unknown", title, text)]
+    text += " The optimum was not recorded, so it is unknown whether the run had converged to it."
+    return [Finding("unknown", title, text, ("`record.optimum = true`",))]
 
 
 def _by_ending(facts: RunFacts) -> Finding:
@@ -157,7 +155,7 @@ def _agreement(facts: RunFacts, end: float, stays: bool) -> list[Finding]:
         f"have an error up to {percent(cost)} higher than that of their mean, which is {percent(end)}."
     )
     tries = ["a smaller learning rate: `method.learning_rate_scale`, or `method.decay_rounds`"]
-    if not method_class(facts.method).reaches_optimum:
+    if not facts.reaches_optimum:
         exact = '`method.kind = "push_pull"` or `"exact_diffusion"`'
         tries.insert(0, f"a method without that bias: {exact}{facts.on_fixed_graph}")
         if facts.waits and not facts.has_schedule:
@@ -173,7 +171,7 @@ def _agreement(facts: RunFacts, end: float, stays: bool) -> list[Finding]:
 
 def differences(facts: RunFacts) -> list[Finding]:
     """Return a finding about the differences between the shards, for methods with gossip."""
-    if facts.exchange != "gossip" or facts.n_ranks < 2:
+    if facts.exchange != "gossip" or facts.n_ranks < 2 or facts.has_own_model:
         return []
     if math.isnan(facts.dissimilarity):
         text = "The gradient dissimilarity of the shards was not recorded."
@@ -193,7 +191,7 @@ def differences(facts: RunFacts) -> list[Finding]:
         return [Finding("good", "The shards are similar at the start", text, (one,) if facts.replication > 1 else ())]
     if deviation[facts.replication] < SMALL_DEVIATION:
         return [Finding("good", "Replication makes the ranks' gradients similar at the start", text)]
-    exact = method_class(facts.method).reaches_optimum
+    exact = facts.reaches_optimum
     text += " The method corrects for that." if exact else ""
     tries = (
         ()
@@ -232,6 +230,8 @@ def _quicker_rounds(facts: RunFacts) -> Sequence[str]:
         key = {"goco": "method.momentum = 0.7", "dgd": 'method.kind = "qg_momentum"'}.get(str(facts.method))
         momentum = (f"momentum: `{key}`{facts.on_fixed_graph}",) if key else ()
         return ("a larger learning rate: `method.learning_rate_scale`", *momentum)
+    if facts.exchange == "allreduce" and facts.has_own_model:
+        return ("another `method.learning_rate` or `method.momentum`",)
     if facts.exchange == "allreduce" and facts.solver != "lbfgs":
         return ('a solver that needs fewer rounds: `method.solver = "lbfgs"`',)
     return ()

@@ -9,6 +9,7 @@ from typing import Literal
 import numpy as np
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.core.methods import is_outside_method, method_class
 
 MIN_LATE_FRACTION = 0.01
 """Fraction of late gradients from which a finding mentions them."""
@@ -96,6 +97,8 @@ class RunFacts:
     stopped_by : str
     searches : bool
         Whether ``model.search`` chose the penalty.
+    has_own_model : bool
+        Whether the model is one of the user, for which there is no optimum, plan or exact solver.
     """
 
     exchange: str = "gossip"
@@ -132,6 +135,16 @@ class RunFacts:
     biased: bool = False
     stopped_by: str = "rounds"
     searches: bool = False
+    has_own_model: bool = False
+
+    @property
+    def reaches_optimum(self) -> bool:
+        """Whether the method is known to reach the optimum of different shards. An outside one is not imported."""
+        return not is_outside_method(self.method) and method_class(self.method).reaches_optimum
+
+    def with_plan(self, suggestion: str, plan: str) -> str:
+        """Return a suggestion, and then the text about ``goco plan`` if that command takes the model."""
+        return suggestion if self.has_own_model else suggestion + plan
 
     @property
     def on_fixed_graph(self) -> str:

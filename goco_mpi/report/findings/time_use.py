@@ -51,7 +51,7 @@ def _waiting(facts: RunFacts, summary: str) -> Finding:
 
 def _computing(facts: RunFacts, summary: str) -> Finding:
     text = summary
-    tries = ["more ranks: `goco plan RUN --ranks N` estimates the gain"]
+    tries = [facts.with_plan("more ranks", ": `goco plan RUN --ranks N` estimates the gain")]
     if facts.solving > facts.computing / 2.0:
         text += f" The solver took {percent(facts.solving)} of the time, and the passes over the rows took less."
     if facts.exchange == "standby" and (facts.solving > facts.computing / 2.0 or facts.waiting >= MIN_WAITING):
@@ -63,9 +63,8 @@ def _computing(facts: RunFacts, summary: str) -> Finding:
     if facts.replication > 1 and facts.exchange not in ("standby", "models"):
         text += f" Each shard has {facts.replication} copies, which means {facts.replication} times the gradient work."
         if not facts.slow and not facts.late_fraction > MIN_LATE_FRACTION:
-            tries.insert(
-                0, "`placement.replication = 1`, as hardly any gradient was late; `goco plan RUN` compares the two"
-            )
+            one_copy = "`placement.replication = 1`, as hardly any gradient was late"
+            tries.insert(0, facts.with_plan(one_copy, "; `goco plan RUN` compares the two"))
     if not facts.minibatches and facts.exchange == "gossip":
         tries.append("`method.batch_size`: cheaper gradients, which are noisy")
     return Finding("computing", "Computing limited the run", text, tuple(tries))
@@ -103,10 +102,8 @@ def _against_waiting(facts: RunFacts) -> tuple[str, ...]:
     if facts.exchange in ("standby", "models"):
         return ("more rows for each rank, as adding the ranks' sums takes as long for few rows as for many",)
     if facts.exchange == "allreduce":
-        return (
-            'gossip, which skips late ranks: `method.kind = "goco"` or `"push_pull"`',
-            "`goco plan RUN`, which estimates the gain",
-        )
+        gossip = 'gossip, which skips late ranks: `method.kind = "goco"` or `"push_pull"`'
+        return (gossip,) if facts.has_own_model else (gossip, "`goco plan RUN`, which estimates the gain")
     if facts.method == "sgc":
         return ("a shorter deadline: `method.gradient_deadline_s`",)
     if facts.exchange == "central":

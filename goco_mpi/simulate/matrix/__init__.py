@@ -14,7 +14,7 @@ import scipy.sparse as sp
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.local_objective import LocalObjective
-from goco_mpi.core.methods import class_name, method_class
+from goco_mpi.core.methods import class_name, is_outside_method, method_class
 from goco_mpi.core.methods.goco import GocoOptions
 from goco_mpi.core.methods.options import MethodOptions
 from goco_mpi.core.mixing import age_limit
@@ -32,7 +32,7 @@ def matrix_form(kind: str) -> type[StackedMethod] | None:
     """
     named: type[StackedMethod] | None = method_class(kind).matrix_form
     module = f"{__name__}.matrix_{kind}"
-    if named is not None or ":" in kind or importlib.util.find_spec(module) is None:
+    if named is not None or is_outside_method(kind) or importlib.util.find_spec(module) is None:
         return named
     found: type[StackedMethod] = getattr(importlib.import_module(module), f"Stacked{class_name(kind)}")
     return found

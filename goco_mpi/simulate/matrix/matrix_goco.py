@@ -8,6 +8,7 @@ import numpy as np
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.methods.goco import momentum_of, stable_momentum
+from goco_mpi.core.step_size import ramped_momentum
 from goco_mpi.simulate.matrix.base import Finished, Links, StackedMethod
 
 
@@ -39,7 +40,7 @@ class StackedGocoWithMomentum(StackedGoco):
     def advance(self, g: Array, finished: Finished, eta: float, t: int) -> None:
         """Compute one round. A worker without a gradient does not apply its momentum either."""
         before, links = self.x, self.links
-        self.x = before + min(self.beta, t / (t + 3)) * (finished | g.any(axis=1))[:, None] * self.m
+        self.x = before + ramped_momentum(self.beta, t) * (finished | g.any(axis=1))[:, None] * self.m
         super().advance(g, finished, eta, t)
         is_older = (links.last_round < t) & (t - links.last_round <= links.max_age)
         self.m = (1.0 - links.collect((links.weight * is_older)[:, None])) * (self.x - before)

@@ -23,6 +23,7 @@ from goco_mpi.core import survival_odds
 from goco_mpi.core.cost_model import CostModel
 from goco_mpi.core.methods import method_class
 from goco_mpi.core.methods.goco import momentum_of
+from goco_mpi.core.methods.options import schedule_keys
 from goco_mpi.data.problem import load_problem
 from goco_mpi.errors import InputError, RunError, check_range
 from goco_mpi.linear.remaining_error import constant_loss
@@ -80,6 +81,11 @@ class Planner:
         check_range("--ranks", n_workers, 2, 2**31, "A plan is for several ranks.")
         if not 0.0 < gap < 1.0:
             raise InputError(f"--gap must be above 0 and below 1. Got {gap:g}. It is a fraction of the initial error.")
+        if config.model.is_own:
+            raise InputError(
+                f"A plan needs the optimum of a built-in model. Got model.kind = {config.model.kind!r}. Compare the "
+                "methods with goco sweep."
+            )
         self._config = config = with_one_fit(config)
         self._n_workers = n_workers
         self._gap = gap
@@ -88,11 +94,7 @@ class Planner:
         self._measured = cost is not None
         self._cost = cost or cost_model(config, self._rows_each)
         optimum = self._problem.optimum()
-        pooled = self._problem.pooled_rows()
-        first = self._problem.objective.loss(
-            self._problem.preparation.first_params(self._problem.objective.n_params), pooled
-        )
-        first = min(first, in_one_piece(constant_loss(self._problem.whole())))
+        first = min(self._problem.loss(self._problem.start), in_one_piece(constant_loss(self._problem.whole())))
         self._target = optimum + gap * (first - optimum)
         self._tried: dict[Choice, Candidate] = {}
 
@@ -213,7 +215,7 @@ class Planner:
         """Return the options of the experiment's method that candidates keep."""
         method = self._config.method
         kept = {name: getattr(method, name) for name in ("learning_rate", "decay_rounds", "batch_size")}
-        given = {name: value for name, value in kept.items() if value is not None}
+        given = {name: value for name, value in kept.items() if value is not None} | schedule_keys(method)
         if method.preconditioned:  # its learning rates mean nothing to an allreduce
             given = {**given, "preconditioned": True} if choice.gossips else {}
         if choice.kind == "goco" and (momentum := momentum_of(method)):

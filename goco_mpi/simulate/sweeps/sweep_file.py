@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import Any
 
 from goco_mpi.config.compatibility import with_rates
+from goco_mpi.config.own_model_keys import with_checksum
 from goco_mpi.config.penalty_search import with_one_fit
 from goco_mpi.config.reading import (
     change_keys,
@@ -42,7 +43,7 @@ from goco_mpi.config.reading import (
 )
 from goco_mpi.config.scaling import SCALINGS, scaled
 from goco_mpi.config.schema import RunConfig
-from goco_mpi.core.methods import method_class, method_kinds
+from goco_mpi.core.methods import is_outside_method, method_class, method_kinds
 from goco_mpi.errors import InputError, check_one_of, check_range
 from goco_mpi.simulate.sweeps.sweep_identity import identities
 
@@ -214,7 +215,7 @@ def _check_known(settings: dict[str, Any], where: str, base: dict[str, Any]) -> 
         if key != RANKS:
             put(tables, key, value, where)
     named = [str(given.get("method.kind")) for given in (settings, flat(base))]
-    outside = [kind for kind in named if ":" in kind]
+    outside = filter(is_outside_method, named)
     refuse_unknown_keys(tables, [method_class(kind).options for kind in (*method_kinds(), *outside)])
 
 
@@ -237,7 +238,7 @@ def _member(
         resolve_paths(raw, directory)
         if scaling:
             change_keys(raw, scaled(parse_config(raw), scaling, workers, is_simulated=mode == "time"))
-        config = with_one_fit(parse_config(raw))  # members are compared by their training loss
+        config = with_one_fit(with_checksum(parse_config(raw)))  # members are compared by their training loss
     except InputError as error:
         return Member(variant, settings, workers, None, str(error), "")
     identity, *earlier = identities(config, workers, mode)

@@ -14,8 +14,9 @@ import numpy as np
 from goco_mpi.config.compatibility import with_rates
 from goco_mpi.config.data_keys import TABLE_KEYS
 from goco_mpi.config.schema import RunConfig, to_dict
+from goco_mpi.core.methods.allreduce import AllreduceOptions
 from goco_mpi.core.methods.goco import GocoOptions, age_grows
-from goco_mpi.core.methods.options import common_option, owner_of
+from goco_mpi.core.methods.options import ScheduleOptions, owner_of, schedule_keys
 
 ADDED_KEYS = (
     (
@@ -23,6 +24,8 @@ ADDED_KEYS = (
         *("path.rules", "path.weights_are_counts", "stop.sum_wait_s", "edition", "model.search", "inject.freezes"),
         *("record.rank_loss", "model.refit", "model.scaled_penalty", "model.guessed", "model.searched_l2"),
         *(
+            "model.arguments",
+            "model.checksum",
             "topology.matrix",
             "topology.schedule",
             "data.bins",
@@ -45,8 +48,11 @@ def identities(config: RunConfig, n_ranks: int, mode: str) -> list[str]:
     tables, defaults, found = to_dict(with_rates(config, has_time=False)), to_dict(RunConfig()), []
     del tables["check"]
     defaults["method"] = {"average": False, "tolerance": None, "preconditioned": False}
-    if common_option(config.method, "momentum", GocoOptions) == 0.0:  # another method has always had a momentum
+    if owner_of(config.method, "momentum") in (GocoOptions, AllreduceOptions):  # others have always had a momentum
         defaults["method"]["momentum"] = 0.0
+    for name in ScheduleOptions.__struct_fields__:
+        if owner_of(config.method, name) is ScheduleOptions and name not in schedule_keys(config.method):
+            del tables["method"][name]
     if has_age_key := owner_of(config.method, "age_grows") is GocoOptions:
         del tables["method"]["age_grows"]
     for keys in ADDED_KEYS:

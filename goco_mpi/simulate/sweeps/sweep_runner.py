@@ -13,10 +13,9 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from concurrent.futures.process import BrokenProcessPool
-from contextlib import contextmanager
 from multiprocessing import connection
 from pathlib import Path
 from typing import Any
@@ -34,6 +33,7 @@ from goco_mpi.simulate.simulated_seconds import simulate_in_time
 from goco_mpi.simulate.sweeps.sweep_directory import run_directory, scaling_sizes
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, MISSING, OWN_COLUMNS, RESULTS, Member, Sweep, text
 from goco_mpi.simulate.sweeps.sweep_member import write_experiment
+from goco_mpi.simulate.thread_limit import limited_threads
 
 MPIEXEC_EXIT_S = 20.0
 """Time that an interrupted mpiexec has to end its ranks."""
@@ -178,7 +178,7 @@ def _summary(out: Path, member: Member) -> str:
 def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended, mode: str) -> None:
     """Simulate ``jobs`` members at a time in other processes, and write their records in this one."""
     others = set(multiprocessing.active_children())
-    with _single_threaded():
+    with limited_threads(1):  # so that results do not depend on the number of jobs
         pool = ProcessPoolExecutor(
             min(jobs, len(members)), multiprocessing.get_context("spawn"), initializer=_start_worker
         )
@@ -199,18 +199,6 @@ def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended,
                 ) from None
             raise
         pool.shutdown()
-
-
-@contextmanager
-def _single_threaded() -> Iterator[None]:
-    """Limit BLAS to one thread in new processes, so that results do not depend on the number of jobs."""
-    before = dict(os.environ)
-    os.environ.update(dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1"))
-    try:
-        yield
-    finally:
-        os.environ.clear()
-        os.environ.update(before)
 
 
 def _start_worker() -> None:

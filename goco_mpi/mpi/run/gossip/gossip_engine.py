@@ -11,7 +11,15 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from goco_mpi.config.layout import Layout, batch, ends_in_two_sums, gossip_tolerance, needs_curvature, step_schedule
+from goco_mpi.config.layout import (
+    Layout,
+    batch,
+    ends_in_two_sums,
+    gossip_tolerance,
+    needs_curvature,
+    staged,
+    step_schedule,
+)
 from goco_mpi.core.local_objective import RowObjective
 from goco_mpi.core.methods import State, WorkerContext
 from goco_mpi.core.methods.options import GRADIENT_DEADLINE
@@ -134,7 +142,8 @@ class GossipEngine(Engine):
         late_gradients = config.method.late_gradients
         gradients = TimedGradientWork(session.rank, context.local, layout.stragglers, late_gradients, batch(config))
         deadline = _gradient_deadline(session, layout)
-        worker = Worker(method, context, layout.mixing(session.rank), gradients, self.step_size, deadline)
+        step_size = staged(config, self.step_size)
+        worker = Worker(method, context, layout.mixing(session.rank), gradients, step_size, deadline)
         return RankRounds(worker, state, exchange, config.rounds, observers, time.perf_counter)
 
     # --- the rounds ---

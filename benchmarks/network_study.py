@@ -1,0 +1,169 @@
+"""A network on sorted Fashion-MNIST, with real computing on emulated nodes: GOCO, uncoded gossip, allreduce, a loop.
+
+The target is the final accuracy of the allreduce with the same seed, minus one point. Its time runs from the call to
+the first recorded round with that accuracy. Each way computes 32 rows per rank and round. Simulations with another seed
+choose its learning rate and momentum on validation rows; the loop takes those of the allreduce. Each run is added to a
+file, and is not repeated. It needs Linux, PyTorch and Debian's package dataset-fashion-mnist, and uses one core.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import math
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from statistics import mean, median
+from typing import Any
+
+import numpy as np
+
+from benchmarks import workload_data
+from benchmarks.measuring import Row, Setup
+from benchmarks.slow_jobs import fashion
+from benchmarks.slow_jobs.cases import Case
+from benchmarks.slow_jobs.fashion import ALLREDUCE, GOCO, LOOP, WAYS
+from benchmarks.slow_jobs.launch import on_last_core, paced
+from benchmarks.slow_jobs.pacer import Pacer
+from goco_mpi.config.reading import parse_config
+from goco_mpi.errors import RunError
+from goco_mpi.record.run_directory import read_run
+from goco_mpi.simulate.simulated_rounds import simulate_experiment
+
+SCENARIOS, SEEDS, SEED_OF_CHOICE = ("one:10", "stalls:0.03:0.07", "calm"), (0, 1, 2), 3
+RATES, MOMENTA = (0.025, 0.05, 0.1, 0.2, 0.4, 0.8), (0.0, 0.7, 0.9)
+SLACK = 0.01
+WITH_IMPORTS = "with imports"
+
+
+def measure(setup: Setup) -> Iterator[Row]:
+    """Make the runs that the file lacks, and yield a row for each network, scenario and way."""
+    fashion.write_arrays(folder := (setup.folder or workload_data.FOLDER) / "fashion-mnist")
+    scenarios, seeds = SCENARIOS if setup.scenarios == Setup.scenarios else setup.scenarios, setup.seeds or SEEDS
+    kept = Kept(setup.results.with_name("network_study.json") if setup.results == Setup.results else setup.results)
+    for name in fashion.NETWORKS:
+        arguments = {"folder": str(folder), "name": name}
+        for way in WAYS[:-1]:
+            if (key := f"{name}/{way}") not in kept.values:
+                kept.add({key: _chosen_rates(way, arguments, setup.n_ranks)})
+        rates = {way: kept.values[f"{name}/{ALLREDUCE if way == LOOP else way}"] for way in WAYS}
+        for scenario in scenarios:
+            cases = [Case("network", name, setup.n_ranks, scenario, seed, "") for seed in seeds]
+            launches = [(case, WAYS[:: -1 if case.seed % 2 else 1]) for case in cases]
+            if scenario == SCENARIOS[0]:
+                launches += [(case._replace(job=WITH_IMPORTS), (way,)) for case in cases for way in (GOCO, ALLREDUCE)]
+            for case, ways in launches:
+                if (keys := [_key(case, way) for way in ways])[0] not in kept.values:
+                    tables = {way: fashion.experiment(way, case.seed, arguments, rates[way]) for way in ways}
+                    kept.add(dict(zip(keys, _launch(setup, case, tables), strict=True)))
+            yield from (_row(kept.values, cases, way, rates[way]) for way in WAYS)
+
+
+class Kept:
+    """The results so far, in a file."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self.values: dict[str, Any] = json.loads(path.read_text()) if path.exists() else {}
+        if self.values:
+            print(f"The results in {path} are kept. Delete it if the code has changed.", file=sys.stderr)
+
+    def add(self, values: dict[str, Any]) -> None:
+        """Add some results."""
+        self.values |= values
+        self._path.parent.mkdir(parents=True, exist_ok=True)
+        self._path.write_text(json.dumps(self.values))
+        print("done:", ", ".join(values), file=sys.stderr)
+
+
+def _key(case: Case, way: str) -> str:
+    return "/".join(map(str, case._replace(way=way)))
+
+
+def _chosen_rates(way: str, arguments: dict[str, Any], n_ranks: int) -> dict[str, float]:
+    """Return the learning rate and the momentum with the best final accuracy on the validation rows."""
+
+    def accuracy(rates: dict[str, float]) -> float:
+        tables = fashion.experiment(way, SEED_OF_CHOICE, arguments | {"validates": True}, rates)
+        with contextlib.suppress(RunError):
+            config = parse_config(tables | {"record": {"every": fashion.ROUNDS}})
+            return simulate_experiment(config, n_ranks).test_score or 0.0
+        return 0.0
+
+    return max(({"learning_rate": a, "momentum": b} for a, b in itertools.product(RATES, MOMENTA)), key=accuracy)
+
+
+def _launch(setup: Setup, case: Case, tables: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the ``seconds`` and ``scores`` of the recorded rounds of each way, and the time of its ``whole`` job."""
+    jobs = [{"is_loop": way == LOOP, "tables": own} for way, own in tables.items()]
+    with tempfile.TemporaryDirectory() as folder, contextlib.closing(Pacer(Path(folder), case.slowness)) as pacer:
+        Path(folder, "plan.json").write_text(json.dumps({"jobs": jobs, "has_imports": case.job == WITH_IMPORTS}))
+        with on_last_core():
+            command = setup.on_ranks("-m", "benchmarks.slow_jobs.network_rank", folder)
+            end_s, code = paced(command, pacer, case, setup.limit_s)
+        if code:
+            raise RunError(f"The job failed with exit code {code}: {case}")
+        of_ranks = [json.loads(Path(folder, f"{rank}.json").read_text()) for rank in range(case.n_ranks)]
+        found = []
+        for place, (job, notes) in enumerate(zip(tables.items(), zip(*of_ranks, strict=True), strict=True)):
+            began_s, out = median(own["began"] for own in notes), Path(folder, str(place))
+            times_s, scores = _curve_of_loop(job[1], notes, out) if job[0] == LOOP else _curve_of_run(notes, out)
+            ended_s = end_s if case.job == WITH_IMPORTS else max(own["ended"] for own in notes)
+            seconds = [pacer.scaled(began_s, time_s) for time_s in times_s]
+            found.append({"seconds": seconds, "scores": scores, "whole": pacer.scaled(began_s, ended_s)})
+    return found
+
+
+def _curve_of_run(notes: Sequence[dict[str, Any]], out: Path) -> tuple[list[float], list[float]]:
+    history = read_run(out).history
+    return (median(own["rounds_began"] for own in notes) + history["wall_s"]).tolist(), history["test_score"].tolist()
+
+
+def _curve_of_loop(
+    tables: dict[str, Any], notes: Sequence[dict[str, Any]], out: Path
+) -> tuple[list[float], list[float]]:
+    model = fashion.build(tables["seed"], **tables["model"]["arguments"])
+    saved: dict[str, Any] = {}
+    for rank in range(len(notes)):
+        with np.load(f"{out}-{rank}.npz") as arrays:
+            saved |= dict(arrays)
+    steps = sorted(saved, key=int)
+    times_s = [median(own["steps"][step] for own in notes if step in own["steps"]) for step in steps]
+    return times_s, [right / n_rows for right, n_rows in (model.score(saved[step], slice(None)) for step in steps)]
+
+
+def _row(results: dict[str, Any], cases: Sequence[Case], way: str, rates: dict[str, float]) -> Row:
+    """Return the means over the seeds. A time is infinite if a seed misses the target."""
+
+    def runs(of_way: str, job: str = "network") -> list[dict[str, Any]]:
+        return [results[key] for case in cases if (key := _key(case._replace(job=job), of_way)) in results]
+
+    def to_target(of_way: str) -> list[float]:
+        targets = [run["scores"][-1] - SLACK for run in runs(ALLREDUCE)]
+        return [
+            next((s for s, score in zip(run["seconds"], run["scores"], strict=True) if score >= target), math.inf)
+            for run, target in zip(runs(of_way), targets, strict=True)
+        ]
+
+    def beside(own: list[float], waiting: list[float]) -> str:
+        if n_missed := own.count(math.inf):
+            return f"missed by {n_missed} of {len(own)}"
+        return f"{mean(own):.2f} s ({mean(own) / mean(waiting):.2f})" if own else ""
+
+    def whole(job: str) -> str:
+        return beside(*([run["whole"] for run in runs(one, job)] for one in (way, ALLREDUCE)))
+
+    scores = [100 * run["scores"][-1] for run in runs(way)]
+    return {
+        "network": cases[0].data,
+        "nodes": cases[0].title,
+        "way": way,
+        "rate, momentum": f"{rates['learning_rate']:g}, {rates['momentum']:g}",
+        "final accuracy": f"{mean(scores):.1f} % ({min(scores):.1f} to {max(scores):.1f})",
+        "to the target": beside(to_target(way), to_target(ALLREDUCE)),
+        "whole job": whole("network"),
+        WITH_IMPORTS: whole(WITH_IMPORTS),
+    }

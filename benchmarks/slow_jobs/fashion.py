@@ -1,0 +1,83 @@
+"""Two networks for Fashion-MNIST, as ``model.kind``, and the experiment of each way to train them."""
+
+from __future__ import annotations
+
+import gzip
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from goco_mpi.errors import InputError
+
+if TYPE_CHECKING:
+    from goco_mpi.torch import Classifier
+
+SOURCE = Path("/usr/share/datasets/fashion-mnist")
+NETWORKS = ("convolutional", "dense")
+GOCO, UNCODED, ALLREDUCE, LOOP = WAYS = "goco", "uncoded gossip", "allreduce", "DataParallel"
+ROUNDS, EVERY, ROWS_PER_RANK, N_VALIDATION_ROWS = 600, 20, 32, 10_000
+SCHEDULE = {"warmup_rounds": 20, "decay_at": [400, 500], "decay_factor": 0.3}
+
+
+def write_arrays(folder: Path) -> None:
+    """Write the images as float32 and their labels, unless they are there."""
+    for part in ("train", "t10k"):
+        if (folder / f"{part}-labels.npy").exists():
+            continue
+        if not SOURCE.is_dir():
+            raise InputError(f"Fashion-MNIST must be in {SOURCE}. Install Debian's package dataset-fashion-mnist.")
+        folder.mkdir(parents=True, exist_ok=True)
+        images, labels = (
+            np.frombuffer(gzip.decompress((SOURCE / f"{part}-{kind}-ubyte.gz").read_bytes()), np.uint8, offset=header)
+            for kind, header in (("images-idx3", 16), ("labels-idx1", 8))
+        )
+        np.save(folder / f"{part}-images.npy", (images.reshape(-1, 1, 28, 28) - np.float32(73)) / np.float32(90))
+        np.save(folder / f"{part}-labels.npy", labels.astype(np.int64))
+
+
+def datasets(folder: str, validates: bool = False) -> tuple[Any, Any]:
+    """Return the training and the test rows. If it ``validates``, the last training rows replace the test rows."""
+    import torch
+
+    train, test = (
+        [torch.from_numpy(np.load(f"{folder}/{part}-{name}.npy")) for name in ("images", "labels")]
+        for part in ("train", "t10k")
+    )
+    if validates:
+        train, test = [one[:-N_VALIDATION_ROWS] for one in train], [one[-N_VALIDATION_ROWS:] for one in train]
+    return torch.utils.data.TensorDataset(*train), torch.utils.data.TensorDataset(*test)
+
+
+def network(name: str, seed: int) -> Any:
+    """Return a module: ``convolutional`` has 20,490 parameters, and ``dense`` 13,258."""
+    import torch
+    from torch import nn
+
+    torch.manual_seed(seed)
+    if name == "dense":
+        return nn.Sequential(nn.AvgPool2d(2), nn.Flatten(), nn.Linear(196, 64), nn.ReLU(), nn.Linear(64, 10))
+    convolutions = nn.Conv2d(1, 16, 3, 2, 1), nn.ReLU(), nn.Conv2d(16, 32, 3, 2, 1), nn.ReLU()
+    return nn.Sequential(*convolutions, nn.Flatten(), nn.Linear(32 * 7 * 7, 10))
+
+
+def build(seed: int, folder: str, name: str, validates: bool = False) -> Classifier:
+    """Return a network with its data."""
+    from goco_mpi.torch import Classifier
+
+    return Classifier(network(name, seed), *datasets(folder, validates))
+
+
+def experiment(way: str, seed: int, arguments: dict[str, Any], rates: dict[str, float]) -> dict[str, Any]:
+    """Return the tables for a way, with the learning rate and the momentum in ``rates``. Each rank owns two shards."""
+    copies = 2 if way == GOCO else 1
+    method = {"kind": ALLREDUCE if way in (ALLREDUCE, LOOP) else GOCO, "batch_size": ROWS_PER_RANK // (2 * copies)}
+    return {
+        "seed": seed,
+        "rounds": ROUNDS,
+        "model": {"kind": f"{__file__}:build", "arguments": arguments},
+        "data": {"partition": "by_label"},
+        "method": method | rates | SCHEDULE,
+        "record": {"every": EVERY},
+        **({"placement": {"replication": 1}} if way == UNCODED else {}),
+    }

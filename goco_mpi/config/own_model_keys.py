@@ -1,0 +1,127 @@
+"""The keys of an experiment whose ``model.kind`` is ``FILE.py:FUNCTION``. This module executes no file."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from goco_mpi.config.data_keys import DataConfig
+from goco_mpi.config.schema import ModelConfig, RunConfig, is_own_model, replace
+from goco_mpi.errors import InputError
+
+EDITION_OF_OWN_MODELS = 4
+"""Their default edition, which is the first one that has them."""
+USED_KEYS = "model.kind", "model.arguments", "model.checksum", "data.partition", "data.shards"
+FILLED_IN = "model.refit", "data.max_categories", "data.table_rules"
+"""The keys without effect that the package itself may change."""
+
+
+def is_used(key: str) -> bool:
+    """Return whether a key may matter for a model of the user, by its table."""
+    return key.startswith(USED_KEYS) or not key.startswith(("model.", "data.", "path."))
+
+
+def has_own_model(tables: Mapping[str, Any]) -> bool:
+    """Return whether the tables of an experiment, which need not be valid, name a model of the user."""
+    return isinstance(model := tables.get("model"), Mapping) and is_own_model(model.get("kind"))
+
+
+def check_keys(config: RunConfig, takes_random_gradients: bool) -> None:
+    """Refuse the keys that only a built-in model can follow, or only a model of the user."""
+    model, options = config.model, config.method
+    if not model.is_own:
+        if model.arguments or model.checksum:
+            raise InputError(
+                f"model.arguments and model.checksum need model.kind = 'FILE.py:FUNCTION'. Got '{model.kind}'. Leave "
+                "them out."
+            )
+        return
+    if not takes_random_gradients:
+        solver = f" with method.solver = '{options.solver}'" if options.solver else ""
+        raise InputError(
+            f"method.kind = '{options.kind}'{solver} needs the exact gradients of a built-in model. Got model.kind = "
+            f"{model.kind!r}. Use a method with a learning rate, such as 'goco' or 'allreduce'."
+        )
+    if unused := next(_unused_keys(config), None):
+        raise InputError(
+            f"{unused} needs a built-in model. Got model.kind = {model.kind!r}, whose function chooses the data and "
+            "the loss. Leave the key out."
+        )
+    if options.learning_rate is None:
+        raise InputError("A model of your own has no automatic learning rate. Set method.learning_rate, such as 0.1.")
+
+
+def _unused_keys(config: RunConfig) -> Iterator[str]:
+    for table, given, usual in (("model", config.model, ModelConfig()), ("data", config.data, DataConfig())):
+        for name in usual.__struct_fields__:
+            if (key := f"{table}.{name}") not in USED_KEYS + FILLED_IN and getattr(given, name) != getattr(usual, name):
+                yield key
+    others = {
+        "model.refit": config.model.refit,
+        f"data.partition = {config.data.partition!r}": config.data.partition_column,
+        "path.penalty": config.path.penalty,
+        "method.preconditioned": config.method.preconditioned,
+        "method.tolerance": config.method.tolerance,
+        "record.optimum": config.record.optimum,
+    }
+    yield from (key for key, value in others.items() if value)
+
+
+def with_checksum(config: RunConfig) -> RunConfig:
+    """Fill in ``model.checksum`` of an experiment that is to be computed.
+
+    Raises
+    ------
+    InputError
+        If the file cannot be read, or the experiment has another checksum.
+    """
+    model = config.model
+    if not model.is_own:
+        return config
+    found = _checksum(*model.file_and_function)
+    if model.checksum not in (None, found):
+        raise InputError(
+            f"model.kind = {model.kind!r} is not the model with model.checksum = {model.checksum!r}. Its file, or a "
+            "file that it imports, has changed. Restore the files, or start a new run."
+        )
+    return replace(config, model=replace(model, checksum=found))
+
+
+def _checksum(file: Path, function: str) -> str:
+    """Return a checksum of the function's name, the file, and the modules beside it that it imports."""
+    import hashlib  # most runs do not need it
+
+    digest, files = hashlib.sha256(function.encode()), [file]
+    for one in files:  # the list grows
+        try:
+            source = one.read_bytes()
+        except OSError as error:
+            raise InputError(f"The file {str(one)!r} of model.kind cannot be read: {error.strerror}.") from None
+        digest.update(hashlib.sha256(source).digest())
+        files += [found for found in dict.fromkeys(_imported_files(source, one, file.parent)) if found not in files]
+    return digest.hexdigest()[:16]
+
+
+def _imported_files(source: bytes, file: Path, directory: Path) -> Iterator[Path]:
+    """Yield the files below a directory that the import statements of a file may load."""
+    import ast
+
+    with contextlib.suppress(SyntaxError, ValueError, IndexError):  # the execution of the file reports these
+        for node in ast.walk(ast.parse(source)):
+            if isinstance(node, ast.Import):
+                for alias in node.names:
+                    yield from _files_of_module(directory, alias.name)
+            elif isinstance(node, ast.ImportFrom):
+                base = file.parents[node.level - 1] if node.level else directory
+                for alias in node.names:
+                    yield from _files_of_module(base, f"{node.module or ''}.{alias.name}")
+
+
+def _files_of_module(base: Path, name: str) -> Iterator[Path]:
+    if name.partition(".")[0] == "goco_mpi":
+        return
+    for part in filter(None, name.split(".")):
+        base /= part
+        yield from filter(Path.is_file, (base / "__init__.py", base.with_name(f"{part}.py")))

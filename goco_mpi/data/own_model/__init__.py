@@ -1,0 +1,1 @@
+"""A model of the user: run its file, check its calls, divide its rows, and estimate its size."""

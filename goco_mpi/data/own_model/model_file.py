@@ -1,0 +1,97 @@
+"""Execute the file of a user's model, and name the user's line in its errors. No other module runs such a file."""
+
+from __future__ import annotations
+
+import contextlib
+import linecache
+import os
+import sys
+import sysconfig
+import traceback
+import types
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from goco_mpi.config.schema import ModelConfig
+from goco_mpi.errors import GocoError, InputError
+
+MODULE = "goco_model"
+"""The ``__name__`` of the file, which therefore skips its part for ``__main__``."""
+_LIBRARY_PLACES = "<", f"{sysconfig.get_path('stdlib')}{os.sep}", f"{Path(__file__).parents[2]}{os.sep}"
+_LIBRARY_FOLDERS = {"site-packages", "dist-packages"}
+
+
+class ModelFile:
+    """The file and the function of ``model.kind``. The experiment must come from the user, and never from a record."""
+
+    _is_running = False
+
+    def __init__(self, keys: ModelConfig) -> None:
+        self._keys = keys
+        self._path, self._name = keys.file_and_function
+        self._build: Any = None
+
+    def build(self, seed: int) -> Any:
+        """Execute the file, and return the result of its function.
+
+        Raises
+        ------
+        InputError
+            If the file lacks the function, or the code of the user fails.
+        """
+        if ModelFile._is_running:
+            raise InputError("The file of a model must not start its run. Put that below if __name__ == '__main__':.")
+        if (directory := str(self._path.parent.absolute())) not in sys.path:
+            sys.path.insert(0, directory)  # as for a script, which may import the files beside it
+        module = sys.modules[MODULE] = types.ModuleType(MODULE)
+        module.__file__ = str(self._path.absolute())
+        ModelFile._is_running = True
+        try:
+            with self.guard("its file"):
+                exec(compile(self._path.read_bytes(), module.__file__, "exec", dont_inherit=True), vars(module))
+        finally:
+            ModelFile._is_running = False
+        self._build = getattr(module, self._name, None)
+        if not callable(self._build):
+            raise InputError(f"model.kind must name a function of {str(self._path)!r}. Got {self._name!r}.")
+        with self.guard(f"{self._name}({', '.join(['seed', *self._keys.arguments])})"):
+            return self._build(seed, **self._keys.arguments)
+
+    @contextlib.contextmanager
+    def guard(self, call: str, function: object = None) -> Iterator[None]:
+        """Turn any error of the user's code in a block into one line. ``call`` names the ``function`` that it runs."""
+        try:
+            yield
+        except MemoryError:
+            raise
+        except (Exception, SystemExit) as error:
+            text = str(error) if isinstance(error, GocoError) else f"{type(error).__name__}: {error}"
+            place = self._place_of_error(error) or self._place_of(function)
+            raise InputError(f"The model failed in {call}. {' '.join(text.split()).rstrip('.')}.{place}") from error
+
+    def fault(self, text: str, function: object = None) -> InputError:
+        """Return the error for a wrong result of a function, by default the one that builds the model."""
+        return InputError(f"{text}{self._place_of(function)}")
+
+    def _place_of_error(self, error: BaseException) -> str:
+        lines = [(frame.filename, frame.lineno) for frame in traceback.extract_tb(error.__traceback__)]
+        if isinstance(error, SyntaxError) and error.filename:
+            lines.append((error.filename, error.lineno))
+        return next((_place(file, line) for file, line in reversed(lines) if line and self._is_of_user(file)), "")
+
+    def _place_of(self, function: object) -> str:
+        for code in (getattr(one, "__code__", None) for one in (function, self._build)):
+            if code is not None and self._is_of_user(code.co_filename):
+                return _place(code.co_filename, code.co_firstlineno)
+        return f" See {str(self._path)!r}."
+
+    def _is_of_user(self, file: str) -> bool:
+        is_library = file.startswith(_LIBRARY_PLACES) or not _LIBRARY_FOLDERS.isdisjoint(Path(file).parts)
+        return file == str(self._path.absolute()) or (os.path.isfile(file) and not is_library)  # noqa: PTH113
+
+
+def _place(file: str, line: int) -> str:
+    linecache.checkcache(file)
+    shown = Path(file).relative_to(Path.cwd()) if Path(file).is_relative_to(Path.cwd()) else file
+    return f" See {shown}, line {line}: {linecache.getline(file, line).strip()}"

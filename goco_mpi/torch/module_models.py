@@ -1,0 +1,336 @@
+"""Make a module and its datasets the model of an experiment: see docs/own-model.md.
+
+Ranks exchange only the trained parameters. BatchNorm gets its statistics from a fixed sample of the training rows
+before each evaluation, so that they belong to the evaluated parameters, and are the same on all ranks.
+"""
+
+from __future__ import annotations
+
+import random
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from torch.nn import functional
+from torch.nn.modules.batchnorm import _NormBase
+
+from goco_mpi.compute.random_streams import Purpose, stream
+from goco_mpi.compute.vectors import Array
+from goco_mpi.core.own_rows import Rows
+from goco_mpi.errors import InputError
+from goco_mpi.torch.data_parallel import set_threads
+from goco_mpi.torch.labelled_rows import BLOCK, Batch, LabelledRows
+
+Measure = Callable[[Any, torch.Tensor], torch.Tensor]
+"""(outputs, targets) -> one or more numbers for each row"""
+
+
+class ModuleModel(ABC):
+    """The base class of `Classifier` and `Regressor`, with the members of `goco_mpi.core.own_rows.OwnModel`."""
+
+    score_name: str
+
+    def __init__(
+        self,
+        module: torch.nn.Module,
+        train: Any,
+        test: Any = None,
+        *,
+        losses: Measure | None = None,
+        scores: Measure | None = None,
+        targets: Any = None,
+        weight_decay: float = 0.0,
+        loss_rows: int | None = 4096,
+    ) -> None:
+        set_threads()
+        self.module, self.loss_rows, self._weight_decay = module, loss_rows, weight_decay
+        self._train, self._test = LabelledRows("train", train), LabelledRows("test", () if test is None else test)
+        if not len(self._train):
+            raise InputError("train must have rows. Got none.")
+        self._losses, self._scores = losses or self._usual_losses, scores or self._usual_scores
+        if scores is not None:
+            self.score_name = "score"
+        self.targets = self._one_target_per_row() if targets is None else np.asarray(targets)
+        if len(self.targets) != len(self._train):
+            raise InputError(f"targets must have an entry for each of {len(self._train)} rows. Got {len(targets)}.")
+        self._parameters = _trained_parameters(module, self._first_pass)
+        self._ends = np.cumsum([one.numel() for one in self._parameters]).tolist()
+        self.x0 = np.concatenate([one.detach().reshape(-1).double().numpy() for one in self._parameters])
+        layers = list(module.train().modules())
+        self._norms = [one for one in layers if isinstance(one, _NormBase) and one.training and one.track_running_stats]
+        self._other_buffers = [
+            (f"{prefix}.{name}".lstrip("."), layer, name, buffer.clone())
+            for prefix, layer in module.named_modules()
+            for name, buffer in layer.named_buffers(recurse=False)
+            if layer not in self._norms
+        ]
+        self._measured_at: Array | None = None
+
+    @abstractmethod
+    def _usual_losses(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
+        """Return the default of ``losses``."""
+
+    @abstractmethod
+    def _usual_scores(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
+        """Return the default of ``scores``."""
+
+    @abstractmethod
+    def _sort_keys(self, targets: torch.Tensor) -> torch.Tensor:
+        """Return one number for each row of several targets, shape (n_rows, n_targets)."""
+
+    def _one_target_per_row(self) -> NDArray[Any]:
+        if (listed := self._train.listed_targets()) is not None:
+            return listed
+        table = self._train.targets().detach().reshape(len(self._train), -1)
+        return np.asarray((table[:, 0] if table.shape[1] == 1 else self._sort_keys(table)).double().numpy())
+
+    @property
+    def compared_arrays(self) -> list[NDArray[Any]]:
+        """The arrays that must be the same on all ranks: the datasets, and the parameters that are not trained."""
+        frozen = [one.detach().float().numpy() for one in self.module.parameters() if not one.requires_grad]
+        return [*self._train.arrays(), *self._test.arrays(), *frozen]
+
+    # --- the passes ---
+
+    def _parts(self, vector: Array) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        """Yield each parameter, and its part of a vector."""
+        whole = torch.from_numpy(vector)
+        for parameter, end in zip(self._parameters, self._ends, strict=True):
+            yield parameter, whole[end - parameter.numel() : end].view(parameter.shape)
+
+    def _take(self, x: Array) -> None:
+        self._measured_at = None
+        for parameter, part in self._parts(x):
+            parameter.detach().copy_(part)
+
+    def _outputs(self, inputs: list[Any]) -> Any:
+        """Return the outputs of the module. Numbers from numpy often have another precision than its parameters."""
+        dtype = next(self.module.parameters()).dtype
+        return self.module(*(one.to(dtype) if _is_float(one) else one for one in inputs))
+
+    def _first_pass(self) -> None:
+        self.module.eval()
+        with torch.no_grad():
+            self._outputs(self._train.batch(np.arange(min(2, len(self._train))))[0])
+
+    def _of_rows(self, measure: Measure, batch: Batch) -> torch.Tensor:
+        """Return the mean of a measure in each row."""
+        inputs, targets = batch
+        found = measure(self._outputs(inputs), targets)
+        if not isinstance(found, torch.Tensor) or found.shape[:1] != targets.shape[:1]:
+            got = f"the shape {tuple(found.shape)}" if isinstance(found, torch.Tensor) else f"a {type(found).__name__}"
+            raise InputError(
+                f"losses and scores must return a tensor with an entry for each of {len(targets)} rows. Got {got}. "
+                "Give PyTorch's loss reduction='none'."
+            )
+        found = found if found.is_floating_point() else found.float()
+        return found if found.ndim == 1 else found.flatten(1).mean(dim=1)
+
+    def gradient(self, x: Array, rows: Rows, weights: Array, out: Array, seed: int) -> None:
+        """See `OwnModel`."""
+        _seed_all(seed)
+        self._take(x)
+        if not self.module.training:
+            self.module.train()
+        with torch.enable_grad():
+            losses = self._of_rows(self._losses, self._train.batch(rows))
+        found = torch.autograd.grad(losses, self._parameters, torch.from_numpy(weights).to(losses), allow_unused=True)
+        decay = self._weight_decay * float(weights.sum())
+        for (parameter, part), gradient in zip(self._parts(out), found, strict=True):
+            gradient = torch.zeros_like(parameter) if gradient is None else gradient.to_dense()
+            part.copy_(gradient.add(parameter.detach(), alpha=decay) if decay else gradient)
+        self._check_buffers()
+
+    def _check_buffers(self) -> None:
+        for full_name, layer, name, first in self._other_buffers:
+            if not torch.equal(getattr(layer, name), first):
+                raise InputError(
+                    f"Training must change no buffers but those of BatchNorm, as ranks do not exchange them. Got a "
+                    f"change of {full_name!r}. Train this module with goco_mpi.torch.DataParallel."
+                )
+
+    def at(self, x: Array) -> torch.nn.Module:
+        """Return the module in evaluation mode, with these parameters and their statistics of BatchNorm."""
+        if self._measured_at is None or not np.array_equal(x, self._measured_at):
+            self._take(x)
+            if self._norms:
+                self._measure_statistics()
+                self._measured_at = x.copy()
+        _seed_all(0)  # of any augmentation
+        return self.module.eval()
+
+    def _measure_statistics(self) -> None:
+        _seed_all(0)
+        self.module.eval()
+        momenta = [layer.momentum for layer in self._norms]
+        for layer in self._norms:
+            layer.reset_running_stats()
+            layer.train().momentum = 1.0
+        rows = stream(0, Purpose.SAMPLE).choice(len(self._train), min(BLOCK, len(self._train)), replace=False)
+        with torch.no_grad():
+            self._outputs(self._train.batch(rows)[0])
+        for layer, momentum in zip(self._norms, momenta, strict=True):
+            layer.momentum = momentum
+
+    def _evaluated(self, x: Array, measure: Measure, dataset: LabelledRows, rows: Rows) -> Array:
+        self.at(x)
+        with torch.no_grad():
+            return np.concatenate([self._of_rows(measure, batch).double().numpy() for batch in dataset.blocks(rows)])
+
+    def loss(self, x: Array, rows: Rows, weights: Array) -> float:
+        """See `OwnModel`."""
+        total = float(weights @ self._evaluated(x, self._losses, self._train, rows))
+        return total + 0.5 * self._weight_decay * float(weights.sum() * (x @ x)) if self._weight_decay else total
+
+    def score(self, x: Array, part: slice) -> tuple[float, float]:
+        """See `OwnModel`."""
+        rows = np.arange(len(self._test))[part]
+        return float(self._evaluated(x, self._scores, self._test, rows).sum()) if rows.size else 0.0, len(rows)
+
+    def state(self, x: Array) -> dict[str, NDArray[Any]]:
+        """Return the ``state_dict`` for these parameters as arrays. numpy has no bfloat16."""
+        tensors = {name: one for name, one in self.at(x).state_dict().items() if isinstance(one, torch.Tensor)}
+        return {name: (one.float() if one.dtype == torch.bfloat16 else one).numpy() for name, one in tensors.items()}
+
+
+class Classifier(ModuleModel):
+    """A module that predicts classes, as the result of the function in ``model.kind = "FILE.py:FUNCTION"``.
+
+    The loss is the cross-entropy, and the score is the accuracy. The module returns one logit for each class, or a
+    single one for the targets 0 and 1.
+
+    Parameters
+    ----------
+    module : torch.nn.Module
+        On the CPU, with its first parameters. Those without ``requires_grad`` are not trained.
+    train, test : torch.utils.data.Dataset
+        Each item is one or more inputs, and then the target. Without ``test`` there is no score.
+    losses, scores : callable (outputs, targets) -> tensor, optional
+        They replace the default ones. The first axis of the result has the rows, and further axes are averaged.
+    targets : array of shape (n_rows,), optional
+        The labels for ``data.partition``. Default: ``train.targets``, or else those of all its items.
+    weight_decay : float
+        Half of it times the sum of the squared parameters is added to the loss, as in `torch.optim.SGD`.
+    loss_rows : int or None
+        The recorded loss is that of so many random training rows. None: all rows.
+
+    Attributes
+    ----------
+    module : torch.nn.Module
+    x0 : ndarray of shape (n_params,)
+    """
+
+    score_name = "accuracy"
+
+    def _usual_losses(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
+        if _has_one_logit(outputs):
+            if ((targets < 0) | (targets > 1)).any():
+                raise InputError("A module with one output needs targets from 0 to 1. Give it one for each class.")
+            return functional.binary_cross_entropy_with_logits(outputs, _like(outputs, targets), reduction="none")
+        are_chances = targets.shape == outputs.shape
+        labels = targets.to(outputs.dtype) if are_chances else _labels(outputs, targets)
+        return functional.cross_entropy(outputs, labels, reduction="none")
+
+    def _usual_scores(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
+        if _has_one_logit(outputs):
+            return (outputs > 0.0) == (_like(outputs, targets) > 0.5)
+        labels = targets.argmax(dim=1) if targets.shape == outputs.shape else _labels(outputs, targets)
+        return outputs.argmax(dim=1) == labels
+
+    def _sort_keys(self, targets: torch.Tensor) -> torch.Tensor:
+        return targets.argmax(dim=1) if targets.is_floating_point() else targets[:, 0]
+
+
+class Regressor(ModuleModel):
+    """A module that predicts numbers. The loss is the mean squared error, and the score is R2.
+
+    With several targets per row, R2 weighs them by their variance. Parameters and attributes are those of `Classifier`.
+    """
+
+    score_name = "R2"
+
+    def _usual_losses(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
+        return (outputs - _like(outputs, targets)) ** 2
+
+    def _usual_scores(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
+        return 1.0 - self._usual_losses(outputs, targets).double() / self._test_variance
+
+    @cached_property
+    def _test_variance(self) -> float:
+        variance = float(self._test.targets().double().var(dim=0, correction=0).mean())
+        if not variance > 0.0:
+            raise InputError("R2 needs finite test targets that are not all equal. Give other rows, or own scores.")
+        return variance
+
+    def _sort_keys(self, targets: torch.Tensor) -> torch.Tensor:
+        return targets.double().mean(dim=1)
+
+
+def _trained_parameters(module: torch.nn.Module, first_pass: Callable[[], None]) -> list[torch.Tensor]:
+    """Return the parameters that need gradients. Lazy layers get their shapes in a first pass."""
+    if not isinstance(module, torch.nn.Module):
+        raise InputError(f"module must be a torch.nn.Module. Got a {type(module).__name__}.")
+    if any(map(torch.nn.parameter.is_lazy, module.parameters())):
+        first_pass()
+    found = [one for one in module.parameters() if one.requires_grad]
+    if not found:
+        raise InputError("module must have parameters with requires_grad. Got none.")
+    for one in found:
+        if one.device.type != "cpu" or not one.is_floating_point():
+            raise InputError(
+                f"The parameters of module must be real numbers on the CPU. Got {one.dtype} on {one.device}. Train "
+                "this module with goco_mpi.torch.DataParallel."
+            )
+    return found
+
+
+def _seed_all(seed: int) -> None:
+    """Seed the global generators, which dropout and augmentations use. `torch.manual_seed` is 100 times slower."""
+    torch.default_generator.manual_seed(seed)
+    np.random.seed(seed)  # noqa: NPY002
+    random.seed(seed)
+
+
+def _is_float(value: object) -> bool:
+    return isinstance(value, torch.Tensor) and value.is_floating_point()
+
+
+def _has_one_logit(outputs: Any) -> bool:
+    if not isinstance(outputs, torch.Tensor):
+        raise InputError(
+            f"The module must return a tensor, or needs own losses and scores. Got a {type(outputs).__name__}."
+        )
+    return bool(outputs.ndim == 1 or outputs.shape[1] == 1)
+
+
+def _like(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+    """Return the targets in the shape of the outputs. Broadcasting would compare each row with all others."""
+    if outputs.squeeze().shape != targets.squeeze().shape:
+        raise _shape_error(outputs, targets)
+    return targets.reshape(outputs.shape).to(outputs.dtype)
+
+
+def _labels(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+    """Return the targets as class numbers, for outputs that have the classes on their second axis."""
+    if targets.ndim == outputs.ndim:
+        targets = targets.squeeze(1)
+    if targets.shape != outputs.shape[:1] + outputs.shape[2:]:
+        raise _shape_error(outputs, targets)
+    labels = targets.long()
+    if (is_wrong := (labels != targets) | (labels < 0) | (labels >= outputs.shape[1])).any():
+        raise InputError(
+            f"The targets of a Classifier with {outputs.shape[1]} outputs must be whole numbers from 0 to "
+            f"{outputs.shape[1] - 1}. Got {targets[is_wrong][0].item():g}. For numbers, use Regressor."
+        )
+    return labels
+
+
+def _shape_error(outputs: torch.Tensor, targets: torch.Tensor) -> InputError:
+    return InputError(
+        f"The outputs of the module must fit the targets. Got the shapes {tuple(outputs.shape)} and "
+        f"{tuple(targets.shape)}."
+    )

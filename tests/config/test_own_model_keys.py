@@ -1,0 +1,87 @@
+"""The keys of an experiment with a model of the user, and the checksum of its files."""
+
+import own_models
+import pytest
+
+from goco_mpi import parse_config, read_config
+from goco_mpi.config.scaling import scaled
+from goco_mpi.config.schema import to_dict
+from goco_mpi.errors import InputError
+
+
+@pytest.fixture
+def read(tmp_path):
+    own_models.write(tmp_path)
+    return lambda *keys: read_config(tmp_path / "e.toml", keys, quiet=True)
+
+
+def test_own_model_has_goco_and_edition_4_by_default(read, tmp_path):
+    config = read()
+    assert (config.method.kind, config.edition, config.model.kind) == ("goco", 4, f"{tmp_path / 'net.py'}:build")
+    assert parse_config(to_dict(config)) == config
+    assert read("edition=1").edition == parse_config({}).edition == 1
+
+
+def test_reading_an_experiment_does_not_execute_its_model(read, tmp_path):
+    (tmp_path / "net.py").write_text(f"open({str(tmp_path / 'executed')!r}, 'w')")
+    assert read().model.checksum
+    assert not (tmp_path / "executed").exists()
+
+
+@pytest.mark.parametrize(
+    ("keys", "text"),
+    [
+        (["method.kind=lbfgs"], "'lbfgs' needs the exact gradients"),
+        (["method.kind=goco_exact"], "'goco_exact' needs the exact gradients"),
+        (["method.kind=allreduce", "method.solver=lbfgs"], "solver = 'lbfgs' needs the exact gradients"),
+        (["model.l2=0.1"], "model.l2 needs a built-in model"),
+        (["data.source=breast_cancer"], "data.source needs a built-in model"),
+        (["data.test_fraction=0.5"], "data.test_fraction needs a built-in model"),
+        (["data.partition=column:site"], "column:site' needs a built-in model"),
+        (["method.preconditioned=true"], "method.preconditioned needs a built-in model"),
+        (["record.optimum=true"], "record.optimum needs a built-in model"),
+        (["model.kind=missing.py:build"], "'missing.py' of model.kind cannot be read"),
+        (["model.kind=net:build"], "FILE.py:FUNCTION"),
+        (["model.checksum=other"], "has changed"),
+        (["model.arguments.width=inf"], "model.arguments"),
+    ],
+)
+def test_key_that_an_own_model_cannot_follow_is_refused(read, keys, text):
+    with pytest.raises(InputError, match=text):
+        read(*keys)
+
+
+def test_own_model_needs_a_rate_and_built_in_no_arguments():
+    with pytest.raises(InputError, match=r"Set method\.learning_rate"):
+        parse_config({"model": {"kind": "net.py:build"}})
+    with pytest.raises(InputError, match=r"model\.arguments and model\.checksum need"):
+        parse_config({"model": {"arguments": {"width": 3}}})
+
+
+@pytest.mark.parametrize(
+    ("statement", "edited"),
+    [
+        ("", "net.py"),
+        ("import layers", "layers.py"),
+        ("def f():\n    from layers import Block", "layers.py"),
+        ("from parts import block", "parts/block.py"),
+        ("import parts.block", "parts/__init__.py"),
+        ("import parts.block", "parts/inner.py"),
+    ],
+)
+def test_checksum_follows_the_file_and_its_imports(read, tmp_path, statement, edited):
+    (tmp_path / "parts").mkdir()
+    files = {"net.py": statement, "parts/block.py": "from . import inner", "layers.py": "import net"}
+    for name in ("parts/__init__.py", "parts/inner.py", "unrelated.py", *files):
+        (tmp_path / name).write_text(files.get(name, ""))
+    before = read().model.checksum
+    (tmp_path / "unrelated.py").write_text("WIDTH = 2")
+    assert read().model.checksum == before
+    with (tmp_path / edited).open("a") as file:
+        file.write("\nWIDTH = 2\n")
+    assert read().model.checksum != before
+
+
+def test_weak_scaling_keeps_the_rows_per_rank_and_round(read):
+    assert scaled(read(), "weak", 4) == {"data.shards": 24}
+    assert scaled(read(), "weak", 4, is_simulated=True) == {"data.shards": 24, "simulate.gradient_s": 0.0025}

@@ -1,0 +1,109 @@
+"""Simulations, sweeps and reports with a model of the user."""
+
+import csv
+import json
+import re
+
+import numpy as np
+import own_models
+import pytest
+from own_models import goco
+
+from goco_mpi import read_config
+from goco_mpi.simulate.simulated_rounds import simulate_experiment
+from goco_mpi.simulate.simulated_seconds import simulate_in_time
+
+GOSSIP = ("goco", "dgd", "choco", "chebyshev", "exact_diffusion", "push_pull", "push_sum", "qg_momentum")
+ALL_ROWS = "method.batch_size=400"
+
+
+def experiment(directory, *keys):
+    return read_config(directory / "e.toml", keys, quiet=True)
+
+
+def mean_loss(params, rows=slice(400)):
+    train = own_models.table()[rows]
+    return np.mean(np.logaddexp(0.0, (1.0 - 2.0 * train[:, -1]) * (train[:, :-1] @ params)))
+
+
+@pytest.mark.variants("all")
+@pytest.mark.parametrize("kind", [*GOSSIP, "allreduce", "sgc"])
+def test_each_method_trains_an_own_model_on_sorted_batches(tmp_path, kind):
+    own_models.write(tmp_path)
+    stages = "method.warmup_rounds=5", "method.decay_at=[400, 500]", "method.decay_factor=0.2"
+    outcome = simulate_experiment(experiment(tmp_path, f"method.kind={kind}", "rounds=600", *stages), 3)
+    assert np.abs(outcome.params - own_models.optimum()).max() < 0.08
+    assert outcome.history[-1]["loss"] == pytest.approx(mean_loss(outcome.params))
+    assert outcome.test_score == own_models.accuracy(outcome.params)
+
+
+@pytest.mark.parametrize("keys", [["method.kind=allreduce"], ["method.kind=goco", "topology.kind=complete"]])
+def test_unequal_shards_give_the_optimum_of_scikit_learn(tmp_path, keys):
+    own_models.write(tmp_path)
+    config = experiment(tmp_path, *keys, ALL_ROWS, "data.partition=dirichlet:0.3", "rounds=600")
+    np.testing.assert_allclose(simulate_in_time(config, 3).outcome.params, own_models.optimum(), atol=1e-5)
+
+
+def test_batches_weigh_unequal_shards_by_their_rows(tmp_path):
+    own_models.write(tmp_path, in_gradient="return np.full(4, weights.sum())")
+    config = experiment(tmp_path, "method.kind=allreduce", "data.partition=dirichlet:0.3", "rounds=1")
+    np.testing.assert_allclose(simulate_experiment(config, 3).params, -0.5)
+
+
+def test_each_gradient_has_a_new_seed_without_batches(tmp_path):
+    own_models.write(tmp_path, in_gradient="print(seed)")
+    (tmp_path / "e.toml").write_text(own_models.EXPERIMENT.replace(", batch_size = 16", ""))
+    lines = goco(tmp_path, "simulate", "e.toml", "--ranks", 3, "--quiet").split()
+    assert len(set(lines)) >= 3 * 60
+
+
+def test_sampled_loss_is_recorded_and_printed_as_such(tmp_path):
+    replaced = (
+        "        z = self.features[rows] @ x\n",
+        "        self.rows = rows\n        z = self.features[rows] @ x\n",
+    )
+    own_models.write(tmp_path, "model.loss_rows = 50; model.state = lambda x: {'rows': model.rows}", replaced=replaced)
+    assert " on 50 of the rows" in goco(tmp_path, "simulate", "e.toml", "--ranks", 3, "--out", "out")
+    result, rows = (
+        json.loads((tmp_path / "out/run.json").read_text())["result"],
+        np.load(tmp_path / "out/state.npz")["rows"],
+    )
+    assert result["loss_rows"] == len(set(rows)) == 50
+    assert result["loss"] == pytest.approx(mean_loss(np.load(tmp_path / "out/params.npy").mean(axis=0), rows))
+
+
+@pytest.mark.medium
+def test_sweep_repeats_only_the_runs_of_an_edited_model(tmp_path):
+    own_models.write(tmp_path, "import width_of_net")
+    (tmp_path / "width_of_net.py").write_text("")
+    (tmp_path / "s.toml").write_text(
+        'mode = "time"\nranks = 3\nbase = "e.toml"\ngrid.model.arguments.dropout = [0.0, 0.5]'
+    )
+
+    def runs():
+        goco(tmp_path, "sweep", "s.toml", "--out", "out", "--jobs", 1)
+        with (tmp_path / "out/results.csv").open() as file:
+            return {row["run"]: row["loss"] for row in csv.DictReader(file)}
+
+    first = runs()
+    assert len(set(first.values())) == 2
+    assert runs() == first
+    (tmp_path / "width_of_net.py").write_text("WIDTH = 2")
+    assert not runs().keys() & first.keys()
+    goco(tmp_path, "report", "out", "--figure", "f.svg", "--test-score")
+    assert "test accuracy" in (tmp_path / "f.svg").read_text()
+
+
+@pytest.mark.medium
+def test_commands_without_training_answer_for_an_own_model(tmp_path):
+    own_models.write(tmp_path)
+    checked = goco(tmp_path, "check", "e.toml", "--ranks", 3)
+    assert "400 samples for training, 101 for the test" in checked
+    assert "net.py:build, 4 parameters" in checked
+    assert "goco sweep" in goco(tmp_path, "plan", "e.toml", code=2)
+    assert "docs/own-model.md" in goco(tmp_path, "init", "rows.npy", "--model", "net.py:build", code=2)
+    (work := tmp_path / "work").mkdir()
+    (work / "e.toml").write_text(own_models.EXPERIMENT.replace("net.py", str(tmp_path / "net.py")))
+    (work / "goco.sif").touch()
+    script = goco(work, "jobscript", "slurm", "e.toml", "--nodes", 2, "--container", "goco.sif")
+    assert re.search(rf"{re.escape(str(tmp_path))}(?!/)", script), script  # the container sees the model's directory
