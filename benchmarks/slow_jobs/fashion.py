@@ -72,6 +72,8 @@ def experiment(way: str, seed: int, arguments: dict[str, Any], rates: dict[str, 
     """Return the tables for a way, with the learning rate and the momentum in ``rates``. Each rank owns two shards."""
     copies = 2 if way == GOCO else 1
     method = {"kind": ALLREDUCE if way in (ALLREDUCE, LOOP) else GOCO, "batch_size": ROWS_PER_RANK // (2 * copies)}
+    if way == UNCODED:  # which is dgd with momentum
+        method["weights"] = "equal"
     return {
         "seed": seed,
         "rounds": ROUNDS,

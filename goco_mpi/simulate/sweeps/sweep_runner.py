@@ -172,7 +172,9 @@ def _summary(out: Path, member: Member) -> str:
         return _warning(_stored(out, member)) or "no complete run: run the sweep again"
     result = record.run["result"]
     gap = "" if result["suboptimality"] is None else f", suboptimality {result['suboptimality']:.3g}"
-    return _failure(member, record) or ". ".join(filter(None, [f"loss {result['loss']:.6g}{gap}", _warning(record)]))
+    score = f", {record.score_text}" if record.has_own_model and record.score_text else ""
+    facts = f"loss {result['loss']:.6g}{gap}{score}"
+    return _failure(member, record) or ". ".join(filter(None, [facts, _warning(record)]))
 
 
 def _simulate_all(members: Sequence[Member], out: Path, jobs: int, ended: Ended, mode: str) -> None:
