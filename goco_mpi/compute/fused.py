@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from goco_mpi.compute import kernels, threads
-from goco_mpi.compute.vectors import Array
+from goco_mpi.compute.vectors import PART_LENGTH, Array
 
 Product = tuple[Any, ...]
 """A number, and one to three contiguous vectors."""
@@ -43,6 +43,27 @@ def combine(*assignments: tuple[Array, Sequence[Product]], totals: Sequence[Prod
     if uncounted and assignments:
         compute(slice(length, length + uncounted))
     return np.asarray(threads.added(compute, threads.parts(length, 32 * length), calls_blas=False))
+
+
+def weighted_sum(out: Array, terms: Sequence[tuple[float, Array]]) -> None:
+    """Set a vector to the sum of others, each times its weight. Long ones take one pass, as they exceed the cache.
+
+    Examples
+    --------
+    >>> weighted_sum(out := np.empty(2), [(2.0, np.ones(2)), (-1.0, np.arange(2.0))])
+    >>> out.tolist()
+    [2.0, 1.0]
+    """
+    if out.size > PART_LENGTH and all(map(_is_plain, (out, *(vector for _, vector in terms)))):
+        combine((out, terms))
+        return
+    np.multiply(terms[0][1], terms[0][0], out=out)
+    for weight, vector in terms[1:]:
+        out += vector if weight == 1.0 else weight * vector
+
+
+def _is_plain(vector: Array) -> bool:
+    return vector.ndim == 1 and vector.dtype == np.float64 and vector.flags.c_contiguous
 
 
 def _value(product: Product, part: slice) -> Any:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from goco_mpi.compute.fused import weighted_sum
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import growing_age
 from goco_mpi.core.timetable import Timetable
@@ -99,7 +100,5 @@ class Mixing:
             for weight, received, use in zip(self.weights, inbox, used, strict=True)
             if use and weight and received.value is not None
         ]
-        np.multiply(own, 1.0 - sum(weight for weight, _ in terms), out=out)
-        for weight, value in terms:
-            out += weight * value
+        weighted_sum(out, [(1.0 - sum(weight for weight, _ in terms), own), *terms])
         return used

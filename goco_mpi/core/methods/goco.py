@@ -41,6 +41,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import msgspec
 import numpy as np
 
+from goco_mpi.compute.fused import weighted_sum
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core import mixing_matrix
 from goco_mpi.core.methods.base import Gradient, Method, State, WorkerContext
@@ -69,8 +70,7 @@ class Descent(Method[State]):
         if gradient is None:
             np.copyto(out, state.params)
         else:
-            np.multiply(gradient.vector, -step_size, out=out)
-            out += state.params
+            weighted_sum(out, [(-step_size, gradient.vector), (1.0, state.params)])
 
     def receive(self, state: State, own: Array, inbox: Sequence[Received], mixing: Mixing, step_size: float) -> None:
         """Continue with x_i = v_i + sum_j w_ij (v_j - v_i), over the neighbours whose v_j has arrived."""

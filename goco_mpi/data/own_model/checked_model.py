@@ -18,6 +18,8 @@ GRADIENT, LOSS, SCORE = "gradient(x, rows, weights, out, seed)", "loss(x, rows, 
 MAX_GROWTH = 1e3
 """Growth of the largest parameter from which a gradient that is not finite counts as a divergence of the run."""
 N_TRIED_ROWS = 16
+N_CHECKED = 1 << 12
+"""Numbers of each gradient that are checked here. A NaN among the others ends the run as a divergence."""
 
 
 class CheckedModel:
@@ -73,7 +75,8 @@ class CheckedModel:
         """Call each method at the first parameters, so that most faults show before the rounds."""
         rows = np.linspace(0, len(self.targets) - 1, min(N_TRIED_ROWS, len(self.targets))).astype(np.intp)
         weights, out = np.full(len(rows), 1.0 / len(rows)), np.zeros_like(self.x0)
-        self.gradient(self.x0.copy(), rows, weights, out, 0)
+        self._gradient(self.x0.copy(), rows, weights, out, 0)
+        self._check_finite(self.x0, rows, weights, out, 0)
         out[:] = np.nan
         self._gradient(self.x0.copy(), rows, weights, out, 0)
         if n_left := np.count_nonzero(np.isnan(out)):
@@ -90,6 +93,11 @@ class CheckedModel:
     def gradient(self, x: Array, rows: Rows, weights: Array, out: Array, seed: int) -> None:
         """See `OwnModel`. The rounds report a divergence themselves."""
         self._gradient(x, rows, weights, out, seed)
+        if not _is_finite(out[:: 1 + len(out) // N_CHECKED]):
+            self._check_finite(x, rows, weights, out, seed)
+
+    def _check_finite(self, x: Array, rows: Rows, weights: Array, out: Array, seed: int) -> None:
+        """Raise an error if the gradient in ``out`` is not finite, unless the parameters have exploded."""
         if _is_finite(out) or not np.abs(x).max() < MAX_GROWTH * (1.0 + np.abs(self.x0).max()):
             return
 
