@@ -12,6 +12,7 @@ import contextlib
 import itertools
 import json
 import math
+import os
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -25,41 +26,42 @@ from benchmarks import workload_data
 from benchmarks.measuring import Row, Setup
 from benchmarks.slow_jobs import fashion
 from benchmarks.slow_jobs.cases import Case
-from benchmarks.slow_jobs.fashion import ALLREDUCE, GOCO, LOOP, WAYS
+from benchmarks.slow_jobs.fashion import ALLREDUCE, GOCO, LOOP, UNCODED, WAYS
 from benchmarks.slow_jobs.launch import on_last_core, paced
 from benchmarks.slow_jobs.pacer import Pacer
 from goco_mpi.config.reading import parse_config
-from goco_mpi.errors import RunError
+from goco_mpi.errors import GocoError, RunError
 from goco_mpi.record.run_directory import read_run
-from goco_mpi.simulate.simulated_rounds import simulate_experiment
+from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
 SCENARIOS, SEEDS, SEED_OF_CHOICE = ("one:10", "stalls:0.03:0.07", "calm"), (0, 1, 2), 3
-RATES, MOMENTA = (0.025, 0.05, 0.1, 0.2, 0.4, 0.8), (0.0, 0.7, 0.9)
+RATES, MOMENTA = (0.1, 0.2, 0.4, 0.8), (0.0, 0.7, 0.9)
 SLACK = 0.01
-WITH_IMPORTS = "with imports"
+WARM, WITH_IMPORTS = "whole job", "with imports, first seed"
+SLOW_RANK = {"kind": "slow", "ranks": [0], "work_s": 0.01}
 
 
 def measure(setup: Setup) -> Iterator[Row]:
-    """Make the runs that the file lacks, and yield a row for each network, scenario and way."""
+    """Make the runs that the file lacks, and yield a row for each scenario and way."""
     fashion.write_arrays(folder := (setup.folder or workload_data.FOLDER) / "fashion-mnist")
     scenarios, seeds = SCENARIOS if setup.scenarios == Setup.scenarios else setup.scenarios, setup.seeds or SEEDS
     kept = Kept(setup.results.with_name("network_study.json") if setup.results == Setup.results else setup.results)
-    for name in fashion.NETWORKS:
-        arguments = {"folder": str(folder), "name": name}
-        for way in WAYS[:-1]:
-            if (key := f"{name}/{way}") not in kept.values:
-                kept.add({key: _chosen_rates(way, arguments, setup.n_ranks)})
-        rates = {way: kept.values[f"{name}/{ALLREDUCE if way == LOOP else way}"] for way in WAYS}
-        for scenario in scenarios:
-            cases = [Case("network", name, setup.n_ranks, scenario, seed, "") for seed in seeds]
-            launches = [(case, WAYS[:: -1 if case.seed % 2 else 1]) for case in cases]
-            if scenario == SCENARIOS[0]:
-                launches += [(case._replace(job=WITH_IMPORTS), (way,)) for case in cases for way in (GOCO, ALLREDUCE)]
-            for case, ways in launches:
-                if (keys := [_key(case, way) for way in ways])[0] not in kept.values:
-                    tables = {way: fashion.experiment(way, case.seed, arguments, rates[way]) for way in ways}
-                    kept.add(dict(zip(keys, _launch(setup, case, tables), strict=True)))
-            yield from (_row(kept.values, cases, way, rates[way]) for way in WAYS)
+    os.environ["PYTHONDONTWRITEBYTECODE"] = ""  # the first launch compiles PyTorch, as an installation does
+    arguments = {"folder": str(folder)}
+    for way in (GOCO, UNCODED, ALLREDUCE):
+        if way not in kept.values:
+            kept.add({way: _chosen_rates(way, arguments, setup.n_ranks)})
+    rates = {way: kept.values[ALLREDUCE if way == LOOP else way] for way in WAYS}
+    for scenario in scenarios:
+        cases = [Case(WARM, "Fashion-MNIST", setup.n_ranks, scenario, seed, "") for seed in seeds]
+        launches = [(case, WAYS[:: -1 if case.seed % 2 else 1]) for case in cases]
+        if scenario == SCENARIOS[0]:
+            launches += [(cases[0]._replace(job=WITH_IMPORTS), (way,)) for way in (GOCO, ALLREDUCE)]
+        for case, ways in launches:
+            if (keys := [_key(case, way) for way in ways])[0] not in kept.values:
+                tables = {way: fashion.experiment(way, case.seed, arguments, rates[way]) for way in ways}
+                kept.add(dict(zip(keys, _launch(setup, case, tables), strict=True)))
+        yield from (_row(kept.values, cases, way, rates[way]) for way in WAYS)
 
 
 class Kept:
@@ -84,13 +86,17 @@ def _key(case: Case, way: str) -> str:
 
 
 def _chosen_rates(way: str, arguments: dict[str, Any], n_ranks: int) -> dict[str, float]:
-    """Return the learning rate and the momentum with the best final accuracy on the validation rows."""
+    """Return the learning rate and the momentum with the best final accuracy on the validation rows.
+
+    For gossip it is the sum of the accuracies with a slow rank and without, as all scenarios get the same choice.
+    """
 
     def accuracy(rates: dict[str, float]) -> float:
         tables = fashion.experiment(way, SEED_OF_CHOICE, arguments | {"validates": True}, rates)
-        with contextlib.suppress(RunError):
-            config = parse_config(tables | {"record": {"every": fashion.ROUNDS}})
-            return simulate_experiment(config, n_ranks).test_score or 0.0
+        tables["record"] = {"every": fashion.ROUNDS}
+        configs = [parse_config(tables | {"inject": one}) for one in ([{}] if way == ALLREDUCE else [{}, SLOW_RANK])]
+        with contextlib.suppress(GocoError):  # it has diverged
+            return sum(simulate_in_time(config, n_ranks).outcome.test_score or 0.0 for config in configs)
         return 0.0
 
     return max(({"learning_rate": a, "momentum": b} for a, b in itertools.product(RATES, MOMENTA)), key=accuracy)
@@ -138,7 +144,7 @@ def _curve_of_loop(
 def _row(results: dict[str, Any], cases: Sequence[Case], way: str, rates: dict[str, float]) -> Row:
     """Return the means over the seeds. A time is infinite if a seed misses the target."""
 
-    def runs(of_way: str, job: str = "network") -> list[dict[str, Any]]:
+    def runs(of_way: str, job: str = WARM) -> list[dict[str, Any]]:
         return [results[key] for case in cases if (key := _key(case._replace(job=job), of_way)) in results]
 
     def to_target(of_way: str) -> list[float]:
@@ -158,12 +164,11 @@ def _row(results: dict[str, Any], cases: Sequence[Case], way: str, rates: dict[s
 
     scores = [100 * run["scores"][-1] for run in runs(way)]
     return {
-        "network": cases[0].data,
         "nodes": cases[0].title,
         "way": way,
         "rate, momentum": f"{rates['learning_rate']:g}, {rates['momentum']:g}",
         "final accuracy": f"{mean(scores):.1f} % ({min(scores):.1f} to {max(scores):.1f})",
         "to the target": beside(to_target(way), to_target(ALLREDUCE)),
-        "whole job": whole("network"),
+        WARM: whole(WARM),
         WITH_IMPORTS: whole(WITH_IMPORTS),
     }

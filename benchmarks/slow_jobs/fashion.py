@@ -1,4 +1,4 @@
-"""Two networks for Fashion-MNIST, as ``model.kind``, and the experiment of each way to train them."""
+"""A network for Fashion-MNIST at 14 by 14 pixels, as ``model.kind``, and the experiment of each way to train it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from goco_mpi.torch import Classifier
 
 SOURCE = Path("/usr/share/datasets/fashion-mnist")
-NETWORKS = ("convolutional", "dense")
 GOCO, UNCODED, ALLREDUCE, LOOP = WAYS = "goco", "uncoded gossip", "allreduce", "DataParallel"
 ROUNDS, EVERY, ROWS_PER_RANK, N_VALIDATION_ROWS = 600, 20, 32, 10_000
 SCHEDULE = {"warmup_rounds": 20, "decay_at": [400, 500], "decay_factor": 0.3}
@@ -32,7 +31,8 @@ def write_arrays(folder: Path) -> None:
             np.frombuffer(gzip.decompress((SOURCE / f"{part}-{kind}-ubyte.gz").read_bytes()), np.uint8, offset=header)
             for kind, header in (("images-idx3", 16), ("labels-idx1", 8))
         )
-        np.save(folder / f"{part}-images.npy", (images.reshape(-1, 1, 28, 28) - np.float32(73)) / np.float32(90))
+        halved = images.reshape(-1, 14, 2, 14, 2).mean(axis=(2, 4), dtype=np.float32).reshape(-1, 196)
+        np.save(folder / f"{part}-images.npy", (halved - np.float32(73)) / np.float32(90))
         np.save(folder / f"{part}-labels.npy", labels.astype(np.int64))
 
 
@@ -49,23 +49,19 @@ def datasets(folder: str, validates: bool = False) -> tuple[Any, Any]:
     return torch.utils.data.TensorDataset(*train), torch.utils.data.TensorDataset(*test)
 
 
-def network(name: str, seed: int) -> Any:
-    """Return a module: ``convolutional`` has 20,490 parameters, and ``dense`` 13,258."""
+def network(seed: int) -> Any:
+    """Return a module with 13,258 parameters."""
     import torch
-    from torch import nn
 
     torch.manual_seed(seed)
-    if name == "dense":
-        return nn.Sequential(nn.AvgPool2d(2), nn.Flatten(), nn.Linear(196, 64), nn.ReLU(), nn.Linear(64, 10))
-    convolutions = nn.Conv2d(1, 16, 3, 2, 1), nn.ReLU(), nn.Conv2d(16, 32, 3, 2, 1), nn.ReLU()
-    return nn.Sequential(*convolutions, nn.Flatten(), nn.Linear(32 * 7 * 7, 10))
+    return torch.nn.Sequential(torch.nn.Linear(196, 64), torch.nn.ReLU(), torch.nn.Linear(64, 10))
 
 
-def build(seed: int, folder: str, name: str, validates: bool = False) -> Classifier:
-    """Return a network with its data."""
+def build(seed: int, folder: str, validates: bool = False) -> Classifier:
+    """Return the network with its data."""
     from goco_mpi.torch import Classifier
 
-    return Classifier(network(name, seed), *datasets(folder, validates))
+    return Classifier(network(seed), *datasets(folder, validates))
 
 
 def experiment(way: str, seed: int, arguments: dict[str, Any], rates: dict[str, float]) -> dict[str, Any]:

@@ -45,7 +45,7 @@ def run_loop(tables: dict[str, Any], out: str) -> dict[str, Any]:
     from goco_mpi.core.step_size import StagedSchedule
 
     arguments, method, every = tables["model"]["arguments"], tables["method"], tables["record"]["every"]
-    module, (train, _) = fashion.network(arguments["name"], tables["seed"]), fashion.datasets(arguments["folder"])
+    module, (train, _) = fashion.network(tables["seed"]), fashion.datasets(arguments["folder"])
     (images, labels), order = train.tensors, train.tensors[1].argsort(stable=True)
     optimizer = torch.optim.SGD(module.parameters(), method["learning_rate"], method["momentum"])
     rate = StagedSchedule(lambda _: method["learning_rate"], **{name: method[name] for name in fashion.SCHEDULE})

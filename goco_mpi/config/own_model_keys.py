@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -67,6 +67,18 @@ def _unused_keys(config: RunConfig) -> Iterator[str]:
         "record.optimum": config.record.optimum,
     }
     yield from (key for key, value in others.items() if value)
+
+
+def with_default_messages(config: RunConfig, given: Collection[str]) -> RunConfig:
+    """Let GOCO with copies skip late messages, unless the ``given`` options of the method say otherwise.
+
+    A gradient of the user cannot be interrupted. So the last message of a slow rank grows old, and draws the others back.
+    """
+    has_copies = config.placement.replication != 1 and config.placement.kind != "uncoded"
+    is_chosen = not {"late_messages", "max_age", "age_grows"}.isdisjoint(given)
+    if not (config.model.is_own and config.method.kind == "goco" and has_copies) or is_chosen:
+        return config
+    return replace(config, method=replace(config.method, late_messages="skip"))
 
 
 def with_checksum(config: RunConfig) -> RunConfig:

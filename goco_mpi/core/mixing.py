@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-import numpy as np
-
 from goco_mpi.compute.fused import weighted_sum
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.attendance import growing_age

@@ -22,6 +22,13 @@ def test_own_model_has_goco_and_edition_4_by_default(read, tmp_path):
     assert read("edition=1").edition == parse_config({}).edition == 1
 
 
+def test_only_goco_with_copies_skips_late_messages_by_default(read):
+    assert read().method.late_messages == "skip"
+    for key in ("method.late_messages=use_older", "method.max_age=9", "placement.replication=1", "method.kind=dgd"):
+        assert read(key).method.late_messages == "use_older"
+    assert parse_config({"edition": 4, "method": {"kind": "goco"}}).method.late_messages == "use_older"
+
+
 def test_reading_an_experiment_does_not_execute_its_model(read, tmp_path):
     (tmp_path / "net.py").write_text(f"open({str(tmp_path / 'executed')!r}, 'w')")
     assert read().model.checksum
