@@ -38,7 +38,12 @@ SCENARIOS, SEEDS, SEED_OF_CHOICE = ("one:10", "stalls:0.03:0.07", "calm"), (0, 1
 RATES, MOMENTA = (0.1, 0.2, 0.4, 0.8), (0.0, 0.7, 0.9)
 SLACK = 0.01
 WARM, WITH_IMPORTS = "whole job", "with imports, first seed"
-SLOW_RANK = {"kind": "slow", "ranks": [0], "work_s": 0.01}
+SIMULATED = (
+    {},
+    {"kind": "slow", "ranks": [0], "work_s": 0.01},
+    {"kind": "delays", "probability": 0.04, "delay_s": 0.12, "work_s": 0.01},
+)
+"""The table ``[inject]`` for calm nodes, a slow one, and stalls of a dozen rounds in 30 % of the time."""
 
 
 def measure(setup: Setup) -> Iterator[Row]:
@@ -58,9 +63,9 @@ def measure(setup: Setup) -> Iterator[Row]:
         if scenario == SCENARIOS[0]:
             launches += [(cases[0]._replace(job=WITH_IMPORTS), (way,)) for way in (GOCO, ALLREDUCE)]
         for case, ways in launches:
-            if (keys := [_key(case, way) for way in ways])[0] not in kept.values:
-                tables = {way: fashion.experiment(way, case.seed, arguments, rates[way]) for way in ways}
-                kept.add(dict(zip(keys, _launch(setup, case, tables), strict=True)))
+            if missing := {_key(case, way): way for way in ways if _key(case, way) not in kept.values}:
+                tables = {way: fashion.experiment(way, case.seed, arguments, rates[way]) for way in missing.values()}
+                kept.add(dict(zip(missing, _launch(setup, case, tables), strict=True)))
         yield from (_row(kept.values, cases, way, rates[way]) for way in WAYS)
 
 
@@ -88,13 +93,13 @@ def _key(case: Case, way: str) -> str:
 def _chosen_rates(way: str, arguments: dict[str, Any], n_ranks: int) -> dict[str, float]:
     """Return the learning rate and the momentum with the best final accuracy on the validation rows.
 
-    For gossip it is the sum of the accuracies with a slow rank and without, as all scenarios get the same choice.
+    For gossip it is the sum of the accuracies in all of `SIMULATED`, as all scenarios get the same choice.
     """
 
     def accuracy(rates: dict[str, float]) -> float:
         tables = fashion.experiment(way, SEED_OF_CHOICE, arguments | {"validates": True}, rates)
         tables["record"] = {"every": fashion.ROUNDS}
-        configs = [parse_config(tables | {"inject": one}) for one in ([{}] if way == ALLREDUCE else [{}, SLOW_RANK])]
+        configs = [parse_config(tables | {"inject": one}) for one in (SIMULATED[:1] if way == ALLREDUCE else SIMULATED)]
         with contextlib.suppress(GocoError):  # it has diverged
             return sum(simulate_in_time(config, n_ranks).outcome.test_score or 0.0 for config in configs)
         return 0.0

@@ -72,7 +72,7 @@ def _unused_keys(config: RunConfig) -> Iterator[str]:
 def with_default_messages(config: RunConfig, given: Collection[str]) -> RunConfig:
     """Let GOCO with copies skip late messages, unless the ``given`` options of the method say otherwise.
 
-    A gradient of the user cannot be interrupted. So the last message of a slow rank grows old, and draws the others back.
+    A gradient of the user cannot be interrupted. So the message of a slow rank grows old, and holds the others back.
     """
     has_copies = config.placement.replication != 1 and config.placement.kind != "uncoded"
     is_chosen = not {"late_messages", "max_age", "age_grows"}.isdisjoint(given)
@@ -102,18 +102,22 @@ def with_checksum(config: RunConfig) -> RunConfig:
 
 
 def _checksum(file: Path, function: str) -> str:
-    """Return a checksum of the function's name, the file, and the modules beside it that it imports."""
     import hashlib  # most runs do not need it
 
-    digest, files = hashlib.sha256(function.encode()), [file]
+    digests = [hashlib.sha256(source).digest() for source in sources_of(file).values()]
+    return hashlib.sha256(b"".join([function.encode(), *digests])).hexdigest()[:16]
+
+
+def sources_of(file: Path) -> dict[Path, bytes]:
+    """Return the content of a model's file, and that of the modules beside it that it imports."""
+    sources, files = {}, [file]
     for one in files:  # the list grows
         try:
-            source = one.read_bytes()
+            sources[one] = source = one.read_bytes()
         except OSError as error:
             raise InputError(f"The file {str(one)!r} of model.kind cannot be read: {error.strerror}.") from None
-        digest.update(hashlib.sha256(source).digest())
         files += [found for found in dict.fromkeys(_imported_files(source, one, file.parent)) if found not in files]
-    return digest.hexdigest()[:16]
+    return sources
 
 
 def _imported_files(source: bytes, file: Path, directory: Path) -> Iterator[Path]:

@@ -311,10 +311,13 @@ def put(raw: dict[str, Any], key: str, value: Any, where: str) -> None:
 
 
 def resolve_paths(raw: dict[str, Any], base: Path) -> None:
-    """Look for relative paths in the current directory, then in that of the experiment file."""
+    """Look for relative paths in the current directory, then in that of the experiment file.
+
+    The file of a model is looked for in the other order, as many directories have one of the same name.
+    """
     if has_own_model(raw):
         file, _, function = raw["model"]["kind"].rpartition(":")
-        if os.path.isfile(base / file) and not os.path.isfile(file):  # noqa: PTH113
+        if os.path.isfile(base / file):  # noqa: PTH113
             raw["model"]["kind"] = f"{base / file}:{function}"
     for section, key in (("data", "source"), ("data", "target"), ("simulate", "trace"), ("topology", "matrix")):
         table = raw.get(section)

@@ -37,8 +37,8 @@ FEW_CLASSES, MANY_CLASSES = 10, 100
 SAMPLED_ROWS, N_RANGES = 100_000, 16
 MIN_SEARCHED_ROWS = 50
 """Fewer rows would choose a penalty by chance. They only do so if they have under two rows for each feature."""
-ROWS_PER_FEATURE = 50
-"""Data with fewer rows for each feature are wide. Noise may then raise the loss of new rows by 2 % or more."""
+ROWS_PER_COEFFICIENT = 50
+"""Data with fewer rows for each free coefficient are wide. Noise may then raise the loss of new rows by 2 % or more."""
 FEW_ROWS = 10_000
 """Rows below which the default penalty is far too strong for classes that are nearly separable."""
 MANY_FEATURES, MOST_PARAMS = 1 << 19, 1 << 26
@@ -105,7 +105,8 @@ class FirstLook:
         if n_rows < MIN_SEARCHED_ROWS:
             return self.needs_penalty or n_rows < 2 * n_features
         is_small = n_rows < FEW_ROWS and not is_regression(self.model)
-        return self.needs_penalty or is_small or n_rows < ROWS_PER_FEATURE * n_features
+        n_free_outputs = max(len(self.labels) - 1, 1) if self.model == "softmax" else 1
+        return self.needs_penalty or is_small or n_rows < ROWS_PER_COEFFICIENT * n_features * n_free_outputs
 
     @property
     def needs_penalty(self) -> bool:

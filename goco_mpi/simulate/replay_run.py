@@ -106,7 +106,7 @@ class Replay:
 def replay(run: RunRecord, model: str | None = None) -> Replay:
     """Compute the parameters of a recorded run again, and compare them with the recorded ones.
 
-    A run with a model of the user needs that ``model`` as ``FILE.py:FUNCTION``. A record alone never executes a file.
+    A run with a model of the user needs that ``model`` as ``FILE.py:FUNCTION``. A method ``module:CLASS`` is imported.
 
     Raises
     ------
@@ -198,7 +198,7 @@ def _own_problem(run: RunRecord, config: RunConfig, model: str | None) -> OwnPro
             f"--model {shell_word(config.model.kind)}"
         )
     problem = OwnProblem(replace(config, model=replace(config.model, kind=model)))
-    if (before := identity_in(run.run)) is not None and (subject := difference(before, problem.identity())):
+    if (before := identity_in(run.run)) is not None and (subject := difference(before, problem.identity)):
         raise RunError(f"{model!r} builds another model than in {str(run.path)!r}: {subject} differ. Restore its data.")
     return problem
 

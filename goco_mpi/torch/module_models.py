@@ -6,7 +6,6 @@ before each evaluation, so that they belong to the evaluated parameters, and are
 
 from __future__ import annotations
 
-import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from functools import cached_property
@@ -21,6 +20,7 @@ from torch.nn.modules.batchnorm import _NormBase
 from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.compute.vectors import Array
 from goco_mpi.core.own_rows import Rows
+from goco_mpi.data.own_model.global_seeds import seed_globals
 from goco_mpi.errors import InputError
 from goco_mpi.torch.data_parallel import set_threads
 from goco_mpi.torch.labelled_rows import BLOCK, Batch, LabelledRows
@@ -57,10 +57,14 @@ class ModuleModel(ABC):
         self.targets = self._one_target_per_row() if targets is None else np.asarray(targets)
         if len(self.targets) != len(self._train):
             raise InputError(f"targets must have an entry for each of {len(self._train)} rows. Got {len(targets)}.")
+        if not isinstance(module, torch.nn.Module):
+            raise InputError(f"module must be a torch.nn.Module. Got a {type(module).__name__}.")
+        self._left_in_eval = _layers_left_in_eval(module)
         self._parameters = _trained_parameters(module, self._first_pass)
         self._ends = np.cumsum([one.numel() for one in self._parameters]).tolist()
         self.x0 = np.concatenate([one.detach().reshape(-1).double().numpy() for one in self._parameters])
-        layers = list(module.train().modules())
+        self._set_training_mode()
+        layers = list(module.modules())
         self._norms = [one for one in layers if isinstance(one, _NormBase) and one.training and one.track_running_stats]
         self._other_buffers = [
             (f"{prefix}.{name}".lstrip("."), layer, name, buffer.clone())
@@ -112,6 +116,11 @@ class ModuleModel(ABC):
         dtype = next(self.module.parameters()).dtype
         return self.module(*(one.to(dtype) if _is_float(one) else one for one in inputs))
 
+    def _set_training_mode(self) -> None:
+        self.module.train()
+        for layer in self._left_in_eval:
+            layer.eval()
+
     def _first_pass(self) -> None:
         self.module.eval()
         with torch.no_grad():
@@ -132,10 +141,10 @@ class ModuleModel(ABC):
 
     def gradient(self, x: Array, rows: Rows, weights: Array, out: Array, seed: int) -> None:
         """See `OwnModel`."""
-        _seed_all(seed)
+        seed_globals(seed)
         self._take(x)
         if not self.module.training:
-            self.module.train()
+            self._set_training_mode()
         with torch.enable_grad():
             losses = self._of_rows(self._losses, self._train.batch(rows))
         found = torch.autograd.grad(losses, self._parameters, torch.from_numpy(weights).to(losses), allow_unused=True)
@@ -160,11 +169,11 @@ class ModuleModel(ABC):
             if self._norms:
                 self._measure_statistics()
                 self._measured_at = x.copy()
-        _seed_all(0)  # of any augmentation
+        seed_globals(0)  # of any augmentation
         return self.module.eval()
 
     def _measure_statistics(self) -> None:
-        _seed_all(0)
+        seed_globals(0)
         self.module.eval()
         momenta = [layer.momentum for layer in self._norms]
         for layer in self._norms:
@@ -206,7 +215,8 @@ class Classifier(ModuleModel):
     Parameters
     ----------
     module : torch.nn.Module
-        On the CPU, with its first parameters. Those without ``requires_grad`` are not trained.
+        On the CPU, with its first parameters. Those without ``requires_grad`` are not trained. A frozen part in
+        evaluation mode stays in it, and so does BatchNorm if only a part of the module has that mode.
     train, test : torch.utils.data.Dataset
         Each item is one or more inputs, and then the target. Without ``test`` there is no score.
     losses, scores : callable (outputs, targets) -> tensor, optional
@@ -231,15 +241,16 @@ class Classifier(ModuleModel):
             if ((targets < 0) | (targets > 1)).any():
                 raise InputError("A module with one output needs targets from 0 to 1. Give it one for each class.")
             return functional.binary_cross_entropy_with_logits(outputs, _like(outputs, targets), reduction="none")
-        are_chances = targets.shape == outputs.shape
-        labels = targets.to(outputs.dtype) if are_chances else _labels(outputs, targets)
+        labels = _chances(outputs, targets) if targets.shape == outputs.shape else _labels(outputs, targets)
         return functional.cross_entropy(outputs, labels, reduction="none")
 
     def _usual_scores(self, outputs: Any, targets: torch.Tensor) -> torch.Tensor:
         if _has_one_logit(outputs):
-            return (outputs > 0.0) == (_like(outputs, targets) > 0.5)
-        labels = targets.argmax(dim=1) if targets.shape == outputs.shape else _labels(outputs, targets)
-        return outputs.argmax(dim=1) == labels
+            highest, is_right = outputs, (outputs > 0.0) == (_like(outputs, targets) > 0.5)
+        else:
+            labels = targets.argmax(dim=1) if targets.shape == outputs.shape else _labels(outputs, targets)
+            highest, is_right = outputs.amax(dim=1), outputs.argmax(dim=1) == labels
+        return torch.where(highest.isnan(), torch.nan, is_right.float())
 
     def _sort_keys(self, targets: torch.Tensor) -> torch.Tensor:
         return targets.argmax(dim=1) if targets.is_floating_point() else targets[:, 0]
@@ -272,8 +283,6 @@ class Regressor(ModuleModel):
 
 def _trained_parameters(module: torch.nn.Module, first_pass: Callable[[], None]) -> list[torch.Tensor]:
     """Return the parameters that need gradients. Lazy layers get their shapes in a first pass."""
-    if not isinstance(module, torch.nn.Module):
-        raise InputError(f"module must be a torch.nn.Module. Got a {type(module).__name__}.")
     if any(map(torch.nn.parameter.is_lazy, module.parameters())):
         first_pass()
     found = [one for one in module.parameters() if one.requires_grad]
@@ -288,11 +297,15 @@ def _trained_parameters(module: torch.nn.Module, first_pass: Callable[[], None])
     return found
 
 
-def _seed_all(seed: int) -> None:
-    """Seed the global generators, which dropout and augmentations use. `torch.manual_seed` is 100 times slower."""
-    torch.default_generator.manual_seed(seed)
-    np.random.seed(seed)  # noqa: NPY002
-    random.seed(seed)
+def _layers_left_in_eval(module: torch.nn.Module) -> list[torch.nn.Module]:
+    """Return the parts in evaluation mode that stay in it: frozen ones, and BatchNorm in a module that trains."""
+
+    def is_frozen(layer: torch.nn.Module) -> bool:
+        needs_gradients = [one.requires_grad for one in layer.parameters()]
+        return bool(needs_gradients) and not any(needs_gradients)
+
+    in_eval = [layer for layer in module.modules() if not layer.training]
+    return [layer for layer in in_eval if is_frozen(layer) or (module.training and isinstance(layer, _NormBase))]
 
 
 def _is_float(value: object) -> bool:
@@ -314,6 +327,16 @@ def _like(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
     return targets.reshape(outputs.shape).to(outputs.dtype)
 
 
+def _chances(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+    """Return targets that have the probability of each class."""
+    if ((targets.float().sum(dim=1) - 1.0).abs() > 0.01).any():
+        raise InputError(
+            "Targets with a number for each class must add up to 1. For several labels per row, give own losses and "
+            "scores, such as losses=torch.nn.BCEWithLogitsLoss(reduction='none')."
+        )
+    return targets.to(outputs.dtype)
+
+
 def _labels(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
     """Return the targets as class numbers, for outputs that have the classes on their second axis."""
     if targets.ndim == outputs.ndim:
@@ -324,7 +347,8 @@ def _labels(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
     if (is_wrong := (labels != targets) | (labels < 0) | (labels >= outputs.shape[1])).any():
         raise InputError(
             f"The targets of a Classifier with {outputs.shape[1]} outputs must be whole numbers from 0 to "
-            f"{outputs.shape[1] - 1}. Got {targets[is_wrong][0].item():g}. For numbers, use Regressor."
+            f"{outputs.shape[1] - 1}. Got {targets[is_wrong][0].item():g}. For numbers, use Regressor. For other "
+            "labels, give own losses and scores."
         )
     return labels
 

@@ -29,6 +29,13 @@ def test_only_goco_with_copies_skips_late_messages_by_default(read):
     assert parse_config({"edition": 4, "method": {"kind": "goco"}}).method.late_messages == "use_older"
 
 
+def test_model_beside_the_experiment_comes_first(read, tmp_path, monkeypatch):
+    (tmp_path / "other").mkdir()
+    (tmp_path / "other/net.py").touch()
+    monkeypatch.chdir(tmp_path / "other")
+    assert read().model.kind == f"{tmp_path / 'net.py'}:build"
+
+
 def test_reading_an_experiment_does_not_execute_its_model(read, tmp_path):
     (tmp_path / "net.py").write_text(f"open({str(tmp_path / 'executed')!r}, 'w')")
     assert read().model.checksum

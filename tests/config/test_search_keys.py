@@ -125,6 +125,8 @@ def test_svmlight_files_are_wide_too(tmp_path):
     # A sample of a large file: a few categories do not make it wide, and many that keep growing do.
     assert not replace(found, n_samples=100_000, n_features=5_000, left_out=0.99).needs_search
     assert replace(found, n_samples=100_000, n_features=100_000, left_out=0.99).needs_search
+    images = replace(found, n_samples=60_000, n_features=784, left_out=0.0, model="softmax")
+    assert [replace(images, labels=tuple("abcdefghij"[:n])).needs_search for n in (2, 10)] == [False, True]
 
 
 @pytest.mark.parametrize("kind", ["logistic", "least_squares"])

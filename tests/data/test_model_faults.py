@@ -7,6 +7,8 @@ from own_models import place
 from goco_mpi import read_config
 from goco_mpi.config.layout import lay_out
 from goco_mpi.data.own_model.model_size import ModelSize
+from goco_mpi.data.own_model.own_problem import OwnProblem
+from goco_mpi.data.own_model.sketches import difference
 from goco_mpi.errors import DivergenceError, InputError, advice_for
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 
@@ -58,6 +60,9 @@ def test_fault_names_its_cause_and_line(tmp_path, where, statement, text, line):
         (("return weights @ (np", "return np.inf + weights @ (np"), "must be finite at x0", LOSS),
         ((".sum(), len(test)", ".mean()"), "the sum of the scores and the number of rows", SCORE),
         (("out[:] = ", "out += "), "or added to them", GRADIENT),
+        (("return weights @ (np", "return np.mean(np"), "a sum with these weights", LOSS),
+        (("(weights * (0.5", "(weights / weights.sum() * (0.5"), "a sum with these weights", GRADIENT),
+        ((".sum(), len(test)", ".sum() * [1, np.nan][len(test) > 50], len(test)"), "is NaN at x0", SCORE),
     ],
 )
 def test_wrong_result_names_its_function(tmp_path, replaced, text, line):
@@ -81,6 +86,29 @@ def test_error_in_an_imported_file_names_that_file(tmp_path):
     assert message(tmp_path).endswith("layers_of_net.py, line 4: json.loads('{')")
 
 
+def test_each_model_gets_the_present_files_beside_it(tmp_path):
+    for name, text in (("a", "FIRST = 1"), ("b", "FIRST = 2"), ("b", "FIRST = 300")):
+        (directory := tmp_path / name).mkdir(exist_ok=True)
+        (directory / "start_of_net.py").write_text(text)
+        own_models.write(directory, "import start_of_net; model.x0[0] = start_of_net.FIRST")
+        assert OwnProblem(read_config(directory / "e.toml")).start[0] == int(text.split()[-1])
+
+
+def test_global_generators_follow_the_seed_in_the_build(tmp_path):
+    own_models.write(tmp_path, "import random; model.x0[:2] = np.random.rand(), random.random()")
+    first, other, again = (OwnProblem(read_config(tmp_path / "e.toml", [f"seed={seed}"])).start for seed in (1, 2, 1))
+    assert (first == again).all()
+    assert (first != other)[:2].all()
+
+
+def test_small_array_is_compared_beside_a_large_one(tmp_path):
+    identities = []
+    for factor in (1.0, 1.0 + 1e-7, 1.001):
+        own_models.write(tmp_path, f"model.compared_arrays = [np.arange(10**6), model.test * {factor}]")
+        identities.append(OwnProblem(read_config(tmp_path / "e.toml")).identity)
+    assert [difference(identities[0], other) for other in identities[1:]] == [None, "its data"]
+
+
 def test_file_that_starts_its_own_run_is_refused(tmp_path):
     start = (
         "from goco_mpi import read_config\nfrom goco_mpi.simulate.simulated_rounds import simulate_experiment\n"
@@ -92,7 +120,7 @@ def test_file_that_starts_its_own_run_is_refused(tmp_path):
 
 @pytest.mark.filterwarnings("ignore:overflow")
 def test_overflow_of_exploded_parameters_is_a_divergence(tmp_path):
-    own_models.write(tmp_path, in_gradient="return np.float32(1e3) * (x - 1.0).astype(np.float32)")
+    own_models.write(tmp_path, in_gradient="return np.float32(1e3 * weights.sum()) * (x - 1.0).astype(np.float32)")
     assert "Set method.learning_rate = 0.05 or less, or check" in message(tmp_path, kind=DivergenceError)
 
 

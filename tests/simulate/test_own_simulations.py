@@ -88,6 +88,8 @@ def test_sweep_repeats_only_the_runs_of_an_edited_model(tmp_path):
     first = runs()
     assert len(set(first.values())) == 2
     assert runs() == first
+    np.save(tmp_path / "rows.npy", own_models.table() * [1, 2, 1, 1, 1])
+    assert "its data differ" in goco(tmp_path, "sweep", "s.toml", "--out", "out", code=2)
     (tmp_path / "width_of_net.py").write_text("WIDTH = 2")
     assert not runs().keys() & first.keys()
     goco(tmp_path, "report", "out", "--figure", "f.svg", "--test-score")

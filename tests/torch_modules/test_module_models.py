@@ -182,6 +182,7 @@ def test_statistics_of_batchnorm_belong_to_the_evaluated_parameters():
         ("Classifier", lambda: nn.Linear(4, 3), torch.arange(8), {}, "whole numbers from 0 to 2. Got 3"),
         ("Classifier", lambda: nn.Linear(4, 3), torch.full((8,), 0.5), {}, "For numbers, use Regressor"),
         ("Classifier", lambda: nn.Linear(4, 1), torch.arange(8), {}, "one output needs targets from 0 to 1"),
+        ("Classifier", lambda: nn.Linear(4, 3), torch.ones(8, 3), {}, "several labels per row"),
         ("Regressor", lambda: nn.Linear(4, 8), torch.zeros(8), {}, r"shapes \(8, 8\) and \(8,\)"),
         ("Regressor", lambda: nn.Linear(4, 2), torch.zeros(8, 2), {"losses": nn.MSELoss()}, "reduction='none'"),
         ("Regressor", lambda: nn.utils.spectral_norm(nn.Linear(4, 2)), torch.zeros(8, 2), {}, "change of 'weight_"),
@@ -193,9 +194,27 @@ def test_module_that_does_not_fit_is_refused(kind, module, targets, options, tex
         gradient_of(getattr(goco, kind)(module(), TensorDataset(torch.randn(8, 4), targets), **options))
 
 
-def test_data_loader_in_place_of_a_dataset_is_refused():
-    with pytest.raises(InputError, match="Got a DataLoader"):
-        goco.Classifier(nn.Linear(4, 2), torch.utils.data.DataLoader(Noisy()))
+@pytest.mark.parametrize("train", [torch.utils.data.DataLoader(Noisy()), (torch.ones(8, 4), torch.ones(8))])
+def test_loader_or_pair_of_tensors_is_no_dataset(train):
+    with pytest.raises(InputError, match="such as TensorDataset"):
+        goco.Classifier(nn.Linear(4, 2), train)
+
+
+def test_frozen_part_in_eval_mode_keeps_its_statistics():
+    frozen = nn.Sequential(nn.BatchNorm1d(4), nn.Dropout()).requires_grad_(False).eval()
+    frozen[0].running_mean.fill_(7.0)
+    dataset = TensorDataset(torch.randn(30, 4), torch.arange(30) % 2)
+    model = goco.Classifier(nn.Sequential(frozen, nn.Linear(4, 2)), dataset)
+    first = gradient_of(model)
+    assert model.state(model.x0)["0.0.running_mean"].tolist() == [7.0] * 4
+    np.testing.assert_array_equal(gradient_of(model, seed=1), first)
+
+
+def test_nan_in_a_test_row_gives_no_accuracy():
+    inputs, labels = torch.randn(30, 4), torch.arange(30) % 2
+    inputs[20, 1] = torch.nan
+    model = goco.Classifier(nn.Linear(4, 2), TensorDataset(inputs[:9], labels[:9]), TensorDataset(inputs, labels))
+    assert np.isnan(model.score(model.x0, slice(None))[0])
 
 
 @pytest.mark.medium

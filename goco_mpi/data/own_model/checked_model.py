@@ -18,6 +18,8 @@ GRADIENT, LOSS, SCORE = "gradient(x, rows, weights, out, seed)", "loss(x, rows, 
 MAX_GROWTH = 1e3
 """Growth of the largest parameter from which a gradient that is not finite counts as a divergence of the run."""
 N_TRIED_ROWS = 16
+LIGHT = 1e-6
+"""Factor on the weights in a trial of whether a model uses them."""
 N_CHECKED = 1 << 12
 """Numbers of each gradient that are checked here. A NaN among the others ends the run as a divergence."""
 
@@ -71,8 +73,8 @@ class CheckedModel:
             raise self._file.fault(f"{name} of the model must be finite. Got {vector[first]} at the index {first}.")
         return vector
 
-    def try_out(self) -> None:
-        """Call each method at the first parameters, so that most faults show before the rounds."""
+    def try_out(self, test: slice) -> None:
+        """Call each method at x0, so that most faults show before the rounds. It scores a part of the test rows."""
         rows = np.linspace(0, len(self.targets) - 1, min(N_TRIED_ROWS, len(self.targets))).astype(np.intp)
         weights, out = np.full(len(rows), 1.0 / len(rows)), np.zeros_like(self.x0)
         self._gradient(self.x0.copy(), rows, weights, out, 0)
@@ -87,7 +89,21 @@ class CheckedModel:
             )
         if not math.isfinite(loss := self.loss(self.x0.copy(), rows, weights)):
             raise self._file.fault(f"{LOSS} of the model must be finite at x0. Got {loss}.", self._model.loss)
-        self.score(self.x0.copy(), slice(0, N_TRIED_ROWS))
+        norm, light = np.linalg.norm(out), LIGHT * weights
+        self._gradient(self.x0.copy(), rows, light, out, 0)
+        for call, function, before, after in (
+            (GRADIENT, self._model.gradient, norm, np.linalg.norm(out)),
+            (LOSS, self._model.loss, abs(loss), abs(self.loss(self.x0.copy(), rows, light))),
+        ):
+            if after > math.sqrt(LIGHT) * before > 0.0:
+                raise self._file.fault(
+                    f"{call} of the model must be a sum with these weights, and no mean. It does not shrink with "
+                    "them. Multiply each row by its weight, and a penalty by weights.sum().",
+                    function,
+                )
+        total, _ = self.score(self.x0.copy(), test) or (0.0, 0.0)
+        if math.isnan(total):
+            raise self._file.fault(f"{SCORE} of the model is NaN at x0. Check the test rows.", self._model.score)
         self.state(self.x0.copy())
 
     def gradient(self, x: Array, rows: Rows, weights: Array, out: Array, seed: int) -> None:

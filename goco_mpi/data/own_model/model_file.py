@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import linecache
 import os
 import sys
@@ -11,9 +12,11 @@ import traceback
 import types
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
+from goco_mpi.config.own_model_keys import sources_of
 from goco_mpi.config.schema import ModelConfig
+from goco_mpi.data.own_model.global_seeds import seed_globals
 from goco_mpi.errors import GocoError, InputError
 
 MODULE = "goco_model"
@@ -26,6 +29,7 @@ class ModelFile:
     """The file and the function of ``model.kind``. The experiment must come from the user, and never from a record."""
 
     _is_running = False
+    _last_sources: ClassVar[dict[Path, bytes]] = {}
 
     def __init__(self, keys: ModelConfig) -> None:
         self._keys = keys
@@ -42,8 +46,7 @@ class ModelFile:
         """
         if ModelFile._is_running:
             raise InputError("The file of a model must not start its run. Put that below if __name__ == '__main__':.")
-        if (directory := str(self._path.parent.absolute())) not in sys.path:
-            sys.path.insert(0, directory)  # as for a script, which may import the files beside it
+        self._prepare_imports()
         module = sys.modules[MODULE] = types.ModuleType(MODULE)
         module.__file__ = str(self._path.absolute())
         ModelFile._is_running = True
@@ -56,7 +59,20 @@ class ModelFile:
         if not callable(self._build):
             raise InputError(f"model.kind must name a function of {str(self._path)!r}. Got {self._name!r}.")
         with self.guard(f"{self._name}({', '.join(['seed', *self._keys.arguments])})"):
+            seed_globals(seed)
             return self._build(seed, **self._keys.arguments)
+
+    def _prepare_imports(self) -> None:
+        """Let the file import those beside it, as a script can. Forget the modules of another or an edited model."""
+        directory, sources = str(self._path.parent.absolute()), sources_of(self._path.absolute())
+        if sources != ModelFile._last_sources:
+            for name, module in list(sys.modules.items()):
+                file = getattr(module, "__dict__", {}).get("__file__")
+                if name != "__main__" and isinstance(file, str) and Path(file) in ModelFile._last_sources:
+                    del sys.modules[name]
+        ModelFile._last_sources = sources
+        sys.path[:] = [directory, *(other for other in sys.path if other != directory)]
+        importlib.invalidate_caches()
 
     @contextlib.contextmanager
     def guard(self, call: str, function: object = None) -> Iterator[None]:

@@ -28,6 +28,8 @@ class OwnProblem:
     ----------
     config : RunConfig
         With the number of shards.
+    tried_test : slice
+        The test rows that are scored as a trial.
 
     Attributes
     ----------
@@ -36,6 +38,8 @@ class OwnProblem:
     shards : list of ndarray
     sizes : list of int
     n_rows : int
+    identity : DataIdentity
+        A checksum of the shards and the sketches of the model, which ranks and later jobs compare.
 
     Raises
     ------
@@ -43,7 +47,7 @@ class OwnProblem:
         If the model has a fault, has changed since its checksum was taken, or has too few rows.
     """
 
-    def __init__(self, config: RunConfig) -> None:
+    def __init__(self, config: RunConfig, tried_test: slice = slice(None)) -> None:
         data, seed = config.data, config.seed
         self.model = model = CheckedModel(ModelFile(with_checksum(config).model), seed)
         self.start, self.n_rows = model.x0, len(model.targets)
@@ -52,7 +56,9 @@ class OwnProblem:
         self._loss_rows = np.sort(stream(0, Purpose.SAMPLE).choice(self.n_rows, model.loss_rows, replace=False))
         self._loss_weights = np.zeros(self.n_rows)
         self._loss_weights[self._loss_rows] = 1.0 / model.loss_rows
-        model.try_out()
+        model.try_out(tried_test)
+        checksum = zlib.crc32(np.concatenate([self.sizes, *self.shards]).astype("<i8").tobytes())
+        self.identity = DataIdentity(f"{checksum:08x}", self.n_rows, len(self.start), sketches=sketches_of(model))
 
     def local_objective(self, layout: Layout, worker: int) -> OwnRows:
         """Return the shards of one worker, and its part of the test rows."""
@@ -76,15 +82,11 @@ class OwnProblem:
         total, count = self.model.score(params, slice(None)) or (0.0, 0.0)
         return total / count if count else None
 
-    def identity(self) -> DataIdentity:
-        """Return what ranks and resumed runs compare: a checksum of the shards, and the sketches of the model."""
-        checksum = zlib.crc32(np.concatenate([self.sizes, *self.shards]).astype("<i8").tobytes())
-        return DataIdentity(f"{checksum:08x}", self.n_rows, len(self.start), sketches=sketches_of(self.model))
-
     def described(self, outcome: Outcome) -> Outcome:
         """Return an outcome with the facts of this model."""
         return replace(
             outcome,
+            data=outcome.data or self.identity,
             score_name=self.model.score_name,
             loss_rows=self.model.loss_rows if self.model.loss_rows < self.n_rows else None,
             model_state=self.model.state(outcome.params),

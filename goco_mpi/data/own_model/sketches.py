@@ -25,6 +25,8 @@ SUBJECTS = {
     "loss": "its losses on the same rows",
 }
 TOLERANCE = 1e-5
+LEAST_NORM = 1e-2
+"""Norm that an array counts with at least. A smaller one may consist of rounding errors."""
 N_LOSSES, ROWS_PER_LOSS = 8, 64
 LOSS_SCALE = 10.0
 """Factor on the tolerance of a loss, whose rounding errors have grown in each layer."""
@@ -58,18 +60,22 @@ def _of_losses(model: CheckedModel, params: Array) -> list[float]:
 
 
 def _of_arrays(arrays: Iterable[NDArray[Any]]) -> list[float]:
-    """Return the norm of all finite numbers, and their product with fixed random ones."""
+    """Return 1, and two numbers for each array that change by its relative differences."""
+    return [1.0, *(number for array in arrays if array.dtype.kind in "biuf" for number in _of_array(array.reshape(-1)))]
+
+
+def _of_array(flat: NDArray[Any]) -> tuple[float, float]:
+    """Return the logarithm of the norm of the finite numbers, and their product with random ones over that norm."""
     rng = stream(0, Purpose.SAMPLE)
-    direction, squares, product = rng.standard_normal(BLOCK), 0.0, 0.0
-    for flat in (array.reshape(-1) for array in arrays if array.dtype.kind in "biuf"):
-        for start in range(0, len(flat), BLOCK):
-            block = flat[start : start + BLOCK].astype(np.float64)
-            if not math.isfinite(square := float(block @ block)):
-                block[~(np.abs(block) < 1e100)] = 0.0
-                square = float(block @ block)
-            squares += square
-            product += rng.uniform(0.5, 1.5) * float(block @ direction[: len(block)])
-    return [math.sqrt(squares), product]
+    direction, squares, product = rng.standard_normal(min(BLOCK, len(flat))), LEAST_NORM**2, 0.0
+    for start in range(0, len(flat), BLOCK):
+        block = flat[start : start + BLOCK].astype(np.float64)
+        if not math.isfinite(square := float(block @ block)):
+            block[~(np.abs(block) < 1e100)] = 0.0
+            square = float(block @ block)
+        squares += square
+        product += rng.uniform(0.5, 1.5) * float(block @ direction[: len(block)])
+    return math.log(squares) / 2.0, product / math.sqrt(squares)
 
 
 def difference(one: DataIdentity, other: DataIdentity) -> str | None:
@@ -87,6 +93,6 @@ def difference(one: DataIdentity, other: DataIdentity) -> str | None:
         return f"its numbers of rows ({one.n_rows} and {other.n_rows})"
     for name, subject in SUBJECTS.items():
         first, second = (identity.sketches.get(name, [0.0]) for identity in (one, other))
-        if np.abs(np.subtract(first, second)).max() > TOLERANCE * max(first[0], second[0]):
+        if len(first) != len(second) or np.abs(np.subtract(first, second)).max() > TOLERANCE * max(first[0], second[0]):
             return subject
     return None if one.checksum == other.checksum else SUBJECTS["targets"]

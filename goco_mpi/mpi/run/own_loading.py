@@ -34,15 +34,15 @@ def build_model(
     began_s, kind = time.perf_counter(), layout.config.model.kind
 
     @functools.cache
-    def build() -> tuple[OwnProblem, DataIdentity]:
-        problem = OwnProblem(layout.config)
+    def build() -> OwnProblem:
+        problem = OwnProblem(layout.config, slice(session.rank, None, session.size))
         ModelSize.of(layout, len(problem.start)).check_memory(
             min(process_bytes(), node_bytes() // session.ranks_on_node)
         )
-        return problem, problem.identity()
+        return problem
 
     def compare(ranks: Ranks) -> DataIdentity:
-        first, *_ = identities = ranks.gather_or_raise(lambda: build()[1])
+        first, *_ = identities = ranks.gather_or_raise(lambda: build().identity)
         for rank, identity in zip(ranks.on_time, identities, strict=True):
             if subject := difference(first, identity):
                 raise ranks.agreed(_other_model(kind, subject, ranks.on_time[0], rank))
@@ -63,8 +63,8 @@ def build_model(
     else:
         first = compare(session)
     assert first is not None
-    problem, own = build()
-    if subject := difference(first, own):  # only a late rank finds one
+    problem = build()
+    if subject := difference(first, problem.identity):  # only a late rank finds one
         raise _other_model(kind, subject, readers.on_time[0], session.rank)
     if readers.root and (notice := ModelSize.of(layout, len(problem.start)).notice):
         notify(notice)
@@ -74,6 +74,6 @@ def build_model(
 def _other_model(kind: str, subject: str, first: int, rank: int) -> InputError:
     return InputError(
         f"model.kind = {kind!r} must build the same model on all ranks, but {subject} differ between ranks {first} and "
-        f"{rank}. Draw all random numbers from the function's argument seed, as after torch.manual_seed(seed). Let "
+        f"{rank}. Draw all random numbers from the function's argument seed. Let "
         "each rank load all rows, from the same files."
     )

@@ -30,6 +30,7 @@ from goco_mpi.record.problems import find_problem
 from goco_mpi.record.run_directory import HISTORY, RunRecord, read_run, write_run
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
+from goco_mpi.simulate.sweeps.same_models import check_same_models
 from goco_mpi.simulate.sweeps.sweep_directory import run_directory, scaling_sizes
 from goco_mpi.simulate.sweeps.sweep_file import DONE, FAILED, MISSING, OWN_COLUMNS, RESULTS, Member, Sweep, text
 from goco_mpi.simulate.sweeps.sweep_member import write_experiment
@@ -66,7 +67,7 @@ def run_sweep(
     Raises
     ------
     InputError
-        If ``out`` is not the directory of a sweep.
+        If ``out`` is not the directory of a sweep, or has runs of a user's model with other data.
     RunError
         If a process of the sweep was killed, a signal has stopped a member, or the table cannot be written.
     """
@@ -79,9 +80,13 @@ def run_sweep(
     except OSError as error:
         raise InputError(f"--out {str(out)!r} cannot be written: {error.strerror}. Choose another.") from None
     pending: dict[str, Member] = {}
+    finished = []
     for member in sweep.members:
-        if member.config is not None and _record(out, member) is None:
+        if (record := _record(out, member)) is not None:
+            finished.append((member, record))
+        elif member.config is not None:
             pending.setdefault(member.identity, member)
+    check_same_models(finished)
     n_members = len(sweep.members)
     n_ended = n_members - sum(member.identity in pending for member in sweep.members)
     if n_ended:
