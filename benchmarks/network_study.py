@@ -9,6 +9,7 @@ file, and is not repeated. It needs Linux, PyTorch and Debian's package dataset-
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import json
 import math
@@ -36,9 +37,9 @@ from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
 SCENARIOS, SEEDS, SEED_OF_CHOICE = ("one:10", "stalls:0.03:0.07", "calm"), (0, 1, 2), 3
 RATES, MOMENTA = (0.1, 0.2, 0.4, 0.8), (0.0, 0.7, 0.9)
-SLACK = 0.01
+SLACK, SAFE_PART = 0.01, 0.9
 WARM, WITH_IMPORTS = "whole job", "with imports, first seed"
-SIMULATED = (
+SIMULATED: tuple[dict[str, Any], ...] = (
     {},
     {"kind": "slow", "ranks": [0], "work_s": 0.01},
     {"kind": "delays", "probability": 0.04, "delay_s": 0.12, "work_s": 0.01},
@@ -93,10 +94,13 @@ def _key(case: Case, way: str) -> str:
 def _chosen_rates(way: str, arguments: dict[str, Any], n_ranks: int) -> dict[str, float]:
     """Return the learning rate and the momentum with the best final accuracy on the validation rows.
 
-    For gossip it is the sum of the accuracies in all of `SIMULATED`, as all scenarios get the same choice.
+    For gossip it is the sum of the accuracies in all of `SIMULATED`, as all scenarios get the same choice. Real ranks
+    are less stable than simulated ones, so twice the rate must still reach `SAFE_PART` of that accuracy.
     """
 
-    def accuracy(rates: dict[str, float]) -> float:
+    @functools.cache
+    def accuracy(rate: float, momentum: float) -> float:
+        rates = {"learning_rate": rate, "momentum": momentum}
         tables = fashion.experiment(way, SEED_OF_CHOICE, arguments | {"validates": True}, rates)
         tables["record"] = {"every": fashion.ROUNDS}
         configs = [parse_config(tables | {"inject": one}) for one in (SIMULATED[:1] if way == ALLREDUCE else SIMULATED)]
@@ -104,7 +108,9 @@ def _chosen_rates(way: str, arguments: dict[str, Any], n_ranks: int) -> dict[str
             return sum(simulate_in_time(config, n_ranks).outcome.test_score or 0.0 for config in configs)
         return 0.0
 
-    return max(({"learning_rate": a, "momentum": b} for a, b in itertools.product(RATES, MOMENTA)), key=accuracy)
+    best_first = sorted(itertools.product(RATES, MOMENTA), key=lambda pair: -accuracy(*pair))
+    rate, momentum = next((a, b) for a, b in best_first if accuracy(2.0 * a, b) >= SAFE_PART * accuracy(a, b))
+    return {"learning_rate": rate, "momentum": momentum}
 
 
 def _launch(setup: Setup, case: Case, tables: dict[str, dict[str, Any]]) -> list[dict[str, Any]]:

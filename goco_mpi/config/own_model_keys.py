@@ -13,6 +13,9 @@ from goco_mpi.errors import InputError
 
 EDITION_OF_OWN_MODELS = 4
 """Their default edition, which is the first one that has them."""
+MAX_AGE = 2
+"""Their default of ``method.max_age``. A gradient of the user cannot be interrupted, so the message of a slow rank
+grows old, and holds the others back. With a lower limit, short delays would keep the ranks from mixing."""
 USED_KEYS = "model.kind", "model.arguments", "model.checksum", "data.partition", "data.shards"
 FILLED_IN = "model.refit", "data.max_categories", "data.table_rules"
 """The keys without effect that the package itself may change."""
@@ -69,16 +72,13 @@ def _unused_keys(config: RunConfig) -> Iterator[str]:
     yield from (key for key, value in others.items() if value)
 
 
-def with_default_messages(config: RunConfig, given: Collection[str]) -> RunConfig:
-    """Let GOCO with copies skip late messages, unless the ``given`` options of the method say otherwise.
-
-    A gradient of the user cannot be interrupted. So the message of a slow rank grows old, and holds the others back.
-    """
+def with_short_max_age(config: RunConfig, given: Collection[str]) -> RunConfig:
+    """Give GOCO with copies `MAX_AGE`, unless the ``given`` options of the method say otherwise."""
     has_copies = config.placement.replication != 1 and config.placement.kind != "uncoded"
     is_chosen = not {"late_messages", "max_age", "age_grows"}.isdisjoint(given)
     if not (config.model.is_own and config.method.kind == "goco" and has_copies) or is_chosen:
         return config
-    return replace(config, method=replace(config.method, late_messages="skip"))
+    return replace(config, method=replace(config.method, max_age=MAX_AGE))
 
 
 def with_checksum(config: RunConfig) -> RunConfig:

@@ -31,7 +31,9 @@ class LabelledRows:
 
     def __init__(self, name: str, dataset: Any) -> None:
         has_rows = hasattr(dataset, "__len__") and hasattr(dataset, "__getitem__")
-        is_pair = isinstance(dataset, list | tuple) and any(isinstance(one, torch.Tensor | np.ndarray) for one in dataset[:1])
+        is_pair = isinstance(dataset, list | tuple) and any(
+            isinstance(one, torch.Tensor | np.ndarray) for one in dataset[:1]
+        )
         if not has_rows or is_pair or isinstance(dataset, IterableDataset | torch.Tensor | np.ndarray | dict):
             raise InputError(
                 f"{name} must be a dataset with a length and items, such as TensorDataset(inputs, targets). Got a "

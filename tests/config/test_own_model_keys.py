@@ -22,11 +22,11 @@ def test_own_model_has_goco_and_edition_4_by_default(read, tmp_path):
     assert read("edition=1").edition == parse_config({}).edition == 1
 
 
-def test_only_goco_with_copies_skips_late_messages_by_default(read):
-    assert read().method.late_messages == "skip"
-    for key in ("method.late_messages=use_older", "method.max_age=9", "placement.replication=1", "method.kind=dgd"):
-        assert read(key).method.late_messages == "use_older"
-    assert parse_config({"edition": 4, "method": {"kind": "goco"}}).method.late_messages == "use_older"
+def test_only_goco_with_copies_has_a_short_max_age(read):
+    assert (read().method.max_age, read().method.age_grows, read("method.max_age=9").method.max_age) == (2, False, 9)
+    for key in ("method.late_messages=skip", "placement.replication=1", "method.kind=dgd"):
+        assert read(key).method.max_age == 30
+    assert parse_config({"edition": 4, "method": {"kind": "goco"}}).method.max_age == 30
 
 
 def test_model_beside_the_experiment_comes_first(read, tmp_path, monkeypatch):

@@ -129,8 +129,9 @@ class GossipOptions(DeadlineOptions, frozen=True):
     late_messages: Annotated[str, one_of("use_older", "skip", "pairwise")] = "use_older"
     """Replacement for the late message of a neighbour: its older parameters (``use_older``), or none (``skip``).
     ``pairwise``: two ranks average only if both have the other's message. That is for simulations, as it waits for all
-    messages. For a model of your own, ``goco`` with copies has ``skip`` by default."""
+    messages."""
     max_age: Annotated[Rounds, msgspec.Meta(ge=0, le=2**31), only_with("method.late_messages", "use_older")] = 30
-    """Rounds after which a neighbour's parameters are no longer used. ``age_grows`` may replace the default."""
+    """Rounds after which a neighbour's parameters are no longer used. ``age_grows`` may replace the default. For a
+    model of your own, ``goco`` with copies has 2."""
     mixing_matrix: MixingMatrix = "metropolis"
     """Weights of the neighbours: ``metropolis``, or ``lazy_metropolis`` with half of these."""
