@@ -332,7 +332,7 @@ def _check_arguments(
     resolved = _resolve(raw)
     if resolved.checkpoint.every is not None or resolved.checkpoint.every_s is not None:
         raise InputError(
-            "minimize has no run directory for [checkpoint]. Leave it out, or use train(..., out=...) with "
+            "Checkpoints need a run directory, which minimize lacks. Leave out [checkpoint], or use train(..., out=...) with "
             "model.kind = 'FILE.py:FUNCTION'."
         )
     return resolved, start

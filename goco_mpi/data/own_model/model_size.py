@@ -8,7 +8,7 @@ from goco_mpi.config.layout import Layout
 from goco_mpi.errors import InputError
 from goco_mpi.record.recorders import n_snapshots
 
-OWN_VECTORS = 12
+OWN_VECTORS = 20
 """Copies of the parameters on a rank beside messages and snapshots: in the model, the method and the evaluation."""
 MESSAGES_PER_NEIGHBOR = 3
 """Two buffers for receiving, and at most one for sending."""
