@@ -332,8 +332,8 @@ def _check_arguments(
     resolved = _resolve(raw)
     if resolved.checkpoint.every is not None or resolved.checkpoint.every_s is not None:
         raise InputError(
-            "Checkpoints need a run directory, which minimize lacks. Leave out [checkpoint], or use train(..., out=...) with "
-            "model.kind = 'FILE.py:FUNCTION'."
+            "Checkpoints need a run directory, which minimize lacks. Leave out [checkpoint], or use "
+            "train(..., out=...) with model.kind = 'FILE.py:FUNCTION'."
         )
     return resolved, start
 

@@ -42,7 +42,8 @@ def run(options: argparse.Namespace) -> int:
     launcher.limit_threads(launcher.inspect())
     given = read_config(options.experiment, options.set)
     layout = lay_out(given, options.ranks)
-    facts = _of_own_model(layout) if given.model.is_own else _of_built_in_model(layout, options.all_rows)
+    reads_all = options.all_rows or not given.check.sample
+    facts = _of_own_model(layout, reads_all) if given.model.is_own else _of_built_in_model(layout, reads_all)
     config, chosen = facts.config, default_method_of(options.experiment, options.set)
     copies = int(layout.placement.replication.max())
     reason = f", as {default_copies(given, options.ranks)[1]}" if chooses_copies(given, options.ranks) else ""
@@ -72,12 +73,14 @@ class _Facts(NamedTuple):
     notice: str | None
 
 
-def _of_own_model(layout: Layout) -> _Facts:
+def _of_own_model(layout: Layout, all_rows: bool) -> _Facts:
     """Build the model, and call each of its methods."""
     from goco_mpi.data.own_model.model_size import MB, ModelSize
     from goco_mpi.data.own_model.own_problem import OwnProblem
 
     config, problem = layout.config, OwnProblem(layout.config)
+    if all_rows:
+        problem.model.try_all_rows()
     size = ModelSize.of(layout, len(problem.start))
     _, n_test_rows = problem.model.score(problem.start, slice(None)) or (0, 0)
     of_model = {
@@ -97,7 +100,7 @@ def _of_built_in_model(layout: Layout, all_rows: bool) -> _Facts:
     from goco_mpi.data.row_numbers import count
 
     n_ranks = layout.n_workers
-    samples, source, extent, peak, n_streams = _examined(layout, layout.config.check.sample and not all_rows)
+    samples, source, extent, peak, n_streams = _examined(layout, not all_rows)
     config, split, growth, n_features = samples.config, samples.split, extent.growth, extent.n_features
     n_marked = 0 if split.marked is None else count(split.marked)
 

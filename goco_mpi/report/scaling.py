@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from goco_mpi.config.compatibility import with_ranks
 from goco_mpi.config.default_copies import default_copies
 from goco_mpi.config.readable_config import readable_config
 from goco_mpi.errors import InputError
@@ -211,13 +212,16 @@ def _is_weak(runs: Sequence[RunRecord]) -> bool:
                 )
     if len({_n_ranks(run) for run in runs}) < 2:
         raise InputError(f"--scaling needs runs on different numbers of ranks. All have {_n_ranks(runs[0])}.")
-    samples = [config[N_SAMPLES] for config in configs]
+    size, samples = N_SAMPLES, [config[N_SAMPLES] for config in configs]
+    if runs[0].has_own_model and all(config.get("method.batch_size") for config in configs):  # a batch for each shard
+        size = "data.shards"
+        samples = [with_ranks(readable_config(run.run["config"]), _n_ranks(run)).data.n_shards for run in runs]
     if len(set(samples)) == 1:
         return False
     if len({n_samples / _n_ranks(run) for n_samples, run in zip(samples, runs, strict=True)}) == 1:
         return True
     raise InputError(
-        f"--scaling needs runs whose {N_SAMPLES} is the same (strong scaling) or proportional to the number of ranks "
+        f"--scaling needs runs whose {size} is the same (strong scaling) or proportional to the number of ranks "
         "(weak scaling). Neither is true. Give only the runs of one study."
     )
 

@@ -15,7 +15,7 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 from torch.nn import functional
-from torch.nn.modules.batchnorm import _NormBase
+from torch.nn.modules.batchnorm import _BatchNorm, _NormBase
 
 from goco_mpi.compute.random_streams import Purpose, stream
 from goco_mpi.compute.vectors import Array
@@ -66,6 +66,7 @@ class ModuleModel(ABC):
         self._set_training_mode()
         layers = list(module.modules())
         self._norms = [one for one in layers if isinstance(one, _NormBase) and one.training and one.track_running_stats]
+        self.mixes_rows = any(isinstance(one, _BatchNorm) and one.training for one in layers)
         self._other_buffers = [
             (f"{prefix}.{name}".lstrip("."), layer, name, buffer.clone())
             for prefix, layer in module.named_modules()

@@ -61,6 +61,7 @@ def test_fault_names_its_cause_and_line(tmp_path, where, statement, text, line):
         ((".sum(), len(test)", ".mean()"), "the sum of the scores and the number of rows", SCORE),
         (("out[:] = ", "out += "), "or added to them", GRADIENT),
         (("return weights @ (np", "return np.mean(np"), "a sum with these weights", LOSS),
+        (("return weights @ (np", "return 1e-4 * x @ x + weights @ (np"), "a penalty by weights.sum()", LOSS),
         (("(weights * (0.5", "(weights / weights.sum() * (0.5"), "a sum with these weights", GRADIENT),
         ((".sum(), len(test)", ".sum() * [1, np.nan][len(test) > 50], len(test)"), "is NaN at x0", SCORE),
     ],
@@ -84,6 +85,11 @@ def test_error_in_an_imported_file_names_that_file(tmp_path):
     (tmp_path / "layers_of_net.py").write_text("import json\n\ndef read():\n    json.loads('{')\n")
     own_models.write(tmp_path, "import layers_of_net; layers_of_net.read()")
     assert message(tmp_path).endswith("layers_of_net.py, line 4: json.loads('{')")
+
+
+def test_check_finds_nan_in_any_row(tmp_path):
+    own_models.write(tmp_path, "model.features[77, 1] = np.nan")
+    assert "77" in own_models.goco(tmp_path, "check", "e.toml", code=2).partition("Check the data of row")[2]
 
 
 def test_each_model_gets_the_present_files_beside_it(tmp_path):

@@ -97,6 +97,15 @@ def test_sweep_repeats_only_the_runs_of_an_edited_model(tmp_path):
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("scaling", ["weak", "strong"])
+def test_report_names_the_kind_of_scaling(tmp_path, scaling):
+    own_models.write(tmp_path)
+    (tmp_path / "s.toml").write_text(f'mode = "time"\nscaling = "{scaling}"\nbase = "e.toml"\ngrid.ranks = [2, 4]')
+    goco(tmp_path, "sweep", "s.toml", "--out", "out", "--jobs", 1)
+    assert f"{scaling.capitalize()} scaling" in goco(tmp_path, "report", "out", "--scaling")
+
+
+@pytest.mark.medium
 def test_commands_without_training_answer_for_an_own_model(tmp_path):
     own_models.write(tmp_path)
     checked = goco(tmp_path, "check", "e.toml", "--ranks", 3)

@@ -104,6 +104,11 @@ def test_50_steps_on_one_rank_equal_torch_sgd(tmp_path, user, kind):
     np.testing.assert_allclose(result.x, nn.utils.parameters_to_vector(module.parameters()).detach(), atol=1e-6)
 
 
+def test_batchnorm_refuses_gradients_of_single_shards(tmp_path, user):
+    with pytest.raises(InputError, match="gives BatchNorm other batches"):
+        train(tmp_path / "e.toml", overrides=["method.late_gradients=partial"], out=tmp_path / "out")
+
+
 def mean_measures(model, n_rows):
     total, count = model.score(model.x0, slice(None))
     return model.loss(model.x0, np.arange(n_rows), np.full(n_rows, 1 / n_rows)), total / count

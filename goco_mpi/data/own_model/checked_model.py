@@ -18,8 +18,9 @@ GRADIENT, LOSS, SCORE = "gradient(x, rows, weights, out, seed)", "loss(x, rows, 
 MAX_GROWTH = 1e3
 """Growth of the largest parameter from which a gradient that is not finite counts as a divergence of the run."""
 N_TRIED_ROWS = 16
-LIGHT = 1e-6
-"""Factor on the weights in a trial of whether a model uses them."""
+ROWS_PER_TRIAL = 64
+LIGHT, AWAY_FROM_0 = 1e-12, 0.1
+"""For a trial of whether a model uses its weights: the factor on them, and the parameters if x0 is 0."""
 N_CHECKED = 1 << 12
 """Numbers of each gradient that are checked here. A NaN among the others ends the run as a divergence."""
 
@@ -33,6 +34,8 @@ class CheckedModel:
     targets : ndarray of shape (n_rows,)
         As numbers.
     score_name : str
+    mixes_rows : bool
+        Whether the gradient of a row depends on the others in its batch.
     loss_rows : int
         The number of rows in the recorded loss.
     compared_arrays : list of ndarray
@@ -54,6 +57,7 @@ class CheckedModel:
             arrays = [one for one in getattr(model, "__dict__", {}).values() if isinstance(one, np.ndarray)]
             of_rows = [one for one in arrays if one.shape[:1] == self.targets.shape]
             self.compared_arrays = list(map(np.asarray, getattr(model, "compared_arrays", of_rows)))
+        self.mixes_rows = bool(getattr(model, "mixes_rows", False))
         self.score_name = str(getattr(model, "score_name", "score"))
         loss_rows = getattr(model, "loss_rows", None)
         if not (loss_rows is None or (isinstance(loss_rows, int | np.integer) and loss_rows > 0)):
@@ -89,22 +93,34 @@ class CheckedModel:
             )
         if not math.isfinite(loss := self.loss(self.x0.copy(), rows, weights)):
             raise self._file.fault(f"{LOSS} of the model must be finite at x0. Got {loss}.", self._model.loss)
-        norm, light = np.linalg.norm(out), LIGHT * weights
-        self._gradient(self.x0.copy(), rows, light, out, 0)
-        for call, function, before, after in (
-            (GRADIENT, self._model.gradient, norm, np.linalg.norm(out)),
-            (LOSS, self._model.loss, abs(loss), abs(self.loss(self.x0.copy(), rows, light))),
-        ):
+        self._check_weights(rows, weights)
+        total, _ = self.score(self.x0.copy(), test) or (0.0, 0.0)
+        if math.isnan(total):
+            raise self._file.fault(f"{SCORE} of the model is NaN at x0. Check the test rows.", self._model.score)
+        self.state(self.x0.copy())
+
+    def _check_weights(self, rows: Rows, weights: Array) -> None:
+        """Raise an error if the gradient or the loss do not shrink with the weights. At 0, a penalty would hide."""
+        x, out, sizes = self.x0 if self.x0.any() else self.x0 + AWAY_FROM_0, np.zeros_like(self.x0), []
+        for own in (weights, LIGHT * weights):
+            self._gradient(x.copy(), rows, own, out, 0)
+            sizes.append((np.linalg.norm(out), abs(self.loss(x.copy(), rows, own))))
+        calls = (GRADIENT, self._model.gradient), (LOSS, self._model.loss)
+        for (call, function), before, after in zip(calls, *sizes, strict=True):
             if after > math.sqrt(LIGHT) * before > 0.0:
                 raise self._file.fault(
                     f"{call} of the model must be a sum with these weights, and no mean. It does not shrink with "
                     "them. Multiply each row by its weight, and a penalty by weights.sum().",
                     function,
                 )
-        total, _ = self.score(self.x0.copy(), test) or (0.0, 0.0)
-        if math.isnan(total):
-            raise self._file.fault(f"{SCORE} of the model is NaN at x0. Check the test rows.", self._model.score)
-        self.state(self.x0.copy())
+
+    def try_all_rows(self) -> None:
+        """Compute the gradient of each training row at x0, which takes as long as an epoch."""
+        n_rows, out = len(self.targets), np.zeros_like(self.x0)
+        for rows in np.array_split(np.arange(n_rows), math.ceil(n_rows / ROWS_PER_TRIAL)):
+            weights = np.full(len(rows), 1.0 / len(rows))
+            self._gradient(self.x0.copy(), rows, weights, out, 0)
+            self._check_finite(self.x0, rows, weights, out, 0)
 
     def gradient(self, x: Array, rows: Rows, weights: Array, out: Array, seed: int) -> None:
         """See `OwnModel`. The rounds report a divergence themselves."""

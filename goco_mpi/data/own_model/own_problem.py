@@ -17,6 +17,7 @@ from goco_mpi.data.own_model.checked_model import CheckedModel
 from goco_mpi.data.own_model.model_file import ModelFile
 from goco_mpi.data.own_model.sketches import sketches_of
 from goco_mpi.data.partition import partition
+from goco_mpi.errors import InputError
 from goco_mpi.record.data_identity import DataIdentity
 from goco_mpi.record.outcome import Outcome
 
@@ -50,6 +51,11 @@ class OwnProblem:
     def __init__(self, config: RunConfig, tried_test: slice = slice(None)) -> None:
         data, seed = config.data, config.seed
         self.model = model = CheckedModel(ModelFile(with_checksum(config).model), seed)
+        if model.mixes_rows and config.method.late_gradients == "partial":
+            raise InputError(
+                "method.late_gradients = 'partial' computes each shard alone, which gives BatchNorm other batches and "
+                "can ruin the model. Use 'drop' or 'reuse', or a model without BatchNorm."
+            )
         self.start, self.n_rows = model.x0, len(model.targets)
         self.shards = partition(data.partition_kind, model.targets, data.n_shards, seed, data.concentration)
         self.sizes = [len(rows) for rows in self.shards]
