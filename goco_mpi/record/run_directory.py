@@ -153,9 +153,9 @@ class RunRecord:
 
     @property
     def _score_name(self) -> str:
-        if self.has_own_model:
-            return str(self.run["result"].get("score_name", "score"))
-        return score_name(self.run["config"]["model"]["kind"])
+        if name := self.run["result"].get("score_name"):
+            return str(name)
+        return "score" if self.has_own_model else score_name(self.run["config"]["model"]["kind"])
 
     def _score_number(self, key: str) -> str | None:
         if (score := self.run["result"].get(key)) is None:
