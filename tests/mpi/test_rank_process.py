@@ -41,7 +41,7 @@ def run(mpiexec, tmp_path):
 
 @pytest.fixture
 def uses_descriptor(run):
-    return bool(run("sh", "-c", "echo $PMI_FD").stdout.strip())
+    return bool(run("sh", "-c", "echo $PMI_FD; sleep 0.5").stdout.strip())  # the output of a very short job can be lost
 
 
 def test_a_wrapper_never_splits_the_job(run, uses_descriptor):
