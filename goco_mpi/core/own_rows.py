@@ -76,6 +76,7 @@ class OwnRows(LocalObjective):
     test: slice
     batches: Sequence[Rows] | None = None
     seed: int = 0
+    has_small_blocks = False
 
     def __post_init__(self) -> None:
         self.sizes = [len(rows) for rows in self.shards]

@@ -138,3 +138,17 @@ def test_readers_of_a_run_execute_nothing_that_it_names(tmp_path, run):
     goco(tmp_path, "plan", "out", code=2)
     goco(tmp_path, "watch", "out")
     assert not (tmp_path / "executed").exists()
+
+
+@pytest.mark.medium
+def test_warm_start_of_another_size_is_refused_without_advice_on_tables(tmp_path, run):
+    own_models.write(tmp_path)
+    goco(tmp_path, "simulate", "e.toml", "--ranks", 3, "--out", "small")
+    own_models.write(
+        tmp_path,
+        "model.x0 = np.zeros(5); model.features = model.test = np.ones((400, 5)); model.score = None",
+        replaced=("(len(rows), 4)", "(len(rows), 5)"),
+    )
+    printed = run("--warm-start", "small", code=2)
+    assert "as many parameters as the experiment has: 5. Got 4" in printed
+    assert "table" not in printed

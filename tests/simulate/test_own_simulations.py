@@ -118,3 +118,12 @@ def test_commands_without_training_answer_for_an_own_model(tmp_path):
     (work / "goco.sif").touch()
     script = goco(work, "jobscript", "slurm", "e.toml", "--nodes", 2, "--container", "goco.sif")
     assert re.search(rf"{re.escape(str(tmp_path))}(?!/)", script), script  # the container sees the model's directory
+
+
+@pytest.mark.parametrize(("factor", "late", "n_calls"), [(10, "drop", 1), (25, "reuse", 1), (12, "partial", 4)])
+def test_slow_rank_sends_nothing_while_the_model_computes(tmp_path, factor, late, n_calls):
+    own_models.write(tmp_path)
+    slow = "inject.kind=slow", "inject.ranks=[0]", f"inject.factor={factor}", "inject.work_s=1e-6", "rounds=300"
+    rank = simulate_in_time(experiment(tmp_path, *slow, f"method.late_gradients={late}"), 3).outcome.ranks[0]
+    assert rank["gradients"] == 300 // factor
+    assert rank["rounds"] <= (n_calls + 1) * (rank["gradients"] + 1)  # one exchange after each call, and one at the end

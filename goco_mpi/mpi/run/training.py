@@ -87,7 +87,8 @@ def train_experiment(
         if loading.rows is not None and loading.rows.readers.root:
             earlier_defaults.notify_of_rows(config, loading.rows)
         if warm_start is not None and warm is not None:
-            resume.check_warm_start(loading.readers or session, warm_start, warm, local.n_params)
+            is_table = local.preparation is not None and local.preparation.encoding is not None
+            resume.check_warm_start(loading.readers or session, warm_start, warm, local.n_params, is_table)
         start = loaded.start if warm is None else warm
         facts: dict[str, Any] = {
             "first_params": start if start.any() else warm,

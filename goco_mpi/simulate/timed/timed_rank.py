@@ -36,6 +36,8 @@ class Task:
         Seconds of computation.
     min_duration_s : float
         Shortest time from its beginning to its end, interruptions included.
+    n_blocks : int
+        If not 0, the computation has so many equal blocks, which nothing interrupts.
 
     Examples
     --------
@@ -46,8 +48,10 @@ class Task:
     (17.0, 0.5)
     """
 
-    def __init__(self, began_s: float, compute_s: float, min_duration_s: float) -> None:
+    def __init__(self, began_s: float, compute_s: float, min_duration_s: float, n_blocks: int = 0) -> None:
         self.began_s = began_s
+        self.blocks_left = n_blocks
+        self.block_s = compute_s / max(n_blocks, 1)
         self._compute_s = compute_s
         self._computed_s = 0.0
         self._min_duration_s = min_duration_s
@@ -67,6 +71,11 @@ class Task:
         """Interrupt the computation."""
         self._computed_s = min(self._computed_s + now - self._resumed_s, self._compute_s)
         self._resumed_s = now
+
+    def end_block(self, now: float) -> None:
+        """Note that a block has been computed."""
+        self.blocks_left -= 1
+        self._computed_s, self._resumed_s = self._compute_s - self.blocks_left * self.block_s, now
 
     def part(self, now: float) -> float:
         """Return the finished fraction of a gradient that is being computed, or was paused just now."""
@@ -124,7 +133,8 @@ class SimulatedGradientWork(GradientWork):
             own_s *= task.work * len(task.shards) / self._local.n_shards if task.shards else 1.0
             least_s *= task.work
         self._n_begun += 1
-        self.task = Task(self._clock(), own_s, least_s)
+        n_calls = self._local.n_shards if self._late == "partial" else 1
+        self.task = Task(self._clock(), own_s, least_s, 0 if self._local.has_small_blocks else n_calls)
 
     def piece_s(self, round_: int, work: float) -> float:
         """Return the seconds of one piece of a standby sum, for this ``work`` of all pieces relative to a gradient."""
@@ -150,8 +160,8 @@ class SimulatedGradientWork(GradientWork):
 class TimedRank:
     """Drives the rounds of one simulated rank.
 
-    The rank computes, waits, or is busy with messages, and an event ends each of these. It interrupts its gradient
-    whenever a message arrives, while a real rank checks for messages between two blocks.
+    The rank computes, waits, or is busy with messages, and an event ends each of these. It interrupts a gradient of
+    small blocks whenever a message arrives, while a real rank checks for messages between two of them.
 
     Parameters
     ----------
@@ -237,6 +247,8 @@ class TimedRank:
         if action is None:
             self.done = True
             self._exchange.send_last(self.rounds.round, self.rounds.counts.rounds, diverged=False)
+        elif isinstance(action, Compute) and self._gradients.task.blocks_left:
+            self._at(self._queue.now + self._gradients.task.block_s, Kind.FINISH, partial(self._end_block, action))
         elif isinstance(action, Compute):
             self._compute(action)
         elif isinstance(action, ComputePiece):
@@ -281,6 +293,11 @@ class TimedRank:
         self._at(task.resume(now), Kind.FINISH, partial(self._end_part, action, done=True))
         self._exchange.take_in_pending()
         self._continue()  # the run may have ended, or the neighbours may be ahead
+
+    def _end_block(self, action: Compute) -> None:
+        self._gradients.task.end_block(self._queue.now)
+        self._exchange.take_in_pending()
+        self._end_part(action, late=self._queue.now >= action.until)
 
     def _end_part(self, action: Compute, done: bool = False, late: bool = False) -> None:
         action.done, action.late = done, late

@@ -272,14 +272,14 @@ def _has_seen_test_rows(result: dict[str, Any]) -> bool:
     return bool(result.get("refit", {}).get("saved_model") == ALL_ROWS)
 
 
-def check_warm_start(ranks: Ranks, source: Path, params: Array, n_params: int) -> None:
+def check_warm_start(ranks: Ranks, source: Path, params: Array, n_params: int, is_table: bool) -> None:
     """Raise an `InputError` on every rank if the result of `warm_start` does not have the size of this run."""
     if params.shape != (n_params,):
+        of_tables = " For the table of an earlier release, set data.table_rules." * is_table
         raise ranks.agreed(
             InputError(
                 f"--warm-start needs as many parameters as the experiment has: {n_params}. Got {params.size} in "
-                f"{str(source)!r}. Use a run with the same data and model. For the table of an earlier release, set "
-                "data.table_rules."
+                f"{str(source)!r}. Use a run with the same data and model.{of_tables}"
             )
         )
 
