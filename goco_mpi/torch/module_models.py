@@ -66,7 +66,9 @@ class ModuleModel(ABC):
         self._set_training_mode()
         layers = list(module.modules())
         self._norms = [one for one in layers if isinstance(one, _NormBase) and one.training and one.track_running_stats]
-        self.mixes_rows = any(isinstance(one, _BatchNorm) and one.training for one in layers)
+        self.mixes_rows = any(
+            isinstance(one, _BatchNorm) and (one.training or one.running_mean is None) for one in layers
+        )
         self._other_buffers = [
             (f"{prefix}.{name}".lstrip("."), layer, name, buffer.clone())
             for prefix, layer in module.named_modules()

@@ -13,6 +13,7 @@ from own_models import settings
 
 torch = pytest.importorskip("torch")
 
+from scipy.optimize import approx_fprime  # noqa: E402
 from sklearn.metrics import accuracy_score, log_loss, mean_squared_error, r2_score  # noqa: E402
 from torch import nn  # noqa: E402
 from torch.utils.data import Subset, TensorDataset  # noqa: E402
@@ -109,6 +110,22 @@ def test_batchnorm_refuses_gradients_of_single_shards(tmp_path, user):
         train(tmp_path / "e.toml", overrides=["method.late_gradients=partial"], out=tmp_path / "out")
 
 
+@pytest.mark.parametrize(
+    ("layer", "mixes_rows"),
+    [
+        (lambda: nn.BatchNorm1d(4), True),
+        (lambda: nn.BatchNorm1d(4, track_running_stats=False), True),
+        (lambda: nn.BatchNorm1d(4, track_running_stats=False).eval(), True),
+        (lambda: nn.BatchNorm1d(4).eval(), False),
+        (lambda: nn.LayerNorm(4), False),
+    ],
+)
+def test_only_layers_that_use_other_rows_mix_them(layer, mixes_rows):
+    inputs, module = torch.randn(8, 4), nn.Sequential(layer(), nn.Linear(4, 2))
+    assert torch.allclose(module(inputs)[:3], module(inputs[:3]), atol=1e-5) != mixes_rows
+    assert goco.Classifier(module, TensorDataset(inputs, torch.arange(8) % 2)).mixes_rows == mixes_rows
+
+
 def mean_measures(model, n_rows):
     total, count = model.score(model.x0, slice(None))
     return model.loss(model.x0, np.arange(n_rows), np.full(n_rows, 1 / n_rows)), total / count
@@ -166,6 +183,31 @@ def test_dropout_and_augmentation_follow_the_seed():
     model.loss(model.x0, np.arange(3), np.ones(3))
     assert not np.array_equal(gradient_of(model, seed=1), first)
     np.testing.assert_array_equal(gradient_of(model), first)
+
+
+@pytest.mark.parametrize("decay", [0.0, 0.3])
+def test_gradient_is_that_of_the_weighted_loss(decay):
+    torch.manual_seed(0)
+    dataset = TensorDataset(torch.randn(9, 4), torch.randn(9, 2))
+    model = goco.Regressor(nn.Linear(4, 2).double(), dataset, weight_decay=decay)
+    rows, weights = np.array([7, 2, 3]), np.array([0.5, 2.0, 0.1])
+    model.gradient(model.x0, rows, weights, out := np.empty(10), 0)
+    np.testing.assert_allclose(out, approx_fprime(model.x0, model.loss, 1e-7, rows, weights), atol=1e-5)
+
+
+@pytest.mark.parametrize("changed", ["train", "test", "frozen", "subset"])
+def test_ranks_compare_datasets_and_frozen_parameters(changed):
+    def compared(changed=None):
+        torch.manual_seed(0)
+        train, test = (
+            TensorDataset(torch.full((8, 4), 1.0 + (changed == name)), torch.zeros(8)) for name in ("train", "test")
+        )
+        module = nn.Linear(4, 1)
+        module.bias.requires_grad_(False).add_(changed == "frozen")
+        model = goco.Regressor(module, Subset(train, [0, 1 + (changed == "subset")]), test)
+        return [array.tolist() for array in model.compared_arrays]
+
+    assert compared() == compared() != compared(changed)
 
 
 def test_statistics_of_batchnorm_belong_to_the_evaluated_parameters():
