@@ -24,11 +24,16 @@ def scaled(config: RunConfig, scaling: str | None, n_ranks: int, is_simulated: b
     Raises
     ------
     InputError
-        If the data cannot grow.
+        If the data cannot grow, or the batch of a model of the user would.
     """
     if scaling is None:
         return {}
     if scaling == "strong":
+        if config.model.is_own and config.method.batch_size is not None and config.data.shards is None:
+            raise InputError(
+                "Strong scaling of a model of your own needs data.shards, as each shard has a batch. Set it to a "
+                "multiple of all numbers of ranks."
+            )
         times = {key: value_of(config, key) / n_ranks for key in times_per_rank(is_simulated)}
         return {key: float(f"{seconds:g}") for key, seconds in times.items() if seconds}
     if config.model.is_own:

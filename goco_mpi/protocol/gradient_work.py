@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import astuple, dataclass, field
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -122,18 +123,29 @@ class GradientWork:
         """Yield until this ``part`` of the gradient has lasted long enough. Here gradients have no minimum duration."""
         return iter(())
 
+    def _lasting(self, blocks: Iterator[None], part: float) -> Iterator[None]:
+        """Compute blocks, and fill their time. A large block has no pause in either: its caller adds one after it."""
+        for _ in chain(blocks, self._fill_time(part)):
+            if self._local.has_small_blocks:
+                yield
+
     def _in_one_pass(self) -> Iterator[None]:
-        task = self._task
-        yield from self._drawn.gradient_blocks(self._params, self._vector) if task is None else task.blocks()
-        yield from self._fill_time(1.0 if task is None else task.work)
+        if (task := self._task) is None:
+            yield from self._lasting(self._drawn.gradient_blocks(self._params, self._vector), 1.0)
+        else:
+            yield from self._lasting(task.blocks(), task.work)
+        if not self._local.has_small_blocks:
+            yield
 
     def _shard_by_shard(self) -> Iterator[None]:
         self._vector[:] = 0.0
         for n_done, shard in enumerate(self._order, 1):
-            yield from self._drawn.gradient_blocks(self._params, self._spare, shard)
-            yield from self._fill_time(n_done / self._local.n_shards)
+            blocks = self._drawn.gradient_blocks(self._params, self._spare, shard)
+            yield from self._lasting(blocks, n_done / self._local.n_shards)
             self._vector += self._spare
             self._finished.append(shard)
+            if not self._local.has_small_blocks:
+                yield
         yield from self._fill_time(1.0)
 
     def finish(self) -> FinishedGradient | None:

@@ -21,6 +21,7 @@ from goco_mpi.report.curves import cost_to, is_upper_bound, measure, progress_of
 from goco_mpi.report.scaling_notes import (
     PADDED,
     StudyRun,
+    cut_batches,
     is_padded,
     long_set_ups,
     shared_nodes,
@@ -167,6 +168,8 @@ def read_study(paths: Sequence[Path], gap: float) -> Study:
         notes.append(note)
     if not weak:
         notes += undivided_times(timed)
+    elif runs[0].has_own_model:
+        notes += cut_batches(timed)
     if shared:
         notes += [*shared, *unequal_threads(timed)]
     notes += [*single_copies(timed), *long_set_ups(timed)]

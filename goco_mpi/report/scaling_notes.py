@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from goco_mpi.config.scaling import times_per_rank
+from goco_mpi.record.data_identity import identity_in
 from goco_mpi.record.run_directory import EQUAL_ROWS, RunRecord
 from goco_mpi.report.curves import percent
 
@@ -64,6 +65,20 @@ def undivided_times(runs: Sequence[StudyRun]) -> Iterator[str]:
         yield (
             f"{key} was not divided by the number of ranks, so a gradient over fewer rows took as long. "
             'Set scaling = "strong" in the sweep file, and choose another --out.'
+        )
+
+
+def cut_batches(runs: Sequence[StudyRun]) -> Iterator[str]:
+    """Yield a sentence if a weak study has shards with fewer rows than a batch, on average."""
+    sizes = []
+    for run in runs:
+        keys, data = run.record.experiment, identity_in(run.record.run)
+        if data and data.n_rows < (keys.get("method.batch_size") or 0) * (keys["data.shards"] or 0):
+            sizes.append(run.n_ranks)
+    if sizes:
+        yield (
+            f"From {min(sizes)} ranks on, the shards have fewer rows than method.batch_size. A rank then computes "
+            "less, so that the efficiency is too high. Lower data.shards or the batch."
         )
 
 

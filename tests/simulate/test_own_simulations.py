@@ -10,6 +10,11 @@ import pytest
 from own_models import goco
 
 from goco_mpi import read_config
+from goco_mpi.config.layout import lay_out
+from goco_mpi.config.scaling import scaled
+from goco_mpi.data.own_model.own_problem import OwnProblem
+from goco_mpi.errors import InputError
+from goco_mpi.mpi.run.gossip.driver import TimedGradientWork
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
@@ -100,9 +105,33 @@ def test_sweep_repeats_only_the_runs_of_an_edited_model(tmp_path):
 @pytest.mark.parametrize("scaling", ["weak", "strong"])
 def test_report_names_the_kind_of_scaling(tmp_path, scaling):
     own_models.write(tmp_path)
-    (tmp_path / "s.toml").write_text(f'mode = "time"\nscaling = "{scaling}"\nbase = "e.toml"\ngrid.ranks = [2, 4]')
+    (tmp_path / "s.toml").write_text(f'mode = "time"\nscaling = "{scaling}"\nbase = "e.toml"\ngrid.ranks = [2, 4, 5]')
     goco(tmp_path, "sweep", "s.toml", "--out", "out", "--jobs", 1)
-    assert f"{scaling.capitalize()} scaling" in goco(tmp_path, "report", "out", "--scaling")
+    printed = goco(tmp_path, "report", "out", "--scaling")
+    assert f"{scaling.capitalize()} scaling" in printed
+    assert ("From 5 ranks on, the shards have fewer rows" in printed) == (scaling == "weak")  # 400 rows in 30 shards
+
+
+@pytest.mark.parametrize("n_ranks", [2, 16, 64])
+def test_strong_scaling_of_batches_needs_a_number_of_shards(tmp_path, n_ranks):
+    own_models.write(tmp_path)
+    assert "data.shards" not in scaled(experiment(tmp_path), "strong", n_ranks)
+    (tmp_path / "e.toml").write_text(own_models.EXPERIMENT.replace(", shards = 6", ""))
+    with pytest.raises(InputError, match=r"needs data\.shards"):
+        scaled(experiment(tmp_path), "strong", n_ranks)
+
+
+@pytest.mark.parametrize(("late", "n_pauses", "shards"), [("drop", 1, None), ("partial", 1, 1), ("partial", 3, 3)])
+def test_real_rank_pauses_only_after_each_call_and_its_injected_time(tmp_path, late, n_pauses, shards):
+    own_models.write(tmp_path)
+    layout = lay_out(experiment(tmp_path, "inject.kind=slow", "inject.ranks=[0]", "inject.work_s=0.004"), 3)
+    work = TimedGradientWork(0, OwnProblem(layout.config).local_objective(layout, 0), layout.stragglers, late)
+    work.start(np.zeros(4), 0, 0)
+    assert all(work.compute_block() for _ in range(n_pauses))
+    if shards is None:
+        assert not work.compute_block()
+    else:
+        assert len(work.cut().shards) == shards
 
 
 @pytest.mark.medium
@@ -121,9 +150,10 @@ def test_commands_without_training_answer_for_an_own_model(tmp_path):
 
 
 @pytest.mark.parametrize(("factor", "late", "n_calls"), [(10, "drop", 1), (25, "reuse", 1), (12, "partial", 4)])
-def test_slow_rank_sends_nothing_while_the_model_computes(tmp_path, factor, late, n_calls):
+@pytest.mark.parametrize("work_s", [1e-6, 0.1])
+def test_slow_rank_sends_nothing_while_the_model_computes(tmp_path, factor, late, n_calls, work_s):
     own_models.write(tmp_path)
-    slow = "inject.kind=slow", "inject.ranks=[0]", f"inject.factor={factor}", "inject.work_s=1e-6", "rounds=300"
+    slow = "inject.kind=slow", "inject.ranks=[0]", f"inject.factor={factor}", f"inject.work_s={work_s}", "rounds=300"
     rank = simulate_in_time(experiment(tmp_path, *slow, f"method.late_gradients={late}"), 3).outcome.ranks[0]
     assert rank["gradients"] == 300 // factor
     assert rank["rounds"] <= (n_calls + 1) * (rank["gradients"] + 1)  # one exchange after each call, and one at the end

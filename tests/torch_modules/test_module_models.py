@@ -221,6 +221,23 @@ def test_statistics_of_batchnorm_belong_to_the_evaluated_parameters():
     np.testing.assert_allclose(state["1.running_mean"], first(inputs).mean(dim=0).detach(), rtol=1e-5)
     np.testing.assert_allclose(state["1.running_var"], first(inputs).var(dim=0).detach(), rtol=1e-5)
     assert len(model.x0) == 12
+    model.gradient(2 * model.x0, np.arange(8), np.ones(8), np.empty(12), 0)
+    np.testing.assert_equal(model.state(model.x0), state)
+
+
+def test_parts_of_the_test_rows_add_up_to_all():
+    torch.manual_seed(0)
+    inputs, labels, module = torch.randn(50, 4), torch.arange(50) % 2, nn.Linear(4, 2)
+    is_right = module(inputs).argmax(dim=1) == labels
+    model = goco.Classifier(module, dataset := TensorDataset(inputs, labels), dataset)
+    for part in (slice(0, None, 3), slice(2, None, 3), slice(60, None, 64)):
+        assert model.score(model.x0, part) == (is_right[part].sum(), len(is_right[part]))
+
+
+def test_subset_has_the_listed_targets_of_its_rows():
+    dataset = Noisy()
+    dataset.targets = [row % 2 for row in range(20)]
+    assert goco.Classifier(nn.Linear(4, 2), Subset(dataset, [3, 4, 6])).targets.tolist() == [1, 0, 0]
 
 
 @pytest.mark.parametrize(

@@ -133,8 +133,11 @@ class SimulatedGradientWork(GradientWork):
             own_s *= task.work * len(task.shards) / self._local.n_shards if task.shards else 1.0
             least_s *= task.work
         self._n_begun += 1
-        n_calls = self._local.n_shards if self._late == "partial" else 1
-        self.task = Task(self._clock(), own_s, least_s, 0 if self._local.has_small_blocks else n_calls)
+        if self._local.has_small_blocks:
+            self.task = Task(self._clock(), own_s, least_s)
+        else:
+            n_blocks = self._local.n_shards if self._late == "partial" else 1
+            self.task = Task(self._clock(), max(own_s, least_s), 0.0, n_blocks)
 
     def piece_s(self, round_: int, work: float) -> float:
         """Return the seconds of one piece of a standby sum, for this ``work`` of all pieces relative to a gradient."""
