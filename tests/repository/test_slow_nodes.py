@@ -126,9 +126,9 @@ def test_only_a_job_that_has_waited_in_vain_counts_as_without_a_model(monkeypatc
         return end_s, code
 
     case, setup = CASE._replace(job="run", scenario="frozen", way="waiting"), Setup(("mpiexec",))
-    monkeypatch.setattr("benchmarks.slow_jobs.launch._paced", lambda *_: (30.0, 1))
+    monkeypatch.setattr("benchmarks.slow_jobs.launch.paced", lambda *_: (30.0, 1))
     assert slow_nodes.launch(setup, case, tmp_path) is cases.NO_MODEL
-    monkeypatch.setattr("benchmarks.slow_jobs.launch._paced", saves_and_fails)
+    monkeypatch.setattr("benchmarks.slow_jobs.launch.paced", saves_and_fails)
     with pytest.raises(RunError, match=f"exit code {code}"):
         slow_nodes.launch(setup, case, tmp_path)
 
