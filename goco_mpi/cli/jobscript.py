@@ -120,6 +120,7 @@ def _runs(options: argparse.Namespace, config: RunConfig, out: str) -> tuple[lis
     from goco_mpi.config.layout import lay_out
     from goco_mpi.config.notices import notices
     from goco_mpi.config.reading import read_config
+    from goco_mpi.config.schema import replace
 
     def settings(n_ranks: int) -> tuple[str, ...]:
         return (*options.set, *_scaled_settings(config, options.scaling, n_ranks))
@@ -129,7 +130,8 @@ def _runs(options: argparse.Namespace, config: RunConfig, out: str) -> tuple[lis
 
     sizes, lines = _sizes(options, check)
     runs = [Run(n_ranks, f"{out}/{n_ranks}" if options.scaling else out, settings(n_ranks)) for n_ranks in sizes]
-    return runs, lines + notices(config, sizes[-1], is_real=True)
+    largest = read_config(options.experiment, settings(sizes[-1]), quiet=True)
+    return runs, lines + notices(replace(config, data=largest.data), sizes[-1], is_real=True)
 
 
 def _sizes(options: argparse.Namespace, check: Callable[[int], None]) -> tuple[list[int], list[str]]:

@@ -3,6 +3,7 @@
 import csv
 import json
 import re
+from types import SimpleNamespace
 
 import numpy as np
 import own_models
@@ -15,6 +16,7 @@ from goco_mpi.config.scaling import scaled
 from goco_mpi.data.own_model.own_problem import OwnProblem
 from goco_mpi.errors import InputError
 from goco_mpi.mpi.run.gossip.driver import TimedGradientWork
+from goco_mpi.mpi.run.gossip.gossip_engine import _pause_s
 from goco_mpi.simulate.simulated_rounds import simulate_experiment
 from goco_mpi.simulate.simulated_seconds import simulate_in_time
 
@@ -157,3 +159,13 @@ def test_slow_rank_sends_nothing_while_the_model_computes(tmp_path, factor, late
     rank = simulate_in_time(experiment(tmp_path, *slow, f"method.late_gradients={late}"), 3).outcome.ranks[0]
     assert rank["gradients"] == 300 // factor
     assert rank["rounds"] <= (n_calls + 1) * (rank["gradients"] + 1)  # one exchange after each call, and one at the end
+
+
+@pytest.mark.parametrize("kind", ["slow", "delays"])
+@pytest.mark.parametrize("share_cores", [False, True])
+def test_injected_slowness_keeps_the_allowance_for_pauses(tmp_path, kind, share_cores):
+    own_models.write(tmp_path)
+    session = SimpleNamespace(share_cores=share_cores, ranks_on_node=1, size=3)
+    keys = f"inject.kind={kind}", "inject.probability=0.2", "inject.delay_s=0.1", "inject.work_s=0.01"
+    calm, injected = (_pause_s(session, lay_out(experiment(tmp_path, *own), 3)) for own in ((), keys))
+    assert injected == calm > 0.0

@@ -214,8 +214,12 @@ class GossipEngine(Engine):
 
 
 def _pause_s(session: Session, layout: Layout) -> float:
-    """Return the time for which a healthy rank may not run; 0 if ``[inject]`` states the times and the rates."""
-    if layout.config.inject.kind in ("slow", "delays") and layout.config.inject.makes_late:
+    """Return the time for which a healthy rank may not run; 0 if ``[inject]`` states the times and the rates.
+
+    A model of the user always has that time. Its ranks are silent in a gradient, and would stay out of step.
+    """
+    inject = layout.config.inject
+    if inject.kind in ("slow", "delays") and inject.makes_late and not layout.config.model.is_own:
         return 0.0
     return TIME_SLICES_S if session.share_cores or session.ranks_on_node == session.size else INTERRUPT_S
 
