@@ -139,7 +139,8 @@ def test_a_killed_run_resumes_from_a_checkpoint_by_time(session, out):
         train({**tables, "rounds": 15}, observers=[clock], out=out)
     leave_only(session, out, 1)
     resumed = train(tables, out=out, resume=True)
-    assert resumed_in(out) == 10
+    assert resumed_in(out) == 13
+    assert [row["round"] for row in resumed.history[:2]] == [0, 10]  # the solver was last joined in round 10
     assert loss_in(resumed, 10) == pytest.approx(train({**TABLES, "rounds": 10}).fun, rel=1e-12)
     assert resumed.fun == pytest.approx(train(TABLES).fun, rel=1e-10)
 
