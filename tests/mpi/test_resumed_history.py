@@ -101,6 +101,13 @@ def test_only_evaluated_rows_of_all_shards_are_taken(jobs, result, rounds):
     assert rounds_of(jobs.run(8)) == list(rounds)
 
 
+def test_last_row_of_a_provisional_record_is_not_taken_after_a_crash(jobs):
+    jobs.run(4)
+    jobs.change_record(lambda run: run["result"].update(provisional=True))
+    jobs.crash(8)
+    assert rounds_of(jobs.run(10)) == [0, 1, 2, 3, 8, 9, 10]
+
+
 def test_the_keys_of_the_record_may_change(jobs):
     jobs.run(2, "goco")
     found = jobs.run(4, "goco", record={"every": 1, "rank_loss": True, "optimum": True})

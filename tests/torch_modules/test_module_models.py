@@ -217,7 +217,7 @@ def test_statistics_of_batchnorm_belong_to_the_evaluated_parameters():
     model, first = goco.Classifier(module, TensorDataset(inputs, torch.arange(300) % 2)), copy.deepcopy(module[0])
     for params in (model.x0, 2 * model.x0, model.x0):
         gradient_of(model)
-        state = model.state(params)
+        state = copy.deepcopy(model.state(params))  # its arrays share the memory of the module
     np.testing.assert_allclose(state["1.running_mean"], first(inputs).mean(dim=0).detach(), rtol=1e-5)
     np.testing.assert_allclose(state["1.running_var"], first(inputs).var(dim=0).detach(), rtol=1e-5)
     assert len(model.x0) == 12
