@@ -18,7 +18,7 @@ def run(options: argparse.Namespace) -> int:
     from goco_mpi.record import fit_directory, loop_directory
     from goco_mpi.record.run_directory import read_run
     from goco_mpi.report import (
-        coefficients,
+        effects,
         fit_table,
         loop_table,
         penalty_path,
@@ -100,7 +100,7 @@ def run(options: argparse.Namespace) -> int:
                 f"--reference and --timeline need times, and {str(one.path)!r} was simulated without time. Leave the "
                 "option out."
             )
-    shown = coefficients.shown_of(options.runs[0], options.base) if len(runs) == 1 else None
+    shown = effects.shown_of(options.runs[0], options.base) if len(runs) == 1 else None
     if options.html:
         _write_page(options)
     reports = [run_report.read(path) for path in options.runs]
@@ -115,7 +115,7 @@ def run(options: argparse.Namespace) -> int:
         print(outcome)
         for one in runs:
             penalty_path.print_path(one.path)
-        coefficients.print_shown(shown, runs[0].unfinished)
+        effects.print_shown(shown, runs[0].unfinished)
     if options.timeline:
         timeline.write(runs[0], options.timeline)
         print(f"timeline in {options.timeline}: open it with https://ui.perfetto.dev or chrome://tracing")

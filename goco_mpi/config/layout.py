@@ -212,7 +212,8 @@ class Layout:
         def rows(shard: int) -> WeightedRows:
             return cast("Problem", own[self.placement.holders(shard)[0]].terms).rows(shard)
 
-        problem = Problem(first.objective, rows, self.placement.n_shards, first.intercept, self.config.seed, len(own))
+        arguments = self.placement.n_shards, first.intercept, self.config.seed, len(own)
+        problem = Problem(first.objective, rows, *arguments, preparation=first.preparation)
         return [replace(context, problem=problem) for context in own]
 
     def preconditioning(self, problem: Problem) -> Computation[tuple[FixedPreconditioner, StepSchedule]]:

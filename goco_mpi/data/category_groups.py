@@ -40,7 +40,7 @@ def with_groups(
     is_positive: bool,
     chooses_penalty: bool = False,
 ) -> Preparation:
-    """Return the preparation with the sizes and the groups of the categories, if its model needs them. Collective.
+    """Return the preparation with its categories, and their sizes and groups if its model needs them. Collective.
 
     Parameters
     ----------
@@ -62,8 +62,11 @@ def with_groups(
         lacks = lacking(prepared.category_counts, prepared.labels is None)
         if lacks.any():
             links += over_parts(lambda parts, ranks: list(_of_nested_columns(encoding, lacks, parts, ranks)))
-    fills_bins = encoding.plan.switches.avoids_empty_bins and any(bins.is_feature for bins in encoding.bins)
-    if not (links or fills_bins or (has_errors and encoding.categorical)):
+    if encoding.categorical:
+        are_rows = np.array(True) if unit_weight is None else None
+        prepared = replace(prepared, category_starts=np.array(encoding.starts), sizes_are_rows=are_rows)
+    bins = [(own.start, own.stop) for _, own in encoding.binned() if encoding.plan.switches.avoids_empty_bins]
+    if not (links or bins or (has_errors and encoding.categorical)):
         return prepared
 
     def sizes_of(part: tuple[WeightedRows, Rows]) -> Array:
@@ -79,10 +82,8 @@ def with_groups(
         return ordered_sum(own, encoding.n_features, ranks)
 
     sizes = over_parts(all_sizes)
-    if fills_bins and not sizes[encoding.starts[len(encoding.of_words)] :].all():
-        prepared = replace(prepared, nearest_bins=encoding.stand_ins(sizes))
     groups = _members(links, sizes) if links else None
-    return replace(prepared, category_sizes=sizes, category_groups=groups, category_starts=np.array(encoding.starts))
+    return replace(prepared, category_groups=groups, category_bins=np.array(bins) if bins else None).with_sizes(sizes)
 
 
 def _of_pairs(encoding: Encoding) -> Iterator[Link]:

@@ -106,9 +106,13 @@ class RunSamples(Samples):
         prepared = replace(prepared, first_intercept=self._first_intercept(train, owned, group))
         if self.config.scales_penalty:
             self._scale_penalty(source, train, owned, group)
-        if not self.config.data.standardize:
+        if not self.config.data.standardize or (source.sparse and prepared.encoding is None):  # its scales are others
             parts = [(train, rows) for rows in owned.values()]
-            return replace(prepared, deviations=standardize.sampled_deviations(parts, source.n_features, group.gather))
+            prepared = replace(
+                prepared, deviations=standardize.sampled_deviations(parts, source.n_features, group.gather)
+            )
+        if not self.config.data.standardize:
+            return prepared
         of_all = self.split.n_train, group
         scaling = source.scaling or standardize.measure(train.features, owned, source.n_features, *of_all)
         if source.sparse and not source.keeps_first_scaling:

@@ -149,12 +149,10 @@ class ClassScores(_Sums):
         classes = targets.astype(np.intp)
         right = float(weights[self._model.classes(outputs) == classes].sum())
         if outputs.ndim == 1:
-            losses, scores = np.logaddexp(0.0, np.where(classes, -outputs, outputs)), outputs
+            losses, scores = self._model.loss.losses(outputs, 2.0 * targets - 1.0), outputs
         else:
-            rows, probabilities = np.arange(len(classes)), self._model.probabilities(outputs)
-            # The largest probability never underflows.
-            losses = outputs.max(axis=1) - outputs[rows, classes] - np.log(probabilities.max(axis=1))
-            scores = probabilities[rows, classes]
+            losses = self._model.loss.losses(outputs, targets)
+            scores = self._model.probabilities(outputs)[np.arange(len(classes)), classes]
         loss = float((weights * losses).sum())
         return len(classes), float(weights.sum()), loss, right, Points(classes, scores, weights), offsets
 

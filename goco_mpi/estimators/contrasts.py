@@ -6,7 +6,9 @@ coefficient from a group, and adds it to one that all rows of the group have too
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import numpy as np
@@ -41,12 +43,15 @@ class Contrasts(NamedTuple):
         The standard error, and the two ends of the interval. A base has zeros, and a contrast without an estimate NaN.
     notices : sequence of str
         About bases with too few rows.
+    base_bins : mapping of str to int
+        Of the `changes`: the bin of the base row for each number whose bins only serve its pairs.
     """
 
     table: Array
     bases: list[int]
     uncertainty: Array | None
     notices: Sequence[str] = ()
+    base_bins: Mapping[str, int] = MappingProxyType({})
 
 
 def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str) -> Contrasts:
@@ -57,29 +62,78 @@ def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str
     InputError
         If a name does not fit. The message names the ``option``.
     """
-    coefficients = np.atleast_2d(model.coef_.toarray() if hasattr(model.coef_, "toarray") else model.coef_)
-    table = np.vstack([coefficients.T, np.broadcast_to(model.intercept_, len(coefficients))], dtype=np.float64)
     encoding: Encoding | None = getattr(model, "encoding_", None)
     covariance: Covariance | None = getattr(model, "_covariance", None)
     bases = _named_bases(encoding, named, has_intercept, option) if named else {}
     moves: list[Move] = []
     notices: list[str] = []
     if encoding is not None and covariance is not None:
-        first, usual = _usual_bases(encoding, covariance)
-        replaced = {first[place]: base for place, base in usual.items() if base != first[place] and place not in bases}
-        bases = usual | bases
-        notices += _notices(encoding, covariance.category_sizes, replaced, bases)
+        bases, notices = _bases_with_errors(encoding, covariance, bases)
         moves += _moves_of_pairs(encoding, bases)
     if encoding is not None and bases:
         columns = list(map(slice, encoding.starts, encoding.starts[1:]))
         if not has_intercept:  # the first column takes its place
             del bases[0]
         moves += [(columns[place], base, INTERCEPT if has_intercept else columns[0]) for place, base in bases.items()]
-    applied = slice(None) if encoding is None else np.append(encoding.stand_ins(), INTERCEPT)
-    table = _moved(table[applied], moves)[applied]
-    if covariance is None:
+    return _mapped(model, partial(_moved, moves=moves), bases, notices)
+
+
+def changes(model: Any, named: Sequence[str], merits: Array) -> Contrasts:
+    """Return by how much the outputs of a row with all bases change with each feature. The intercept has its outputs.
+
+    Unlike the `contrasts`, these also hold for combinations that training has not seen. A combination has what it adds
+    to the changes of its two columns. Without errors, a column has the base with the highest of the ``merits``.
+
+    Raises
+    ------
+    InputError
+        If a name does not fit.
+    """
+    encoding: Encoding | None = getattr(model, "encoding_", None)
+    bases, notices = _named_bases(encoding, named, True, "--base") if named else {}, list[str]()
+    if encoding is None:
+        return _mapped(model, np.asarray, bases, notices)
+    starts, places = encoding.starts, {column.name: place for place, column in enumerate(encoding.categorical)}
+    for name, position in _parts_of_bases(encoding, bases).items():
+        if name in places:
+            bases.setdefault(places[name], starts[places[name]] + position)
+    if (covariance := getattr(model, "_covariance", None)) is not None:
+        bases, notices = _bases_with_errors(encoding, covariance, bases)
+
+    positions, stand_ins = _parts_of_bases(encoding, bases), encoding.stand_ins()
+    for name, place in list(places.items())[: len(places) - len(encoding.pairs)]:
+        start, stop = starts[place : place + 2]
+        bases[place] = int(stand_ins[bases.get(place, start + merits[start:stop].argmax())])
+        positions[name] = bases[place] - start
+    for pair in encoding.pairs:
+        for name, parts in zip(pair.names, pair.parts(), strict=True):
+            positions.setdefault(name, int(np.bincount(parts, minlength=1).argmax()))
+        bases.pop(places[pair.name], None)
+        if not pair.n_hashes and (cell := int(pair.positions(*map(positions.get, pair.names)))) >= 0:
+            bases[places[pair.name]] = starts[places[pair.name]] + cell
+    found = _mapped(model, partial(_from_base_row, encoding, positions), bases, notices)
+    return found._replace(base_bins={name: position for name, position in positions.items() if name not in places})
+
+
+def _parts_of_bases(encoding: Encoding, bases: dict[int, int]) -> dict[str, int]:
+    """Return the positions of the two categories of each pair that has a base."""
+    found = dict[str, int]()
+    for place, pair in enumerate(encoding.pairs, len(encoding.categorical) - len(encoding.pairs)):
+        if place in bases and not pair.n_hashes:
+            cell = bases[place] - encoding.starts[place]
+            found |= {name: int(parts[cell]) for name, parts in zip(pair.names, pair.parts(), strict=True)}
+    return found
+
+
+def _mapped(model: Any, move: Callable[[Array], Array], bases: dict[int, int], notices: list[str]) -> Contrasts:
+    """Return the result of a linear map, which may overwrite the table of coefficients that it gets."""
+    coefficients = np.atleast_2d(model.coef_.toarray() if hasattr(model.coef_, "toarray") else model.coef_)
+    table = np.vstack([coefficients.T, np.broadcast_to(model.intercept_, len(coefficients))], dtype=np.float64)
+    applied = np.append(model.encoding_.stand_ins(), INTERCEPT) if hasattr(model, "encoding_") else slice(None)
+    table = move(table[applied])[applied]
+    if (covariance := getattr(model, "_covariance", None)) is None:
         return Contrasts(table, [*bases.values()], None)
-    errors = covariance.mapped(_moved(np.eye(len(table)), moves)).errors()
+    errors = covariance.mapped(move(np.eye(len(table)))).errors()
     margins = covariance.quantile() * errors
     uncertainty = np.column_stack([errors, table[:, 0] - margins, table[:, 0] + margins])
     return Contrasts(table, [*bases.values()], uncertainty, notices)
@@ -88,7 +142,7 @@ def contrasts(model: Any, named: Sequence[str], has_intercept: bool, option: str
 def columns_of(model: Any, named: Sequence[str]) -> dict[str, NDArray[Any]]:
     """Return the `contrasts` of a model with errors as named columns, which begin with the intercept."""
     has_intercept = bool(model._covariance.sizes[INTERCEPT])
-    table, _, uncertainty, notices = contrasts(model, named, has_intercept, "base")
+    table, _, uncertainty, notices, _ = contrasts(model, named, has_intercept, "base")
     for notice in notices:
         notify(notice)
     names = getattr(model, "feature_names_in_", [f"feature {place}" for place in range(len(table) - 1)])
@@ -111,6 +165,15 @@ def _named_bases(encoding: Encoding | None, named: Sequence[str], has_intercept:
             raise InputError(f"{option} {rule}. Got {name!r}.")
         found[int(places[0])] = int(features[0])
     return found
+
+
+def _bases_with_errors(
+    encoding: Encoding, covariance: Covariance, named: dict[int, int]
+) -> tuple[dict[int, int], list[str]]:
+    """Return the bases of a model with standard errors, and the notices about them."""
+    first, usual = _usual_bases(encoding, covariance)
+    replaced = {first[place]: base for place, base in usual.items() if base != first[place] and place not in named}
+    return usual | named, list(_notices(encoding, covariance.category_sizes, replaced, usual | named))
 
 
 def _usual_bases(encoding: Encoding, covariance: Covariance) -> tuple[dict[int, int], dict[int, int]]:
@@ -181,4 +244,26 @@ def _moved(table: Array, moves: Sequence[Move]) -> Array:
         level = table[base].copy()
         table[group] -= level
         table[receivers] += level
+    return table
+
+
+def _from_base_row(encoding: Encoding, positions: Mapping[str, int], table: Array) -> Array:
+    """Return the table of `changes`. The features of a hashed pair have no meaning in it."""
+    blocks = np.split(table, encoding.starts)[1:-1]
+    columns = dict(zip((column.name for column in encoding.categorical), blocks, strict=True))
+    for pair in encoding.pairs:
+        cells, base = columns.pop(pair.name), [positions[name] for name in pair.names]
+        known = np.pad(cells, ((0, 1), (0, 0)))  # a new combination has the position -1, and adds nothing
+        level = known[pair.positions(*base)]
+        table[INTERCEPT] += level
+        cells -= level
+        for side, name in enumerate(pair.names):
+            if name in columns:
+                values = [np.arange(len(columns[name])) if one == side else base[one] for one in (0, 1)]
+                change = known[pair.positions(*values)] - level
+                columns[name] += change
+                cells -= 0.0 if pair.n_hashes else change[pair.parts()[side]]
+    for name, own in columns.items():
+        table[INTERCEPT] += own[positions[name]]
+        own -= own[positions[name]].copy()
     return table

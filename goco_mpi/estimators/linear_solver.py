@@ -147,7 +147,8 @@ def problems_of(data: FitInput, intercept: bool) -> Callable[[int, LinearLoss], 
     def problem(target: int, loss: LinearLoss) -> Problem:
         objective, pieces = loss.objective(data.n_features, intercept), cache(partial(rows, target))
         n_ranks = holders.n_ranks
-        return Problem(objective, pieces, holders.n_pieces, intercept, n_ranks=n_ranks, copies_may_differ=n_ranks > 1)
+        options: dict[str, Any] = {"copies_may_differ": n_ranks > 1, "preparation": data.preparation}
+        return Problem(objective, pieces, holders.n_pieces, intercept, n_ranks=n_ranks, **options)
 
     return problem
 

@@ -77,7 +77,6 @@ class TrainedModel:
     preparation : Preparation
     has_intercept : bool
     loss : Objective
-        The loss of a regression; for classes the logistic one.
     labels : list of str
         The classes as the training data wrote them; none for a regression.
     doubts : sequence of str
@@ -189,7 +188,8 @@ def read_model(directory: Path) -> TrainedModel:
         )
     spellings = dict(model.encoding_.spellings) if hasattr(model, "encoding_") else {}
     labels = [spellings.get(label, str(label)) for label in model.classes_.tolist()]
-    return TrainedModel(model, preparation, intercept, objectives.Logistic(1, 0.0), labels, doubts, lacks_latest)
+    loss = objectives.Softmax(1, 0.0, len(labels)) if len(labels) > 2 else objectives.Logistic(1, 0.0)
+    return TrainedModel(model, preparation, intercept, loss, labels, doubts, lacks_latest)
 
 
 def read_preparation(directory: Path) -> Preparation:

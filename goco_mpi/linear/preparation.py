@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
@@ -32,10 +32,16 @@ class Preparation:
         ``'offset'``, ``'exposure'`` or both, if a fit got them as numbers. ``encoding`` names those that were columns.
     warning : ndarray of str, shape (), or None
         Names the values whose rows have no events, or lack a class, if the penalty is too weak for them.
-    category_counts, category_starts : ndarray or None
-        If such a value is a category: the rows of each feature by outcome, and the first feature of each column.
+    category_starts : ndarray or None
+        For a table with categories: the first feature of each categorical column, and the end of the last one.
+    category_counts : ndarray or None
+        If a value of the ``warning`` is a category: the rows of each feature by outcome.
     category_sizes : ndarray of shape (n_features,), or None
-        With standard errors, bins or groups: the training rows of each category. It comes with ``category_starts``.
+        With standard errors, bins or groups: the training rows of each category.
+    sizes_are_rows : ndarray of bool, shape (), or None
+        True if each row counts once in these sizes, instead of with its weight.
+    category_bins : ndarray of shape (n_columns, 2), or None
+        For each column of bins: its first feature, and the end of those that are no gap.
     category_groups : ndarray or None
         For pairs, and for nested columns with such a value: the groups of `goco_mpi.linear.inner_columns`.
     nearest_bins : ndarray of shape (n_features,), or None
@@ -43,7 +49,7 @@ class Preparation:
     first_intercept : ndarray of shape (), or None
         With offsets, for methods that only take gradient steps. Their step size follows from the curvature there.
     deviations : ndarray of shape (n_features,) or None
-        Estimates of the standard deviations of features that were not scaled. Only a report uses them.
+        Estimates of the standard deviations of the features, unless ``scale`` has them. Only a report uses them.
     covariance : ndarray of shape (), or None
         With standard errors: the fields of the `goco_mpi.linear.covariance.Covariance` of `final_table`.
     """
@@ -64,6 +70,22 @@ class Preparation:
     category_sizes: NDArray[np.float64] | None = None
     category_groups: NDArray[np.int32] | None = None
     nearest_bins: NDArray[np.intp] | None = None
+    category_bins: NDArray[np.int64] | None = None
+    sizes_are_rows: NDArray[np.bool_] | None = None
+
+    def with_sizes(self, sizes: NDArray[np.float64]) -> Preparation:
+        """Return the preparation for so many training rows of each category. One without rows is in no group."""
+        features, groups = np.arange(len(sizes)), self.category_groups
+        nearest = features.copy()
+        for own in (slice(*ends) for ends in (() if self.category_bins is None else self.category_bins)):
+            if sizes[own].any():
+                nearest[own] = own.start + nearest_filled(sizes[own] > 0.0)
+        return replace(
+            self,
+            category_sizes=sizes,
+            category_groups=None if groups is None else groups[:, sizes[groups[2]] > 0.0],
+            nearest_bins=None if np.array_equal(nearest, features) else nearest,
+        )
 
     def first_params(self, n_params: int) -> NDArray[np.float64]:
         """Return the parameters at which a run begins."""
@@ -101,7 +123,8 @@ class Preparation:
 
     def final_params(self, params: NDArray[np.float64], n_outputs: int) -> NDArray[np.float64]:
         """Return the parameters of `final_table` for scaled rows, such as the test rows."""
-        if self.category_starts is None:
+        moves = self.category_counts, self.category_groups, self.nearest_bins
+        if self.category_starts is None or all(one is None for one in moves):
             return params
         given = params.reshape(-1, n_outputs)
         table = self.final_table(given, intercept=len(given) > self.category_starts[-1])
@@ -109,3 +132,15 @@ class Preparation:
             table[-1] += self.shift @ table[:-1]
             table[:-1] *= self.scale[:, None]
         return table[: len(given)].reshape(-1)
+
+
+def nearest_filled(has_rows: NDArray[np.bool_]) -> NDArray[np.intp]:
+    """Return for each bin the nearest one with rows, and of two the lower one.
+
+    Examples
+    --------
+    >>> nearest_filled(np.array([False, True, False, True])).tolist()
+    [1, 1, 1, 3]
+    """
+    filled = np.flatnonzero(has_rows)
+    return filled[np.searchsorted((filled[:-1] + filled[1:]) / 2, np.arange(len(has_rows)))]

@@ -25,6 +25,7 @@ from goco_mpi.linear.objectives import LeastSquares, Objective, WeightedRows
 from goco_mpi.linear.objectives.gram import row_norms
 from goco_mpi.linear.objectives.passes import GradientPass, moments
 from goco_mpi.linear.one_hot import MAX_TAG, Ranges, ranges_with_all_rows
+from goco_mpi.linear.preparation import Preparation
 from goco_mpi.linear.scores import offset_sums, typical_offset
 from goco_mpi.pieces.column_terms import ColumnSet, ColumnTerm, taken
 from goco_mpi.pieces.slices import WHOLE, Slices
@@ -225,6 +226,8 @@ class Problem:
         Number of the ranks that share the work of a sum.
     copies_may_differ : bool
         Whether each holder of a piece has made its own copy, with its own rounding errors.
+    preparation : Preparation, optional
+        That of the rows, for `goco_mpi.linear.scored_model`. Solvers before version 6 scored without it.
 
     Attributes
     ----------
@@ -252,9 +255,11 @@ class Problem:
         seed: int = 0,
         n_ranks: int = 1,
         copies_may_differ: bool = False,
+        preparation: Preparation | None = None,
     ) -> None:
         self.objective, self.n_pieces, self.intercept, self.n_ranks = objective, n_pieces, intercept, n_ranks
         self.rows, self._seed, self.copies_may_differ = rows, seed, copies_may_differ
+        self.preparation = preparation
         self._pieces: dict[tuple[int, float], Piece] = {}
         self._scan = _Scan()  # which the copies of this problem share
 

@@ -28,6 +28,7 @@ from goco_mpi.linear.paths.folds import SpreadFolds
 from goco_mpi.linear.paths.plan import MANY_ROWS, PathPlan, PathScores
 from goco_mpi.linear.paths.search import PathState
 from goco_mpi.linear.problem import MAX_WHOLE, Problem, measure_columns
+from goco_mpi.linear.scored_model import scored_params
 from goco_mpi.linear.solvers.solver import minimize
 from goco_mpi.linear.solvers.start import Start
 from goco_mpi.linear.solvers.state import InterimResult, Solution, SolverState, Watch, WithFit
@@ -190,7 +191,8 @@ def score_and_refit(
         solution, chosen = yield from _fit_training_rows(training, plan, held_out, state.fit, of_score, of_fit)
         loss, weight = state.fit.loss(), 1.0 if refit.is_per_weight else held_out.share
         params, training_loss = yield from agreed((solution.params, None if loss is None else loss / weight))
-        test = yield from held_out.scores(problem, params)
+        model = yield from scored_params(_penalised(training, plan, chosen), params)
+        test = yield from held_out.scores(problem, model)
         state = replace(state, test=test, training_loss=training_loss, chosen=chosen)
         state = yield from _with_last_fit(_penalised(problem, plan, chosen), state, params)
         yield Reached(watch.observe(state))

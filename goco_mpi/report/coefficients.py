@@ -10,35 +10,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from goco_mpi.errors import InputError, shell_word
 from goco_mpi.estimators.contrasts import UNCERTAINTY, contrasts
 from goco_mpi.linear.without_events import lacking
 from goco_mpi.record.fit_directory import is_fit
-from goco_mpi.record.run_directory import PREPARATION, read_run
-from goco_mpi.report.console import print_table, printable
 
-MAX_SHOWN = 25
-"""Rows of a table for people."""
-MAX_SIDE_BY_SIDE = 6
-"""Classes that get a column each in that table."""
 ROWS_PER_PART = 1 << 16
-LARGE_DISPERSION = 1.5
-"""Dispersion of counts from which a report doubts classical errors. The true ones are then over a fifth larger."""
-
-
-@dataclass(frozen=True)
-class Shown:
-    """A short table of coefficients with the sentences that explain it. The first ``n_texts`` columns hold names.
-
-    ``effects`` has the largest ones for a figure: a name, and the effect with the ends of its interval, if it has one.
-    """
-
-    titles: list[str]
-    rows: list[list[str]]
-    n_texts: int
-    notes: list[str]
-    effects: Sequence[tuple[str, list[float]]] = ()
-    target: str | None = None
 
 
 @dataclass(frozen=True, eq=False)
@@ -57,15 +33,15 @@ class Coefficients:
     output_title : {'class', 'target'}
     has_intercept : bool
     is_category : ndarray of bool, shape (n_rows,)
-    deviations : ndarray of shape (n_rows,) or None
-        The scale of each feature in training, if it is stored.
+    deviations : ndarray of shape (n_features,) or None
+        The standard deviation of each feature in training, if it is stored.
     if_missing : ndarray of shape (n_rows,)
         The value of each feature in a row that has a gap in its column. NaN if the model accepts no gaps.
-    has_estimate : ndarray of bool, shape (n_rows,)
-        False for a category without events, and after `relative_to` for any contrast without an error.
+    lacks_outcome : ndarray of bool, shape (n_features,)
+        True for a category without events, or without a class, whose coefficient has no optimum.
     notes : list of str
-    bases : tuple of str
-        The categories that `relative_to` has set to 0.
+    labels : list of str
+        The classes; none for a regression.
     ratio_title : {'odds ratio', 'factor', ''}
         The meaning of the exponential of a coefficient, if it has one.
     uncertainty : ndarray of shape (n_rows, 3) or None
@@ -88,9 +64,9 @@ class Coefficients:
     is_category: NDArray[np.bool_]
     deviations: NDArray[np.float64] | None
     if_missing: NDArray[np.float64]
-    has_estimate: NDArray[np.bool_]
+    lacks_outcome: NDArray[np.bool_]
     notes: list[str]
-    bases: tuple[str, ...] = ()
+    labels: list[str]
     ratio_title: str = ""
     uncertainty: NDArray[np.float64] | None = None
     notices: Sequence[str] = ()
@@ -102,12 +78,9 @@ class Coefficients:
         With standard errors, the other columns get a base too.
         """
         found = contrasts(self.model, bases, self.has_intercept, "--base")
-        first = int(self.has_intercept)
-        order, chosen = np.arange(-first, len(found.table) - 1), self.names[first:][found.bases]
-        moved = replace(self, table=found.table[order], bases=tuple(chosen), notices=found.notices)
-        if found.uncertainty is None:
-            return moved
-        return replace(moved, uncertainty=found.uncertainty[order], has_estimate=~np.isnan(found.uncertainty[order, 0]))
+        order = np.arange(-self.has_intercept, len(found.table) - 1)
+        uncertainty = None if found.uncertainty is None else found.uncertainty[order]
+        return replace(self, table=found.table[order], uncertainty=uncertainty, notices=found.notices)
 
     @property
     def titles(self) -> list[str]:
@@ -125,122 +98,6 @@ class Coefficients:
             texts += [outputs[output]] if self.outputs else []
             errors = () if self.uncertainty is None else np.ma.masked_invalid(self.uncertainty[rows].T)
             yield [*texts, self.table[rows, output], *errors, self.if_missing[rows]]
-
-    def shown(self) -> Shown:
-        """Return all coefficients if they are few, and otherwise those with the largest effects."""
-        table, first = self.table, int(self.has_intercept)
-        notes = [*self.doubts, *self.notes, *self._references(), *self.notices]
-        sizes = self._sizes()
-        if table.shape[1] <= MAX_SIDE_BY_SIDE:
-            largest = [(row, sizes[row].argmax()) for row in _largest(sizes.max(axis=1))]
-            is_short = len(table) - first <= MAX_SHOWN
-            listed = list(enumerate(sizes.argmax(axis=1))) if is_short else [(0, 0)] * first + largest
-            rows = [[printable(self.names[row]), *self._numbers(row)] for row, _ in listed]
-            titles, n_texts = ["name", *(map(printable, self.outputs or ["coefficient"]))], 1
-        else:
-            listed = largest = [divmod(place, table.shape[1]) for place in _largest(sizes.ravel())]
-            rows = [[printable(self.names[i]), printable(self.outputs[k]), self._numbers(i)[k]] for i, k in listed]
-            titles, n_texts = ["name", self.output_title, "coefficient"], 2
-        n_shown = len(rows) * (len(titles) - n_texts)
-        titles += self._cells(0, 0).keys()
-        for cells, (row, output) in zip(rows, listed, strict=True):
-            cells += self._cells(row, output).values()
-        if self.uncertainty is not None:
-            notes += self._about_errors()
-        elif n_zeros := np.count_nonzero(table[first:] == 0.0):
-            notes.append(f"Exactly 0: {n_zeros:,} of {table[first:].size:,} coefficients.")
-        if n_empty := np.count_nonzero(~self.has_estimate):
-            notes.append(
-                f"Without an estimate: {n_empty} of {len(table)} coefficients. Their values lack rows or events, or "
-                "their columns follow from others."
-            )
-        order, effects = "in absolute value, with numbers before categories. A new fit ranks them by their effect", []
-        if self.deviations is not None:
-            order, effects = "effects", [self._effect(*place, self.deviations) for place in largest]
-            which = "largest coefficient of a row" if self.outputs and n_texts == 1 else "coefficient"
-            notes.append(f"The effect is the {which} times the standard deviation of its feature.")
-        if n_shown < table.size:
-            notes.append(
-                f"These are the largest {order}. For all {table.size:,} numbers: "
-                f"goco report {shell_word(self.directory)} --coefficients FILE.csv"
-            )
-        target = self.model.encoding_.target if hasattr(self.model, "encoding_") else None
-        return Shown(titles, rows, n_texts, notes, effects, target)
-
-    def _sizes(self) -> NDArray[np.float64]:
-        """Return the numbers by which the coefficients are ranked; 0 for the intercept, and without an estimate."""
-        sizes = np.abs(self.table)
-        sizes[: int(self.has_intercept)] = 0.0
-        sizes[~self.has_estimate] = 0.0
-        if self.deviations is not None:
-            sizes *= np.maximum(self.deviations[:, None], 1e-150)  # a sample may have missed a rare feature
-        elif self.is_category.any():
-            sizes += sizes.max() * (sizes > 0.0) * ~self.is_category[:, None]
-        return sizes
-
-    def _numbers(self, row: int) -> list[str]:
-        return [_number(one, 6) if self.has_estimate[row] else "no estimate" for one in self.table[row]]
-
-    def _cells(self, row: int, output: int) -> dict[str, str]:
-        """Return the cells behind a coefficient by their titles. A class is compared with the farthest other one."""
-        coefficient, cells = self.table[row, output], {}
-        is_intercept = self.has_intercept and row == 0
-        if self.uncertainty is not None:
-            cells["error"] = _number(self.uncertainty[row, 0])
-        if self.outputs and self.output_title == "class":
-            farthest = np.argsort(-np.abs(self.table[row] - coefficient), kind="stable")
-            other = farthest[farthest != output][0]
-            cells[self.ratio_title] = _ratio(coefficient - self.table[row, other])
-            cells["classes"] = f"{printable(self.outputs[output])} : {printable(self.outputs[other])}"
-        elif self.ratio_title:
-            cells[self.ratio_title] = _ratio(coefficient)
-        if self.uncertainty is not None:
-            cells["95 % from"], cells["to"] = map(_ratio if self.ratio_title else _number, self.uncertainty[row, 1:])
-        if self.deviations is not None:
-            cells["effect"] = "" if is_intercept else _number(coefficient * self.deviations[row], 3)
-        is_empty = not self.has_estimate[row] or (is_intercept and self.uncertainty is None)
-        return dict.fromkeys(cells, "") if is_empty else cells
-
-    def _effect(self, row: int, output: int, deviations: NDArray[np.float64]) -> tuple[str, list[float]]:
-        name = f"{self.names[row]} ({self.outputs[output]})" if self.outputs else self.names[row]
-        ends = () if self.uncertainty is None else self.uncertainty[row, 1:]
-        return printable(name), [float(one * deviations[row]) for one in (self.table[row, output], *ends)]
-
-    def _about_errors(self) -> list[str]:
-        covariance, subject = self.model._covariance, self.ratio_title or "coefficient"
-        notes = [
-            f"The standard errors are {covariance.kind}, from {covariance.n_observations:,.0f} observations. The "
-            f"interval is that of the {subject}."
-        ]
-        if not is_fit(self.directory) and read_run(self.directory).run["config"]["data"].get("groups"):
-            notes.append("The errors ignore data.groups, and may be far too small if the rows of a group are alike.")
-        if (found := covariance.dispersion) is not None and found > LARGE_DISPERSION:
-            notes.append(f"The errors assume a dispersion of 1, but the counts have {found:.1f}. Use robust errors.")
-        return notes
-
-    def _references(self) -> list[str]:
-        """Return what the coefficients of categories are relative to."""
-        based = [column for base in self.bases for column in self.columns[self.names == base]]
-        notes = [f"The other categories of their columns are relative to {', '.join(map(printable, self.bases))}."]
-        notes *= bool(self.bases)
-        if self.uncertainty is None and set(self.columns[self.is_category]) - set(based):
-            notes.append(
-                f"{'Further columns have' if self.bases else 'Columns of words have'} no base category: only the "
-                "differences within a column have a meaning. To choose one, add --base COLUMN=VALUE."
-            )
-        return notes
-
-
-def shown_of(directory: Path, bases: Sequence[str] = ()) -> Shown | None:
-    """Return the table of a run or a fit for a report: None without a built-in model, and a note if it is damaged."""
-    if not bases and not (directory / PREPARATION).exists():
-        return None
-    try:
-        return read(directory).relative_to(bases).shown()
-    except InputError as error:
-        if bases:
-            raise
-        return Shown([], [], 0, [f"The coefficients cannot be read: {error}"])
 
 
 def read(directory: Path) -> Coefficients:
@@ -280,11 +137,9 @@ def read(directory: Path) -> Coefficients:
         columns, values, n_numbers = names, [""] * n_features, n_features
         if_missing = np.full(n_features, np.nan)
     outputs = trained.labels or [str(number) for number in range(table.shape[1])]
-    deviations = prepared.deviations if prepared.scale is None else prepared.scale
-    has_estimate = np.ones(len(table), np.bool_)
+    lacks = np.zeros(n_features, np.bool_)
     if prepared.category_counts is not None:
-        lacks = lacking(prepared.category_counts[n_numbers:], is_regression=not trained.labels)
-        has_estimate[first + n_numbers :] = ~lacks.any(axis=1)
+        lacks[n_numbers:] = lacking(prepared.category_counts[n_numbers:], is_regression=not trained.labels).any(axis=1)
     return Coefficients(
         directory,
         model,
@@ -296,10 +151,11 @@ def read(directory: Path) -> Coefficients:
         output_title="class" if trained.labels else "target",
         has_intercept=bool(first),
         is_category=np.arange(len(table)) >= first + n_numbers,
-        deviations=None if deviations is None else np.append(np.ones(first), deviations),
+        deviations=prepared.scale if prepared.deviations is None else prepared.deviations,
         if_missing=np.append(np.ones(first), if_missing),
-        has_estimate=has_estimate,
+        lacks_outcome=lacks,
         notes=notes,
+        labels=trained.labels,
         ratio_title="odds ratio" if trained.labels else "factor" if trained.loss.has_log_link else "",
         doubts=trained.doubts,
     )
@@ -339,35 +195,3 @@ def _meaning(labels: list[str], has_log_link: bool) -> str:
     if has_log_link:
         return f"{start} the logarithm of the prediction per unit of the data: 0.1 is a factor of 1.105."
     return f"{start} the prediction per unit of the data."
-
-
-def _largest(sizes: NDArray[np.float64]) -> NDArray[np.intp]:
-    """Return the places of the largest sizes above 0, in descending order; of those with 7 equal digits the first."""
-    n_hidden = max(len(sizes) - MAX_SHOWN, 0)
-    places = np.flatnonzero(sizes > (1.0 - 1e-6) * np.partition(sizes, n_hidden)[n_hidden])
-    digits, exponents = np.frexp(sizes[places])
-    return places[np.argsort(-np.ldexp(digits.astype(np.float32).astype(float), exponents), kind="stable")[:MAX_SHOWN]]
-
-
-def _number(value: float, n_digits: int = 4) -> str:
-    return f"{value + 0.0:.{n_digits}g}"
-
-
-def _ratio(logarithm: float) -> str:
-    """Return the exponential with enough digits to tell it from 1.
-
-    Examples
-    --------
-    >>> _ratio(0.1), _ratio(1.6e-6), _ratio(0.0), _ratio(1e4)
-    ('1.105', '1.0000016', '1', 'inf')
-    """
-    n_digits = 2 - int(np.floor(np.log10(abs(logarithm)))) if 1e-12 < abs(logarithm) < 0.01 else 4
-    with np.errstate(over="ignore"):
-        return _number(np.exp(logarithm), n_digits)
-
-
-def print_shown(shown: Shown | None, said: str = "") -> None:
-    """Print a table of coefficients, if there is one, and those of its notes that were not ``said`` before."""
-    if shown is not None:
-        print_table(shown.titles, shown.rows, shown.n_texts)
-        print(*(note for note in shown.notes if note not in said), sep="\n")

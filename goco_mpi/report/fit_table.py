@@ -10,7 +10,7 @@ from goco_mpi.record import fit_directory
 from goco_mpi.record.fit_directory import FitRecord, RankWork
 from goco_mpi.record.host_shares import SHARE_TITLES, share_cells
 from goco_mpi.record.slow_ranks import MIN_SLOWNESS_BY_CHANCE
-from goco_mpi.report import coefficients, penalty_path
+from goco_mpi.report import effects, penalty_path
 from goco_mpi.report.console import print_table, printable
 
 MAX_ITERATION_ROWS = 12
@@ -23,17 +23,17 @@ Table = tuple[Sequence[str], Sequence[Sequence[object]]]
 def print_fit(out: Path, bases: Sequence[str] = ()) -> None:
     """Print the state of a fit, the loss of some iterations, the work of each rank, and the coefficients."""
     fit = fit_directory.read(out)
-    shown = coefficients.shown_of(out, bases)
+    shown = effects.shown_of(out, bases)
     print(f"{out.resolve().name}: {description(fit, shown)}")
     print_table(*iterations(fit))
     print_table(*work(fit))
     if slow := slow_ranks(fit):
         print(slow)
     penalty_path.print_path(out)
-    coefficients.print_shown(shown)
+    effects.print_shown(shown)
 
 
-def description(fit: FitRecord, shown: coefficients.Shown | None) -> str:
+def description(fit: FitRecord, shown: effects.Shown | None) -> str:
     """Return the state of a fit in words."""
     state = "has not ended" if not fit.ranks else "ended with a warning" if fit.warnings else "converged"
     target = f" of {printable(repr(shown.target))}" if shown and shown.target else ""

@@ -18,7 +18,7 @@ from goco_mpi.record import fit_directory
 from goco_mpi.record.atomic_files import atomic_file
 from goco_mpi.record.host_shares import hosts_table
 from goco_mpi.record.slow_ranks import slow_text
-from goco_mpi.report import coefficients, fit_table, model_summary, penalty_path, sections
+from goco_mpi.report import effects, fit_table, model_summary, penalty_path, sections
 from goco_mpi.report.console import UNKNOWN, Cells, number_cell, split_code, without_empty_columns
 from goco_mpi.report.curves import at_most, cost_to, is_upper_bound, percent, progress_of
 from goco_mpi.report.figures import line_style
@@ -79,7 +79,7 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
                 "slow": slow_text(run.result),
                 "summary": rows[place],
                 "model": model_summary.sentence(run.record),
-                "coefficients": coefficients.shown_of(run.path, bases),
+                "coefficients": effects.shown_of(run.path, bases),
                 "penalty": penalty_path.read(run.path),
                 "resources": _resources(run),
                 "findings": [*overfitting(run.record.run), *find(run.facts())],
@@ -101,7 +101,7 @@ def build(runs: Sequence[RunReport], gap: float, bases: Sequence[str] = ()) -> s
 def build_of_fit(out: Path, bases: Sequence[str] = ()) -> str:
     """Return the page about the directory of a fit; see `build`."""
     fit = fit_directory.read(out)
-    shown = coefficients.shown_of(out, bases)
+    shown = effects.shown_of(out, bases)
     return _template("fit.html").render(
         title=out.resolve().name,
         version=__version__,

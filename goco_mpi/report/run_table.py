@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from goco_mpi.record.host_shares import hosts_table
 from goco_mpi.record.run_directory import RunRecord
 from goco_mpi.record.slow_ranks import slow_text
-from goco_mpi.report import coefficients, model_summary, penalty_path
+from goco_mpi.report import effects, model_summary, penalty_path
 from goco_mpi.report.comparison import Variant, best, is_median_bound, measure_variants, median_cost
 from goco_mpi.report.console import UNKNOWN, number_cell, print_table, table_console, without_empty_columns
 from goco_mpi.report.curves import COSTS, LABELS, at_most, cost_to, has_cost, is_upper_bound, percent, progress_of
@@ -19,14 +19,14 @@ from goco_mpi.report.scaling_notes import PADDED, is_padded
 TARGETS = (1e-1, 1e-2, 1e-3, 1e-6)
 
 
-def print_model(run: RunReport, shown: coefficients.Shown | None, gap: float) -> None:
+def print_model(run: RunReport, shown: effects.Shown | None, gap: float) -> None:
     """Print the score, the penalty and the coefficients of a run, and then how it went."""
     print(run.name)
     for name, text in model_summary.entries(run.record):
         print(f"  {name:<12}{text}")
     for note in model_summary.notes(run.record.run):
         print(note)
-    coefficients.print_shown(shown, run.result.get("warning", "") + run.record.unfinished)
+    effects.print_shown(shown, run.result.get("warning", "") + run.record.unfinished)
     penalty_path.print_path(run.path)
     print(f"{description(run)} {progress_text(run, gap)}".rstrip())
     if slow := slow_text(run.result):

@@ -68,6 +68,8 @@ SOLVER_OF_ONE_RANK, SOLVER_OF_ALL_RANKS = 2, 3
 """Earlier versions of the solver. They planned all steps for a single rank, and all for the ranks of the run."""
 SOLVER_TO_INFINITY = 4
 """The last version that followed infinite coefficients."""
+SOLVER_OF_RAW_SCORES = 5
+"""The last version that scored its own parameters, instead of those of `goco_mpi.linear.scored_model`."""
 SIMILAR_STATES = 3, 4, 5
 """Earlier versions of its state from which it takes the same steps."""
 
@@ -242,7 +244,9 @@ def _parameters(
 
     if layout.method.exchange == "standby":
         version = run.run["environment"].get("solver")
-        if isinstance(terms := contexts[0].problem, Problem) and version <= SOLVER_TO_INFINITY:
+        if isinstance(terms := contexts[0].problem, Problem) and version <= SOLVER_OF_RAW_SCORES:
+            terms.preparation = None
+        if isinstance(terms, Problem) and version <= SOLVER_TO_INFINITY:
             terms.follows_infinity = terms.scores_exact_fit = True
         if isinstance(terms, Problem) and version <= SOLVER_OF_ALL_RANKS:
             terms.has_earlier_steps, terms.n_ranks = True, 1 if version == SOLVER_OF_ONE_RANK else n_workers

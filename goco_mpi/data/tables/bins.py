@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
 from goco_mpi.data.tables.columns import Column
+from goco_mpi.linear.preparation import nearest_filled
 
 MAX_VALUES = 1 << 14
 """Different values up to which quantiles are exact."""
@@ -75,9 +76,7 @@ class Bins(msgspec.Struct, frozen=True, dict=True):
     def nearest(self) -> NDArray[np.intp]:
         """For each bin the nearest one with rows, and then the position of a gap: -1 if training had none."""
         places = np.arange(len(self.upper_edges))
-        filled = np.delete(places, self.empty)
-        middles = (filled[:-1] + filled[1:]) / 2
-        return np.append(filled[np.searchsorted(middles, places)], len(places) if self.has_gaps else -1)
+        return np.append(nearest_filled(np.isin(places, self.empty, invert=True)), len(places) if self.has_gaps else -1)
 
     def intervals(self, numbers: NDArray[Any]) -> NDArray[np.intp]:
         """Return the bin in which each number lies, even if it is empty."""

@@ -197,17 +197,16 @@ class Encoding(msgspec.Struct, frozen=True, dict=True):
             names += [f"{column.name}#{number}" for number in range(column.n_hashes)]
         return names
 
-    def stand_ins(self, sizes: NDArray[np.float64] | None = None) -> NDArray[np.intp]:
-        """Return for each feature the one whose coefficient applies: itself, unless it is a bin without rows.
+    def binned(self) -> list[tuple[Bins, slice]]:
+        """Return the bins that are features, each with these features apart from that of a gap."""
+        starts = zip((bins for bins in self.bins if bins.is_feature), self.starts[len(self.of_words) :], strict=False)
+        return [(bins, slice(start, start + len(bins.upper_edges))) for bins, start in starts]
 
-        The ``sizes`` of the features also show the bins whose rows were all left out of the fit.
-        """
-        found, features = np.arange(self.n_features), (bins for bins in self.bins if bins.is_feature)
-        for bins, start in zip(features, self.starts[len(self.of_words) :], strict=False):
-            own, empty = slice(start, start + len(bins.upper_edges)), bins.empty
-            if sizes is not None and sizes[own].any():
-                empty = tuple(np.flatnonzero(sizes[own] == 0.0).tolist())
-            found[own] = start + replace(bins, empty=empty).nearest[:-1]
+    def stand_ins(self) -> NDArray[np.intp]:
+        """Return for each feature the one whose coefficient applies: itself, unless it is a bin without rows."""
+        found = np.arange(self.n_features)
+        for bins, own in self.binned():
+            found[own] = own.start + bins.nearest[:-1]
         return found
 
     def typed_labels(self, labels: NDArray[Any]) -> NDArray[Any]:

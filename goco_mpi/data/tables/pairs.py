@@ -62,6 +62,14 @@ class Pair(msgspec.Struct, frozen=True):
         first, second = np.divmod(np.array(self.keys, np.int64), self.n_second + 1)
         return first - 1, second - 1
 
+    def positions(self, first: Any, second: Any) -> NDArray[np.intp]:
+        """Return the positions of some combinations among the features of the pair; -1 for an unseen one."""
+        keys, known = self.keys_of(np.asarray(first), np.asarray(second)), np.array([*self.keys, -1], np.int64)
+        if self.n_hashes:
+            return self.hashed(keys.reshape(-1)).astype(np.intp).reshape(keys.shape)
+        places = np.searchsorted(known[:-1], keys)
+        return np.where(known[places] == keys, places, -1)
+
     def hashing(self) -> list[Callable[[Any], Any]]:
         """Return the steps from keys to hashed positions. Their pickle does not refer to this package."""
         numbers = {"__mul__": GOLDEN_RATIO, "__rshift__": np.uint64(32), "__mod__": np.uint64(self.n_hashes)}

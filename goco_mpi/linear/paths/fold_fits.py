@@ -13,11 +13,12 @@ import numpy as np
 
 from goco_mpi.compute import vectors
 from goco_mpi.compute.vectors import Array
-from goco_mpi.linear.objectives import WeightedRows
+from goco_mpi.linear.objectives import Objective, WeightedRows
 from goco_mpi.linear.paths.division import Division
 from goco_mpi.linear.paths.plan import PathPlan, PathScores, ScoredFit
 from goco_mpi.linear.paths.scoring import held_out_scores
 from goco_mpi.linear.problem import Problem
+from goco_mpi.linear.scored_model import scored_params
 from goco_mpi.linear.solvers.state import Solution
 from goco_mpi.pieces.sums import Sums, agreed
 
@@ -36,8 +37,11 @@ def with_strength(rows: Problem, plan: PathPlan, strength: float, l1_ratio: floa
 
 def fold_of(
     problem: Problem, plan: PathPlan, division: Division, fold: int
-) -> tuple[Problem, Callable[[Solution], Sums[ScoredFit]]]:
-    """Return the training rows of a fold, which share the features of all rows, and a function that scores a fit."""
+) -> tuple[Problem, Callable[[Objective, Solution], Sums[ScoredFit]]]:
+    """Return the training rows of a fold, and a function that scores a fit with the objective that it has minimised.
+
+    These rows share the features of all rows.
+    """
     parts = functools.partial(division.parts, problem, plan, fold)
 
     def trained(piece: int) -> WeightedRows:
@@ -50,20 +54,28 @@ def fold_of(
             return problem.read(piece).changed(weights=weights, l2_weight=0.0)
         return replace(problem.read(piece), weights=weights, l2_weight=0.0).chosen(np.flatnonzero(weights))
 
+    def score(objective: Objective, solution: Solution) -> Sums[ScoredFit]:
+        params = yield from agreed(solution.params)
+        model = params
+        if division.scores_models:
+            model = yield from scored_params(training.with_objective(objective), params)
+        fit = yield from _scored(scored_rows, of_all, plan, solution, model)
+        return replace(fit, params=params) if plan.keeps_params else fit
+
     of_all = None if plan.scorer is None else np.concatenate([parts(piece)[1] for piece in range(problem.n_pieces)])
-    score = functools.partial(_scored, problem.with_rows(functools.cache(held_out)), of_all, plan)
-    return problem.with_rows(functools.cache(trained)), score
+    training, scored_rows = (problem.with_rows(functools.cache(rows)) for rows in (trained, held_out))
+    return training, score
 
 
-def _scored(held_out: Problem, parts: Array | None, plan: PathPlan, solution: Solution) -> Sums[ScoredFit]:
-    params = yield from agreed(solution.params)
-    loss, score = yield from held_out_scores(held_out, params, "loss" if plan.scorer else plan.criterion)
+def _scored(
+    held_out: Problem, parts: Array | None, plan: PathPlan, solution: Solution, model: Array
+) -> Sums[ScoredFit]:
+    loss, score = yield from held_out_scores(held_out, model, "loss" if plan.scorer else plan.criterion)
     if plan.scorer and parts is not None and not np.isnan(loss):
-        score = plan.scorer(parts, params)
+        score = plan.scorer(parts, model)
     if plan.criterion == "r2" and np.isnan(score) and not plan.follows_data:  # like the stored scores of its fold
         score = float(not loss)
     unfinished = f"One has not converged in {plan.max_passes:g} iterations."
     doubt = unfinished if solution.ending is None else solution.ending.warning
-    n_nonzero = np.count_nonzero(params[: len(params) - held_out.intercept * held_out.objective.n_outputs])
-    fit = yield from agreed(ScoredFit(loss, score, int(n_nonzero), solution.n_passes, doubt))
-    return replace(fit, params=params) if plan.keeps_params else fit
+    n_nonzero = np.count_nonzero(solution.params[: len(model) - held_out.intercept * held_out.objective.n_outputs])
+    return (yield from agreed(ScoredFit(loss, score, int(n_nonzero), solution.n_passes, doubt)))

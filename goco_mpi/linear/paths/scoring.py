@@ -1,4 +1,4 @@
-"""Score a model on the held-out rows of all ranks."""
+"""The criteria of a path. The accuracy and R2 are those of a test; the loss alone takes one sum less."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from goco_mpi.compute.vectors import Array
+from goco_mpi.linear.model_scores import scores_of
 from goco_mpi.linear.objectives import WeightedRows
 from goco_mpi.linear.problem import Problem
 from goco_mpi.pieces.sums import Sum, Sums, agreed
@@ -19,40 +20,32 @@ N_BINS, FINEST, REACH = 1 << 15, 0.1, 1e4
 """For the AUC: the number of bins, and the distances from the mean output between which they grow, in deviations."""
 N_REFINED, N_PARTS = 128, 256
 WORK = 0.2
-ROUNDING = 1e-14
-"""Deviation of equal targets from their computed mean, relative to it."""
 
 
 def held_out_scores(held_out: Problem, params: Array, criterion: str) -> Sums[tuple[float, float]]:
     """Return the mean loss of the rows, and one of the `CRITERIA`. NaN stands for one that is not defined."""
     objective = held_out.objective
+    if criterion in ("accuracy", "r2"):
+        found = yield from scores_of(objective, held_out.read, params)
+        return found.loss, math.nan if found.score is None else found.score
 
     def outputs(rows: WeightedRows) -> Array:
         return rows.add_offsets(rows.matrix.times(params[rows.matrix.columns, None]))[:, 0]
 
-    def spread(rows: WeightedRows) -> Array:
-        """Return the numbers whose distribution the criterion needs."""
-        if criterion == "r2":
-            return rows.targets if rows.offsets is None else rows.targets - rows.offsets
-        if criterion == "accuracy":
-            return np.asarray(objective.row_scores(params, rows))
-        return outputs(rows) if criterion == "auc" else np.zeros(rows.n_rows)
-
     def first_term(piece: int) -> Array:
         rows = held_out.read(piece)
-        return np.array([rows.weights.sum(), objective.loss(params, rows), rows.weights @ spread(rows)])
+        of_outputs = rows.weights @ outputs(rows) if criterion == "auc" else 0.0
+        return np.array([rows.weights.sum(), objective.loss(params, rows), of_outputs])
 
     def squares(piece: int) -> Array:
         rows = held_out.read(piece)
-        return np.array([rows.weights @ np.square(spread(rows) - mean)])
+        return np.array([rows.weights @ np.square(outputs(rows) - mean)])
 
     total = yield Sum("held-out loss", first_term, WORK)
     loss, mean = yield from agreed((total[1:] / total[0]).tolist())
-    if criterion in ("loss", "accuracy"):
-        return loss, -loss if criterion == "loss" else mean
+    if criterion == "loss":
+        return loss, -loss
     variance = yield from agreed(float((yield Sum("held-out variance", squares, WORK))[0] / total[0]))
-    if criterion == "r2":
-        return loss, 1.0 - 2.0 * loss / variance if math.sqrt(variance) > ROUNDING * abs(mean) else math.nan
 
     def places(rows: WeightedRows) -> Array:
         own = np.arcsinh((outputs(rows) - mean) / (FINEST * math.sqrt(variance))) / math.asinh(REACH / FINEST)

@@ -161,7 +161,7 @@ def choose_penalty(
             number = len(scores.fits)
             fitted = penalised(training, number)
             solution = yield from minimize(fitted, state.solver, plan.tolerance, plan.max_passes, on_folds)
-            scores = replace(scores, fits=(*scores.fits, (yield from score(solution))))
+            scores = replace(scores, fits=(*scores.fits, (yield from score(fitted.objective, solution))))
             if fold == plan.folds.n_folds - 1 and scores.place(number)[1:] == scores.best():
                 state = replace(state, best=solution.params)
             if scores.is_scored:
@@ -178,7 +178,7 @@ def choose_penalty(
         training, score = fold_of(problem, replace(plan, criterion="loss", scorer=None), division, fold)
         fitted = with_strength(training, plan, scores.probes[0], scores.chosen()[1], scores.shares[fold])
         solution = yield from minimize(fitted, state.solver, plan.tolerance, PROBE_PASSES, on_folds)
-        scores = yield from agreed(range_check.after_probe(scores, (yield from score(solution)).loss))
+        scores = yield from agreed(range_check.after_probe(scores, (yield from score(fitted.objective, solution)).loss))
         yield from begin_again()
 
     while not scores.is_complete:

@@ -94,8 +94,9 @@ def search(
     while not scores.is_complete:
         number = len(scores.fits)
         fold, _, place = scores.place(number)
-        solution = yield from minimize(fitted(number), state.solver, rough, plan.max_passes, on_folds)
-        scores = replace(scores, fits=(*scores.fits, (yield from folds(fold)[1](solution))))
+        training = fitted(number)
+        solution = yield from minimize(training, state.solver, rough, plan.max_passes, on_folds)
+        scores = replace(scores, fits=(*scores.fits, (yield from folds(fold)[1](training.objective, solution))))
         best = solution.params if scores.is_scored and scores.best()[1] == place else state.best
         if scores.is_scored:
             scores = yield from agreed(_extended(scores, plan.most_strengths))

@@ -145,7 +145,7 @@ def _means(
 
 def scores_without_refit(session: Session, local: RowObjective, params: Array) -> ModelScores:
     """Return the test scores of parameters that are the same on all ranks. Collective."""
-    final = params if local.preparation is None else local.preparation.final_params(params, local.objective.n_outputs)
+    final = local.saved_params(params)
     test: Any = local.test
     own = [] if test is None else [0]
     return summed_scores(session, lambda: scores_of(local.objective, lambda _: test, final), own)

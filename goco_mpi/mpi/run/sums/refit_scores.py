@@ -55,4 +55,5 @@ def scores_before_refit(run: Engine, held_out: HeldOutTest, ranks: Sequence[int]
     """Return the scores of a run that stopped before it scored. The ``ranks`` have all pieces. Collective."""
     session, problem, holders = run.session, cast("Problem", run.rank.context.terms), run.layout.piece_holders.holders
     own = [k for k in range(problem.n_pieces) if next(one for one in holders(k) if one in ranks) == session.rank]
-    return summed_scores(session, lambda: held_out.scores(problem, run.rank.result), own)
+    saved = cast("RowObjective", run.problem.local).saved_params(run.rank.result)
+    return summed_scores(session, lambda: held_out.scores(problem, saved), own)
